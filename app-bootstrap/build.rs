@@ -1,13 +1,16 @@
-//! Records the client crate versions, which evidence is bound to, and a source digest, which a stamp is bound to.
+//! Records the client crate versions, which evidence is bound to, and a source digest, which a
+//! stamp is bound to.
 //!
-//! Invariant: what can change a release is in the digest; tests, documentation and the evidence itself are not.
+//! Invariant: what can change a release is in the digest; tests, documentation and the evidence
+//! itself are not.
 
 use sha2::{Digest as _, Sha256};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Client crates. Cargo.toml pins each one, so its locked version is linked even without `--locked`.
+/// Client crates. Cargo.toml pins each one, so its locked version is linked even without
+/// `--locked`.
 const CLIENTS: [&str; 3] = ["rdkafka", "rdkafka-sys", "sqlx"];
 /// Folders of this workspace with the crates that a release is made of.
 const CRATES: &[&str] = &[
@@ -47,7 +50,8 @@ fn main() -> io::Result<()> {
     Ok(())
 }
 
-/// Every version of a crate in Cargo.lock. A Git or path replacement has no checksum and is marked as patched.
+/// Every version of a crate in Cargo.lock.
+/// A Git or path replacement has no checksum and is marked as patched.
 fn locked_versions(lock: &str, name: &str) -> String {
     let versions = lock.split("[[package]]").filter_map(|package| {
         let field = |key: &str| {

@@ -1,4 +1,5 @@
-//! The append freeze of a cutover in each direction, under load and without ACL steps: `cargo xtask bench cutover`.
+//! The append freeze of a cutover in each direction, under load and without ACL steps:
+//! `cargo xtask bench cutover`.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
@@ -17,7 +18,8 @@ async fn main() {
     let rounds = if quick { 1 } else { 5 };
     let outbox = Outbox::new().await;
     let (began, mut all) = (Instant::now(), Appended::default());
-    // Per direction: the freeze by the database's clock, and the longest wait of a writer, in milliseconds.
+    // Per direction: the freeze by the database's clock, and the longest wait of a writer, in
+    // milliseconds.
     let mut directions = ["cdc", "polling"].map(|to| (to, Vec::new(), Vec::new()));
     for _ in 0..rounds {
         for (to, freezes, waits) in &mut directions {

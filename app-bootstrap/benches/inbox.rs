@@ -1,5 +1,6 @@
-//! Webhook delivery through `countersign serve`, to a receiver that takes 200 ms, from a topic of three partitions.
-//! `cargo xtask bench inbox` runs it together with the benchmark of Rust handlers.
+//! Webhook delivery through `countersign serve`, to a receiver that takes 200 ms, from a topic of
+//! three partitions. `cargo xtask bench inbox` runs it together with the benchmark of Rust
+//! handlers.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
@@ -59,7 +60,8 @@ async fn app() -> (TestApp, Arc<Receiver>) {
     (app, Receiver::start(LATENCY))
 }
 
-/// Delivers the start of a backlog that is already in the topic. Returns the peak resident memory in MiB.
+/// Delivers the start of a backlog that is already in the topic.
+/// Returns the peak resident memory in MiB.
 async fn throughput(report: &mut Report, concurrency: usize, rounds: usize, backlog: usize) -> f64 {
     let (app, receiver) = app().await;
     append(&app, "order", backlog, 4_000).await;
@@ -93,7 +95,8 @@ async fn throughput(report: &mut Report, concurrency: usize, rounds: usize, back
     memory
 }
 
-/// Milliseconds from commit to response for 40 healthy events a second, beside events that always get `status`.
+/// Milliseconds from commit to response for 40 healthy events a second, beside events that always
+/// get `status`.
 async fn healthy_p99(samples: usize, status: &'static str, arrival: Arrival) -> f64 {
     let (app, receiver) = app().await;
     receiver.subscribe(&app, "bench", "");

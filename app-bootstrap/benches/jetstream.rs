@@ -1,8 +1,9 @@
 //! Compares the relay's drain of a backlog into JetStream with a bare publisher.
 //!
-//! `cargo xtask bench jetstream` runs it and writes `target/bench/jetstream.json`. The bare publisher sends the relay's own
-//! messages from memory, with the same limit on publishes in flight and without keeping any order. Both rates come from
-//! the server's timestamps of the first and the last message.
+//! `cargo xtask bench jetstream` runs it and writes `target/bench/jetstream.json`. The bare
+//! publisher sends the relay's own messages from memory, with the same limit on publishes in flight
+//! and without keeping any order. Both rates come from the server's timestamps of the first and the
+//! last message.
 #![expect(clippy::unwrap_used, reason = "a failed step ends the benchmark")]
 
 use async_nats::HeaderMap;

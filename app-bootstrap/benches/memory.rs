@@ -1,5 +1,6 @@
-//! The memory of `countersign serve` during a backlog, and its cost while idle. `cargo xtask bench memory` runs it; name any
-//! of `backlog`, `relay`, `drain`, `fetch`, `idle` and `blocked` after `--` to run only those.
+//! The memory of `countersign serve` during a backlog, and its cost while idle.
+//! `cargo xtask bench memory` runs it; name any of `backlog`, `relay`, `drain`, `fetch`, `idle` and
+//! `blocked` after `--` to run only those.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
@@ -110,7 +111,8 @@ async fn relay() -> f64 {
     serving.peak_memory()
 }
 
-/// Starts on a backlog of this many records in each of 12 partitions. Returns the healthy receiver's rate.
+/// Starts on a backlog of this many records in each of 12 partitions.
+/// Returns the healthy receiver's rate.
 async fn drain(report: &mut Report, name: &str, dead: usize, records: usize) -> f64 {
     let (receiver, mut addresses) = (Receiver::start(Duration::ZERO), dead_receivers(dead));
     addresses.push(receiver.address);
@@ -137,10 +139,12 @@ async fn idle(report: &mut Report) {
         };
         (transactions, count("task"), count("fd"))
     };
-    // They start one at a time, because 71 subscriptions that start together overload a small machine.
+    // They start one at a time, because 71 subscriptions that start together overload a small
+    // machine.
     let running =
         [serve(1, 12).await, serve(20, 12).await, serve(20, 60).await, serve(30, 12).await];
-    // The apps outlive the measurements, because dropping a database blocks this task until the others' logins have ended.
+    // The apps outlive the measurements, because dropping a database blocks this task until the
+    // others' logins have ended.
     let [one, few, many, most] = running.each_ref().map(measure);
     let (one, few, many, (_, threads, files)) = tokio::join!(one, few, many, most);
     report.value("idle_1_subscription", one.0, "transactions/s");

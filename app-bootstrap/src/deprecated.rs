@@ -1,4 +1,5 @@
-//! Released paths whose code has moved. The crate root re-exports them, and no other module imports them.
+//! Released paths whose code has moved.
+//! The crate root re-exports them, and no other module imports them.
 
 /// Capability cards: the features of this build, and the combinations that were qualified together.
 pub mod cards {

@@ -1,4 +1,5 @@
-//! The `countersign` binary: runs a command and turns its error into an exit code. A closed pipe is not a failure.
+//! The `countersign` binary: runs a command and turns its error into an exit code.
+//! A closed pipe is not a failure.
 #![forbid(unsafe_code)]
 
 use app_bootstrap::cli::{Cli, run};

@@ -4,7 +4,8 @@ use domain_core::failure::{Failure, FailureClass};
 
 pub(crate) const QUOTA_ADVICE: &str = "Delivery continues at the rate the quota allows. Raise the principal's quota or set `kafka.compression`.";
 
-/// The advice for an invalid payload in a database that `countersign dev` has marked, where a schema can be edited.
+/// The advice for an invalid payload in a database that `countersign dev` has marked, where a
+/// schema can be edited.
 #[doc(hidden)]
 pub const DEVELOPMENT_PAYLOAD_ADVICE: &str = "The payload does not match the contract's schema. Skip the event, or edit the \
     schema while `countersign dev` runs and requeue the event.";

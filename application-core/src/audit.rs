@@ -4,7 +4,8 @@ use domain_core::audit::AuditEntry;
 use domain_core::identity::{ActReference, OperatorId, ReasonCode, ReasonText};
 use serde_json::{Value, json};
 
-/// The operator behind an action, and the reason. The caller has authenticated and authorized the operator.
+/// The operator behind an action, and the reason.
+/// The caller has authenticated and authorized the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActionContext {
     /// The principal.
@@ -22,7 +23,8 @@ pub struct ActionContext {
 }
 
 impl ActionContext {
-    /// An audit entry. If `details` has an event id, that replaces `subject`, so that the event's history includes it.
+    /// An audit entry. If `details` has an event id, that replaces `subject`, so that the event's
+    /// history includes it.
     pub fn entry(&self, action: &str, subject: &str, details: &Value) -> AuditEntry {
         let subject = details["eventId"].as_str().unwrap_or(subject);
         AuditEntry {
@@ -56,7 +58,8 @@ pub(crate) fn denial_entry(
     }
 }
 
-/// The entry for a step that was refused because the same person, named `earlier` then, took the step before it.
+/// The entry for a step that was refused because the same person, named `earlier` then, took the
+/// step before it.
 pub(crate) fn self_approval_entry(
     operator: &OperatorId,
     action: &str,

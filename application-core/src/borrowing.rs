@@ -2,8 +2,8 @@
 
 use futures_util::future::BoxFuture;
 
-/// An async function or closure of a borrowed transaction and an input, whose future is `Send`. The `AsyncFn` traits
-/// cannot express that bound.
+/// An async function or closure of a borrowed transaction and an input, whose future is `Send`. The
+/// `AsyncFn` traits cannot express that bound.
 #[diagnostic::on_unimplemented(
     message = "a handler must be an `async fn` or an `async move |tx, input|` closure whose future is `Send`"
 )]

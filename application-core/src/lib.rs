@@ -1,8 +1,8 @@
 //! Ports and use cases of the outbox and the inbox.
 //!
 //! Invariant: this crate knows no driver, no framework and no runtime. A use case awaits only its
-//! ports, clock and timer among them, and spawns nothing, so that the shipped use cases run unchanged
-//! under a simulator.
+//! ports, clock and timer among them, and spawns nothing, so that the shipped use cases run
+//! unchanged under a simulator.
 #![forbid(unsafe_code)]
 
 mod advice;

@@ -1,7 +1,8 @@
 //! Finds a task that has stopped finishing its store and broker calls, as in a deadlock.
 //!
 //! Invariant: a failed call counts like a successful one, so an outage never looks like a deadlock.
-//! Time is the number of the watchdog's own ticks, so a suspended process or a clock step adds none.
+//! Time is the number of the watchdog's own ticks, so a suspended process or a clock step adds
+//! none.
 
 use crate::clock::Timer;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};

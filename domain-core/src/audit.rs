@@ -1,7 +1,8 @@
 //! The audit log as a hash chain: each row's hash, its seal, covers the previous row's.
 //!
-//! Invariant: deleting, changing or inserting a row either breaks the chain or changes every later hash. A comparison
-//! with an earlier export therefore detects tampering, even by a database administrator.
+//! Invariant: deleting, changing or inserting a row either breaks the chain or changes every later
+//! hash. A comparison with an earlier export therefore detects tampering, even by a database
+//! administrator.
 
 use crate::hashing::{CanonicalHasher, Sha256Digest};
 use crate::instant::DatabaseInstant;
@@ -9,7 +10,8 @@ use crate::instant::DatabaseInstant;
 /// Domain separation of the seals.
 const DOMAIN: &str = "countersign.audit.v1";
 
-/// The content of an audit row. An entry that is not an operator action, such as a denial, has no reason.
+/// The content of an audit row.
+/// An entry that is not an operator action, such as a denial, has no reason.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AuditEntry {
     /// The principal.
@@ -103,7 +105,8 @@ impl AuditRow {
     }
 }
 
-/// Verifies an export from its first row: the chain must be intact and contain every row of an older export.
+/// Verifies an export from its first row: the chain must be intact and contain every row of an
+/// older export.
 #[derive(Debug, Default)]
 pub struct AuditCheck {
     last: Option<(i64, Sha256Digest)>,

@@ -1,6 +1,8 @@
-//! The states and pacing of a bulk action, which requeues, skips or otherwise acts on a fixed selection in batches.
+//! The states and pacing of a bulk action, which requeues, skips or otherwise acts on a fixed
+//! selection in batches.
 //!
-//! Invariant: a preview changes no event. With a canary of N, the action pauses after N events for review.
+//! Invariant: a preview changes no event.
+//! With a canary of N, the action pauses after N events for review.
 
 use crate::failure::named;
 use std::time::Duration;
@@ -53,7 +55,8 @@ impl BulkState {
     }
 }
 
-/// The maximum idle time that the rate limit credits towards a burst. It exceeds the polling interval.
+/// The maximum idle time that the rate limit credits towards a burst.
+/// It exceeds the polling interval.
 pub const SAVED_UP: Duration = Duration::from_secs(2);
 
 /// The canary and rate limit of a running bulk action.
@@ -81,7 +84,8 @@ impl Pace {
         limit
     }
 
-    /// The state after a batch that asked for `part` events and processed `done`. A short batch is the last.
+    /// The state after a batch that asked for `part` events and processed `done`.
+    /// A short batch is the last.
     pub fn after(&self, part: u64, done: u64) -> BulkState {
         if done < part {
             BulkState::Done
@@ -92,8 +96,8 @@ impl Pace {
         }
     }
 
-    /// The state of a republish after a batch of `done` events. It may be paused or cancelled already, because it
-    /// always finishes the ordering keys that it started.
+    /// The state of a republish after a batch of `done` events. It may be paused or cancelled
+    /// already, because it always finishes the ordering keys that it started.
     pub fn after_republish(&self, state: BulkState, done: u64, finished: bool) -> BulkState {
         match state {
             BulkState::Running | BulkState::Paused if finished => BulkState::Done,

@@ -1,6 +1,7 @@
 //! Whether a backlog is still within its deployment's quota.
 //!
-//! Invariant: the result is a pure function of two samples and the quota, and lists every exceeded limit.
+//! Invariant: the result is a pure function of two samples and the quota, and lists every exceeded
+//! limit.
 
 use crate::instant::DatabaseInstant;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Change data capture: WAL positions, and the rule that decides whether a connector's stream is continuous.
+//! Change data capture: WAL positions, and the rule that decides whether a connector's stream is
+//! continuous.
 
 use crate::failure::named;
 use std::fmt;
@@ -43,7 +44,8 @@ named!(
     }
 );
 
-/// Positions of one connector. They must be read in the order of the fields, because each only advances.
+/// Positions of one connector.
+/// They must be read in the order of the fields, because each only advances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Positions {
     /// The slot's consistent point.
@@ -57,8 +59,8 @@ pub struct Positions {
 }
 
 impl Positions {
-    /// Debezium advances the slot only to offsets that Connect has committed. A slot behind the offset is normal, and
-    /// at worst causes duplicates.
+    /// Debezium advances the slot only to offsets that Connect has committed. A slot behind the
+    /// offset is normal, and at worst causes duplicates.
     pub fn gap(&self) -> Option<GapCause> {
         let committed = self.connect.map_or(self.start, |lsn| lsn.max(self.start));
         if committed > self.wal {

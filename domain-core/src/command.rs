@@ -1,7 +1,8 @@
-//! Commands, their sessions, and the updates that record their progress. A profile here is a session's set of commands.
+//! Commands, their sessions, and the updates that record their progress.
+//! A profile here is a session's set of commands.
 //!
-//! Invariant: a session's updates are numbered from 1 without a gap and never change. A command has one admission
-//! and at most one outcome, which is its last update.
+//! Invariant: a session's updates are numbered from 1 without a gap and never change. A command has
+//! one admission and at most one outcome, which is its last update.
 
 use crate::failure::named;
 use crate::identity::{ActorId, CommandId, CommandName, SessionId};
@@ -31,7 +32,8 @@ impl UpdateKind {
         !matches!(self, Self::Accepted | Self::Application)
     }
 
-    /// The session capacity that the update uses. An admission also reserves a slot for its outcome.
+    /// The session capacity that the update uses.
+    /// An admission also reserves a slot for its outcome.
     pub fn room(self) -> i64 {
         match self {
             Self::Accepted => 2,

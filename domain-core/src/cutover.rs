@@ -1,7 +1,7 @@
 //! The states of a cutover, which hands publishing from one system to another.
 //!
-//! Invariant: only an approved cutover runs, an abort is never reversed, and a cutover that has passed its point of no
-//! return is never aborted.
+//! Invariant: only an approved cutover runs, an abort is never reversed, and a cutover that has
+//! passed its point of no return is never aborted.
 
 use crate::failure::named;
 
@@ -20,7 +20,8 @@ named!(
         Completed = "COMPLETED",
         /// Every step was undone.
         Aborted = "ABORTED",
-        /// Left unfinished after its point of no return, and replaced by a cutover in the other direction.
+        /// Left unfinished after its point of no return, and replaced by a cutover in the other
+        /// direction.
         Superseded = "SUPERSEDED",
     }
 );
@@ -41,7 +42,8 @@ pub enum Transition {
 }
 
 impl CutoverState {
-    /// The state after a transition, or `None` if it is not allowed. `committed` is true past the point of no return.
+    /// The state after a transition, or `None` if it is not allowed.
+    /// `committed` is true past the point of no return.
     pub fn after(self, transition: Transition, committed: bool) -> Option<Self> {
         match (self, transition, committed) {
             (Self::Planned, Transition::Approve, _) => Some(Self::Approved),

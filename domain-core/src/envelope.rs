@@ -1,12 +1,13 @@
 //! Writes and parses the canonical envelope format.
 //!
-//! Invariant: [`Envelope::read`] accepts exactly the bytes that [`Envelope::write`] produces, so a stored envelope can
-//! be compared with its row without a JSON parser. It is only for envelopes that this outbox wrote; consumers accept
-//! any JSON layout.
+//! Invariant: [`Envelope::read`] accepts exactly the bytes that [`Envelope::write`] produces, so a
+//! stored envelope can be compared with its row without a JSON parser. It is only for envelopes
+//! that this outbox wrote; consumers accept any JSON layout.
 
 use std::borrow::Cow;
 
-/// An envelope's fields. Strings are borrowed verbatim, except for the aggregate id, which may need JSON escapes.
+/// An envelope's fields. Strings are borrowed verbatim, except for the aggregate id, which may need
+/// JSON escapes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Envelope<'a> {
     /// The event id.
@@ -71,7 +72,8 @@ impl<'a> Envelope<'a> {
         )
     }
 
-    /// Extracts the contract id and payload version from an envelope that has already been validated.
+    /// Extracts the contract id and payload version from an envelope that has already been
+    /// validated.
     pub fn contract(document: &[u8]) -> Option<(&str, &str)> {
         let head = document.get(..HEAD_BYTES).unwrap_or(document);
         // The head may end within a character.

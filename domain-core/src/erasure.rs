@@ -1,7 +1,7 @@
 //! The states of an erasure, which permanently deletes selected events, and its two-person rule.
 //!
-//! Invariant: an erasure runs only if the operator who approved it is neither the one who requested it nor the one who
-//! applies it.
+//! Invariant: an erasure runs only if the operator who approved it is neither the one who requested
+//! it nor the one who applies it.
 
 use crate::failure::named;
 use crate::identity::is_same_person;

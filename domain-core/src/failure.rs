@@ -1,12 +1,12 @@
 //! Delivery failures and their stable codes.
 //!
-//! Invariant: a reason has a bounded length and contains no payload or secret, so it can be stored, logged and
-//! displayed unchanged.
+//! Invariant: a reason has a bounded length and contains no payload or secret, so it can be stored,
+//! logged and displayed unchanged.
 
 use std::time::Duration;
 
-/// The code of a failure that a broker quota caused. It is not a [`FailureClass`], because released programs match that
-/// enum exhaustively and reject stored names that they do not know.
+/// The code of a failure that a broker quota caused. It is not a [`FailureClass`], because released
+/// programs match that enum exhaustively and reject stored names that they do not know.
 pub const THROTTLED: &str = "THROTTLED";
 /// The start of such a failure's reason.
 const QUOTA_REASON: &str = "a broker quota delays requests";
@@ -100,7 +100,8 @@ named!(
 );
 
 impl FailureClass {
-    /// Whether the broker rejected a record's content or size. In a batch, any of the records may be the cause.
+    /// Whether the broker rejected a record's content or size.
+    /// In a batch, any of the records may be the cause.
     pub fn is_of_a_record(self) -> bool {
         matches!(self, Self::RecordRefused | Self::RecordTooLarge)
     }
@@ -144,7 +145,8 @@ impl Failure {
         Self::new(self.certainty, FailureClass::BrokerUnavailable, reason)
     }
 
-    /// Kafka's `POLICY_VIOLATION`, with which Azure Event Hubs ends a request that it has throttled for too long.
+    /// Kafka's `POLICY_VIOLATION`, with which Azure Event Hubs ends a request that it has throttled
+    /// for too long.
     #[doc(hidden)]
     pub fn policy_violation(certainty: Certainty) -> Self {
         let reason =

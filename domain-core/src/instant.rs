@@ -1,7 +1,7 @@
 //! Timestamps, with one type for each clock.
 //!
-//! Invariant: event time, database time and monotonic time cannot be mixed, so a lease is never checked against a
-//! process's wall clock.
+//! Invariant: event time, database time and monotonic time cannot be mixed, so a lease is never
+//! checked against a process's wall clock.
 
 use std::time::Duration;
 
@@ -64,8 +64,8 @@ impl OccurredAt {
         self.nanos
     }
 
-    /// Milliseconds since 1970-01-01T00:00:00Z, rounded down. Saturates at about 292 million years, which no envelope
-    /// can hold.
+    /// Milliseconds since 1970-01-01T00:00:00Z, rounded down.
+    /// Saturates at about 292 million years, which no envelope can hold.
     pub fn epoch_millis(self) -> i64 {
         self.seconds.saturating_mul(1000).saturating_add(i64::from(self.nanos / 1_000_000))
     }

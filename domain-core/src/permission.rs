@@ -12,9 +12,11 @@ named!(
         Read = "outbox:read",
         /// Requeue and hold events, singly or in bulk.
         Dispose = "outbox:disposition",
-        /// Skip, compensate and accept events, and approve such bulk actions. Also requires [`Permission::Dispose`].
+        /// Skip, compensate and accept events, and approve such bulk actions.
+        /// Also requires [`Permission::Dispose`].
         Destroy = "outbox:disposition:destructive",
-        /// Pause aggregates and destinations, freeze appends, switch the epoch and place legal holds.
+        /// Pause aggregates and destinations, freeze appends, switch the epoch and place legal
+        /// holds.
         Control = "outbox:control",
         /// Read event payloads. Also requires [`Permission::Read`].
         Payload = "outbox:payload",

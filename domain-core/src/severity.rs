@@ -1,7 +1,8 @@
 //! The severity of each code that operators see.
 //!
-//! Invariant: `countersign status`, the console and the alert rules all follow [`SEVERITIES`]. `xtask/tests/operations.rs`
-//! checks that it has every code, and generates the rules' lists from it.
+//! Invariant: `countersign status`, the console and the alert rules all follow [`SEVERITIES`].
+//! `xtask/tests/operations.rs` checks that it has every code, and generates the rules' lists from
+//! it.
 
 use crate::failure::named;
 use Severity::{Notice, Page, Ticket};
@@ -19,7 +20,8 @@ named!(
     }
 );
 
-/// Every code. A failure class is a finding only when it stalls a partition; single failed events are `TROUBLE`.
+/// Every code. A failure class is a finding only when it stalls a partition; single failed events
+/// are `TROUBLE`.
 pub const SEVERITIES: &[(&str, Severity)] = &[
     ("ADOPTION_QUARANTINE", Page),
     ("ADOPTION_STALLED", Page),

@@ -1,7 +1,8 @@
 //! The cursor of a reader that follows the outbox.
 //!
-//! Invariant: transactions commit out of order, so a position that the reader passed without seeing an event is read
-//! again until every transaction that could have drawn it has ended. No event is missed or returned twice.
+//! Invariant: transactions commit out of order, so a position that the reader passed without seeing
+//! an event is read again until every transaction that could have drawn it has ended. No event is
+//! missed or returned twice.
 
 use std::fmt;
 
@@ -112,7 +113,8 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    /// Many writers draw positions, then commit or roll back in an arbitrary order, while a reader polls.
+    /// Many writers draw positions, then commit or roll back in an arbitrary order, while a reader
+    /// polls.
     #[test]
     fn returns_every_committed_position_once() {
         for seed in 1..=50_u64 {

@@ -1,7 +1,7 @@
 //! Topic identity, and the stamp that ties a committed offset to it.
 //!
-//! Invariant: an offset is used only in the topic incarnation that it was read from. An id that the broker does not
-//! report is never evidence of a change.
+//! Invariant: an offset is used only in the topic incarnation that it was read from. An id that the
+//! broker does not report is never evidence of a change.
 
 use std::fmt;
 
@@ -16,7 +16,8 @@ pub struct TopicIdentity {
 
 /// The JetStream stream and subject of a destination.
 ///
-/// The outbox stores them as the topic name `STREAM/SUBJECT`. No Kafka topic and no stream has a slash in its name.
+/// The outbox stores them as the topic name `STREAM/SUBJECT`.
+/// No Kafka topic and no stream has a slash in its name.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamSubject<'a> {
@@ -101,8 +102,8 @@ impl fmt::Display for OffsetStamp {
 }
 
 impl Commit {
-    /// The offset, unless it belongs to another incarnation or predates the partition's reset at `reset_revision`.
-    /// An unstamped commit counts as revision 0.
+    /// The offset, unless it belongs to another incarnation or predates the partition's reset at
+    /// `reset_revision`. An unstamped commit counts as revision 0.
     pub fn offset_in(&self, identity: &TopicIdentity, reset_revision: i64) -> Option<i64> {
         let valid = self.stamp.as_ref().map_or(reset_revision == 0, |stamp| {
             stamp.revision >= reset_revision && stamp.identity.change_to(identity).is_none()

@@ -1,4 +1,5 @@
-//! The W3C Trace Context headers that an event may carry. The SQL function `append` applies the same rules.
+//! The W3C Trace Context headers that an event may carry.
+//! The SQL function `append` applies the same rules.
 
 /// Whether the text has the shape of a `traceparent` header.
 pub fn is_traceparent(text: &str) -> bool {
@@ -11,7 +12,8 @@ pub fn is_tracestate(text: &str) -> bool {
     text.len() <= 512 && text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
 }
 
-/// Returns the `traceparent` and `tracestate` to send. An unusable header is dropped, and is never an error.
+/// Returns the `traceparent` and `tracestate` to send.
+/// An unusable header is dropped, and is never an error.
 #[doc(hidden)]
 pub fn normalize(
     traceparent: Option<&str>,
@@ -23,7 +25,8 @@ pub fn normalize(
     (Some(traceparent), tracestate.and_then(normalize_tracestate))
 }
 
-/// Whether a header is worth parsing. The longest valid `tracestate` has 16,447 characters plus white space.
+/// Whether a header is worth parsing.
+/// The longest valid `tracestate` has 16,447 characters plus white space.
 fn is_trace_header(text: &str) -> bool {
     text.len() <= 32_768 && text.bytes().all(|byte| matches!(byte, b'\t' | b' '..=b'~'))
 }
@@ -49,8 +52,8 @@ fn normalize_traceparent(header: &str) -> Option<String> {
     }
 }
 
-/// Up to 512 printable characters are kept as they are. Otherwise white space is removed, and then whole members until
-/// the rest fits: those over 128 characters first, and always from the end.
+/// Up to 512 printable characters are kept as they are. Otherwise white space is removed, and then
+/// whole members until the rest fits: those over 128 characters first, and always from the end.
 fn normalize_tracestate(header: &str) -> Option<String> {
     if !header.is_empty() && is_tracestate(header) {
         return Some(header.to_owned());

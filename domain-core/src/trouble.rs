@@ -1,7 +1,7 @@
 //! Delivery states, and the dispositions that an operator can apply to an event.
 //!
-//! Invariant: `EXHAUSTED` and `HOLD` stop automatic delivery but do not resolve an event. It blocks later events of its
-//! ordering key until an operator acts.
+//! Invariant: `EXHAUSTED` and `HOLD` stop automatic delivery but do not resolve an event. It blocks
+//! later events of its ordering key until an operator acts.
 
 use crate::failure::named;
 
@@ -53,7 +53,8 @@ impl State {
         matches!(self, Self::Exhausted | Self::Hold | Self::LegacyRecordedUnverified)
     }
 
-    /// The state after a disposition, or `None` if it is not allowed. None is allowed while the event is in flight.
+    /// The state after a disposition, or `None` if it is not allowed.
+    /// None is allowed while the event is in flight.
     pub fn after(self, disposition: Disposition) -> Option<Self> {
         match (self, disposition) {
             (
@@ -74,7 +75,8 @@ impl State {
 }
 
 impl Disposition {
-    /// Whether this outbox will never send the event afterwards. Such a disposition needs an approval.
+    /// Whether this outbox will never send the event afterwards.
+    /// Such a disposition needs an approval.
     pub fn is_destructive(self) -> bool {
         matches!(self, Self::Skip | Self::Compensate | Self::AcceptLegacy)
     }

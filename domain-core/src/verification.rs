@@ -1,7 +1,8 @@
 //! Explains why an event that was recorded as delivered is not in its topic.
 //!
-//! Invariant: an event is missing unless evidence explains it. Its age and a later record of its key always count as
-//! evidence. Offsets count only in the same incarnation, which means that the topic has not been recreated since.
+//! Invariant: an event is missing unless evidence explains it. Its age and a later record of its
+//! key always count as evidence. Offsets count only in the same incarnation, which means that the
+//! topic has not been recreated since.
 
 use crate::failure::named;
 use crate::topic::{StreamSubject, TopicChange, TopicIdentity};
@@ -39,7 +40,8 @@ named!(
     }
 );
 
-/// The settings under which a topic deletes records. A setting that the brokers do not report explains nothing.
+/// The settings under which a topic deletes records.
+/// A setting that the brokers do not report explains nothing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Cleanup {
     /// `retention.ms`, if records are deleted by age.
@@ -80,7 +82,8 @@ pub struct UnmatchedEvent {
     pub id_found: bool,
     /// Whether the topic has a later record with its key.
     pub superseded: bool,
-    /// The timestamp of the oldest tombstone for its key that is this event or a later one, and is absent too.
+    /// The timestamp of the oldest tombstone for its key that is this event or a later one, and is
+    /// absent too.
     pub tombstone_timestamp: Option<i64>,
 }
 
@@ -107,7 +110,8 @@ pub struct CleanupRule {
 }
 
 impl CleanupRule {
-    /// `starts` has the partitions' start offsets at the time `until`. `cleanup` is `None` if the setting was not recorded.
+    /// `starts` has the partitions' start offsets at the time `until`.
+    /// `cleanup` is `None` if the setting was not recorded.
     pub fn new(
         identity: TopicIdentity,
         cleanup: Option<Cleanup>,
@@ -154,8 +158,9 @@ impl Absence {
 }
 
 impl TopicRead<'_> {
-    /// Whether a missing event is old enough for another producer's tombstone to have deleted its key and expired too.
-    /// If the topic has no record with that key, nothing tells such a deletion from a loss.
+    /// Whether a missing event is old enough for another producer's tombstone to have deleted its
+    /// key and expired too. If the topic has no record with that key, nothing tells such a deletion
+    /// from a loss.
     #[doc(hidden)]
     pub fn key_may_be_deleted(&self, event: &UnmatchedEvent, rules: &[CleanupRule]) -> bool {
         let is_old = |read: TopicRead<'_>| {
@@ -167,14 +172,16 @@ impl TopicRead<'_> {
             && self.judge(event, rules) == Some(Absence::Missing)
     }
 
-    /// Explains an event's absence by the current settings, or else by former ones. `None` if those are unknown.
+    /// Explains an event's absence by the current settings, or else by former ones.
+    /// `None` if those are unknown.
     #[doc(hidden)]
     pub fn judge(&self, event: &UnmatchedEvent, rules: &[CleanupRule]) -> Option<Absence> {
         let mut verdict = Some(self.explain(event));
         if verdict != Some(Absence::Missing) {
             return verdict;
         }
-        // A former rule's start offsets were saved while the partition had records, so treat it as non-empty.
+        // A former rule's start offsets were saved while the partition had records, so treat it as
+        // non-empty.
         let filled = (event.partition.zip(event.offset)).map(|(own, _)| BTreeMap::from([(own, 0)]));
         for rule in rules.iter().filter(|rule| event.timestamp <= rule.until) {
             let then = TopicRead {
@@ -219,7 +226,8 @@ impl TopicRead<'_> {
             return Absence::Missing;
         };
         let cleanup = facts.cleanup;
-        // Retention deletes a prefix of the log. Without an offset, only timestamps can place the event in it.
+        // Retention deletes a prefix of the log.
+        // Without an offset, only timestamps can place the event in it.
         let mut trimmed = facts.start_offsets.iter().filter(|(_, start)| **start > 0);
         let before_start = match event.partition.zip(event.offset) {
             Some((partition, offset)) => {
@@ -232,7 +240,8 @@ impl TopicRead<'_> {
         };
         let tombstone = event.tombstone_timestamp;
         let is_old = self.is_past(event.timestamp, cleanup.retention_millis);
-        // A size limit never empties a partition. In a stream, other subjects can take all the space.
+        // A size limit never empties a partition.
+        // In a stream, other subjects can take all the space.
         let has_records = (self.first_timestamps.keys())
             .any(|partition| event.partition.is_none_or(|own| own == *partition));
         let is_full =
@@ -264,7 +273,8 @@ mod tests {
         TopicIdentity { cluster_id: None, topic_id: Some(id.to_owned()) }
     }
 
-    /// Explains an event that was delivered on day 0 at offset 5, to a log that starts at offset 10 on day 1.
+    /// Explains an event that was delivered on day 0 at offset 5, to a log that starts at offset 10
+    /// on day 1.
     fn explain(settings: &str, day: i64, change: impl Fn(&mut UnmatchedEvent)) -> Absence {
         let settings = settings.split(' ').filter_map(|pair| pair.split_once('='));
         let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));

@@ -1,4 +1,5 @@
-//! A peer of the plant example: `plant-worker PEER`, with the server and its password in `NATS_URL`.
+//! A peer of the plant example: `plant-worker PEER`, with the server and its password in
+//! `NATS_URL`.
 
 use outbound_messaging_nats::{Connection, Settings, Worker};
 use serde::{Deserialize, Serialize};

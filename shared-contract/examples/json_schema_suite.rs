@@ -1,5 +1,5 @@
-//! Runs the official JSON Schema Test Suite (Draft 2020-12) with the options that payload schemas are
-//! compiled with, and prints every case whose outcome is not the suite's.
+//! Runs the official JSON Schema Test Suite (Draft 2020-12) with the options that payload schemas
+//! are compiled with, and prints every case whose outcome is not the suite's.
 //!
 //! `cargo run -p shared-contract --example json_schema_suite -- FOLDER`, a checkout of the suite.
 

@@ -1,6 +1,7 @@
 //! A list of validation errors that are reported together.
 
-/// Validation errors. Each is one sentence with the location and the rule, and never quotes a value.
+/// Validation errors. Each is one sentence with the location and the rule, and never quotes a
+/// value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .0.join("; "))]
 pub struct Findings(pub Vec<String>);

@@ -1,7 +1,7 @@
 //! Names of the record headers that a transport may carry.
 //!
-//! Invariant: [`ALL`] is the complete allow-list for events. The envelope is authoritative, and a header that repeats
-//! one of its fields has the same value.
+//! Invariant: [`ALL`] is the complete allow-list for events. The envelope is authoritative, and a
+//! header that repeats one of its fields has the same value.
 
 /// The event id.
 pub const ID: &str = "id";

@@ -1,8 +1,8 @@
 //! Strict JSON: a text that two readers could understand differently is refused.
 //!
 //! Invariant: member names are unique after their escapes are resolved, no string holds U+0000, and
-//! nesting is bounded. Encoding, syntax, surrogates and the range of numbers are `serde_json`'s to check.
-//! No error quotes the text.
+//! nesting is bounded. Encoding, syntax, surrogates and the range of numbers are `serde_json`'s to
+//! check. No error quotes the text.
 
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};

@@ -1,7 +1,9 @@
-//! The formats that producers and consumers share: strict JSON, schemas, header names and golden vectors.
+//! The formats that producers and consumers share: strict JSON, schemas, header names and golden
+//! vectors.
 //!
-//! Invariant: a published document is immutable. `CHECKSUMS` pins the envelope's schema; the vectors
-//! under `golden/` hold the database, the encoder and the clients of every language to the same bytes.
+//! Invariant: a published document is immutable. `CHECKSUMS` pins the envelope's schema; the
+//! vectors under `golden/` hold the database, the encoder and the clients of every language to the
+//! same bytes.
 #![forbid(unsafe_code)]
 
 #[doc(hidden)]

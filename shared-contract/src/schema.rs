@@ -1,7 +1,7 @@
 //! A payload's schema, compiled once.
 //!
-//! Invariant: Draft 2020-12 with formats asserted, patterns that need linear time, bounded work, and nothing
-//! fetched. Writers and the relay validate with this same code.
+//! Invariant: Draft 2020-12 with formats asserted, patterns that need linear time, bounded work,
+//! and nothing fetched. Writers and the relay validate with this same code.
 
 use crate::bounded::{Options, Validator};
 use crate::findings::Findings;
@@ -98,8 +98,9 @@ pub fn sha256(document: &str) -> String {
     hex_sha256(document.replace("\r\n", "\n").as_bytes())
 }
 
-/// A hash that is equal for equal JSON, whatever its white space, member order, escapes and number notation. Numbers
-/// are compared as doubles. `golden/README.md` specifies it for the other clients and the database.
+/// A hash that is equal for equal JSON, whatever its white space, member order, escapes and number
+/// notation. Numbers are compared as doubles. `golden/README.md` specifies it for the other clients
+/// and the database.
 pub fn json_sha256(value: &Value) -> String {
     let tagged = |tag: &str, bytes: &[u8]| hex_sha256(&[tag.as_bytes(), bytes].concat());
     match value {

@@ -1,7 +1,8 @@
 //! Describes schema violations by JSON Pointer and rule.
 //!
-//! Invariant: no description contains a payload value. The keys of a map are data too (an email address, an account
-//! number), so a name is shown only if the schema declares it or it looks like an identifier; otherwise it is `*`.
+//! Invariant: no description contains a payload value. The keys of a map are data too (an email
+//! address, an account number), so a name is shown only if the schema declares it or it looks like
+//! an identifier; otherwise it is `*`.
 
 use crate::bounded::TooComplex;
 use jsonschema::ValidationError;
@@ -124,7 +125,8 @@ fn explain_hidden(finding: String) -> String {
     }
 }
 
-/// Ignores case and punctuation, so that a misspelling such as `Order.ID` for `order_id` counts as declared.
+/// Ignores case and punctuation, so that a misspelling such as `Order.ID` for `order_id` counts as
+/// declared.
 fn fold(name: &str) -> String {
     let letters = name.chars().filter(|character| character.is_alphanumeric());
     letters.flat_map(char::to_lowercase).collect()

@@ -1,4 +1,5 @@
-//! `cargo xtask faults --admin`: runs the administration test in `app-bootstrap/tests/faults/admin`.
+//! `cargo xtask faults --admin`: runs the administration test in
+//! `app-bootstrap/tests/faults/admin`.
 //!
 //! Invariant: each seed is a step of its own, so one failure neither hides nor stops the others.
 
@@ -20,7 +21,8 @@ pub(crate) struct Options {
     /// With --admin: run these comma-separated actions, as a failed run prints them.
     #[arg(long, value_name = "ACTIONS", requires = "admin", conflicts_with_all = ["actions", "seeds"])]
     replay: Option<String>,
-    /// With --admin: disable each identity rule in turn, and expect reconciliation to report the loss.
+    /// With --admin: disable each identity rule in turn, and expect reconciliation to report the
+    /// loss.
     #[arg(long, requires = "admin", conflicts_with_all = ["actions", "seeds", "replay"])]
     without_rules: bool,
 }

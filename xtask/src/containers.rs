@@ -33,7 +33,8 @@ pub(crate) fn postgres(port: u16) -> Result<(Running, String)> {
 pub(crate) fn kafka(port: u16) -> Result<(Running, String)> {
     let bootstrap = format!("127.0.0.1:{port}");
     let mut image = GenericImage::new("apache/kafka", "4.3.1")
-        // The broker also connects to itself, and cannot reach the published port from inside the container.
+        // The broker also connects to itself, and cannot reach the published port from inside the
+        // container.
         .with_env_var(
             "KAFKA_ADVERTISED_LISTENERS",
             format!("PLAINTEXT://{bootstrap},INTERNAL://127.0.0.1:9094"),

@@ -95,7 +95,8 @@ impl Count {
             Some((name, result)) if result.starts_with("ignored") => {
                 self.skipped.push(name.to_owned())
             }
-            // Output of a child process can displace the result. A failure still shows in the harness's total.
+            // Output of a child process can displace the result.
+            // A failure still shows in the harness's total.
             Some((name, _)) => self.successes.push(name.to_owned()),
             None => {}
         }

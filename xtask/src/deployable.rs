@@ -20,8 +20,9 @@ pub(crate) fn path() -> Result<PathBuf> {
 
 /// Builds the binary, and returns the output of its `cards --json`.
 pub(crate) fn build() -> Result<Value> {
-    // Dependencies get the same features as in the test build, so that only app-bootstrap is compiled twice: the same
-    // packages are selected, and `--examples` brings in the dev-dependencies.
+    // Dependencies get the same features as in the test build, so that only app-bootstrap is
+    // compiled twice: the same packages are selected, and `--examples` brings in the
+    // dev-dependencies.
     let mut build = cargo();
     build.args(["build", "--locked", "--no-default-features"]).args(nextest::WORKSPACE).args([
         "--bin",

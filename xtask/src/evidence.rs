@@ -1,7 +1,8 @@
-//! Checks a test run against the cards' required scenarios, and turns its result into a release stamp.
+//! Checks a test run against the cards' required scenarios, and turns its result into a release
+//! stamp.
 //!
-//! Invariant: a result file exists only for a run in which every required scenario ran and nothing failed. It yields a
-//! stamp only for the unmodified commit that was tested.
+//! Invariant: a result file exists only for a run in which every required scenario ran and nothing
+//! failed. It yields a stamp only for the unmodified commit that was tested.
 
 use std::path::Path;
 use std::process::Command;
@@ -74,7 +75,8 @@ impl Check {
     }
 }
 
-/// Lists this checkout's versions as the qualified ones. With `run_tests`, keeps them only if the Rust tests pass.
+/// Lists this checkout's versions as the qualified ones.
+/// With `run_tests`, keeps them only if the Rust tests pass.
 pub(crate) fn record(run_tests: bool) -> Result<bool> {
     let previous = std::fs::read_to_string(root().join(QUALIFIED))
         .with_context(|| format!("read {QUALIFIED}"))?;
@@ -153,7 +155,8 @@ fn verify<'c>(cards: &'c Value, count: &Count) -> Result<Vec<&'c str>> {
     Ok(scenarios)
 }
 
-/// How often a scenario, `FILE::TEST`, is among these test names. A shared suite runs once for each implementation.
+/// How often a scenario, `FILE::TEST`, is among these test names.
+/// A shared suite runs once for each implementation.
 fn times(scenario: &str, tests: &[String]) -> usize {
     let Some((file, test)) = scenario.split_once(".rs::") else {
         return 0;

@@ -1,6 +1,7 @@
 //! Services, tests and checks: `cargo xtask …`.
 //!
-//! Invariant: every command exits with 0 on success, and otherwise prints the error and exits with another code.
+//! Invariant: every command exits with 0 on success, and otherwise prints the error and exits with
+//! another code.
 #![forbid(unsafe_code)]
 
 mod admin;
@@ -62,13 +63,15 @@ enum Task {
     Check,
     /// Install missing test tools, then run the tests on a real PostgreSQL and Kafka.
     Test {
-        /// Add the slower tests, lints, clients, browser tests and compatibility checks, as CI does.
+        /// Add the slower tests, lints, clients, browser tests and compatibility checks, as CI
+        /// does.
         #[arg(long, conflicts_with = "suite")]
         all: bool,
         /// Run the release tier instead: soaks, older releases, benchmarks and the version matrix.
         #[arg(long, conflicts_with_all = ["all", "suite"])]
         release_tier: bool,
-        /// Run only the release tier's extended part: the tests that are too slow for CI, and the cards' scenarios.
+        /// Run only the release tier's extended part: the tests that are too slow for CI, and the
+        /// cards' scenarios.
         #[arg(long, requires = "release_tier")]
         extended: bool,
         /// Run only the Rust tests of this package; may be repeated.
@@ -80,7 +83,8 @@ enum Task {
         /// Run only this suite; may be repeated.
         #[arg(long, conflicts_with_all = ["package", "binary", "filter"])]
         suite: Vec<Suite>,
-        /// Run only the Rust tests whose name contains this. The slowest ones also need --release-tier.
+        /// Run only the Rust tests whose name contains this.
+        /// The slowest ones also need --release-tier.
         filter: Option<String>,
     },
     /// Show a component working. This builds it, and installs and starts any server that it needs.
@@ -107,11 +111,13 @@ enum Task {
     },
     /// Build the packages of a release in target/dist, then install and run each one.
     Dist {
-        /// Package this binary instead of building a stamped one. Skips the advisories and `cargo install`.
+        /// Package this binary instead of building a stamped one.
+        /// Skips the advisories and `cargo install`.
         #[arg(long)]
         binary: Option<PathBuf>,
     },
-    /// Qualify this checkout's card, envelope schema and client versions by running the Rust tests of CI and the extended tier.
+    /// Qualify this checkout's card, envelope schema and client versions by running the Rust tests
+    /// of CI and the extended tier.
     Evidence {
         /// Only update config/messaging/evidence.json, and leave the tests to CI.
         #[arg(long)]
@@ -130,7 +136,8 @@ enum Task {
         /// The random seed of the fault schedule.
         #[arg(long, default_value_t = 1)]
         seed: u64,
-        /// Run the administration test instead: restores, clones, topic changes and operator actions.
+        /// Run the administration test instead: restores, clones, topic changes and operator
+        /// actions.
         #[arg(long, conflicts_with = "minutes")]
         admin: bool,
         #[command(flatten)]
@@ -146,7 +153,8 @@ enum Action {
     Down,
     /// Print whether the servers are running, and exit with an error if not.
     Status,
-    /// Print the shell command that sets the variables for the other languages' tests: eval "$(cargo xtask services env)".
+    /// Print the shell command that sets the variables for the other languages' tests: eval
+    /// "$(cargo xtask services env)".
     Env,
     /// The background process that `up` starts.
     #[command(hide = true)]

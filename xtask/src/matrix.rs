@@ -1,6 +1,7 @@
 //! `cargo xtask matrix`: the store and broker suites on every supported server version.
 //!
-//! Invariant: each leg starts its own servers, so it never reports on a version that it did not run.
+//! Invariant: each leg starts its own servers, so it never reports on a version that it did not
+//! run.
 
 use anyhow::Result;
 use clap::builder::PossibleValuesParser;

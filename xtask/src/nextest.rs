@@ -1,7 +1,8 @@
 //! The one build of the Rust tests, and nextest runs on it.
 //!
-//! Invariant: every command selects the same packages and features, and narrows a run only by targets and filters.
-//! Selecting packages would change the dependencies' features and compile them again.
+//! Invariant: every command selects the same packages and features, and narrows a run only by
+//! targets and filters. Selecting packages would change the dependencies' features and compile them
+//! again.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -12,7 +13,8 @@ use serde_json::Value;
 use crate::tiers::{self, Tier};
 use crate::{cargo, deployable, root};
 
-/// The packages of the build. xtask is apart, because its `containers` feature has many dependencies.
+/// The packages of the build. xtask is apart, because its `containers` feature has many
+/// dependencies.
 pub(crate) const WORKSPACE: [&str; 3] = ["--workspace", "--exclude", "xtask"];
 
 /// Makes the binary's NATS tests run on the oldest supported server too.

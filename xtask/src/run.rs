@@ -30,7 +30,8 @@ pub(crate) fn check() -> Result<bool> {
     Ok(report.finish())
 }
 
-/// Runs the static suites up to their first failure, and then the others on services that are found or started once.
+/// Runs the static suites up to their first failure, and then the others on services that are found
+/// or started once.
 pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> {
     let mut report = Report::default();
     let tools = suites.iter().filter_map(|suite| suite.extra_tools());

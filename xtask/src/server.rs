@@ -1,7 +1,7 @@
 //! Servers of this machine, run by the programs in `xtask/services`.
 //!
-//! Invariant: a server exits with the process that started it, even after a kill, because its script watches its standard
-//! input. No process is found by name or stopped by a stored id.
+//! Invariant: a server exits with the process that started it, even after a kill, because its
+//! script watches its standard input. No process is found by name or stopped by a stored id.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,8 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts `xtask/services/NAME.sh` on a folder of its own, with additional environment variables.
+    /// Starts `xtask/services/NAME.sh` on a folder of its own, with additional environment
+    /// variables.
     pub(crate) fn spawn(
         name: &'static str,
         port: u16,
@@ -99,7 +100,8 @@ pub(crate) fn pause() {
     std::thread::sleep(Duration::from_millis(100));
 }
 
-/// Removes the data of killed runs. Errors are ignored, because a folder may belong to another user.
+/// Removes the data of killed runs.
+/// Errors are ignored, because a folder may belong to another user.
 fn remove_stale_folders() {
     for entry in std::fs::read_dir(DATA_ROOT).into_iter().flatten().flatten() {
         let name = entry.file_name();

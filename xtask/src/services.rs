@@ -1,8 +1,9 @@
 //! The PostgreSQL and the Kafka that tests run on, and `cargo xtask services`.
 //!
-//! A run uses the servers named in the environment, or else those of `services up`, or else starts its own: local
-//! processes, or containers if `COUNTERSIGN_TEST_SERVICES` selects them. The servers of `services up` belong to a
-//! background process, which holds a lock while it lives and exits when the file `env` is deleted.
+//! A run uses the servers named in the environment, or else those of `services up`, or else starts
+//! its own: local processes, or containers if `COUNTERSIGN_TEST_SERVICES` selects them. The servers
+//! of `services up` belong to a background process, which holds a lock while it lives and exits
+//! when the file `env` is deleted.
 //!
 //! Invariant: a run stops the servers that it started, and no others.
 
@@ -62,7 +63,8 @@ impl Services {
         Self::start()
     }
 
-    /// The services that the environment names, or new ones. Those that are up have settings for tests.
+    /// The services that the environment names, or new ones.
+    /// Those that are up have settings for tests.
     pub(crate) fn for_benchmark() -> Result<Self> {
         if std::env::var_os(POSTGRES_URL).is_none() && !wants_containers()? {
             return Self::processes(&[BENCHMARK]);
@@ -104,7 +106,8 @@ impl Services {
         Err(error).context("start xtask with its `containers` feature")
     }
 
-    /// Starts local servers of these versions. Tests that start their own servers get the same versions.
+    /// Starts local servers of these versions.
+    /// Tests that start their own servers get the same versions.
     pub(crate) fn with_versions(postgres: &str, kafka: &str) -> Result<Self> {
         Self::processes(&[(POSTGRES_VERSION, postgres), (KAFKA_VERSION, kafka)])
     }
@@ -161,7 +164,8 @@ impl Services {
     }
 }
 
-/// Running services and containers may have another version than the requested one, so they are not used then.
+/// Running services and containers may have another version than the requested one, so they are not
+/// used then.
 fn version_is_requested() -> bool {
     [POSTGRES_VERSION, KAFKA_VERSION].iter().any(|name| std::env::var_os(name).is_some())
 }

@@ -1,6 +1,7 @@
 //! One command of a run, and the count of its tests.
 //!
-//! Invariants: a step that could not run, timed out or selected no test counts as failed. Its processes end with it.
+//! Invariants: a step that could not run, timed out or selected no test counts as failed.
+//! Its processes end with it.
 
 use std::io::{BufRead as _, BufReader, PipeReader};
 use std::os::unix::process::CommandExt as _;
@@ -18,8 +19,9 @@ const DEFAULT_LIMIT: Duration = Duration::from_mins(30);
 /// The deadline of a step that may build the workspace, or that runs a whole tier.
 pub(crate) const LONG_LIMIT: Duration = Duration::from_mins(75);
 
-/// Leads a step's process group, and ends it when its input closes. That also happens when xtask is interrupted or
-/// killed. nextest needs the pause to stop its tests, which have groups of their own.
+/// Leads a step's process group, and ends it when its input closes. That also happens when xtask is
+/// interrupted or killed. nextest needs the pause to stop its tests, which have groups of their
+/// own.
 const GROUP_LEADER: &str = "trap '' TERM; read -r _; kill -TERM 0; sleep 15; kill -KILL 0";
 
 /// A command that passes or fails.

@@ -51,11 +51,14 @@ pub(crate) enum Suite {
     Deployment,
     /// The operator API, with requests generated from its OpenAPI description.
     Api,
-    /// The tests that are too slow for CI, the cards' required scenarios, and the stored data of every release.
+    /// The tests that are too slow for CI, the cards' required scenarios, and the stored data of
+    /// every release.
     Extended,
-    /// Soak tests, older releases and their client suites, and the NATS tests on every server version.
+    /// Soak tests, older releases and their client suites, and the NATS tests on every server
+    /// version.
     Releases,
-    /// The type generators of the recipes page, and a copy of the orders example outside the workspace.
+    /// The type generators of the recipes page, and a copy of the orders example outside the
+    /// workspace.
     Recipes,
     /// Lints with feature sets that need a build of their own.
     Features,
@@ -104,7 +107,8 @@ impl Suite {
         }
     }
 
-    /// Whether it has the machine to itself. These suites also replace the binaries that the others run.
+    /// Whether it has the machine to itself.
+    /// These suites also replace the binaries that the others run.
     pub(crate) fn runs_alone(self) -> bool {
         matches!(self, Self::Rust | Self::Doctests) || Tier::Release.includes(self.tier())
     }
@@ -144,7 +148,8 @@ impl Suite {
         Ok(match self {
             Self::Format => vec![step("format", cargo(), "fmt --all --check")],
             Self::Clippy => {
-                // The same packages as in the test build, whose macros and build scripts are then reused.
+                // The same packages as in the test build, whose macros and build scripts are then
+                // reused.
                 let all = nextest::on_build("clippy");
                 vec![
                     step("clippy", all, "--all-targets --keep-going -- -D warnings"),
@@ -157,7 +162,8 @@ impl Suite {
             }
             Self::Features => {
                 let deployed = "clippy -p app-bootstrap --no-default-features -- -D warnings";
-                // Every workspace build enables the adapters' optional features, which a library's user does not get.
+                // Every workspace build enables the adapters' optional features, which a library's
+                // user does not get.
                 let libraries = "check -p countersign-operations -p outbound-journal";
                 let containers = "clippy -p xtask --all-features -- -D warnings";
                 vec![
@@ -169,7 +175,8 @@ impl Suite {
             Self::Rustdoc => {
                 let mut command = nextest::on_build("doc");
                 command.env("RUSTDOCFLAGS", "-D warnings");
-                // `--examples` brings in the dev-dependencies' features, so the dependencies that clippy checked are reused.
+                // `--examples` brings in the dev-dependencies' features, so the dependencies that
+                // clippy checked are reused.
                 let arguments = "--no-deps --lib --examples --keep-going";
                 vec![step("rustdoc", command, arguments)]
             }
@@ -263,7 +270,8 @@ impl Suite {
     }
 }
 
-/// The extended tier's Rust tests, the tests that `scenarios` selects, and CI's compatibility checks on every release.
+/// The extended tier's Rust tests, the tests that `scenarios` selects, and CI's compatibility
+/// checks on every release.
 pub(crate) fn extended_rust_tests(scenarios: &str) -> Result<Step> {
     let extended = Tier::Extended.filterset();
     let ci = Tier::Ci.filterset();
@@ -372,7 +380,8 @@ const EXTENDED_BLOCK: &str = "<!-- extended -->";
 /// Pages with a line `<!-- run -->`: their `sh` blocks run as one script, in a new folder, with
 /// `countersign` on the path and `$COUNTERSIGN_SOURCE` for this workspace.
 ///
-/// CI leaves out a block that follows a line `<!-- extended -->`. The extended tier runs those pages whole.
+/// CI leaves out a block that follows a line `<!-- extended -->`.
+/// The extended tier runs those pages whole.
 fn pages(tier: Tier) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
     for page in entries("docs/guides")? {

@@ -1,7 +1,8 @@
-//! Assigns the Rust tests to tiers: by rule, and by their measured times in `.config/slow-tests.txt`.
+//! Assigns the Rust tests to tiers: by rule, and by their measured times in
+//! `.config/slow-tests.txt`.
 //!
-//! Invariant: CI and the release tier together run every test except those of Citus. CI includes the default tier, and
-//! the release tier includes the extended one.
+//! Invariant: CI and the release tier together run every test except those of Citus. CI includes
+//! the default tier, and the release tier includes the extended one.
 
 use std::collections::BTreeMap;
 
@@ -68,7 +69,8 @@ fn entries(list: &str) -> impl Iterator<Item = Vec<&str>> {
     lines.map(|line| line.split_whitespace().collect())
 }
 
-/// Finds ignored tests, empty binaries and outdated entries of the slow tests in nextest's list of all binaries.
+/// Finds ignored tests, empty binaries and outdated entries of the slow tests in nextest's list of
+/// all binaries.
 pub(crate) fn problems(binaries: &[Value]) -> Vec<String> {
     problems_with(SLOW_TESTS, binaries)
 }

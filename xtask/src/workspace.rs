@@ -15,8 +15,8 @@ pub(crate) fn state(name: &str) -> PathBuf {
     root().join("target/services").join(name)
 }
 
-/// A cargo command without the package variables that `cargo run` set for xtask. They would make some build scripts run
-/// again.
+/// A cargo command without the package variables that `cargo run` set for xtask.
+/// They would make some build scripts run again.
 pub(crate) fn cargo() -> Command {
     let mut command = Command::new("cargo");
     command.env("PATH", setup::path());

@@ -1,7 +1,7 @@
 //! Checks the workspace's dependencies against `config/architecture/modules.json` and `deny.toml`.
 //!
-//! Invariant: a crate's folder determines its layer. `modules.json` lists exactly the existing dependencies, and cannot
-//! allow one that the layers forbid.
+//! Invariant: a crate's folder determines its layer. `modules.json` lists exactly the existing
+//! dependencies, and cannot allow one that the layers forbid.
 #![forbid(unsafe_code)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,8 +10,9 @@ use std::process::{Command, Stdio};
 
 use serde::Deserialize;
 
-/// Production code depends only on crates of a lower rank. So an adapter never uses another adapter, and suites and tools
-/// are used only by tests. The first prefix that matches a crate's folder applies.
+/// Production code depends only on crates of a lower rank. So an adapter never uses another
+/// adapter, and suites and tools are used only by tests. The first prefix that matches a crate's
+/// folder applies.
 const RANKS: [(&str, u8); 19] = [
     ("application-core/conformance", 10),
     ("shared-contract/clients/rust", 5),
@@ -38,7 +39,8 @@ const RANKS: [(&str, u8); 19] = [
 /// The highest rank of crates that may depend on no async runtime or driver.
 const CORE: u8 = 1;
 const NOT_IN_THE_CORE: [&str; 3] = ["serde_json", "tokio", "tracing"];
-/// The core crates that may use `serde_json`: one parses JSON, and the other records operator actions in it.
+/// The core crates that may use `serde_json`: one parses JSON, and the other records operator
+/// actions in it.
 const MAY_USE_JSON: [&str; 2] = ["shared-contract", "application-core"];
 
 type Names = BTreeSet<String>;

@@ -1,5 +1,6 @@
-//! Checks Cargo features. The README's demo and its test command must enable the same ones in their dependencies, so
-//! that those compile only once, and the demo must not enable the tests' `qualification` feature.
+//! Checks Cargo features. The README's demo and its test command must enable the same ones in their
+//! dependencies, so that those compile only once, and the demo must not enable the tests'
+//! `qualification` feature.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,6 +1,8 @@
-//! Checks the links between Markdown files, and the page paths that source and configuration files mention.
+//! Checks the links between Markdown files, and the page paths that source and configuration files
+//! mention.
 //!
-//! Only files tracked by Git count as targets, so a link that passes here also works in a fresh clone.
+//! Only files tracked by Git count as targets, so a link that passes here also works in a fresh
+//! clone.
 #![forbid(unsafe_code)]
 
 use anyhow::{Context as _, Result, ensure};
@@ -96,7 +98,8 @@ fn is_frozen(path: &str) -> bool {
             .any(is_numbered)
 }
 
-/// The path from the root that `link` denotes in the file `from`; `None` if it leaves the repository.
+/// The path from the root that `link` denotes in the file `from`; `None` if it leaves the
+/// repository.
 fn resolve(from: &str, link: &str) -> Option<String> {
     let mut parts: Vec<_> = from.split('/').collect();
     if link.starts_with('/') {
@@ -126,7 +129,8 @@ fn relative_links(markdown: &str) -> Vec<(usize, String)> {
     links.filter(|(_, url)| !url.contains(':')).collect()
 }
 
-/// GitHub's anchor for each heading: lower case, no punctuation, hyphens for spaces, and a counter on repeats.
+/// GitHub's anchor for each heading: lower case, no punctuation, hyphens for spaces, and a counter
+/// on repeats.
 fn anchors(markdown: &str) -> BTreeSet<String> {
     let mut anchors = BTreeSet::new();
     let mut heading = String::new();
@@ -149,8 +153,9 @@ fn anchors(markdown: &str) -> BTreeSet<String> {
     anchors
 }
 
-/// Markdown paths under `docs/` and `runbooks/`, with any fragment and their byte offsets. Templates such as
-/// `runbooks/{code}.md`, the placeholder `runbooks/CODE.md` and paths inside URLs are ignored.
+/// Markdown paths under `docs/` and `runbooks/`, with any fragment and their byte offsets.
+/// Templates such as `runbooks/{code}.md`, the placeholder `runbooks/CODE.md` and paths inside URLs
+/// are ignored.
 fn mentioned_pages(text: &str) -> Vec<(usize, &str)> {
     let in_path = |c: char| c.is_ascii_alphanumeric() || "-_./#".contains(c);
     let starts = text.match_indices("docs/").chain(text.match_indices("runbooks/"));

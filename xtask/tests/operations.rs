@@ -1,6 +1,7 @@
 //! Checks that the codes and metrics in the source agree with the runbooks, alerts and dashboard.
 //!
-//! Invariant: every code has a runbook, every runbook has a code, and alerts use only metrics that exist.
+//! Invariant: every code has a runbook, every runbook has a code, and alerts use only metrics that
+//! exist.
 #![forbid(unsafe_code)]
 
 use domain_core::failure::{FailureClass, THROTTLED};
@@ -177,7 +178,8 @@ fn without_logging(source: &str) -> String {
     lines.collect()
 }
 
-/// The test above gives every code a rule. Most rules watch findings, so a code that is only logged would never fire one.
+/// The test above gives every code a rule.
+/// Most rules watch findings, so a code that is only logged would never fire one.
 #[test]
 fn every_ticket_and_page_can_fire_a_rule() {
     // A process exits when a task fails, and a job stalls if its statement keeps being refused.

@@ -1,10 +1,12 @@
-//! Checks that every test named in a case registry (a `*-cases.md` page that maps required cases to tests) or a card
-//! (a capability and its required tests) exists, and that a card claims only server or driver versions that are tested.
+//! Checks that every test named in a case registry (a `*-cases.md` page that maps required cases to
+//! tests) or a card (a capability and its required tests) exists, and that a card claims only
+//! server or driver versions that are tested.
 #![forbid(unsafe_code)]
 
 use std::path::Path;
 
-/// Whether a file has this test: a function under a test attribute, or a case of a shared suite that is in its list.
+/// Whether a file has this test: a function under a test attribute, or a case of a shared suite
+/// that is in its list.
 fn has_test(file: &Path, name: &str) -> bool {
     let Ok(text) = std::fs::read_to_string(file) else {
         return false;

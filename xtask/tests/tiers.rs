@@ -1,5 +1,6 @@
-//! Finds tests that no tier (group of suites) of `cargo xtask test` would run: those in a target with `test = false`,
-//! and `test.sh` scripts that no suite names. That command itself checks the Rust tests that are compiled.
+//! Finds tests that no tier (group of suites) of `cargo xtask test` would run: those in a target
+//! with `test = false`, and `test.sh` scripts that no suite names. That command itself checks the
+//! Rust tests that are compiled.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,6 +1,8 @@
-//! Lists the files of `migrations/` for `src/migrate/source.rs`, so that adding a file is enough to add a migration.
+//! Lists the files of `migrations/` for `src/migrate/source.rs`, so that adding a file is enough to
+//! add a migration.
 //!
-//! Invariant: versioned migrations are numbered from 1 without gaps or duplicates, or the build fails.
+//! Invariant: versioned migrations are numbered from 1 without gaps or duplicates, or the build
+//! fails.
 
 use std::error::Error;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Event search on a large outbox, and the cost of its index to writers. `--events N` sets the size.
+//! Event search on a large outbox, and the cost of its index to writers.
+//! `--events N` sets the size.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
@@ -119,8 +120,9 @@ async fn search(credentials: &str, events: i64, requests: i64, report: &mut Repo
     }
 }
 
-/// Appends in turns, one event per transaction, and indexes each turn's events afterwards. The index does no work in a
-/// writer's transaction, so running it in series is its worst case: a server with no idle processor.
+/// Appends in turns, one event per transaction, and indexes each turn's events afterwards. The
+/// index does no work in a writer's transaction, so running it in series is its worst case: a
+/// server with no idle processor.
 async fn append(app: &TestApp, turns: u32, appends: u32, report: &mut Report) {
     let mut database = app.connect().await;
     // Waiting for the disk would hide the index's share.

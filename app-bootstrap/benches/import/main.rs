@@ -1,5 +1,6 @@
-//! The import of legacy rows: a polled table through `adopt apply`, and layout 1 through `migrate`. Each runs at two
-//! sizes, to show that memory does not grow with the table. `--rows N` sets the larger size.
+//! The import of legacy rows: a polled table through `adopt apply`, and layout 1 through `migrate`.
+//! Each runs at two sizes, to show that memory does not grow with the table. `--rows N` sets the
+//! larger size.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
@@ -16,7 +17,8 @@ use testkit::service::app;
 struct Cost {
     seconds: f64,
     command_memory: f64,
-    /// The most private memory of any of the database's backends; zero unless the server runs on this machine.
+    /// The most private memory of any of the database's backends; zero unless the server runs on
+    /// this machine.
     backend_memory: f64,
     slowest_insert: Duration,
 }
@@ -60,7 +62,8 @@ async fn main() {
     report.write("import");
 }
 
-/// Rows of 300 bytes for 10,000 keys: the newest tenth pending, the rest published. An application keeps inserting.
+/// Rows of 300 bytes for 10,000 keys: the newest tenth pending, the rest published.
+/// An application keeps inserting.
 async fn polled(app: &TestApp, rows: u32) -> Cost {
     let (mut database, topic) = (app.connect().await, format!("{}.polled", app.topic));
     app.create_topic(&topic, PARTITIONS).await;
@@ -90,7 +93,8 @@ async fn layout1(app: &TestApp, rows: u32) -> Cost {
     measure(app, "migrate", None, rows).await
 }
 
-/// Runs a command to its end. Every 50 ms it samples memory and, if there is one, times an application's insert.
+/// Runs a command to its end.
+/// Every 50 ms it samples memory and, if there is one, times an application's insert.
 async fn measure(app: &TestApp, arguments: &str, insert: Option<&str>, rows: u32) -> Cost {
     let (mut database, mut cost) = (app.connect().await, Cost::default());
     let started = Instant::now();
@@ -99,7 +103,8 @@ async fn measure(app: &TestApp, arguments: &str, insert: Option<&str>, rows: u32
     let status = within(Duration::from_hours(2), arguments, async || {
         let peak = memory(child.id().cast_signed(), "countersign", "VmHWM:");
         cost.command_memory = cost.command_memory.max(peak);
-        // Autovacuum workers are left out: ANALYZE and VACUUM take memory by the server's settings, whatever wrote the rows.
+        // Autovacuum workers are left out: ANALYZE and VACUUM take memory by the server's settings,
+        // whatever wrote the rows.
         let backends = "SELECT pid FROM pg_stat_activity \
                          WHERE datname = current_database() \
                          AND backend_type = 'client backend' AND pid <> pg_backend_pid()";

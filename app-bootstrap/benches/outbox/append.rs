@@ -1,7 +1,7 @@
 //! The cost of an append to its business transaction.
 //!
-//! Invariant: each variant runs BEGIN, one business INSERT, the event and COMMIT over plain `sqlx`. The variants
-//! alternate, so that background load affects them equally.
+//! Invariant: each variant runs BEGIN, one business INSERT, the event and COMMIT over plain `sqlx`.
+//! The variants alternate, so that background load affects them equally.
 
 use crate::setup::{BenchOutbox, PAYLOAD};
 use sqlx::{Connection as _, PgConnection};

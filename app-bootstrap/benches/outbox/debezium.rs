@@ -1,8 +1,9 @@
-//! Debezium with its outbox router under Kafka Connect, on the five-column table that its users have.
+//! Debezium with its outbox router under Kafka Connect, on the five-column table that its users
+//! have.
 //!
-//! Invariant: documents of the same size on the same server and broker, with settings for throughput. A
-//! first backlog warms the worker up; a second one is inserted while the connector is stopped, and timed
-//! by the topic's end offsets once the connector resumes.
+//! Invariant: documents of the same size on the same server and broker, with settings for
+//! throughput. A first backlog warms the worker up; a second one is inserted while the connector is
+//! stopped, and timed by the topic's end offsets once the connector resumes.
 
 use crate::setup::{
     BenchDatabase, LOOK_EVERY, Load, ROUTER_TABLE, Topic, Topology, resident_mib, settle, until,
@@ -131,7 +132,8 @@ impl Worker {
         .await;
     }
 
-    /// The state of the connector, or of its task when that failed. A new one has none for a moment.
+    /// The state of the connector, or of its task when that failed.
+    /// A new one has none for a moment.
     async fn state(&self, path: &str) -> String {
         let status = self.request("GET", &format!("{path}/status"), "").await;
         let status: Value = serde_json::from_str(&status).unwrap_or_default();

@@ -17,8 +17,9 @@ pub(crate) async fn measure(bench: &BenchOutbox, load: Load) -> Drained {
     let mut relay = bench.command(&["serve"]).spawn().expect("started");
     until("a first record", Duration::from_millis(1), async || bench.topic.records() > 0).await;
     let (began, early) = (Instant::now(), bench.topic.records());
-    // Polls the broker first, because polling for pending rows would load the database. Each poll costs the broker a
-    // request per partition, so both the relay and Debezium are polled infrequently.
+    // Polls the broker first, because polling for pending rows would load the database. Each poll
+    // costs the broker a request per partition, so both the relay and Debezium are polled
+    // infrequently.
     let all = u64::from(load.events);
     until("every record", LOOK_EVERY, async || bench.topic.records() >= all).await;
     until("every event recorded", Duration::from_millis(5), async || {

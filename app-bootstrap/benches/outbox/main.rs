@@ -1,8 +1,9 @@
-//! Append cost and drain rate on real PostgreSQL and Kafka. The same run measures a bare producer and, if a Connect
-//! worker is given, Debezium with its outbox router.
+//! Append cost and drain rate on real PostgreSQL and Kafka. The same run measures a bare producer
+//! and, if a Connect worker is given, Debezium with its outbox router.
 //!
-//! Invariant: the relay runs as it does for users, as the `countersign` binary with a short profile. Each ratio is
-//! reported with its baseline, and no figure fails the run. `cargo xtask bench outbox` starts the services.
+//! Invariant: the relay runs as it does for users, as the `countersign` binary with a short
+//! profile. Each ratio is reported with its baseline, and no figure fails the run.
+//! `cargo xtask bench outbox` starts the services.
 #![forbid(unsafe_code)]
 
 mod append;
@@ -195,8 +196,8 @@ async fn appends(sizes: &Sizes, writers: usize, report: &mut Report) {
     }
 }
 
-/// Drains the same events with the relay, the bare producer and Debezium. Returns the relay's memory relative to
-/// Debezium's.
+/// Drains the same events with the relay, the bare producer and Debezium. Returns the relay's
+/// memory relative to Debezium's.
 async fn drains(sizes: &Sizes, scopes: u32, report: &mut Report) -> Option<f64> {
     let load = Load { events: sizes.events, scopes };
     let bench = BenchOutbox::create().await;
@@ -221,9 +222,10 @@ async fn drains(sizes: &Sizes, scopes: u32, report: &mut Report) -> Option<f64> 
     Some(drained.resident_mib / peer.resident_mib)
 }
 
-/// Measures drain, latency and appends: undisturbed, and with an old snapshot, an open writer or large tables. Each
-/// measurement sees the dead rows of the earlier ones. The worst open writer is older than the backlog, because the
-/// `outbox_waiting` partition whose truncation it prevents has filled up while no relay ran.
+/// Measures drain, latency and appends: undisturbed, and with an old snapshot, an open writer or
+/// large tables. Each measurement sees the dead rows of the earlier ones. The worst open writer is
+/// older than the backlog, because the `outbox_waiting` partition whose truncation it prevents has
+/// filled up while no relay ran.
 async fn adverse_conditions(sizes: &Sizes, report: &mut Report) {
     const SNAPSHOT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM pg_class";
     const WRITER: &str =

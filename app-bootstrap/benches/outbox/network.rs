@@ -6,7 +6,8 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Forwards connections to `server` until the process ends, and adds half of `round_trip` in each direction.
+/// Forwards connections to `server` until the process ends, and adds half of `round_trip` in each
+/// direction.
 pub(crate) fn delayed(server: String, round_trip: Duration) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("an address");

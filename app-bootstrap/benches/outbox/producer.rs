@@ -1,10 +1,10 @@
 //! A bare producer: the same client library, broker, keys, bytes and partitions, and nothing else.
 //!
-//! A bare copy streams the table's rows into the same producer, without validating or recording them. That is the minimum
-//! work of any relay.
+//! A bare copy streams the table's rows into the same producer, without validating or recording
+//! them. That is the minimum work of any relay.
 //!
-//! Invariant: acknowledged by all replicas and idempotent, with settings for throughput; every record is
-//! acknowledged before the clock stops.
+//! Invariant: acknowledged by all replicas and idempotent, with settings for throughput; every
+//! record is acknowledged before the clock stops.
 
 use crate::setup::{BenchOutbox, Topic, bootstrap, settle};
 use futures_util::StreamExt as _;
@@ -66,7 +66,8 @@ fn send(topic: &str, records: impl Iterator<Item = Record>) -> (u64, Duration) {
         settings.set(key, value);
     }
     let producer: ThreadedProducer<DefaultProducerContext> = settings.create().expect("a producer");
-    // A flush would poll only ten times a second. The client's own timeout bounds each delivery report.
+    // A flush would poll only ten times a second.
+    // The client's own timeout bounds each delivery report.
     let answered = || {
         while producer.in_flight_count() > 0 {
             std::thread::park_timeout(Duration::from_millis(1));
@@ -74,7 +75,8 @@ fn send(topic: &str, records: impl Iterator<Item = Record>) -> (u64, Duration) {
     };
     let (mut total, mut began) = (0, Instant::now());
     for (key, value, id, partition) in records {
-        // Like a drain, it counts from the first record in the topic: a new producer waits half a second for that.
+        // Like a drain, it counts from the first record in the topic: a new producer waits half a
+        // second for that.
         if total == 1 {
             answered();
             began = Instant::now();

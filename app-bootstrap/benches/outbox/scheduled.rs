@@ -1,6 +1,7 @@
 //! How late scheduled events reach a consumer, and how a burst of them delays ordinary events.
 //!
-//! An event's id is `KIND-DUE-NUMBER`, with the time in Unix milliseconds. The database must run on this machine's clock.
+//! An event's id is `KIND-DUE-NUMBER`, with the time in Unix milliseconds.
+//! The database must run on this machine's clock.
 
 use crate::latency::watch;
 use crate::report::Report;

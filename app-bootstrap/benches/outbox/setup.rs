@@ -61,7 +61,8 @@ sensitivity = "internal"
 pub(crate) const ROUTER_TABLE: &str = "CREATE TABLE outbox (id uuid PRIMARY KEY, aggregatetype varchar(255) NOT NULL, \
      aggregateid varchar(255) NOT NULL, type varchar(255) NOT NULL, payload text NOT NULL)";
 
-/// A topic's size, and the distance between its publisher and the database. Writers always connect directly.
+/// A topic's size, and the distance between its publisher and the database.
+/// Writers always connect directly.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Topology {
     pub(crate) partitions: i32,
@@ -343,8 +344,8 @@ impl BenchOutbox {
             .await;
     }
 
-    /// Adds old delivered events: copies of one event, each with its own key. Ids and sequences ascend, like generated
-    /// ones.
+    /// Adds old delivered events: copies of one event, each with its own key.
+    /// Ids and sequences ascend, like generated ones.
     pub(crate) async fn add_recorded(&self, events: u32) {
         if events == 0 {
             return;
@@ -379,7 +380,8 @@ impl BenchOutbox {
         self.database.run("VACUUM ANALYZE".to_owned()).await;
     }
 
-    /// Indexes the stored events and writes them to disk, which would otherwise compete with the measured load.
+    /// Indexes the stored events and writes them to disk, which would otherwise compete with the
+    /// measured load.
     pub(crate) async fn finish_background_work(&self) {
         let mut connection = self.database.connect().await;
         let step = || sqlx::query_scalar::<_, bool>("SELECT countersign.index_history(100)");

@@ -20,7 +20,8 @@ use std::sync::Arc;
 pub(crate) struct JetStreamBroker(Arc<JetStream>);
 
 impl JetStreamBroker {
-    /// Checks the streams once. Unavailable servers are not an error, because the client reconnects.
+    /// Checks the streams once. Unavailable servers are not an error, because the client
+    /// reconnects.
     pub(crate) async fn start(profile: &Profile, connection: Connection, stores: &Stores) -> Self {
         let bindings = profile.stream_bindings();
         let store = stores.relay.clone();
@@ -70,7 +71,8 @@ pub(crate) async fn connect(profile: &Profile) -> anyhow::Result<Connection> {
     Ok(Connection::open_in_background(&profile.nats_connection()?).await?)
 }
 
-/// Checks the profile's streams once. Unlike a background connection, this one reports why a TLS handshake fails.
+/// Checks the profile's streams once.
+/// Unlike a background connection, this one reports why a TLS handshake fails.
 pub(crate) async fn probe(profile: &Profile) -> anyhow::Result<(Probe, Connection)> {
     let connection = Connection::open(&profile.nats_connection()?).await?;
     Ok((Probe::run(&connection, &profile.stream_bindings()).await, connection))

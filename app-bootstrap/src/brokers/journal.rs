@@ -1,7 +1,8 @@
 //! The embedded journal as the broker of `countersign dev`.
 //!
-//! A journal record holds at most [`MAX_ENVELOPE_BYTES`], so a larger envelope is split into consecutive records that
-//! start with [`FIRST`], [`MIDDLE`] or [`LAST`]. An envelope itself starts with `{`.
+//! A journal record holds at most [`MAX_ENVELOPE_BYTES`], so a larger envelope is split into
+//! consecutive records that start with [`FIRST`], [`MIDDLE`] or [`LAST`]. An envelope itself starts
+//! with `{`.
 //!
 //! Invariant: an event is acknowledged, printed and read only when its last record is on disk.
 
@@ -40,9 +41,9 @@ pub(crate) struct EnvelopeReader {
     partial: Vec<u8>,
 }
 
-/// Opens a broker's journal. A process that was killed while writing may have left an incomplete record. It was never
-/// acknowledged, so it is dropped and the outbox sends its event again. A file that was truncated later looks the same,
-/// so the original is kept.
+/// Opens a broker's journal. A process that was killed while writing may have left an incomplete
+/// record. It was never acknowledged, so it is dropped and the outbox sends its event again. A file
+/// that was truncated later looks the same, so the original is kept.
 pub(crate) fn open(path: &Path) -> anyhow::Result<JournalBroker> {
     let torn = match JournalBroker::open(path) {
         Err(OpenError::History { source: ReadError::Rejected(torn), .. })
@@ -124,14 +125,16 @@ impl Broker for DevJournal {
                 listener(&event.envelope);
             }
             if let Some(last) = events[..offsets.len()].last() {
-                // An error is ignored: the relay reports an outage, and the next batch records a later position.
+                // An error is ignored: the relay reports an outage, and the next batch records a
+                // later position.
                 drop(store.mark_journaled(last.position).await);
             }
             PublishResult { offsets, ..written }
         })
     }
 
-    /// Stores envelopes whatever the wire format, because its only readers are webhooks, which post envelopes.
+    /// Stores envelopes whatever the wire format, because its only readers are webhooks, which post
+    /// envelopes.
     fn publish_formatted(&self, batch: Batch, _: WireRecords) -> BoxFuture<'static, PublishResult> {
         self.publish(batch)
     }

@@ -1,4 +1,5 @@
-//! Wires topic verification, which compares a topic's records with the outbox, to PostgreSQL and the profile's broker.
+//! Wires topic verification, which compares a topic's records with the outbox, to PostgreSQL and
+//! the profile's broker.
 
 use crate::brokers::kafka::login;
 use crate::config::Profile;
@@ -25,7 +26,8 @@ pub(crate) fn open(profile: &Profile, store: Arc<PostgresStore>) -> anyhow::Resu
     Ok(Verifier { queue: store, topics })
 }
 
-/// Runs requested verifications as a background job. A reload interrupts one, which restarts when its lease expires.
+/// Runs requested verifications as a background job.
+/// A reload interrupts one, which restarts when its lease expires.
 pub(crate) fn spawn(
     runtime: &mut Runtime,
     live: &LiveProfile,

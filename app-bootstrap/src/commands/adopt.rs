@@ -1,6 +1,7 @@
-//! Wires `countersign adopt`, which takes an existing outbox table over from Debezium or a poller. A trigger then
-//! captures its rows, and *quarantines* those that cannot become events. `plan` writes the mapping to files; `apply`
-//! and `revert` run the *handover* as a cutover, a stored sequence of steps that can be resumed.
+//! Wires `countersign adopt`, which takes an existing outbox table over from Debezium or a poller.
+//! A trigger then captures its rows, and *quarantines* those that cannot become events. `plan`
+//! writes the mapping to files; `apply` and `revert` run the *handover* as a cutover, a stored
+//! sequence of steps that can be resumed.
 
 use super::{cutover, operator};
 use crate::commands::{preflight, publish};
@@ -29,7 +30,8 @@ use std::sync::Arc;
 /// The database of a command that has no profile yet.
 const DEFAULT_VARIABLE: &str = "DATABASE_URL";
 
-/// Holds `user:password` for Kafka Connect. It is not a profile key, because `plan` runs before there is a profile.
+/// Holds `user:password` for Kafka Connect.
+/// It is not a profile key, because `plan` runs before there is a profile.
 const AUTH_VARIABLE: &str = "COUNTERSIGN_CONNECT_AUTH";
 
 // Replaces `inbound_cli::AdoptCommand`, whose released enum cannot gain subcommands.
@@ -38,7 +40,8 @@ const AUTH_VARIABLE: &str = "COUNTERSIGN_CONNECT_AUTH";
     after_help = "If Kafka Connect requires Basic authentication, set COUNTERSIGN_CONNECT_AUTH to user:password."
 )]
 pub(super) struct Adopt {
-    /// Connect as another database user: secret://env/NAME or secret://file/PATH holding the connection URL
+    /// Connect as another database user: secret://env/NAME or secret://file/PATH holding the
+    /// connection URL
     #[arg(long, global = true, value_name = "SECRET", value_parser = <Secret as inbound_cli::SecretRef>::parse)]
     database: Option<Secret>,
     #[command(subcommand)]
@@ -183,7 +186,8 @@ async fn plan(
 }
 
 impl Adoption {
-    /// A table's qualified name. A table that was dropped or renamed is known by the name that `adopt status` shows.
+    /// A table's qualified name. A table that was dropped or renamed is known by the name that
+    /// `adopt status` shows.
     async fn qualify(&self, table: &str) -> anyhow::Result<String> {
         if let Some((adopted_as, _)) = self.store.renamed_table(table).await? {
             return Ok(adopted_as);

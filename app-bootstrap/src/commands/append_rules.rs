@@ -1,5 +1,5 @@
-//! Reads the optional rules that `append` enforces: a contract can require a sequence, and a destination can require
-//! that a client has validated the payload.
+//! Reads the optional rules that `append` enforces: a contract can require a sequence, and a
+//! destination can require that a client has validated the payload.
 
 use crate::config::{Profile, keys};
 use application_core::debezium::adopt::CONTRACT_PREFIX;

@@ -1,5 +1,6 @@
-//! Wires `countersign cutover`. A *cutover* changes which system publishes events, such as Debezium or the relay. Its
-//! *procedure* lists the steps, and the runner records each in the database, so that it can be resumed or aborted.
+//! Wires `countersign cutover`. A *cutover* changes which system publishes events, such as Debezium
+//! or the relay. Its *procedure* lists the steps, and the runner records each in the database, so
+//! that it can be resumed or aborted.
 
 use super::operator;
 use crate::config::{Profile, Secret};
@@ -90,7 +91,8 @@ fn switch(
     })
 }
 
-/// Opens a session. From here on, a signal makes the runner release blocked writers and stop; a second one exits at once.
+/// Opens a session. From here on, a signal makes the runner release blocked writers and stop; a
+/// second one exits at once.
 pub(super) fn session(store: Arc<PostgresStore>, json: bool) -> anyhow::Result<CutoverSession> {
     let terminal = Arc::new(Terminal {
         printer: CutoverPrinter { json },
@@ -136,7 +138,8 @@ impl Observer for Terminal {
     }
 }
 
-/// Sends this process SIGKILL at the point that a crash test names. No release or deployable build contains it.
+/// Sends this process SIGKILL at the point that a crash test names.
+/// No release or deployable build contains it.
 #[cfg(all(debug_assertions, feature = "demo"))]
 fn crash_for_test(event: Event<'_>) {
     let point = match event {

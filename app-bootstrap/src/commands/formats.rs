@@ -1,4 +1,5 @@
-//! Runs the `journal` and `bundle` commands, which their formats' crates implement, and assigns their exit codes.
+//! Runs the `journal` and `bundle` commands, which their formats' crates implement, and assigns
+//! their exit codes.
 
 use clap::Subcommand;
 use inbound_cli::{Exit, print_line, print_stderr};

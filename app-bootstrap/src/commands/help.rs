@@ -41,8 +41,8 @@ countersign events requeue --all --failure RECORD_TOO_LARGE --canary 10 \
 /// A command with this many options of its own lists them under [`HEADINGS`].
 const MANY_OPTIONS: usize = 7;
 
-/// The start of a command's name, a heading and its options. The first match wins. Going by name also covers the
-/// commands that are built from descriptors.
+/// The start of a command's name, a heading and its options. The first match wins. Going by name
+/// also covers the commands that are built from descriptors.
 const HEADINGS: [(&str, &str, &str); 11] = [
     (
         "bundle provision",
@@ -112,7 +112,8 @@ fn annotate(mut command: Command, parents: &str) -> Command {
     command.mut_subcommands(|child| annotate(child, &format!("{path} ")))
 }
 
-/// Lays out every help page, and groups the commands of `root` by task. clap has no headings for subcommands.
+/// Lays out every help page, and groups the commands of `root` by task. clap has no headings for
+/// subcommands.
 pub(super) fn grouped(root: Command) -> Command {
     let place = |command: &Command| {
         let mut groups = GROUPS.iter().enumerate();

@@ -1,4 +1,5 @@
-//! Wires `countersign migrate`: updates the schema, and imports any tables of *layout 1*, the first prototype.
+//! Wires `countersign migrate`: updates the schema, and imports any tables of *layout 1*, the first
+//! prototype.
 
 use crate::commands::publish;
 use crate::config::{self, Profile, Secret};

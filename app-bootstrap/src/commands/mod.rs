@@ -66,9 +66,11 @@ enum RootCommand {
     Reconciliation(inbound_cli::Group<inbound_cli::Reconciliation, Secret>),
     /// Find, inspect, cancel or send events that enter the outbox later
     Scheduled(inbound_cli::Group<inbound_cli::Scheduled, Secret>),
-    /// Prepare a rollout as the schema's owner: check, migrate, grant the profile's users their roles, and publish
+    /// Prepare a rollout as the schema's owner: check, migrate, grant the profile's users their
+    /// roles, and publish
     Prepare(inbound_cli::Database<Secret>),
-    /// Develop without Kafka: migrate, reload contracts, print events, deliver webhooks and serve the console
+    /// Develop without Kafka: migrate, reload contracts, print events, deliver webhooks and serve
+    /// the console
     Dev(dev::Dev),
     /// Take over an outbox table from Debezium, without changing its producers or consumers
     Adopt(adopt::Adopt),
@@ -76,7 +78,8 @@ enum RootCommand {
     Cutover(inbound_cli::CutoverCommand<Secret>),
     /// Generate, verify and rehearse the Debezium connector, and repair data gaps
     Cdc(inbound_cli::CdcCommand<Secret>),
-    /// Verify AsyncAPI contracts of NATS applications, generate code from them, and provision JetStream
+    /// Verify AsyncAPI contracts of NATS applications, generate code from them, and provision
+    /// JetStream
     #[command(subcommand, after_help = formats::BUNDLE_EXIT_CODES)]
     Bundle(formats::Bundle),
     /// Start, show, list and cancel the operations of a NATS contract
@@ -98,7 +101,8 @@ impl Cli {
         parsed.unwrap_or_else(|error| error.format(&mut command).exit())
     }
 
-    /// Starts non-blocking logging to standard error, filtered by `RUST_LOG`. Dropping the guard flushes the log.
+    /// Starts non-blocking logging to standard error, filtered by `RUST_LOG`.
+    /// Dropping the guard flushes the log.
     pub fn start_log(&self) -> WorkerGuard {
         // The adapters report their errors themselves, so the drivers' lines would be duplicates.
         let default = match self.command {

@@ -61,7 +61,8 @@ pub(super) fn no_outbox(file: &Path) -> anyhow::Error {
     )
 }
 
-/// Checks what an executor needs in order to be ready and to admit operations, once or at an interval.
+/// Checks what an executor needs in order to be ready and to admit operations, once or at an
+/// interval.
 pub(super) async fn status(
     nats: &Nats,
     interval: impl Fn() -> Option<Duration>,

@@ -1,6 +1,8 @@
-//! `countersign prepare`: the steps before a rollout, ordered so that a failed check changes as little as possible.
+//! `countersign prepare`: the steps before a rollout, ordered so that a failed check changes as
+//! little as possible.
 //!
-//! Invariant: publishing changes what running relays send, so it comes after every check that does not depend on it.
+//! Invariant: publishing changes what running relays send, so it comes after every check that does
+//! not depend on it.
 
 use super::preflight::{self, Stage};
 use super::{contracts, migrate};

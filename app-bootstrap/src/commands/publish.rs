@@ -1,4 +1,5 @@
-//! Wires `contracts publish`: checks the topics or streams, and stores the bindings and contracts in PostgreSQL.
+//! Wires `contracts publish`: checks the topics or streams, and stores the bindings and contracts
+//! in PostgreSQL.
 
 pub(crate) use super::registry::PublishMode;
 use crate::brokers::{jetstream, kafka};
@@ -50,7 +51,8 @@ pub(crate) async fn publish(
     }
     store.publish_append_rules(&rules).await?;
     store.publish_retention(&retention).await?;
-    // An offline publish assumes one partition, so spread its unsent events now that the real count is known.
+    // An offline publish assumes one partition, so spread its unsent events now that the real count
+    // is known.
     for old in before.iter().filter(|old| old.partitions == 1) {
         let has_grown = |new: &Destination| new.name == old.name && new.partitions > 1;
         if publication.destinations.iter().any(has_grown) {
@@ -88,7 +90,8 @@ fn report_added_partitions(before: &[Destination], after: &[Destination]) {
     }
 }
 
-/// Lists the versions on which the files and the database disagree. Other services may share the outbox, so none is retired.
+/// Lists the versions on which the files and the database disagree.
+/// Other services may share the outbox, so none is retired.
 async fn note_unused(store: &PostgresStore, contracts: &[Contract]) -> Result<(), StoreError> {
     let local: BTreeSet<_> = contracts.iter().map(Contract::stem).collect();
     let published = store.contract_retirements().await?;
@@ -113,7 +116,8 @@ async fn note_unused(store: &PostgresStore, contracts: &[Contract]) -> Result<()
     Ok(())
 }
 
-/// Checks the contracts against the profile and determines the bindings, without changing the database.
+/// Checks the contracts against the profile and determines the bindings, without changing the
+/// database.
 pub(crate) async fn prepare(
     profile: &Profile,
     store: &PostgresStore,
@@ -160,7 +164,8 @@ pub(crate) async fn prepare(
     Ok((publication, formats))
 }
 
-/// The published partition counts, or 1 for a new topic. Every topic has partition 0, so no event is stranded.
+/// The published partition counts, or 1 for a new topic.
+/// Every topic has partition 0, so no event is stranded.
 async fn offline_partitions(
     profile: &Profile,
     store: &PostgresStore,
@@ -175,7 +180,8 @@ async fn offline_partitions(
     Ok(profile.destinations.iter().map(count).collect())
 }
 
-/// The wire settings of the profile's destinations and of the contracts, which are read from the contract folder.
+/// The wire settings of the profile's destinations and of the contracts, which are read from the
+/// contract folder.
 fn formats(profile: &Profile, contracts: &[Contract]) -> anyhow::Result<Formats> {
     let destinations = profile.destinations.iter().map(|destination| destination.id.as_str());
     let formats = Formats {
@@ -197,7 +203,8 @@ fn formats(profile: &Profile, contracts: &[Contract]) -> anyhow::Result<Formats>
     Ok(formats)
 }
 
-/// Describes each destination whose wire settings in the profile are not the published ones, which the relay uses.
+/// Describes each destination whose wire settings in the profile are not the published ones, which
+/// the relay uses.
 pub(crate) async fn unpublished_formats(
     profile: &Profile,
     store: &PostgresStore,

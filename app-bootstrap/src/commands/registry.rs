@@ -1,7 +1,9 @@
-//! The schema registry's part in `contracts add`, `contracts publish` and `preflight`. Publishing *pins* a contract
-//! version: it stores the registry's schema id in the database, so that the relay never calls the registry.
+//! The schema registry's part in `contracts add`, `contracts publish` and `preflight`. Publishing
+//! *pins* a contract version: it stores the registry's schema id in the database, so that the relay
+//! never calls the registry.
 //!
-//! Invariant: the registry is called before the publishing transaction, and only `--register` looks a pinned version up.
+//! Invariant: the registry is called before the publishing transaction, and only `--register` looks
+//! a pinned version up.
 
 use crate::config::{Profile, keys};
 use anyhow::{Context as _, Error, anyhow, bail, ensure};
@@ -76,7 +78,8 @@ pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<(
     project.add_registered(add, &schema, derived)
 }
 
-/// Rejects a subject with registry rules, such as field encryption. The relay runs none, so it would send clear text.
+/// Rejects a subject with registry rules, such as field encryption.
+/// The relay runs none, so it would send clear text.
 fn refuse_rules(subject: &str, rules: &RuleSet) -> anyhow::Result<()> {
     match rules.for_writing() {
         None => Ok(()),
@@ -87,7 +90,8 @@ fn refuse_rules(subject: &str, rules: &RuleSet) -> anyhow::Result<()> {
     }
 }
 
-/// The text of `--schema` for a `json-schema` destination, because importing changes its dialect. The import reports a bad file.
+/// The text of `--schema` for a `json-schema` destination, because importing changes its dialect.
+/// The import reports a bad file.
 fn original_json_schema(profile: &Profile, add: &AddContract) -> Option<RegistrySchema> {
     let file = add.schema.as_ref()?;
     let destination = add.to.clone().or_else(|| {
@@ -185,8 +189,8 @@ pub(super) async fn options(
     Ok(options)
 }
 
-/// The rules of a pinned schema, or `None` if its id no longer names it. A registry may have reformatted the text, and
-/// then finds it under its subject.
+/// The rules of a pinned schema, or `None` if its id no longer names it. A registry may have
+/// reformatted the text, and then finds it under its subject.
 pub(super) async fn pinned_rules(
     registry: &Registry,
     pin: &SchemaPin,

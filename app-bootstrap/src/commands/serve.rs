@@ -1,7 +1,8 @@
-//! `countersign serve`: publishes the outbox's events to Kafka or JetStream, delivers them to webhook subscriptions, and runs the
-//! background jobs, until the process is stopped.
+//! `countersign serve`: publishes the outbox's events to Kafka or JetStream, delivers them to
+//! webhook subscriptions, and runs the background jobs, until the process is stopped.
 //!
-//! Invariant: the status endpoints answer from before the first connection attempt until the process exits.
+//! Invariant: the status endpoints answer from before the first connection attempt until the
+//! process exits.
 
 use crate::brokers::jetstream::{self, JetStreamBroker};
 use crate::brokers::kafka::{self, KafkaBroker};
@@ -69,11 +70,13 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
     if profile.uses_jetstream() {
         runtime.health.set_broker_kind(application_core::BrokerKind::JetStream);
     }
-    // Production accepts only a combination of database, broker and login that this build was tested with.
+    // Production accepts only a combination of database, broker and login that this build was
+    // tested with.
     let capabilities = Tuple::of(profile);
     capabilities.admit(profile.environment)?;
 
-    // Serve /livez, /readyz, /metrics and `countersign describe` first, so that they can explain a slow start.
+    // Serve /livez, /readyz, /metrics and `countersign describe` first, so that they can explain a
+    // slow start.
     if let Some(nats) = nats {
         runtime.metrics.include_nats(nats);
     }
@@ -104,9 +107,11 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
     verification::spawn(&mut runtime, live, &stores)?;
     kafka::spawn_readers(&mut runtime, live, &stores, &traces)?;
     let mut relay = RelayOptions::of(profile);
-    // The relay waits until the consumer groups show that this database is not a copy of one that is in service.
+    // The relay waits until the consumer groups show that this database is not a copy of one that
+    // is in service.
     relay.start = Some(kafka::copies::spawn(&mut runtime, live, &stores));
-    // The health probe triggers a reload when it finds a destination that was added to the profile after startup.
+    // The health probe triggers a reload when it finds a destination that was added to the profile
+    // after startup.
     let new_destinations = Some(NewDestinations::new(&reloader));
     runtime.spawn_health_probe(broker.clone(), descriptor.clone(), new_destinations);
     let topics = profile
@@ -136,7 +141,8 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
     result
 }
 
-/// Waits for the database and starts the producer. Unavailable brokers do not delay this, because the relay retries.
+/// Waits for the database and starts the producer.
+/// Unavailable brokers do not delay this, because the relay retries.
 pub(super) async fn connect(
     profile: &Profile,
     health: &HealthMonitor,

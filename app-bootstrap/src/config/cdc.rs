@@ -1,4 +1,5 @@
-//! Reads and validates a profile's `[cdc]` table, which lets a Debezium connector publish the outbox.
+//! Reads and validates a profile's `[cdc]` table, which lets a Debezium connector publish the
+//! outbox.
 
 use super::values::Validation;
 use super::{Profile, Secret, keys};
@@ -80,7 +81,8 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     }
 }
 
-/// Parses one `key=value` per line. Errors name the line only, because any part of it may be a secret.
+/// Parses one `key=value` per line.
+/// Errors name the line only, because any part of it may be a secret.
 fn properties(text: &str) -> Result<ConnectorConfig, String> {
     let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..);
     let property = |(line, number): (&str, u32)| match line.split_once('=') {

@@ -1,7 +1,8 @@
 //! Finds settings by name.
 //!
-//! A single lookup scans the profile's list. Code that looks up keys for every destination or subscription builds an
-//! [`Index`] first, so that its cost does not grow with the square of their number.
+//! A single lookup scans the profile's list. Code that looks up keys for every destination or
+//! subscription builds an [`Index`] first, so that its cost does not grow with the square of their
+//! number.
 
 use super::read::Setting;
 use std::collections::BTreeMap;

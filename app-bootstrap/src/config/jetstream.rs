@@ -1,6 +1,7 @@
 //! Destinations that name a JetStream stream and subject instead of a Kafka topic.
 //!
-//! Invariant: a profile's destinations are all on Kafka or all on JetStream, and it sets no key that its broker ignores.
+//! Invariant: a profile's destinations are all on Kafka or all on JetStream, and it sets no key
+//! that its broker ignores.
 
 use super::index::Index;
 use super::nats::connection;
@@ -89,7 +90,8 @@ impl Profile {
         connection::settings(&self.file, Values(&self.settings))
     }
 
-    /// The contents of the credential files, which a connection reads only once. It reads the TLS files on each reconnect.
+    /// The contents of the credential files, which a connection reads only once.
+    /// It reads the TLS files on each reconnect.
     pub(crate) fn nats_credentials(&self) -> Vec<u8> {
         let files = [keys::NATS_CREDENTIALS_FILE, keys::NATS_NKEY_FILE];
         let files = files.into_iter().filter_map(|key| self.find(key));
@@ -124,7 +126,8 @@ pub(super) fn topic(values: Values<'_>, destination: &str) -> Option<String> {
     Some(StreamSubject { stream, subject }.to_string())
 }
 
-/// For JetStream destinations, drops the errors about missing Kafka keys and lowers the default record size.
+/// For JetStream destinations, drops the errors about missing Kafka keys and lowers the default
+/// record size.
 pub(super) fn replace_kafka_defaults(settings: &mut Vec<Setting>, problems: &mut Vec<Problem>) {
     let streams: BTreeSet<String> =
         destinations(Values(&*settings)).into_iter().map(str::to_owned).collect();

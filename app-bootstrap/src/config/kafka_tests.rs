@@ -5,7 +5,8 @@ use std::path::Path;
 
 const HEAD: &str = "environment = \"production\"\ndatabase = \"secret://env/DB\"\n";
 
-/// Parses a production profile with these `[kafka]` and subscription keys; `;` separates lines and `$` is a secret.
+/// Parses a production profile with these `[kafka]` and subscription keys; `;` separates lines and
+/// `$` is a secret.
 fn profile(kafka: &str, subscription: &str) -> Result<Profile, Vec<Problem>> {
     let text = format!(
         "{HEAD}destinations.shop.topic='shop';[kafka];brokers=['k:1'];{kafka};[subscriptions.billing];\

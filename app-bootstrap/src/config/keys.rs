@@ -1,9 +1,11 @@
 //! Every key of a profile, with its type, default and description.
 //!
-//! To add a key, add a row here and read it with `profile.get(keys::NAME)`, or with `profile.find(keys::NAME)` if it may
-//! be unset. A row named `_` is read as part of its table, by `login.rs` or `topics.rs`.
+//! To add a key, add a row here and read it with `profile.get(keys::NAME)`, or with
+//! `profile.find(keys::NAME)` if it may be unset. A row named `_` is read as part of its table, by
+//! `login.rs` or `topics.rs`.
 //!
-//! Invariant: this is the only list. Parsing, `config show` and `docs/reference/configuration.md` are derived from it.
+//! Invariant: this is the only list.
+//! Parsing, `config show` and `docs/reference/configuration.md` are derived from it.
 
 use super::schema::{Default, Key, TypedKey, has_wildcard, keys, types};
 use super::value::Kind;
@@ -21,7 +23,8 @@ const DEAD_LETTER_LOGIN: &str = "Overrides the subscription's login for dead let
 
 /// The former and the current name of each renamed key. A profile may use either.
 ///
-/// [`KEYS`] and `Profile::settings` keep the former names, because programs and the profile digest depend on them.
+/// [`KEYS`] and `Profile::settings` keep the former names, because programs and the profile digest
+/// depend on them.
 pub(super) const RENAMED: [(&str, &str); 3] = [
     (RELAY_BATCH_SIZE.name, "relay.batch-size"),
     (RELAY_POLL_INTERVAL.name, "relay.poll-interval"),

@@ -1,7 +1,7 @@
 //! Converts a profile of layout 1, the first prototype, and the YAML manifests that it names.
 //!
-//! Invariant: schemas keep their bytes, so their hashes still match the stored events. Every old key is either carried
-//! over or named in the notes, and the result has passed the current checks.
+//! Invariant: schemas keep their bytes, so their hashes still match the stored events. Every old
+//! key is either carried over or named in the notes, and the result has passed the current checks.
 
 use super::Problem;
 use super::value::duration;
@@ -60,7 +60,8 @@ struct SchemaFile {
 /// Values by their dotted names.
 type Keys = BTreeMap<String, Value>;
 
-/// Rejects a layout 1 profile with one problem that names the remedy, instead of one for each of its keys.
+/// Rejects a layout 1 profile with one problem that names the remedy, instead of one for each of
+/// its keys.
 pub(super) fn reject(text: &str) -> Result<(), Vec<Problem>> {
     if text.parse().ok().and_then(old_keys).is_none() {
         return Ok(());

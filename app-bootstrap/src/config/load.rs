@@ -66,8 +66,8 @@ pub fn load(file: &Path) -> Result<Profile, ProfileError> {
     decode(read_file(file)?, file, Needs::Everything)
 }
 
-/// Reads a profile for a command that uses only the database, so brokers and destinations may be missing. With the `url` of
-/// `--database`, so may `database` and the default file.
+/// Reads a profile for a command that uses only the database, so brokers and destinations may be
+/// missing. With the `url` of `--database`, so may `database` and the default file.
 pub(crate) fn load_for_database(
     file: &Path,
     url: Option<&Secret>,
@@ -219,7 +219,8 @@ fn destinations(values: Values<'_>) -> Vec<Destination> {
     names.map(|(name, _)| destination(name)).collect()
 }
 
-/// Named after the profile's path, so that the sockets of several profiles on one machine stay apart.
+/// Named after the profile's path, so that the sockets of several profiles on one machine stay
+/// apart.
 fn default_runtime_directory(file: &Path) -> PathBuf {
     let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
     let digest = Sha256Digest::of(file.as_os_str().as_encoded_bytes()).to_hex();

@@ -1,7 +1,7 @@
 //! The Kafka logins of the relay, of each subscription and of its dead letters.
 //!
-//! Invariant: `[kafka]` chooses the mechanism and the CAs for all of them. A narrower table replaces credentials in
-//! whole pairs, and a key that the mechanism would ignore is an error.
+//! Invariant: `[kafka]` chooses the mechanism and the CAs for all of them. A narrower table
+//! replaces credentials in whole pairs, and a key that the mechanism would ignore is an error.
 
 use super::schema::{OptionalKey, ValueType};
 use super::values::{Validation, Values};
@@ -56,7 +56,8 @@ pub struct Login {
     pub kind: LoginKind,
     /// The narrowest table that sets any of them, such as `subscriptions.billing.kafka`.
     pub table: String,
-    /// The settings, by their key within the table. Those of a narrower table replace those of `[kafka]`.
+    /// The settings, by their key within the table.
+    /// Those of a narrower table replace those of `[kafka]`.
     settings: BTreeMap<String, Setting>,
 }
 
@@ -85,7 +86,8 @@ impl LoginKind {
         }
     }
 
-    /// The configured mechanism, or else the one that the credentials imply. `None` if `kafka.mechanism` is invalid.
+    /// The configured mechanism, or else the one that the credentials imply.
+    /// `None` if `kafka.mechanism` is invalid.
     pub(super) fn of(values: Values<'_>) -> Option<Self> {
         let has = |wanted: &[&str]| values.written_in(ROOT).any(|(key, _)| wanted.contains(&key));
         if has(&[MECHANISM]) {

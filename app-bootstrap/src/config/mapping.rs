@@ -1,5 +1,6 @@
-//! Reads and validates the keys that tell a subscription how to turn other producers' records, which have no envelope,
-//! into events: which contract each gets, where its id comes from, and which headers are forwarded.
+//! Reads and validates the keys that tell a subscription how to turn other producers' records,
+//! which have no envelope, into events: which contract each gets, where its id comes from, and
+//! which headers are forwarded.
 
 use super::values::{Validation, Values};
 use super::{Profile, Subscription, keys};

@@ -1,10 +1,11 @@
 //! The profile: one TOML file that configures a deployment.
 //!
-//! `keys.rs` declares every key. [`load`] parses the file (`read.rs`), checks the rules that involve several keys
-//! (`validate.rs`) and builds a [`Profile`]. Most other files interpret the keys of one table.
+//! `keys.rs` declares every key. [`load`] parses the file (`read.rs`), checks the rules that
+//! involve several keys (`validate.rs`) and builds a [`Profile`]. Most other files interpret the
+//! keys of one table.
 //!
-//! Invariant: a [`Profile`] has passed every check that needs no connection, and all errors are reported together with
-//! their line numbers. Loading opens no file but the profile.
+//! Invariant: a [`Profile`] has passed every check that needs no connection, and all errors are
+//! reported together with their line numbers. Loading opens no file but the profile.
 
 mod cdc;
 mod certificates;

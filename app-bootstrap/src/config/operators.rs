@@ -171,7 +171,8 @@ impl Profile {
         })
     }
 
-    /// Rejects a URL that would be read as a file name. Loading accepts it, so that a relay with such a profile still starts.
+    /// Rejects a URL that would be read as a file name.
+    /// Loading accepts it, so that a relay with such a profile still starts.
     pub(crate) fn check_token_keys(&self) -> anyhow::Result<()> {
         let source = self.find(keys::OPERATORS_KEYS).unwrap_or_default();
         anyhow::ensure!(
@@ -182,7 +183,8 @@ impl Profile {
         Ok(())
     }
 
-    /// The deployment's name as operators see it. Staging needs a production profile too, so that has no default name.
+    /// The deployment's name as operators see it.
+    /// Staging needs a production profile too, so that has no default name.
     pub(crate) fn installation(&self) -> Installation {
         let default = (self.environment == Environment::Development).then_some("development");
         let name = self.find(keys::OPERATORS_ENVIRONMENT_NAME).or(default);

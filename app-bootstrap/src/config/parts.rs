@@ -1,7 +1,9 @@
-//! Groups the settings that `serve` can reload into *parts*, and merges such parts from a newer version of the profile.
+//! Groups the settings that `serve` can reload into *parts*, and merges such parts from a newer
+//! version of the profile.
 //!
-//! Invariant: a reload never adds or removes a subscription or the CDC monitor, and never changes the environment or the
-//! kind of Kafka login, because only startup checks that the build was tested for those.
+//! Invariant: a reload never adds or removes a subscription or the CDC monitor, and never changes
+//! the environment or the kind of Kafka login, because only startup checks that the build was
+//! tested for those.
 
 use super::{Profile, Setting, jetstream, keys};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,9 +31,11 @@ pub(crate) enum Part {
     Database,
     OperatorDatabase,
     Destinations,
-    /// The brokers' addresses, the logins of the relay and the subscriptions, and the provisioning evidence.
+    /// The brokers' addresses, the logins of the relay and the subscriptions, and the provisioning
+    /// evidence.
     Broker,
-    /// The connection to NATS. It replaces [`Self::Broker`] in a profile with JetStream destinations.
+    /// The connection to NATS. It replaces [`Self::Broker`] in a profile with JetStream
+    /// destinations.
     Nats,
     /// The URL and credentials of Kafka Connect.
     Connect,
@@ -85,7 +89,8 @@ fn login_owner(key: &str) -> Option<&str> {
 }
 
 impl Profile {
-    /// Its parts in the order of reloading: new destinations and brokers are checked against the database.
+    /// Its parts in the order of reloading: new destinations and brokers are checked against the
+    /// database.
     pub(crate) fn parts(&self) -> Vec<Part> {
         let mut parts =
             vec![Part::Database, Part::OperatorDatabase, Part::Destinations, self.broker_part()];
@@ -117,7 +122,8 @@ impl Profile {
         }
     }
 
-    /// A copy with these parts taken from a newer version of the profile, as far as that still has them.
+    /// A copy with these parts taken from a newer version of the profile, as far as that still has
+    /// them.
     pub(crate) fn with_parts(&self, newer: &Self, parts: &[Part]) -> Self {
         let mut profile = self.clone();
         let mut available = newer.parts();
@@ -155,7 +161,8 @@ impl Profile {
         profile
     }
 
-    /// The keys whose values differ in `other`. A subscription that only one of them has is named once.
+    /// The keys whose values differ in `other`.
+    /// A subscription that only one of them has is named once.
     pub(crate) fn differences(&self, other: &Self) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         for (this, that) in [(self, other), (other, self)] {

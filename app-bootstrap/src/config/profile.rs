@@ -1,6 +1,7 @@
 //! A validated profile.
 //!
-//! These structs are released and cannot gain fields. Newer keys are read with `Profile::get` and `Profile::find`.
+//! These structs are released and cannot gain fields.
+//! Newer keys are read with `Profile::get` and `Profile::find`.
 
 use super::operators::Operators;
 use super::read::Setting;

@@ -14,7 +14,8 @@ use toml::de::{DeTable, DeValue};
 
 /// The unknown keys that get a suggestion. Each is compared with every setting.
 const SUGGESTIONS: usize = 20;
-/// The entries of a table such as `destinations`. Each becomes a setting for every key of the table.
+/// The entries of a table such as `destinations`.
+/// Each becomes a setting for every key of the table.
 pub(super) const MAXIMUM_ENTRIES: usize = 10_000;
 /// The length of a key's full name.
 pub(super) const MAXIMUM_KEY_BYTES: usize = 512;
@@ -42,7 +43,8 @@ impl fmt::Display for Problem {
 /// A key with its value.
 #[derive(Debug, Clone)]
 pub struct Setting {
-    /// The key's full name. A renamed key has its former name here, whichever name the profile uses.
+    /// The key's full name. A renamed key has its former name here, whichever name the profile
+    /// uses.
     pub name: String,
     /// Its value, if it has one.
     pub value: Option<Value>,
@@ -198,7 +200,8 @@ fn setting(
     problems: &mut Vec<Problem>,
 ) -> Setting {
     let name = place.join(".");
-    // `"min.insync.replicas"` in quotes is one TOML key and without them three; both name the same setting.
+    // `"min.insync.replicas"` in quotes is one TOML key and without them three; both name the same
+    // setting.
     let spellings = |name: &str| leaves.get(name).into_iter().flatten();
     let find = |name: &str| spellings(name).next();
     let exact = spellings(&name).find(|leaf| leaf.path == place);

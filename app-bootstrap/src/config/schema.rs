@@ -1,6 +1,8 @@
-//! How a profile key is declared: a [`Key`] for the reader and the manual, and a [`TypedKey`] for the code that uses it.
+//! How a profile key is declared: a [`Key`] for the reader and the manual, and a [`TypedKey`] for
+//! the code that uses it.
 //!
-//! Invariant: the `keys!` macro derives both from one row, so a value's Rust type always matches its [`Kind`].
+//! Invariant: the `keys!` macro derives both from one row, so a value's Rust type always matches
+//! its [`Kind`].
 
 use super::value::{Kind, Value, delay};
 use std::fmt;
@@ -40,8 +42,8 @@ pub enum Default {
 
 /// Looks up a value of type `T`.
 ///
-/// `ALWAYS_SET` holds if the key is required or has a default. `WILDCARD` holds while its name has a `*`, which
-/// [`of`](Self::of) fills in.
+/// `ALWAYS_SET` holds if the key is required or has a default. `WILDCARD` holds while its name has
+/// a `*`, which [`of`](Self::of) fills in.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TypedKey<'a, T, const ALWAYS_SET: bool, const WILDCARD: bool = false> {
     /// The name as it was declared.
@@ -137,7 +139,8 @@ impl<T, const ALWAYS_SET: bool, const WILDCARD: bool> TypedKey<'_, T, ALWAYS_SET
         Self { name, entry: "", value: PhantomData }
     }
 
-    /// The part of a setting's full name that `*` stands for, if the setting has this key. Empty if there is no `*`.
+    /// The part of a setting's full name that `*` stands for, if the setting has this key.
+    /// Empty if there is no `*`.
     pub(super) fn entry_in<'n>(&self, full_name: &'n str) -> Option<&'n str> {
         match self.name.split_once('*') {
             Some((table, key)) => full_name.strip_prefix(table)?.strip_suffix(key),
@@ -166,8 +169,8 @@ impl<T, const ALWAYS_SET: bool> fmt::Display for TypedKey<'_, T, ALWAYS_SET> {
     }
 }
 
-/// A retry schedule and a table of headers are [`Kind::Names`] and checked here, since a new variant would break released
-/// programs. A header is kept as `NAME:VALUE`.
+/// A retry schedule and a table of headers are [`Kind::Names`] and checked here, since a new
+/// variant would break released programs. A header is kept as `NAME:VALUE`.
 impl Key {
     fn is_schedule(&self) -> bool {
         self.name.ends_with(".retry-schedule")

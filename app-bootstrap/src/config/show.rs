@@ -14,7 +14,8 @@ impl Profile {
         settings_as_text(&self.file, &self.settings)
     }
 
-    /// The same as JSON. `key` never changes; `name` is the documented name, which differs for a renamed key.
+    /// The same as JSON. `key` never changes; `name` is the documented name, which differs for a
+    /// renamed key.
     pub fn as_json(&self) -> serde_json::Value {
         settings_as_json(&self.file, &self.settings)
     }
@@ -77,7 +78,8 @@ pub fn reference() -> String {
     text
 }
 
-/// A key whose default is applied by the code that reads it ends its description with "Defaults to VALUE."
+/// A key whose default is applied by the code that reads it ends its description with "Defaults to
+/// VALUE."
 fn row(name: &str, key: &Key, description: &str) -> String {
     let (description, fallback) =
         description.split_once(" Defaults to ").unwrap_or((description, "none"));

@@ -1,4 +1,5 @@
-//! The rules that involve several keys. `read.rs` has checked each key by itself, and left an invalid one without a value.
+//! The rules that involve several keys.
+//! `read.rs` has checked each key by itself, and left an invalid one without a value.
 
 use super::nats::rules as nats;
 use super::read::Problem;

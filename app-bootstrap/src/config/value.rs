@@ -147,7 +147,8 @@ impl fmt::Display for Value {
     }
 }
 
-/// Masks the `user:password` of a URL, even if the password has characters that should have been escaped.
+/// Masks the `user:password` of a URL, even if the password has characters that should have been
+/// escaped.
 fn without_credentials(text: &str) -> String {
     let masked = text.split_once("://").and_then(|(scheme, rest)| {
         let (credentials, rest) = rest.rsplit_once('@')?;

@@ -28,7 +28,8 @@ impl<'s> Values<'s> {
         T::extract(setting.value.as_ref()?)
     }
 
-    /// The value of a key that is required or has a default. Validation uses [`find`](Self::find) instead.
+    /// The value of a key that is required or has a default.
+    /// Validation uses [`find`](Self::find) instead.
     pub(super) fn get<T: ValueType>(self, key: TypedKey<'_, T, true>) -> T::Ref<'s> {
         self.find(key).unwrap_or_else(|| panic!("a valid profile has a value for {key}"))
     }

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 /// Time to record a request's result after its timeout.
 const DRAIN_MARGIN: Duration = Duration::from_secs(5);
-/// A drain blocks the polling thread, and the group evicts a member that does not poll for two minutes.
+/// A drain blocks the polling thread, and the group evicts a member that does not poll for two
+/// minutes.
 const LONGEST_DRAIN: Duration = Duration::from_secs(65);
 
 /// The request and retry settings of a subscription.
@@ -25,7 +26,8 @@ pub struct Webhook {
 }
 
 impl Profile {
-    /// A receiver's CA, and the client certificate and key for it, each with the name of its profile key.
+    /// A receiver's CA, and the client certificate and key for it, each with the name of its
+    /// profile key.
     pub(crate) fn webhook_tls(&self, name: &str) -> [Option<(String, &Secret)>; 3] {
         [
             keys::SUBSCRIPTION_CA.of(name),

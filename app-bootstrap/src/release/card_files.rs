@@ -1,5 +1,6 @@
-//! Parses the files in `config/messaging` that are compiled in. A *card* describes a capability and names its required
-//! tests, its *scenarios*. A *tuple* is a combination of cards that is tested together.
+//! Parses the files in `config/messaging` that are compiled in. A *card* describes a capability and
+//! names its required tests, its *scenarios*. A *tuple* is a combination of cards that is tested
+//! together.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,9 +1,11 @@
-//! Decides whether this build may run a profile in production. The profile's features select capability cards, and a
-//! *tuple*: a combination of cards that is tested together. The *evidence* lists the versions that CI tests.
+//! Decides whether this build may run a profile in production. The profile's features select
+//! capability cards, and a *tuple*: a combination of cards that is tested together. The *evidence*
+//! lists the versions that CI tests.
 //!
-//! Invariant: a profile selects exactly one listed tuple. Production runs only release-eligible cards, and that status
-//! is never declared but derived from the evidence for this build's versions. The only bypass is the feature
-//! `qualification`, which no deployable build has, and under which a process never reports itself production-ready.
+//! Invariant: a profile selects exactly one listed tuple. Production runs only release-eligible
+//! cards, and that status is never declared but derived from the evidence for this build's
+//! versions. The only bypass is the feature `qualification`, which no deployable build has, and
+//! under which a process never reports itself production-ready.
 
 pub use crate::release::card_files::{Card, Maturity, QUALIFICATION, scenarios};
 
@@ -77,7 +79,8 @@ impl Tuple {
             Compression::None => "kafka-compression-none.v1",
             _ => "kafka-compression-batch.v1",
         };
-        // Subscriptions and dead letters may have their own credentials, but use the relay's kind of login.
+        // Subscriptions and dead letters may have their own credentials, but use the relay's kind
+        // of login.
         let mut selected = BTreeSet::from([login_card(profile.relay_login().kind), compression]);
         if !profile.declared_settings().is_empty() {
             selected.insert("external-topic-declared.v1");
@@ -107,7 +110,8 @@ impl Tuple {
         selected
     }
 
-    /// The environment's first tuple that offers all the selected cards, without the ones that are not selected.
+    /// The environment's first tuple that offers all the selected cards, without the ones that are
+    /// not selected.
     fn find(environment: &str, selected: &BTreeSet<&str>) -> Option<Self> {
         let tuple = listed().into_iter().find(|tuple| {
             tuple.environment == environment

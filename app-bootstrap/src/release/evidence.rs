@@ -1,9 +1,12 @@
-//! Decides whether this build matches the versions that CI qualifies, and whether it is a stamped release.
+//! Decides whether this build matches the versions that CI qualifies, and whether it is a stamped
+//! release.
 //!
-//! `config/messaging/evidence.json` lists the qualified card, scenario, envelope schema and client versions. It holds
-//! no test results: CI runs the required scenarios on every commit, and a stamp ties a binary to one such run.
+//! `config/messaging/evidence.json` lists the qualified card, scenario, envelope schema and client
+//! versions. It holds no test results: CI runs the required scenarios on every commit, and a stamp
+//! ties a binary to one such run.
 //!
-//! Invariant: source bytes never decide whether production may run. They only decide whether a stamp is valid.
+//! Invariant: source bytes never decide whether production may run.
+//! They only decide whether a stamp is valid.
 
 use crate::release::card_files;
 use crate::release::card_files::CardVersions;
@@ -172,7 +175,8 @@ pub(crate) fn digest(bytes: &[u8]) -> String {
     format!("sha256:{}", Sha256Digest::of(bytes).to_hex())
 }
 
-/// Crate versions come from `build.rs`. librdkafka reports its own, because it can be linked dynamically.
+/// Crate versions come from `build.rs`. librdkafka reports its own, because it can be linked
+/// dynamically.
 fn client_versions() -> BTreeMap<String, String> {
     let librdkafka = outbound_messaging_kafka::librdkafka_version();
     env!("COUNTERSIGN_CLIENTS")
@@ -196,7 +200,8 @@ mod tests {
         );
     }
 
-    /// `build.rs` reads Cargo.lock, which `cargo install` ignores by default. Only the pins make the two agree.
+    /// `build.rs` reads Cargo.lock, which `cargo install` ignores by default.
+    /// Only the pins make the two agree.
     #[test]
     fn every_client_crate_is_pinned_to_its_locked_version() {
         let manifest: toml::Table = include_str!("../../Cargo.toml").parse().unwrap();

@@ -18,12 +18,14 @@ pub(crate) trait ManagedBroker: Send + Sync {
     /// The port that the relay publishes to.
     fn producer(self: Arc<Self>) -> Arc<dyn Broker>;
 
-    /// The ports of the jobs that detect recreated topics and start using added partitions. `None` without topics.
+    /// The ports of the jobs that detect recreated topics and start using added partitions.
+    /// `None` without topics.
     fn topic_watch(&self, _profile: &LiveProfile, _stores: &Stores) -> Option<TopicWatch> {
         None
     }
 
-    /// The partition count of each destination's topic, as last seen. Empty for a broker without partitions.
+    /// The partition count of each destination's topic, as last seen.
+    /// Empty for a broker without partitions.
     fn partitions(&self) -> BTreeMap<LogicalDestinationId, i32> {
         BTreeMap::new()
     }
@@ -31,11 +33,13 @@ pub(crate) trait ManagedBroker: Send + Sync {
     /// Called once a second. It must not block.
     ///
     /// # Errors
-    /// Only for a failure that needs a restart, because the process then exits. An outage is not an error.
+    /// Only for a failure that needs a restart, because the process then exits.
+    /// An outage is not an error.
     fn status(&self) -> anyhow::Result<BrokerStatus>;
 
-    /// Tests the current values of the profile's secrets, and switches to them and to its addresses and destinations. It
-    /// must not need the old connection, whose credentials may have been revoked.
+    /// Tests the current values of the profile's secrets, and switches to them and to its addresses
+    /// and destinations. It must not need the old connection, whose credentials may have been
+    /// revoked.
     ///
     /// # Errors
     /// If the broker rejects the new values. The previous ones then stay in use.

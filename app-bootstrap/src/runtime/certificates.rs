@@ -21,7 +21,8 @@ struct Validity {
 }
 
 impl Certificates {
-    /// Reads the certificates again. The previous one stays in use if the new one is unreadable or its part is `failing`.
+    /// Reads the certificates again.
+    /// The previous one stays in use if the new one is unreadable or its part is `failing`.
     pub(super) fn refresh(
         &mut self,
         profile: &Profile,

@@ -1,7 +1,8 @@
-//! Detects changed settings and secrets by their digests, and tracks whether a reload accepted or rejected them.
+//! Detects changed settings and secrets by their digests, and tracks whether a reload accepted or
+//! rejected them.
 //!
-//! Invariant: only digests of secrets are kept. A change counts once two polls in a row see it, so that a half-written
-//! file is not used.
+//! Invariant: only digests of secrets are kept. A change counts once two polls in a row see it, so
+//! that a half-written file is not used.
 
 use crate::config::{Secret, Setting, Value};
 use domain_core::hashing::Sha256Digest;
@@ -14,7 +15,8 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct Changes {
     in_use: Sha256Digest,
     last_poll: Sha256Digest,
-    /// The last value that was rejected. It is retried, because the server may only be unavailable, but logged once.
+    /// The last value that was rejected.
+    /// It is retried, because the server may only be unavailable, but logged once.
     rejected: Option<Sha256Digest>,
 }
 

@@ -25,7 +25,8 @@ pub(super) const OPERATOR_DATABASE: &str = keys::OPERATORS_DATABASE.name;
 /// The delay between connection attempts at startup.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pools of a process. They are separate so that one kind of work cannot starve another of connections.
+/// The pools of a process. They are separate so that one kind of work cannot starve another of
+/// connections.
 #[derive(Clone)]
 pub(crate) struct Stores {
     /// For the relay and the background jobs.
@@ -90,8 +91,8 @@ impl Stores {
         check_topics(profile, &published)
     }
 
-    /// Logs in with the current value of a URL, and then switches the pools that use it. The old connections play no
-    /// part, because the old credentials or server may be gone already.
+    /// Logs in with the current value of a URL, and then switches the pools that use it. The old
+    /// connections play no part, because the old credentials or server may be gone already.
     pub(crate) async fn reload(&self, profile: &Profile, key: &'static str) -> anyhow::Result<()> {
         let mut pools = self.with_urls(profile).to_vec();
         match key {
@@ -152,7 +153,8 @@ pub(crate) fn operator_url(profile: &Profile) -> (&'static str, &Secret) {
     }
 }
 
-/// Rejects a profile whose topics differ from the published ones, because it would send events to the wrong topic.
+/// Rejects a profile whose topics differ from the published ones, because it would send events to
+/// the wrong topic.
 pub(crate) fn check_topics(profile: &Profile, published: &[Destination]) -> anyhow::Result<()> {
     let find = |id: &str| published.iter().find(|destination| destination.name == id);
     let errors = profile.destinations.iter().filter_map(|destination| {
@@ -172,12 +174,14 @@ pub(crate) fn check_topics(profile: &Profile, published: &[Destination]) -> anyh
     Ok(())
 }
 
-/// The share of `postgres.max-connections` that operators get, and that all subscriptions get together.
+/// The share of `postgres.max-connections` that operators get, and that all subscriptions get
+/// together.
 fn quarter(profile: &Profile) -> u32 {
     profile.max_connections() / 4
 }
 
-/// A value that does not start like a PostgreSQL URL. The parser's error would blame its ports and parameters.
+/// A value that does not start like a PostgreSQL URL. The parser's error would blame its ports and
+/// parameters.
 #[derive(Debug, thiserror::Error)]
 enum NotAUrl {
     #[error(
@@ -223,7 +227,8 @@ fn switch(profile: &Profile, store: &PostgresStore, key: &str, url: &Secret) -> 
     Ok(())
 }
 
-/// Logs each URL parameter that is not honoured, once per process and before any connection that it could break.
+/// Logs each URL parameter that is not honoured, once per process and before any connection that it
+/// could break.
 fn log_url_warnings(key: &str, store: &PostgresStore) {
     static LOGGED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);

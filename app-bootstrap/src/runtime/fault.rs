@@ -1,6 +1,7 @@
 //! Fault injection for tests of the binary. Only a `qualification` build contains it.
 //!
-//! `COUNTERSIGN_TEST_FAULT_FILE` names a file. Writing `FAULT:TASK` to it injects the fault into that supervised task.
+//! `COUNTERSIGN_TEST_FAULT_FILE` names a file.
+//! Writing `FAULT:TASK` to it injects the fault into that supervised task.
 
 use crate::runtime::process::ProcessTimer;
 use application_core::clock::Timer as _;

@@ -1,7 +1,7 @@
 //! Lets a test shorten the fixed intervals of `serve`, instead of waiting for them.
 //!
-//! A `qualification` build caps them at `COUNTERSIGN_TEST_MAX_INTERVAL_MS`. Other builds ignore the variable. Deadlines,
-//! leases and the relay's polling are never affected.
+//! A `qualification` build caps them at `COUNTERSIGN_TEST_MAX_INTERVAL_MS`. Other builds ignore the
+//! variable. Deadlines, leases and the relay's polling are never affected.
 
 use crate::release::card_files::QUALIFICATION;
 use crate::runtime::process::ProcessTimer;

@@ -1,7 +1,7 @@
 //! Starts the relay and the background jobs under one supervisor, and shuts them down.
 //!
-//! Invariant: shutdown finishes in-flight batches and releases the relay's leases. Exiting earlier loses nothing, because
-//! the leases expire and another process sends those batches again.
+//! Invariant: shutdown finishes in-flight batches and releases the relay's leases. Exiting earlier
+//! loses nothing, because the leases expire and another process sends those batches again.
 
 use super::database::Stores;
 use super::host::Host;
@@ -71,7 +71,8 @@ impl RelayOptions {
 }
 
 impl Runtime {
-    /// A runtime without tasks. In our binary, a panic anywhere in the process counts as a task failure from now on.
+    /// A runtime without tasks. In our binary, a panic anywhere in the process counts as a task
+    /// failure from now on.
     pub(crate) fn new(worker: String, host: &Host) -> Self {
         let clock = Arc::new(ProcessClock::start());
         let health = HealthMonitor::new(clock.clone()).with_max_debounce(intervals::maximum());
@@ -126,8 +127,8 @@ impl Runtime {
         });
     }
 
-    /// Starts the jobs that every outbox needs, such as retention, backlog monitoring and bulk actions. `topics` is
-    /// `None` for a broker without partitions.
+    /// Starts the jobs that every outbox needs, such as retention, backlog monitoring and bulk
+    /// actions. `topics` is `None` for a broker without partitions.
     pub(crate) fn spawn_jobs(
         &mut self,
         profile: &Profile,
@@ -166,8 +167,8 @@ impl Runtime {
         });
     }
 
-    /// Starts a background job that uses the brokers and the profile's part `own`. After a reload, `start` is called
-    /// again and its job replaces the running one.
+    /// Starts a background job that uses the brokers and the profile's part `own`. After a reload,
+    /// `start` is called again and its job replaces the running one.
     ///
     /// # Errors
     /// If the first call fails. A later failure is logged, and the running job continues.
@@ -198,8 +199,8 @@ impl Runtime {
         Ok(())
     }
 
-    /// Runs the tasks until SIGINT or SIGTERM, or until one dies, and then shuts them down. A second signal or
-    /// `shutdown_timeout` ends the wait for in-flight work. SIGHUP calls `reload`.
+    /// Runs the tasks until SIGINT or SIGTERM, or until one dies, and then shuts them down. A
+    /// second signal or `shutdown_timeout` ends the wait for in-flight work. SIGHUP calls `reload`.
     ///
     /// # Errors
     /// If a task has died.

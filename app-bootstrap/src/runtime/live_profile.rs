@@ -1,6 +1,8 @@
-//! Shares the current profile, and tells clients to rebuild when a `Part` (a group of settings) that they use reloads.
+//! Shares the current profile, and tells clients to rebuild when a `Part` (a group of settings)
+//! that they use reloads.
 //!
-//! Invariant: a rebuild reads all of a client's secrets again, so it is delayed while one of them does not work.
+//! Invariant: a rebuild reads all of a client's secrets again, so it is delayed while one of them
+//! does not work.
 
 use crate::config::{Part, Profile};
 use std::collections::BTreeMap;
@@ -32,8 +34,9 @@ impl LiveProfile {
         Arc::clone(&self.0.borrow().profile)
     }
 
-    /// The profile, and a future that completes when a client built from it is outdated. The client uses the database,
-    /// the brokers and the part `own`. Another client's endpoint neither restarts nor delays it.
+    /// The profile, and a future that completes when a client built from it is outdated. The client
+    /// uses the database, the brokers and the part `own`. Another client's endpoint neither
+    /// restarts nor delays it.
     pub(crate) fn watch(
         &self,
         own: Part,

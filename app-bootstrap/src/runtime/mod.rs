@@ -1,7 +1,7 @@
 //! The supervised runtime of `serve`, `dev` and `demo`. Start reading at [`Runtime`].
 //!
-//! Invariant: a task or thread that dies stops the process with its cause. The outbox's broker is known here only as
-//! a [`ManagedBroker`] or through the relay's port.
+//! Invariant: a task or thread that dies stops the process with its cause. The outbox's broker is
+//! known here only as a [`ManagedBroker`] or through the relay's port.
 
 mod broker;
 mod certificates;

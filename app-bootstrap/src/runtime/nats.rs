@@ -1,6 +1,6 @@
-//! Wires a profile's `[nats]` table to the NATS executor, for `countersign operation` and `serve`. A change of its
-//! *policy* (peer groups, revoked peers, and signed evidence of NATS permissions) applies to the running executor. Any
-//! other change starts a new one.
+//! Wires a profile's `[nats]` table to the NATS executor, for `countersign operation` and `serve`.
+//! A change of its *policy* (peer groups, revoked peers, and signed evidence of NATS permissions)
+//! applies to the running executor. Any other change starts a new one.
 
 use crate::config::{Environment, Nats, Secret, keys};
 use crate::runtime::Host;
@@ -131,7 +131,8 @@ pub(crate) async fn serve(
     let mut _status = None;
     let work = async {
         if nats.has_outbox {
-            // The executor can only die by panicking, which the outbox's supervisor observes through the binary's hook.
+            // The executor can only die by panicking, which the outbox's supervisor observes
+            // through the binary's hook.
             return tokio::select! {
                 result = outbox(&metrics) => result,
                 failure = supervisor.failure(), if !host.is_binary() => Err(failure.into()),
@@ -161,8 +162,8 @@ pub(crate) async fn serve(
     Ok(())
 }
 
-/// Runs an executor until `stop`, and replaces it when its settings change. A replaced executor finishes its steps in
-/// flight beside the new one.
+/// Runs an executor until `stop`, and replaces it when its settings change. A replaced executor
+/// finishes its steps in flight beside the new one.
 async fn run_and_replace(
     first: (Operations, Policy),
     mut nats: Nats,
@@ -201,8 +202,9 @@ async fn run_and_replace(
     executors.count().await;
 }
 
-/// Waits until the executor's settings or secrets have changed and work, and returns an executor that uses them. It does
-/// not need the running executor's connections. `nats` is the latest valid profile.
+/// Waits until the executor's settings or secrets have changed and work, and returns an executor
+/// that uses them. It does not need the running executor's connections. `nats` is the latest valid
+/// profile.
 async fn replacement(
     nats: &mut Nats,
     changes: &mut Changes,
@@ -253,8 +255,8 @@ pub(crate) async fn open_and_test(
     Ok((operations, policy))
 }
 
-/// A digest of the settings and secrets whose change needs a new executor. The client itself reads well-formed TLS
-/// files for each connection.
+/// A digest of the settings and secrets whose change needs a new executor. The client itself reads
+/// well-formed TLS files for each connection.
 fn digest(nats: &Nats) -> Sha256Digest {
     let policy = ["nats.groups.", keys::NATS_REVOKED.name, keys::NATS_EVIDENCE.name];
     let settings = nats.settings.iter().filter(|setting| {
@@ -286,8 +288,8 @@ pub(crate) fn postgres(
     Ok(store.with_required_role("countersign_executor"))
 }
 
-/// Runs the executor, and follows changes of the profile, until the sender of `stop` is dropped and the executor has
-/// finished its steps in flight.
+/// Runs the executor, and follows changes of the profile, until the sender of `stop` is dropped and
+/// the executor has finished its steps in flight.
 async fn run(operations: &Operations, file: &Path, policy: Policy, stop: oneshot::Receiver<()>) {
     let stop = stop.map(drop).shared();
     let overdue = async {

@@ -1,6 +1,7 @@
 //! Starts the operator API and console, and writes the process's own audit entries.
 //!
-//! Invariant: the endpoint listens only where the profile says so, and every request for data needs a token.
+//! Invariant: the endpoint listens only where the profile says so, and every request for data needs
+//! a token.
 
 use crate::chain;
 use crate::config::Profile;

@@ -1,6 +1,8 @@
-//! Observes every panic in the process, including those in tasks and threads that adapters and drivers start.
+//! Observes every panic in the process, including those in tasks and threads that adapters and
+//! drivers start.
 //!
-//! Invariant: a formatted panic message is never printed, because it can quote a payload or a secret.
+//! Invariant: a formatted panic message is never printed, because it can quote a payload or a
+//! secret.
 
 use inbound_cli::print_stderr;
 use inbound_operator_http::is_handling_request;
@@ -24,7 +26,8 @@ pub(super) struct Panic {
 
 /// Holds the process's first fatal panic. The first call replaces the panic hook.
 ///
-/// A panic in an HTTP request is not fatal. It only closes that connection, so that a client cannot stop delivery.
+/// A panic in an HTTP request is not fatal.
+/// It only closes that connection, so that a client cannot stop delivery.
 pub(super) fn subscribe() -> watch::Receiver<Option<Panic>> {
     static FIRST: OnceLock<watch::Sender<Option<Panic>>> = OnceLock::new();
     let install = || {

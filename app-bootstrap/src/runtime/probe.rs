@@ -1,4 +1,5 @@
-//! Copies the broker's state to the health monitor, the metrics and the descriptor, and logs health changes.
+//! Copies the broker's state to the health monitor, the metrics and the descriptor, and logs health
+//! changes.
 
 use super::broker::ManagedBroker;
 use super::descriptor::Descriptor;
@@ -13,8 +14,9 @@ use tokio::time::{MissedTickBehavior, interval};
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Runtime {
-    /// Marks the process as started, and probes the broker from now on, so that an outage is noticed even when there is
-    /// nothing to send. Health changes are not logged while `new_destinations` are loading.
+    /// Marks the process as started, and probes the broker from now on, so that an outage is
+    /// noticed even when there is nothing to send. Health changes are not logged while
+    /// `new_destinations` are loading.
     pub(crate) fn spawn_health_probe(
         &mut self,
         broker: Arc<dyn ManagedBroker>,

@@ -6,7 +6,8 @@ use domain_core::instant::{DatabaseInstant, MonotonicInstant};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Raises the soft limit of open files to the hard one. The usual 1,024 do not cover the connections of many subscriptions.
+/// Raises the soft limit of open files to the hard one. The usual 1,024 do not cover the
+/// connections of many subscriptions.
 pub(crate) fn raise_file_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
@@ -49,7 +50,8 @@ pub(crate) fn draw_token() -> ClaimToken {
     ClaimToken::from_random(*uuid::Uuid::new_v4().as_bytes())
 }
 
-/// The wall clock, which is used only to check certificates and to compare with the database's clock.
+/// The wall clock, which is used only to check certificates and to compare with the database's
+/// clock.
 #[expect(clippy::disallowed_methods, reason = "certificates expire by the wall clock")]
 pub(crate) fn wall_clock() -> DatabaseInstant {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -71,7 +73,8 @@ pub(crate) fn host() -> String {
     if host.is_empty() { "host" } else { host }.to_owned()
 }
 
-/// The effective user's name, or else its number. The environment has no influence, because the audit log records it.
+/// The effective user's name, or else its number.
+/// The environment has no influence, because the audit log records it.
 pub(crate) fn user() -> String {
     let uid = rustix::process::geteuid().as_raw().to_string();
     let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();

@@ -1,8 +1,8 @@
-//! Reloads secrets, addresses and destinations while `serve` runs. A *part* is a group of settings that is tested and
-//! replaced together, such as the database URL or the Kafka login.
+//! Reloads secrets, addresses and destinations while `serve` runs. A *part* is a group of settings
+//! that is tested and replaced together, such as the database URL or the Kafka login.
 //!
-//! Invariant: each [`Part`] reloads by itself and without its old value, so a part that is broken or rejected neither
-//! blocks its own repair nor that of another part.
+//! Invariant: each [`Part`] reloads by itself and without its old value, so a part that is broken
+//! or rejected neither blocks its own repair nor that of another part.
 
 use super::broker::ManagedBroker;
 use super::certificates::Certificates;
@@ -32,7 +32,8 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) struct Reloader {
     live: LiveProfile,
     parts: Vec<(Part, Changes)>,
-    /// Tracks a digest of the error from loading the profile, so that only an error that persists is reported.
+    /// Tracks a digest of the error from loading the profile, so that only an error that persists
+    /// is reported.
     file_error: Changes,
     /// The file's changes that no reload applies, as last logged.
     needs_restart: BTreeSet<String>,
@@ -49,7 +50,8 @@ pub(crate) struct Triggers {
 }
 
 impl Reloader {
-    /// Records the current digests. Call it before the first secret is used, so that no change is missed.
+    /// Records the current digests.
+    /// Call it before the first secret is used, so that no change is missed.
     pub(crate) fn new(profile: &Profile) -> Self {
         let watched = |part: Part| {
             let changes = Changes::new(digest(&part, profile));
@@ -131,7 +133,8 @@ impl Reloader {
         })
     }
 
-    /// Waits for the next poll. Returns the parts that it reloaded, and those whose current value is not in use.
+    /// Waits for the next poll. Returns the parts that it reloaded, and those whose current value
+    /// is not in use.
     async fn poll(
         &mut self,
         stores: &Stores,
@@ -173,7 +176,8 @@ impl Reloader {
         (changed, failing)
     }
 
-    /// The profile in use, with the file's version of each part. Secret files reload even if the file cannot be used.
+    /// The profile in use, with the file's version of each part.
+    /// Secret files reload even if the file cannot be used.
     fn read_file(&mut self, in_use: &Profile, is_forced: bool) -> Profile {
         let file = config::load(&in_use.file).map_err(anyhow::Error::from);
         let file = file.and_then(|file| match in_use.needs_restart_for(&file) {
@@ -219,7 +223,8 @@ fn digest(part: &Part, profile: &Profile) -> Sha256Digest {
     changes::digest(settings.filter(|setting| part.has(&setting.name)), &files)
 }
 
-/// Tests a part, and switches the pools or the producer to it. Other clients follow the [`LiveProfile`].
+/// Tests a part, and switches the pools or the producer to it.
+/// Other clients follow the [`LiveProfile`].
 async fn reload(
     part: &Part,
     profile: &Profile,
@@ -241,7 +246,8 @@ async fn reload(
     }
 }
 
-/// Detects a destination that is published and in the profile's file, but that this process has not loaded yet.
+/// Detects a destination that is published and in the profile's file, but that this process has not
+/// loaded yet.
 pub(crate) struct NewDestinations {
     file: PathBuf,
     triggers: Arc<Triggers>,
@@ -259,8 +265,8 @@ impl NewDestinations {
         }
     }
 
-    /// Triggers a reload for each such destination, and returns whether one is in progress. Until it ends,
-    /// `DESTINATION_MISSING` would ask for a change that the profile already has.
+    /// Triggers a reload for each such destination, and returns whether one is in progress. Until
+    /// it ends, `DESTINATION_MISSING` would ask for a change that the profile already has.
     pub(super) fn are_loading(&mut self, health: &HealthMonitor, loaded: &[String]) -> bool {
         let report = health.report();
         let missing = FailureClass::DestinationMissing.as_str();

@@ -1,5 +1,5 @@
-//! Reports a dropped schema as data loss, because the relay's own errors cannot tell it from a pending migration. Also
-//! reports a missing Citus guard.
+//! Reports a dropped schema as data loss, because the relay's own errors cannot tell it from a
+//! pending migration. Also reports a missing Citus guard.
 
 use super::intervals::IntervalTimer;
 use application_core::clock::Timer as _;
@@ -25,7 +25,8 @@ pub(crate) async fn dropped_tables(store: &PostgresStore) -> Option<String> {
     (presence == SchemaPresence::TablesDropped).then(|| format!("{TABLES_DROPPED}. {REMEDY}"))
 }
 
-/// Keeps the finding until the same outbox is back. It is unchanged while the database does not answer.
+/// Keeps the finding until the same outbox is back.
+/// It is unchanged while the database does not answer.
 pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
     let mut known = None;
     let mut vanished = false;

@@ -4,7 +4,8 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// Stop signals that arrive within this time count as one. `timeout` signals both a process and its group.
+/// Stop signals that arrive within this time count as one.
+/// `timeout` signals both a process and its group.
 const DUPLICATE_WINDOW: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

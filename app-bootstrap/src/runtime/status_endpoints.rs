@@ -1,4 +1,5 @@
-//! Serves liveness, readiness and metrics on `metrics.listen`, and those plus the descriptor on a local socket.
+//! Serves liveness, readiness and metrics on `metrics.listen`, and those plus the descriptor on a
+//! local socket.
 //!
 //! Invariant: every endpoint is read-only, and the network address reveals no configuration.
 
@@ -76,8 +77,8 @@ fn public_routes(health: &Arc<HealthMonitor>, metrics: &Arc<Metrics>) -> Vec<(&'
     ]
 }
 
-/// Succeeds if all these roles are ready, and the NATS executor of `metrics`, if there is one. The body lists every
-/// finding, whichever role it affects.
+/// Succeeds if all these roles are ready, and the NATS executor of `metrics`, if there is one. The
+/// body lists every finding, whichever role it affects.
 fn readiness(
     required: &'static [Role],
     health: &Arc<HealthMonitor>,

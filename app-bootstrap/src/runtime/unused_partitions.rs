@@ -1,4 +1,5 @@
-//! Logs the topics that have more partitions than the outbox uses, as they do after `dev` or an offline publish.
+//! Logs the topics that have more partitions than the outbox uses, as they do after `dev` or an
+//! offline publish.
 
 use super::ManagedBroker;
 use super::intervals::IntervalTimer;

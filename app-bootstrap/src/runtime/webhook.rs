@@ -1,4 +1,5 @@
-//! Builds the HTTP clients of subscriptions and of Kafka Connect, and checks a subscription's contract names.
+//! Builds the HTTP clients of subscriptions and of Kafka Connect, and checks a subscription's
+//! contract names.
 
 use crate::config::{Profile, Secret, Subscription, keys};
 use anyhow::Context as _;
@@ -62,8 +63,9 @@ pub(crate) fn connect_client(profile: &Profile) -> anyhow::Result<ConnectClient>
     Ok(connect)
 }
 
-/// An error for contract names that are not published although others of the destination are. Such a name is probably
-/// misspelt, and the real contract's events would be skipped permanently. A mapped contract need not be published.
+/// An error for contract names that are not published although others of the destination are. Such
+/// a name is probably misspelt, and the real contract's events would be skipped permanently. A
+/// mapped contract need not be published.
 pub(crate) fn unknown(
     profile: &Profile,
     subscription: &Subscription,

@@ -1,9 +1,10 @@
-//! A bundle is a folder of AsyncAPI contracts for NATS, with a lock file of their hashes. `bundle init` creates one, or
-//! extends an existing document without losing its content. `bundle lock --update-imports` updates the versions and hashes
-//! with which contracts pin each other.
+//! A bundle is a folder of AsyncAPI contracts for NATS, with a lock file of their hashes.
+//! `bundle init` creates one, or extends an existing document without losing its content.
+//! `bundle lock --update-imports` updates the versions and hashes with which contracts pin each
+//! other.
 //!
-//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and worker's contracts, `C`
-//! their shared schemas and `S` its stream configuration.
+//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and
+//! worker's contracts, `C` their shared schemas and `S` its stream configuration.
 
 use crate::plant::Plant;
 use crate::{CommandOutput, bundle};
@@ -85,8 +86,8 @@ fn init_leaves_a_document_that_it_cannot_extend_unchanged() {
     }
 }
 
-/// FastStream generates ids such as `parcels.lost:Lost`, which a bundle does not allow. The error names the id and the
-/// remedy, a `title`, and the document passes once its ids are plain names.
+/// FastStream generates ids such as `parcels.lost:Lost`, which a bundle does not allow. The error
+/// names the id and the remedy, a `title`, and the document passes once its ids are plain names.
 #[test]
 fn init_explains_the_ids_of_faststream_and_changes_nothing() {
     let (plant, text) = (Plant::new(), include_str!("faststream.yaml"));
@@ -138,8 +139,9 @@ fn update_imports_ends_on_a_cycle() {
     assert!(output.out.contains("RESOLVE_CYCLE"), "{}", output.out);
 }
 
-/// The stream's subjects are extended to `prices.us.x`, on which `askPrice` can send a request. The stream would reply
-/// with its own acknowledgement, which the caller could take for the service's response.
+/// The stream's subjects are extended to `prices.us.x`, on which `askPrice` can send a request. The
+/// stream would reply with its own acknowledgement, which the caller could take for the service's
+/// response.
 #[test]
 fn a_request_that_a_stream_captures_is_rejected() {
     let plant = Plant::new();

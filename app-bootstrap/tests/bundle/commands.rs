@@ -1,9 +1,9 @@
-//! The offline `bundle` commands must print their documented findings and exit codes: 1 for findings, and 2 for an unusable
-//! path. A bundle is a folder of AsyncAPI contracts for NATS, and a link pairs one contract's sender with another's
-//! receiver.
+//! The offline `bundle` commands must print their documented findings and exit codes: 1 for
+//! findings, and 2 for an unusable path. A bundle is a folder of AsyncAPI contracts for NATS, and a
+//! link pairs one contract's sender with another's receiver.
 //!
-//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and worker's contracts, `C`
-//! their shared schemas and `S` its stream configuration.
+//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and
+//! worker's contracts, `C` their shared schemas and `S` its stream configuration.
 
 use crate::bundle;
 use crate::plant::Plant;
@@ -66,8 +66,8 @@ fn findings_are_json_lines_and_sarif_with_the_repository_s_path() {
     assert_eq!(rules.len(), 57);
 }
 
-/// The checker cannot prove that a peer id fits the edited schema of `site`. `--runtime-schema-check` accepts that
-/// binding, and leaves the check to the executor.
+/// The checker cannot prove that a peer id fits the edited schema of `site`.
+/// `--runtime-schema-check` accepts that binding, and leaves the check to the executor.
 #[test]
 fn a_payload_that_may_not_fit_can_be_left_to_the_runtime() {
     let plant = Plant::new();
@@ -187,7 +187,8 @@ fn generate_lists_its_files_and_a_bad_folder_is_a_usage_error() {
     let missing = bundle(&plant, &["check", "nowhere"]);
     assert_eq!((missing.code, missing.out.as_str()), (Some(2), ""));
     assert!(missing.err.contains("cannot read or write nowhere: "), "{}", missing.err);
-    // A file blocks the output folder. Permissions would not work, because the tests may run as root.
+    // A file blocks the output folder.
+    // Permissions would not work, because the tests may run as root.
     let taken = bundle(&plant, &["generate", "rust", "plant", "--out", "code/mod.rs"]);
     assert_eq!((taken.code, taken.out.as_str()), (Some(2), ""));
     let reason = "cannot read or write code/mod.rs: ";

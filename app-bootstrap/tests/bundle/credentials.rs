@@ -1,5 +1,6 @@
-//! `bundle provision` must connect to NATS with every kind of credentials and with TLS, and explain a failure without
-//! printing a secret. It exits with 9 if it cannot connect, and with 2 for invalid settings.
+//! `bundle provision` must connect to NATS with every kind of credentials and with TLS, and explain
+//! a failure without printing a secret. It exits with 9 if it cannot connect, and with 2 for
+//! invalid settings.
 
 use crate::plant::Plant;
 use crate::server::{Nats, VERSIONS, versions};
@@ -19,7 +20,8 @@ fn file(plant: &Plant, name: &str, text: &str) -> String {
     path.display().to_string()
 }
 
-/// Runs `bundle provision --plan`, and asserts that its errors contain no password or NKey seed (`SUA…`).
+/// Runs `bundle provision --plan`, and asserts that its errors contain no password or NKey seed
+/// (`SUA…`).
 fn plan(plant: &Plant, url: &str, flags: &[&str]) -> CommandOutput {
     let command = ["provision", "plant", "--plan", "--value=peer=north", "--server", url];
     let output = bundle(plant, &[&command[..], flags].concat());

@@ -1,10 +1,11 @@
-//! `bundle check` reads a folder of AsyncAPI contracts that may be malicious. It must not follow paths out of the folder,
-//! or exhaust memory or CPU on huge, deep or self-referring documents.
+//! `bundle check` reads a folder of AsyncAPI contracts that may be malicious. It must not follow
+//! paths out of the folder, or exhaust memory or CPU on huge, deep or self-referring documents.
 //!
-//! Invariant: each check ends with its expected result, within memory and CPU limits that the kernel enforces.
+//! Invariant: each check ends with its expected result, within memory and CPU limits that the
+//! kernel enforces.
 //!
-//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and worker's contracts, `C`
-//! their shared schemas and `S` its stream configuration.
+//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and
+//! worker's contracts, `C` their shared schemas and `S` its stream configuration.
 
 use crate::plant::Plant;
 use crate::{CommandOutput, capture};
@@ -80,7 +81,8 @@ fn large_files_and_many_values_are_refused_early() {
     }
 }
 
-/// 60 schemas whose two fields each refer to the next one, and then `last`. They expand to 2^60 fields.
+/// 60 schemas whose two fields each refer to the next one, and then `last`.
+/// They expand to 2^60 fields.
 fn doubling(last: &str) -> String {
     let mut text = String::new();
     for level in 0..60 {

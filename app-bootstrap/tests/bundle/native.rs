@@ -1,5 +1,6 @@
-//! Every NATS server version must accept, unchanged, each stream and consumer configuration that the offline `bundle check`
-//! accepts. Each case changes a valid configuration, and says whether the checker should accept it.
+//! Every NATS server version must accept, unchanged, each stream and consumer configuration that
+//! the offline `bundle check` accepts. Each case changes a valid configuration, and says whether
+//! the checker should accept it.
 
 use crate::plant::Plant;
 use crate::server::{Nats, versions};

@@ -1,9 +1,10 @@
-//! `countersign operation` and `serve` run NATS operations without Kafka or PostgreSQL, once per idempotency key. The
-//! interaction `inspect` asks three peers (one branch each) and needs two approvals. The pipeline `approveSite` runs it and
-//! then publishes a notice, and `getPlan` is a single request.
+//! `countersign operation` and `serve` run NATS operations without Kafka or PostgreSQL, once per
+//! idempotency key. The interaction `inspect` asks three peers (one branch each) and needs two
+//! approvals. The pipeline `approveSite` runs it and then publishes a notice, and `getPlan` is a
+//! single request.
 //!
-//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and worker's contracts, `C`
-//! their shared schemas and `S` its stream configuration.
+//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and
+//! worker's contracts, `C` their shared schemas and `S` its stream configuration.
 
 mod admission;
 mod connections;
@@ -22,7 +23,8 @@ use std::process::Stdio;
 
 const INPUT: &str = r#"{"crew":"day","site":"hall 7"}"#;
 
-/// Makes `inspect` use Core NATS and keep its state in memory, so that no other process knows of it.
+/// Makes `inspect` use Core NATS and keep its state in memory, so that no other process knows of
+/// it.
 const IN_MEMORY: [[&str; 3]; 6] = [
     [
         "P",
@@ -62,8 +64,8 @@ const REQUEST: [[&str; 3]; 3] = [
     ],
 ];
 
-/// Two of the three peers answer, and they approve only `hall 7`. The state ends with the command's process, so a later
-/// `show` reports `INDETERMINATE`, and `--no-wait` is rejected.
+/// Two of the three peers answer, and they approve only `hall 7`. The state ends with the command's
+/// process, so a later `show` reports `INDETERMINATE`, and `--no-wait` is rejected.
 #[test]
 fn runs_an_in_memory_interaction_and_a_pipeline_over_core_nats() {
     let site = Site::new(&IN_MEMORY);
@@ -95,8 +97,8 @@ fn runs_an_in_memory_interaction_and_a_pipeline_over_core_nats() {
     assert!(detached.err.contains("remove --no-wait"), "{}", detached.err);
 }
 
-/// The key `early` fails because no service listens yet. Repeating it returns that stored failure, although a new
-/// request would now succeed. Reusing a key with another input is rejected.
+/// The key `early` fails because no service listens yet. Repeating it returns that stored failure,
+/// although a new request would now succeed. Reusing a key with another input is rejected.
 #[test]
 fn a_request_prints_its_reply_and_is_sent_once_per_key() {
     let site = Site::new(&REQUEST);
@@ -236,8 +238,8 @@ fn start_prints_the_id_while_it_waits() {
     }
 }
 
-/// Repeating a key on one store sends nothing. On another store it is a new operation, whose three requests JetStream
-/// must not drop as duplicates of the first three.
+/// Repeating a key on one store sends nothing. On another store it is a new operation, whose three
+/// requests JetStream must not drop as duplicates of the first three.
 #[test]
 fn a_key_runs_again_on_another_store_within_the_duplicate_window() {
     let site = Site::new(&[]);
@@ -250,8 +252,8 @@ fn a_key_runs_again_on_another_store_within_the_duplicate_window() {
     }
 }
 
-/// Even if the whole payload comes from the caller's input, the executor sets the fields that match a result to its
-/// request.
+/// Even if the whole payload comes from the caller's input, the executor sets the fields that match
+/// a result to its request.
 #[test]
 fn a_bound_parent_does_not_let_the_caller_choose_the_correlation_fields() {
     let separately = "{/op: {input: operationId}, /branch: {branch: id}, /attempt: {branch: attempt}, \

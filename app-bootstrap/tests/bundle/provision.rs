@@ -1,9 +1,9 @@
-//! `bundle provision --apply` creates the NATS streams and consumers that the contracts own, and only reports those that
-//! differ or have an external owner. It exits with 1 for differences, 2 for invalid arguments and 9 for an unreachable
-//! server.
+//! `bundle provision --apply` creates the NATS streams and consumers that the contracts own, and
+//! only reports those that differ or have an external owner. It exits with 1 for differences, 2 for
+//! invalid arguments and 9 for an unreachable server.
 //!
-//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and worker's contracts, `C`
-//! their shared schemas and `S` its stream configuration.
+//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and
+//! worker's contracts, `C` their shared schemas and `S` its stream configuration.
 
 use crate::plant::Plant;
 use crate::server::{Nats, VERSIONS, versions};

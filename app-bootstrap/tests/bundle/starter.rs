@@ -1,5 +1,5 @@
-//! The NATS guides must work as printed. These tests run their code blocks: the sample contracts of `bundle init`, a credit
-//! check for order 7, and the Python worker that answers it.
+//! The NATS guides must work as printed. These tests run their code blocks: the sample contracts of
+//! `bundle init`, a credit check for order 7, and the Python worker that answers it.
 
 use crate::authoring::succeeded;
 use crate::operations::Serve;
@@ -86,7 +86,8 @@ impl Starter {
     }
 }
 
-/// The sample contracts keep results in a separate stream, so a full request stream cannot block the worker's answer.
+/// The sample contracts keep results in a separate stream, so a full request stream cannot block
+/// the worker's answer.
 #[test]
 fn the_guides_operation_succeeds_although_its_request_fills_the_stream() {
     let starter = Starter::new();
@@ -130,7 +131,8 @@ async fn the_guides_worker_does_a_slow_job_once_and_drops_an_expired_one() {
     until("the requests are delivered", || {
         (starter.deliveries().as_u64() >= Some(4)).then_some(())
     });
-    // The job ran once. The original, the repeat and the retry were answered, and the expired request was not.
+    // The job ran once. The original, the repeat and the retry were answered, and the expired
+    // request was not.
     assert_eq!(read_to_string(starter.folder.path().join("jobs")).unwrap(), "7");
     assert_eq!(starter.api("STREAM.INFO.VERDICTS")["state"]["messages"], 3);
 }

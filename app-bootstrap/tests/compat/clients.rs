@@ -1,5 +1,6 @@
-//! A release's Python, TypeScript, Java and Go client tests must pass on the current database schema, both with the
-//! released library and with the current one. `release_tier.rs` calls these functions.
+//! A release's Python, TypeScript, Java and Go client tests must pass on the current database
+//! schema, both with the released library and with the current one. `release_tier.rs` calls these
+//! functions.
 
 use crate::release::{checkout, copy_directory, current_files, root, run};
 use std::fs;
@@ -7,13 +8,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const MIGRATIONS: &str = "adapters/outbound/persistence-postgres/migrations";
-/// The Python and Java packages build their migration script from these files and the migrations, so they must match.
+/// The Python and Java packages build their migration script from these files and the migrations,
+/// so they must match.
 const SCRIPT_PARTS: [&str; 2] = [
     "adapters/outbound/persistence-postgres/src/migrate/*.sql",
     "adapters/outbound/persistence-postgres/packaged/template.sql",
 ];
 
-/// The release's tree, changed so that tests which apply its `migrations/*.sql` get the current schema.
+/// The release's tree, changed so that tests which apply its `migrations/*.sql` get the current
+/// schema.
 pub(crate) fn checkout_with_current_schema(commit: &str, test: &str) -> PathBuf {
     let tree = checkout(commit, test);
     fs::remove_dir_all(tree.join(MIGRATIONS)).unwrap();

@@ -1,6 +1,7 @@
-//! A session's commands are idempotent by id, and must stay so across an upgrade of either store. [`admit`] runs on the
-//! release, and leaves one completed and one pending command; [`resume`] runs on the current code. The numbers are sequence
-//! numbers in the session, which count admissions and completions alike.
+//! A session's commands are idempotent by id, and must stay so across an upgrade of either store.
+//! [`admit`] runs on the release, and leaves one completed and one pending command; [`resume`] runs
+//! on the current code. The numbers are sequence numbers in the session, which count admissions and
+//! completions alike.
 
 use application_core::operator::ports::{CommandStore, Receipt, Report, Reported};
 use domain_core::command::{Command, Session, UpdateKind};

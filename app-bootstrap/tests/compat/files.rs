@@ -1,4 +1,5 @@
-//! Files from released commits: migrations never change, and profiles, lock files and journals still load.
+//! Files from released commits: migrations never change, and profiles, lock files and journals
+//! still load.
 
 use crate::release::{checkout, git, oldest_and_newest, read, releases, root, run};
 use crate::service::countersign;

@@ -1,6 +1,7 @@
 //! A build's public interface as facts about subjects, such as the flags of a command.
 //!
-//! Invariant: facts are phrased so that a compatible change only adds some. A missing fact is a break.
+//! Invariant: facts are phrased so that a compatible change only adds some.
+//! A missing fact is a break.
 
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,7 +46,8 @@ impl Interface {
         self.add(subject, format!("{path}:{kind}"));
     }
 
-    /// The facts of a written interface that this one lacks. A field that was null may now have any type.
+    /// The facts of a written interface that this one lacks.
+    /// A field that was null may now have any type.
     pub(crate) fn missing(&self, released: &str) -> Vec<String> {
         let mut missing = Vec::new();
         for line in released.lines() {

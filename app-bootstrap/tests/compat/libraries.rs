@@ -24,7 +24,8 @@ pub(crate) struct Package {
 }
 
 impl Libraries {
-    /// Asks Cargo, with the features of `cargo xtask test`; after that command nothing is compiled here.
+    /// Asks Cargo, with the features of `cargo xtask test`; after that command nothing is compiled
+    /// here.
     pub(crate) fn current() -> Self {
         let mut cargo = Command::new(env!("CARGO"));
         // Selecting a test adds the features of the dev-dependencies.
@@ -52,7 +53,8 @@ impl Libraries {
             };
             search_paths.extend(list("linked_paths").map(|path| format!("-L{path}")));
             let find = |suffix| list("filenames").find(|file| file.ends_with(suffix));
-            // Cargo reports a workspace member's `.rlib` as a copy without the hash, so derive it from the metadata.
+            // Cargo reports a workspace member's `.rlib` as a copy without the hash, so derive it
+            // from the metadata.
             let library = find(".rmeta").map(|file| Path::new(file).with_extension("rlib"));
             if let Some(file) = library.or(find(std::env::consts::DLL_SUFFIX).map(PathBuf::from)) {
                 let name = message["target"]["name"].as_str().unwrap().to_owned();
@@ -62,7 +64,8 @@ impl Libraries {
         let application = &built["app_bootstrap"][0];
         let directory = application.parent().unwrap();
         search_paths.push(format!("-Ldependency={}", directory.display()));
-        // A crate that macros use too is built twice. The application's metadata names the copy that fits by its hash.
+        // A crate that macros use too is built twice.
+        // The application's metadata names the copy that fits by its hash.
         let linked = fs::read(application.with_extension("rmeta")).unwrap();
         let linked = String::from_utf8_lossy(&linked);
         let is_linked = |file: &PathBuf| {
@@ -76,7 +79,8 @@ impl Libraries {
         Self { files: built.into_iter().map(choose).collect(), search_paths }
     }
 
-    /// Replaces crates with released ones, which must be in dependency order. `emit` is `metadata` or `link`.
+    /// Replaces crates with released ones, which must be in dependency order.
+    /// `emit` is `metadata` or `link`.
     pub(crate) fn with_released(&self, packages: &[Package], emit: &str) -> Self {
         let mut libraries = self.clone();
         for package in packages {
@@ -94,7 +98,8 @@ impl Libraries {
         libraries
     }
 
-    /// Adds `#[derive(FromRow)]` to sqlx. Some releases use it, and the test build does not have sqlx's macros.
+    /// Adds `#[derive(FromRow)]` to sqlx.
+    /// Some releases use it, and the test build does not have sqlx's macros.
     pub(crate) fn with_sqlx_derive(mut self, output: &Path) -> Self {
         let sources = root().join("app-bootstrap/tests/compat/sqlx_derive");
         for (name, kind) in [("derive", "proc-macro"), ("facade", "lib")] {
@@ -191,7 +196,8 @@ impl Package {
         Self { name: name.replace('-', "_"), directory, manifest }
     }
 
-    /// A tree's library packages, each after its dependencies. Development tools and macros are left out.
+    /// A tree's library packages, each after its dependencies.
+    /// Development tools and macros are left out.
     pub(crate) fn all(tree: &Path) -> Vec<Self> {
         let workspace: toml::Table = read(tree.join("Cargo.toml")).parse().unwrap();
         let members = workspace["workspace"]["members"].as_array().unwrap().iter();

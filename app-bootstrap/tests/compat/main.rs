@@ -1,7 +1,8 @@
-//! The compatibility suite: data, programs and interfaces of every release against the current code.
+//! The compatibility suite: data, programs and interfaces of every release against the current
+//! code.
 //!
-//! Invariant: expectations come from a release, recorded in `fixtures/` or read from its commit. They are never
-//! regenerated to make a test pass. See `docs/reference/compatibility.md`.
+//! Invariant: expectations come from a release, recorded in `fixtures/` or read from its commit.
+//! They are never regenerated to make a test pass. See `docs/reference/compatibility.md`.
 #![cfg(feature = "demo")]
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 

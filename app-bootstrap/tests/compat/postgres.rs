@@ -1,7 +1,8 @@
-//! A released PostgreSQL database migrates with every row, and the released profile resumes its work.
+//! A released PostgreSQL database migrates with every row, and the released profile resumes its
+//! work.
 //!
-//! `record/` wrote the fixtures. An event's id is its aggregate, named after the state that the release left it in, and a
-//! sequence number: `failed-2` is parked behind `failed-1`.
+//! `record/` wrote the fixtures. An event's id is its aggregate, named after the state that the
+//! release left it in, and a sequence number: `failed-2` is parked behind `failed-1`.
 
 use crate::app::{LIMIT, TestApp, eventually};
 use crate::release::{Release, copy_directory, oldest_and_newest, read, releases};
@@ -23,8 +24,8 @@ pub(crate) const ROLES: &str = "
             END;
         END LOOP;
     END $$";
-/// One query per table, which renders the columns that exist now. `migrate` has to rewrite its digests of the schema, and
-/// counts the discrepancies again.
+/// One query per table, which renders the columns that exist now. `migrate` has to rewrite its
+/// digests of the schema, and counts the discrepancies again.
 const ROW_QUERIES: &str = "
     SELECT format('SELECT %L || ROW(%s)::text COLLATE \"C\" FROM countersign.%1$I', relname, string_agg(quote_ident(attname), ', ' ORDER BY attnum))
       FROM pg_class t JOIN pg_attribute ON attrelid = t.oid AND attnum > 0 AND NOT attisdropped
@@ -82,7 +83,8 @@ async fn resume(app: &TestApp) {
     run_action(app, &format!("scopes release {}", field(app, "events show paused-1", "recordKey")));
     run_action(app, &format!("inbox retry {}", field(app, "inbox list", "record")));
     run_action(app, &format!("replay cancel {}", field(app, "replay list", "id")));
-    // This event follows `delivered-1` in its partition, so its arrival proves that the inbox skipped the old record.
+    // This event follows `delivered-1` in its partition, so its arrival proves that the inbox
+    // skipped the old record.
     let append = r#"SELECT countersign.append('shop.order.placed', 'delivered',
         '{"customer": "Ada", "total": "1", "lines": []}', event_id => 'delivered-2')"#;
     execute(app, append).await;

@@ -1,5 +1,5 @@
-//! The newest release's Rust examples and client tests must compile unchanged against the current crates, and pass.
-//! `release_tier.rs` applies the same macro to older releases.
+//! The newest release's Rust examples and client tests must compile unchanged against the current
+//! crates, and pass. `release_tier.rs` applies the same macro to older releases.
 
 pub(crate) const NEWEST: &str = "e14dafd9";
 
@@ -11,7 +11,8 @@ macro_rules! tests {
             rust_printing_example_passes = rust::run_example("printing", "tests/printing.rs"),
             rust_portfolio_example_passes = rust::run_example("portfolio", "tests/input.rs"),
             rust_append_client_passes = rust::run_client("rust", ""),
-            // The consumer's remaining tests take minutes, so they are only compiled. Each release has one of these two names.
+            // The consumer's remaining tests take minutes, so they are only compiled.
+            // Each release has one of these two names.
             rust_consumer_client_passes = rust::run_client("consumer", "applying::a_repetition applying::duplicates"),
             rust_application_compiles = rust::check_application()
         }

@@ -38,7 +38,8 @@ pub(crate) fn oldest_and_newest<T>(mut items: Vec<T>) -> Vec<T> {
     items
 }
 
-/// The [`requested`] release, for a test that records by running this build. It must have that release's product code.
+/// The [`requested`] release, for a test that records by running this build.
+/// It must have that release's product code.
 pub(crate) fn recording() -> Option<Release> {
     let release = requested()?;
     let commit = &release.commit;
@@ -58,7 +59,8 @@ pub(crate) fn requested() -> Option<Release> {
     Some(Release { commit, fixtures })
 }
 
-/// Extracts a commit below `target/`, where it stays for debugging until the next run of the same `test`.
+/// Extracts a commit below `target/`, where it stays for debugging until the next run of the same
+/// `test`.
 pub(crate) fn checkout(commit: &str, test: &str) -> PathBuf {
     let known = git().args(["cat-file", "-e", commit]).status().unwrap();
     assert!(known.success(), "commit {commit} is missing; run `git fetch --unshallow`");

@@ -1,6 +1,6 @@
-//! Released binaries and clients must keep working on the current schema, as in a rolling upgrade. These tests are slow,
-//! because they build old commits: each release's client suites and Rust programs, and released relays that run beside the
-//! current one.
+//! Released binaries and clients must keep working on the current schema, as in a rolling upgrade.
+//! These tests are slow, because they build old commits: each release's client suites and Rust
+//! programs, and released relays that run beside the current one.
 
 use crate::app::{TestApp, eventually};
 use crate::libraries::{Libraries, Package};
@@ -98,7 +98,8 @@ async fn released_binary_relays_beside_the_current_one() {
     round().await;
     drained().await;
 
-    // The schema changes under the running release, and the current relay takes a share of its lanes.
+    // The schema changes under the running release, and the current relay takes a share of its
+    // lanes.
     round().await;
     app.run(&["migrate"]);
     app.run(&["contracts", "publish"]);
@@ -137,7 +138,8 @@ async fn released_binary_relays_beside_the_current_one() {
     }
 }
 
-/// That release cannot send declared headers, so the event must stay pending, and be reported, until a current relay runs.
+/// That release cannot send declared headers, so the event must stay pending, and be reported,
+/// until a current relay runs.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_of_0_1_3_leaves_a_destination_with_headers_alone() {
     let (binary, app) = (released_binary("ce1b2f37", "headers"), TestApp::migrated().await);
@@ -196,7 +198,8 @@ fn released(binary: &Path, app: &TestApp) -> Command {
     command
 }
 
-/// Builds a release's own crates against the current build's dependencies, unless a binary is given.
+/// Builds a release's own crates against the current build's dependencies, unless a binary is
+/// given.
 fn released_binary(commit: &str, test: &str) -> PathBuf {
     if let Some(binary) = std::env::var_os("COUNTERSIGN_TEST_RELEASED_BINARY") {
         return binary.into();

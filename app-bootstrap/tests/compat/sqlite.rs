@@ -1,7 +1,8 @@
-//! A released SQLite database and its journal open with every row, and their pending work completes.
+//! A released SQLite database and its journal open with every row, and their pending work
+//! completes.
 //!
-//! `record/` wrote the fixtures. An event's id is its aggregate, named after the state that the release left it in, and a
-//! sequence number: `failed-2` is parked behind `failed-1`.
+//! `record/` wrote the fixtures. An event's id is its aggregate, named after the state that the
+//! release left it in, and a sequence number: `failed-2` is parked behind `failed-1`.
 
 use crate::release::{copy_directory, oldest_and_newest, releases, run};
 use crate::service::{countersign, dispose, documents, embedded_api, export_audit};
@@ -13,7 +14,8 @@ use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Statements that move timestamps forward by the fixture's age. Sealed and append-only rows keep theirs.
+/// Statements that move timestamps forward by the fixture's age.
+/// Sealed and append-only rows keep theirs.
 const REDATE: &str = "
     SELECT format('UPDATE %s SET %s = %s + %d WHERE %s > 0', t.name, c.name, c.name,
                   (SELECT now - max(created_at) FROM outbox_clock, outbox_event), c.name)
@@ -58,7 +60,8 @@ async fn released_database_migrates_whole_and_resumes() {
             dispose(&store, id, "REMEDIATE_AND_REQUEUE").await;
         }
         append(&file, &["pending-3"]).await;
-        // The demo reads the whole journal again, so an inbox that forgot an event would apply it twice.
+        // The demo reads the whole journal again, so an inbox that forgot an event would apply it
+        // twice.
         let account = &documents(directory, "demo --data-dir .")[0];
         // The demo's 12 events, the six that the recorder added, and `pending-3`.
         assert_eq!(["committed", "recorded", "applied"].map(|count| &account[count]), [19; 3]);

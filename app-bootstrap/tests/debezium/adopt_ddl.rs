@@ -1,6 +1,7 @@
-//! An adopted table is an application's own outbox table, whose inserts a trigger queues for the relay. After DDL on it,
-//! either its rows are still published, or the status reports a problem whose documented repair works. A row that cannot
-//! become an event is quarantined, and blocks the later rows of its key.
+//! An adopted table is an application's own outbox table, whose inserts a trigger queues for the
+//! relay. After DDL on it, either its rows are still published, or the status reports a problem
+//! whose documented repair works. A row that cannot become an event is quarantined, and blocks the
+//! later rows of its key.
 
 use crate::adopt_fixture::{
     Adopted, OUTBOX, adopt_command, count, create_user, execute, run_expecting_exit,
@@ -18,7 +19,8 @@ impl Adopted {
         execute(&mut self.app.connect().await, sql).await;
     }
 
-    /// Runs a command as an operator who owns the table, and checks that it wrote one audit row with this detail.
+    /// Runs a command as an operator who owns the table, and checks that it wrote one audit row
+    /// with this detail.
     async fn run_audited_repair(&self, arguments: &[&str], detail: &str) {
         let grants = "GRANT countersign_operator TO {user}; ALTER TABLE outbox OWNER TO {user}";
         let operator = create_user(&self.app, "operator", grants).await;
@@ -90,8 +92,8 @@ async fn reports_and_repairs_a_replaced_table() {
     table.app.run(&["adopt", "status"]);
 }
 
-/// Enabling the trigger again does not publish the rows that it may have missed, so the problem stays until an operator
-/// acknowledges it. That is refused while the trigger is still disabled.
+/// Enabling the trigger again does not publish the rows that it may have missed, so the problem
+/// stays until an operator acknowledges it. That is refused while the trigger is still disabled.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_missed_rows_after_a_trigger_is_enabled_by_hand() {
     let table = Adopted::new(OUTBOX).await;
@@ -116,8 +118,8 @@ async fn reports_missed_rows_after_a_trigger_is_enabled_by_hand() {
     assert_eq!(count(&mut owner, audit).await, 1);
 }
 
-/// The recreated table has no trigger, and its two rows reuse the ids 1 and 2 of published events. They must still
-/// count as possibly missed.
+/// The recreated table has no trigger, and its two rows reuse the ids 1 and 2 of published events.
+/// They must still count as possibly missed.
 #[tokio::test(flavor = "multi_thread")]
 async fn counts_missed_rows_whose_ids_were_used_before() {
     let create = "CREATE TABLE outbox (id serial, aggregatetype text DEFAULT current_database(), aggregateid text DEFAULT 'k', payload text)";
@@ -155,8 +157,9 @@ async fn a_renamed_table_keeps_its_adoption() {
     table.app.run(&["adopt", "status"]);
 }
 
-/// The plan can follow a renamed key column, but cannot switch to another column (`type`) or a missing one (`typo`).
-/// Rows that the rename quarantined then take their place behind the earlier rows of their key.
+/// The plan can follow a renamed key column, but cannot switch to another column (`type`) or a
+/// missing one (`typo`). Rows that the rename quarantined then take their place behind the earlier
+/// rows of their key.
 #[tokio::test(flavor = "multi_thread")]
 async fn keeps_the_order_across_a_renamed_key_column() {
     let mut table = Adopted::new(OUTBOX).await;
@@ -189,8 +192,8 @@ async fn keeps_the_order_across_a_renamed_key_column() {
     run_expecting_exit(0, &mut adopt_command(&table.app, &["revert", "outbox"]));
 }
 
-/// The quarantined rows were queued with the temporary column name, so renaming the column back does not repair them.
-/// `adopt undo-rename` renames it in the queued rows.
+/// The quarantined rows were queued with the temporary column name, so renaming the column back
+/// does not repair them. `adopt undo-rename` renames it in the queued rows.
 #[tokio::test(flavor = "multi_thread")]
 async fn repairs_the_rows_of_a_rename_that_was_rolled_back() {
     let mut table = Adopted::new(OUTBOX).await;

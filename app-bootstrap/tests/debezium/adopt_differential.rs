@@ -1,7 +1,8 @@
-//! When the relay takes over (adopts) an outbox table from Debezium, the same inserts must give the same Kafka records.
+//! When the relay takes over (adopts) an outbox table from Debezium, the same inserts must give the
+//! same Kafka records.
 //!
-//! Each table gets its rows three times: while the connector runs, while nothing publishes, so that the handover reads
-//! them from the slot, and through the trigger.
+//! Each table gets its rows three times: while the connector runs, while nothing publishes, so that
+//! the handover reads them from the slot, and through the trigger.
 
 use crate::adopt_fixture::{
     JSON, adopt_command, connector_url, empty_app, execute, router_config, run_expecting_exit,
@@ -11,7 +12,8 @@ use crate::connect::{CONNECT_LIMIT, Connect, read};
 use application_core::debezium::ports::connect::{ConnectorAction, KafkaConnect as _};
 use application_core::history::ports::topic_reader::{Offsets, ReadFrom, TopicRecord};
 
-/// Documents that exercise escapes, number formats, nulls, arrays and scalars. `None` is an SQL null.
+/// Documents that exercise escapes, number formats, nulls, arrays and scalars.
+/// `None` is an SQL null.
 const DOCUMENTS: [Option<&str>; 17] = [
     Some(r#"{"b": 1, "a": {"nested": [true, false]}}"#),
     None,

@@ -1,6 +1,6 @@
-//! Fixtures for the tests of `countersign adopt`, which replaces a Debezium connector: a trigger on the application's own
-//! outbox table queues each inserted row, and the relay publishes it. [`empty_app`] is the state before an adoption, and
-//! [`Adopted`] the state after it.
+//! Fixtures for the tests of `countersign adopt`, which replaces a Debezium connector: a trigger on
+//! the application's own outbox table queues each inserted row, and the relay publishes it.
+//! [`empty_app`] is the state before an adoption, and [`Adopted`] the state after it.
 
 use crate::app::{Serving, TestApp, eventually};
 use crate::connect::{Connect, records, source_config};
@@ -56,7 +56,8 @@ pub(crate) async fn application_url(app: &TestApp) -> String {
     create_user(app, "app", grants).await
 }
 
-/// A connector with the event router and string converters. A key that starts with `.` is the router's.
+/// A connector with the event router and string converters.
+/// A key that starts with `.` is the router's.
 pub(crate) fn router_config(
     app: &TestApp,
     name: &str,
@@ -121,8 +122,9 @@ impl QueueCounts {
     }
 }
 
-/// Polls `adopt status` until the first table's queue has these rows, and returns the status. A quarantined row could not
-/// become an event, and a blocked row is behind one with the same topic and key.
+/// Polls `adopt status` until the first table's queue has these rows, and returns the status. A
+/// quarantined row could not become an event, and a blocked row is behind one with the same topic
+/// and key.
 pub(crate) async fn wait_for_queue(app: &TestApp, QueueCounts(rows): QueueCounts) -> Value {
     eventually(&format!("the queue has {rows:?} rows"), async || {
         let status = app.output(&["adopt", "status", "--json"]);

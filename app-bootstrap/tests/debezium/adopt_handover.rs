@@ -1,5 +1,6 @@
-//! `adopt apply` hands an outbox table over from a Debezium connector to the relay, and `adopt revert` hands it back.
-//! Neither may lose a row or reorder a key, even if the command is killed, times out or finds the connector failed.
+//! `adopt apply` hands an outbox table over from a Debezium connector to the relay, and
+//! `adopt revert` hands it back. Neither may lose a row or reorder a key, even if the command is
+//! killed, times out or finds the connector failed.
 
 use crate::EXIT_REJECTED;
 use crate::adopt_fixture::{
@@ -176,8 +177,8 @@ impl Load {
     }
 }
 
-/// Inserts the event before it locks the account, as Hibernate does. Odd writers delete the row again, and every
-/// twentieth transaction rolls back. Any error fails the test.
+/// Inserts the event before it locks the account, as Hibernate does. Odd writers delete the row
+/// again, and every twentieth transaction rolls back. Any error fails the test.
 async fn write(
     url: String,
     route: String,
@@ -325,8 +326,9 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
     load.verify().await;
 }
 
-/// An open transaction keeps `apply` from locking the table, so it undoes the handover and the connector publishes
-/// `meanwhile`. The row `slow` was inserted earlier but commits later, so it follows that one.
+/// An open transaction keeps `apply` from locking the table, so it undoes the handover and the
+/// connector publishes `meanwhile`. The row `slow` was inserted earlier but commits later, so it
+/// follows that one.
 #[tokio::test(flavor = "multi_thread")]
 async fn resumes_the_connector_when_the_lock_deadline_passes() {
     let deployment = DebeziumDeployment::new().await;
@@ -391,8 +393,8 @@ async fn publishes_the_rows_that_a_failed_connector_left() {
     assert!(first_seen == ["before", "first", &large, "while failed", "after"]);
 }
 
-/// With a file instead of the REST API, the operator stops the connector and passes its last offset. The handover then
-/// reads only the one row after that offset from the slot.
+/// With a file instead of the REST API, the operator stops the connector and passes its last
+/// offset. The handover then reads only the one row after that offset from the slot.
 #[tokio::test(flavor = "multi_thread")]
 async fn takes_over_from_a_connector_that_the_operator_stops() {
     let deployment = DebeziumDeployment::new().await;

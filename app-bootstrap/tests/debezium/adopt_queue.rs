@@ -1,6 +1,6 @@
-//! A trigger copies each row of an adopted table (an application's own outbox table) to the queue `outbox_adopted_row`. The
-//! relay admits the rows, which turns them into events, in commit order and in bounded batches. A row that cannot be
-//! published is quarantined instead.
+//! A trigger copies each row of an adopted table (an application's own outbox table) to the queue
+//! `outbox_adopted_row`. The relay admits the rows, which turns them into events, in commit order
+//! and in bounded batches. A row that cannot be published is quarantined instead.
 
 use crate::adopt_fixture::{
     Adopted, BINARY, JSON, OUTBOX, count, execute, wait_for_queue, waiting,
@@ -17,13 +17,15 @@ async fn admits_in_batches_and_singly_around_bad_rows() {
     let Adopted { relay, mut app_connection, app } =
         Adopted::new(&OUTBOX.replace("PRIMARY KEY", "")).await;
     relay.stop().await;
-    // Row 510 repeats the id of row 509, row 570 has an unknown topic, and the rows from 621 have 100 kB each.
+    // Row 510 repeats the id of row 509, row 570 has an unknown topic, and the rows from 621 have
+    // 100 kB each.
     let rows = "BEGIN ISOLATION LEVEL REPEATABLE READ; \
         INSERT INTO outbox SELECT md5((n - (n = 510)::integer)::text)::uuid, CASE n WHEN 570 THEN 'unknown' ELSE current_database() END, \
                'k', 'T', jsonb_build_array(n, repeat('x', (n > 620)::integer * 100000)) FROM generate_series(1, 690) n; COMMIT";
     execute(&mut app_connection, rows).await;
     let mut database = app.connect().await;
-    // A call takes a whole batch of ordinary rows. Around the bad and large ones it admits rows singly, up to 60 a call.
+    // A call takes a whole batch of ordinary rows.
+    // Around the bad and large ones it admits rows singly, up to 60 a call.
     for expected in [500, 60, 60, 60, 10, 0] {
         let release = sqlx::query_scalar::<_, i32>("SELECT countersign.release_adopted_rows(500)");
         assert_eq!(release.fetch_one(&mut database).await.unwrap(), expected);
@@ -40,8 +42,8 @@ async fn admits_in_batches_and_singly_around_bad_rows() {
     assert_eq!(numbers.collect::<Vec<_>>(), (1..570).chain(571..=690).collect::<Vec<_>>());
 }
 
-/// The size limit of about 1 MiB applies to the Kafka record. The document fits as it is, but not after the JSON
-/// converter has escaped it as a string.
+/// The size limit of about 1 MiB applies to the Kafka record. The document fits as it is, but not
+/// after the JSON converter has escaped it as a string.
 #[tokio::test(flavor = "multi_thread")]
 async fn limits_a_json_payload_as_it_is_sent() {
     let mut table = Adopted::new(OUTBOX).await;
@@ -54,8 +56,8 @@ async fn limits_a_json_payload_as_it_is_sent() {
     wait_for_queue(&escaped.app, waiting(0).quarantined(1)).await;
 }
 
-/// The outbox stores bytes as hexadecimal text of twice their size, but the limit of about 1 MiB applies to the bytes
-/// that are sent. Only the third payload exceeds it.
+/// The outbox stores bytes as hexadecimal text of twice their size, but the limit of about 1 MiB
+/// applies to the bytes that are sent. Only the third payload exceeds it.
 #[tokio::test(flavor = "multi_thread")]
 async fn limits_a_binary_payload_as_it_is_sent() {
     let mut table = Adopted::with(&OUTBOX.replace("jsonb", "bytea"), BINARY).await;
@@ -67,8 +69,9 @@ async fn limits_a_binary_payload_as_it_is_sent() {
     );
 }
 
-/// The trigger runs at commit, and the writer's snapshot is older than a change to the table. The commit must still
-/// succeed and publish its rows, whether the trigger queues them or appends them itself (`inline`).
+/// The trigger runs at commit, and the writer's snapshot is older than a change to the table. The
+/// commit must still succeed and publish its rows, whether the trigger queues them or appends them
+/// itself (`inline`).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_with_an_old_snapshot_survives_ddl_in_both_modes() {
     let mut table = Adopted::new(&format!(
@@ -179,7 +182,8 @@ async fn admit(database: &mut PgConnection, key: &str, rows: u32) -> i64 {
     count(database, "countersign.outbox_event").await
 }
 
-/// The buffers that a poll of the empty queue reads must not grow with the rows that were admitted before.
+/// The buffers that a poll of the empty queue reads must not grow with the rows that were admitted
+/// before.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_poll_does_not_grow_under_a_dumps_snapshot_and_locks() {
     let Adopted { relay, app, .. } = Adopted::new(OUTBOX).await;
@@ -204,14 +208,16 @@ async fn an_empty_poll_does_not_grow_under_a_dumps_snapshot_and_locks() {
     assert!(many[0] <= 2 * few[0] && many[1] <= 2 * few[1]);
 }
 
-/// A poll starts after the queue numbers that it has finished, to skip deleted rows. It must still find a row with a
-/// lower number: one that commits late, one that is retried, or one that is queued after the sequence restarts.
+/// A poll starts after the queue numbers that it has finished, to skip deleted rows. It must still
+/// find a row with a lower number: one that commits late, one that is retried, or one that is
+/// queued after the sequence restarts.
 #[tokio::test(flavor = "multi_thread")]
 async fn admits_rows_that_appear_below_those_already_admitted() {
     let Adopted { relay, mut app_connection, app } = Adopted::new(OUTBOX).await;
     relay.stop().await;
     let database = &mut app.connect().await;
-    // `IMMEDIATE` fires the trigger now, so this row gets the lowest queue number but commits after 600 others.
+    // `IMMEDIATE` fires the trigger now, so this row gets the lowest queue number but commits after
+    // 600 others.
     let late = format!("BEGIN; SET CONSTRAINTS ALL IMMEDIATE; {}", insert_rows("late", 1));
     execute(&mut app_connection, &late).await;
     assert_eq!(admit(database, "k", 600).await, 600);

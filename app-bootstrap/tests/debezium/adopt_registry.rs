@@ -1,6 +1,6 @@
-//! An application may serialize Avro or Protobuf itself, into its own outbox table that the relay publishes (an adopted
-//! table). The bytes must reach Kafka unchanged. This runs the guide's recipe with Confluent's serializers and a real
-//! schema registry.
+//! An application may serialize Avro or Protobuf itself, into its own outbox table that the relay
+//! publishes (an adopted table). The bytes must reach Kafka unchanged. This runs the guide's recipe
+//! with Confluent's serializers and a real schema registry.
 
 mod release_tier {
     use crate::adopt_fixture::{adopt_command, empty_app, execute, run_expecting_exit};

@@ -1,6 +1,6 @@
-//! `adopt plan` reads a Debezium connector's configuration, and plans how the relay will produce the same records. It must
-//! read each file format and setting as Debezium does, and never print a secret. In its output, `!` marks a setting that
-//! blocks the plan, and `?` a warning.
+//! `adopt plan` reads a Debezium connector's configuration, and plans how the relay will produce
+//! the same records. It must read each file format and setting as Debezium does, and never print a
+//! secret. In its output, `!` marks a setting that blocks the plan, and `?` a warning.
 
 use crate::adopt_fixture::{OUTBOX, empty_app, execute, run_expecting_exit};
 use crate::app::TestApp;
@@ -20,7 +20,8 @@ async fn app_with_outbox_table() -> TestApp {
     app
 }
 
-/// Writes `text` to the file `name`, runs `adopt plan` on it, asserts the exit code and returns the output.
+/// Writes `text` to the file `name`, runs `adopt plan` on it, asserts the exit code and returns the
+/// output.
 #[track_caller]
 fn plan(app: &TestApp, code: i32, name: &str, text: &str) -> String {
     std::fs::write(app.path().join(name), text).unwrap();
@@ -60,9 +61,9 @@ async fn every_file_format_gives_the_same_plan() {
     }
 }
 
-/// Each case has an expression for the topic prefix, extra lines for the file, and the resulting prefix.
-/// `${NAME:DEFAULT}` uses its default if the property is missing or empty, and a `%prod.` property overrides the plain
-/// one. A property that refers to itself fails the plan.
+/// Each case has an expression for the topic prefix, extra lines for the file, and the resulting
+/// prefix. `${NAME:DEFAULT}` uses its default if the property is missing or empty, and a `%prod.`
+/// property overrides the plain one. A property that refers to itself fails the plan.
 #[tokio::test(flavor = "multi_thread")]
 async fn resolves_debezium_servers_expressions_from_its_own_file() {
     let app = app_with_outbox_table().await;
@@ -103,14 +104,16 @@ async fn explains_unusable_files_without_quoting_them() {
     }
 }
 
-/// A setting that Debezium ignores is only a warning. The plan fails if it cannot resolve a placeholder, or if the
-/// relay would publish other rows or bytes than the connector. `table.field.event.payload.id` selects the key only
-/// without `topic.prefix`, because Debezium 2.0 removed the former and added the latter.
+/// A setting that Debezium ignores is only a warning. The plan fails if it cannot resolve a
+/// placeholder, or if the relay would publish other rows or bytes than the connector.
+/// `table.field.event.payload.id` selects the key only without `topic.prefix`, because Debezium 2.0
+/// removed the former and added the latter.
 #[tokio::test(flavor = "multi_thread")]
 async fn judges_each_setting_as_debezium_does() {
     let app = app_with_outbox_table().await;
     std::fs::write(app.path().join("values"), "topic=from-file").unwrap();
-    // The exit code, the added settings and a part of the output. `@` stands for the router's prefix.
+    // The exit code, the added settings and a part of the output.
+    // `@` stands for the router's prefix.
     for (code, settings, verdict) in [
         (0, "@route.by.id=Id", "? transforms.route.route.by.id: Debezium 3.6 ignores"),
         (0, "internal.key.converter=x", "? internal.key.converter"),

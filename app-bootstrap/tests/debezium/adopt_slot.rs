@@ -1,6 +1,6 @@
-//! `adopt apply` hands an outbox table over from Debezium to the relay, and reads the unsent rows from the connector's
-//! replication slot; `adopt revert` hands it back. Each publishes every row or refuses, whatever happened to the slot and
-//! the publication.
+//! `adopt apply` hands an outbox table over from Debezium to the relay, and reads the unsent rows
+//! from the connector's replication slot; `adopt revert` hands it back. Each publishes every row or
+//! refuses, whatever happened to the slot and the publication.
 
 use crate::EXIT_REJECTED;
 use crate::adopt_fixture::{
@@ -104,7 +104,8 @@ impl Source {
         .await;
     }
 
-    /// Inserts the row `last`, and asserts that the topic has the rows from 1 to it, once and in order.
+    /// Inserts the row `last`, and asserts that the topic has the rows from 1 to it, once and in
+    /// order.
     async fn assert_published_through(&self, last: usize) {
         self.insert(last, last).await;
         let values = within(CONNECT_LIMIT, "the last row arrives", async || {
@@ -128,8 +129,8 @@ impl Source {
     }
 }
 
-/// `apply` copies the slot before it stops the connector, so it can still read rows 2 to 20 after Debezium has dropped
-/// the original.
+/// `apply` copies the slot before it stops the connector, so it can still read rows 2 to 20 after
+/// Debezium has dropped the original.
 #[tokio::test(flavor = "multi_thread")]
 async fn takes_over_from_a_connector_that_drops_its_slot() {
     let source = Source::new("").await;
@@ -168,8 +169,9 @@ async fn an_abort_restores_a_dropped_slot() {
     source.assert_published_through(10).await;
 }
 
-/// Unless the publication publishes through the root table, Debezium sees rows under their partitions' names. A table
-/// list with only `public.outbox` would skip them, so both `plan` and `revert` refuse it.
+/// Unless the publication publishes through the root table, Debezium sees rows under their
+/// partitions' names. A table list with only `public.outbox` would skip them, so both `plan` and
+/// `revert` refuse it.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_table_list_must_match_the_partitions_in_both_directions() {
     let source = Source::new("").await;
@@ -213,8 +215,9 @@ async fn publishes_the_rows_of_dropped_and_detached_partitions() {
     source.assert_published_through(4).await;
 }
 
-/// The slot has rows of dropped tables. `outbox_old` and `scratch` both had the outbox's columns, so `apply` cannot
-/// tell which was a partition. For each, it stops and prints the SQL with which the operator records the answer.
+/// The slot has rows of dropped tables. `outbox_old` and `scratch` both had the outbox's columns,
+/// so `apply` cannot tell which was a partition. For each, it stops and prints the SQL with which
+/// the operator records the answer.
 #[tokio::test(flavor = "multi_thread")]
 async fn asks_about_relations_that_may_have_been_partitions() {
     let source = Source::new("ALTER TABLE outbox_2 RENAME TO outbox_old; CREATE TABLE scratch (LIKE outbox INCLUDING ALL); \
@@ -263,8 +266,9 @@ async fn refuses_an_offset_beyond_the_wal() {
     source.assert_published_through(4).await;
 }
 
-/// The publication or the trigger is damaged between two steps of a handover. The resumed command must notice that
-/// before a step that it cannot undo, because rows would otherwise have no publisher.
+/// The publication or the trigger is damaged between two steps of a handover. The resumed command
+/// must notice that before a step that it cannot undo, because rows would otherwise have no
+/// publisher.
 #[tokio::test(flavor = "multi_thread")]
 async fn irreversible_steps_check_the_next_publisher() {
     let source = Source::new("CREATE PUBLICATION :name FOR TABLE outbox").await;
@@ -289,8 +293,9 @@ async fn irreversible_steps_check_the_next_publisher() {
     assert_eq!(count(&mut source.app.connect().await, SLOTS).await, 0);
 }
 
-/// The relay does not forward `pg_logical_emit_message` events, so their consumers would silently stop getting them.
-/// The plan passes if the connector's exclude list matches their prefix, `audit`.
+/// The relay does not forward `pg_logical_emit_message` events, so their consumers would silently
+/// stop getting them. The plan passes if the connector's exclude list matches their prefix,
+/// `audit`.
 #[tokio::test(flavor = "multi_thread")]
 async fn plan_refuses_a_connector_that_forwards_messages() {
     const REMARK: &str =

@@ -1,5 +1,6 @@
-//! After the relay has taken over (adopted) an outbox table from Debezium, two of the connector's settings still apply. A
-//! new table that matches its table list is reported as unpublished, and `adopt revert` recreates a failover slot as one.
+//! After the relay has taken over (adopted) an outbox table from Debezium, two of the connector's
+//! settings still apply. A new table that matches its table list is reported as unpublished, and
+//! `adopt revert` recreates a failover slot as one.
 
 use crate::EXIT_PROBLEM_FOUND;
 use crate::adopt_fixture::{
@@ -37,8 +38,9 @@ async fn planned(app: &TestApp, slot_options: &str) -> (Serving, String) {
     (app.serve_fast(), printed)
 }
 
-/// The table list is `shop_.*\.outbox`, so a new table in `shop_b` is reported and one in `billing` is not. The report
-/// ends when the table is adopted and its possibly missed rows are acknowledged, or when the plan ignores the list.
+/// The table list is `shop_.*\.outbox`, so a new table in `shop_b` is reported and one in `billing`
+/// is not. The report ends when the table is adopted and its possibly missed rows are acknowledged,
+/// or when the plan ignores the list.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_a_new_table_that_the_connector_would_have_read() {
     let app = &empty_app().await;
@@ -88,8 +90,8 @@ async fn a_failover_slot_is_recreated_as_one() {
 
     crash("apply", "stop-connector");
     execute(database, drop_slot).await;
-    // The abort restores the slot from its copy. SQL cannot set the failover option there, so it prints the command that
-    // can.
+    // The abort restores the slot from its copy.
+    // SQL cannot set the failover option there, so it prints the command that can.
     let abort = run_expecting_exit(
         0,
         &mut app.command(&["cutover", "abort", "--reference", "CHG-1", "--reason", "test"]),

@@ -1,6 +1,6 @@
-//! The relay publishes the rows of an adopted table (an application's own outbox table) in commit order. A row that cannot
-//! become an event is quarantined, and blocks only its topic and key. `adopt plan` names every Debezium setting that the
-//! relay cannot reproduce.
+//! The relay publishes the rows of an adopted table (an application's own outbox table) in commit
+//! order. A row that cannot become an event is quarantined, and blocks only its topic and key.
+//! `adopt plan` names every Debezium setting that the relay cannot reproduce.
 
 use crate::adopt_fixture::{
     Adopted, OUTBOX, adopt_command, count, create_user, empty_app, execute, router_config,
@@ -54,8 +54,8 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
     let mut table = Adopted::new(OUTBOX).await;
     let (topic, new_topic) = (table.app.topic.clone(), format!("{}.new", table.app.topic));
     let too_large = "00000000-0000-0000-0000-000000000002";
-    // Two rows are quarantined: the first for the unplanned topic, which blocks two more, and the oversized one, which
-    // blocks one.
+    // Two rows are quarantined: the first for the unplanned topic, which blocks two more, and the
+    // oversized one, which blocks one.
     let rows = format!(
         "INSERT INTO outbox VALUES (gen_random_uuid(), '{new_topic}', 'a', 'T', '\"secret\"'); ROW(a, 1); \
          INSERT INTO outbox SELECT gen_random_uuid(), '{new_topic}', 'a', 'T', to_jsonb(n) FROM generate_series(1, 2) n; ROW(a, 2); \

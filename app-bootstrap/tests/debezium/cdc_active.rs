@@ -1,6 +1,7 @@
-//! Under change data capture (CDC), a Debezium connector publishes the outbox instead of the relay. It must publish only
-//! the events that were appended under its authority, and stop rather than skip one. Retention deletes such an event only
-//! with a proof: its record was found in the topic (`confirm`), and the connector's offset and slot have passed it.
+//! Under change data capture (CDC), a Debezium connector publishes the outbox instead of the relay.
+//! It must publish only the events that were appended under its authority, and stop rather than
+//! skip one. Retention deletes such an event only with a proof: its record was found in the topic
+//! (`confirm`), and the connector's offset and slot have passed it.
 
 use crate::EXIT_PROBLEM_FOUND;
 use crate::app::eventually;
@@ -30,7 +31,8 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     outbox.append(&["first", "held"]).await;
     outbox.sql("INSERT INTO countersign.outbox_legal_hold SELECT position FROM countersign.outbox_event WHERE event_id = 'held'").await;
 
-    // Neither the connector's offset nor a record in the topic is enough on its own to allow deletion.
+    // Neither the connector's offset nor a record in the topic is enough on its own to allow
+    // deletion.
     outbox.await_caught_up().await;
     assert_eq!(outbox.published(2).await, ["first", "held"]);
     let others = "history READY, polled READY, legacy LEGACY_RECORDED_UNVERIFIED";
@@ -69,7 +71,8 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     assert_eq!((&report["phase"], &report["events"]["matched"]), (&"active".into(), &3.into()));
     assert!(outbox.run_expecting_exit(1, "cdc remove").contains("cut over to polling first"));
 
-    // CDC publishes in commit order, not in sequence order, which is why it refuses ordered contracts by default.
+    // CDC publishes in commit order, not in sequence order, which is why it refuses ordered
+    // contracts by default.
     let append = |sequence| {
         format!(
             "SELECT countersign.append('shop.order.placed', 'same', '{PAYLOAD}', {sequence}, event_id => 'sequence-{sequence}')"
@@ -96,9 +99,9 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     assert!(report["found"] == 2 && report["records"] == 5, "{report}");
 }
 
-/// The connector validates no payloads, publishes in commit order, sends only envelopes and has fixed routes. Before
-/// the switch, `cdc verify` lists each setup that conflicts with that. Afterwards, the database rejects such appends,
-/// contracts and bindings.
+/// The connector validates no payloads, publishes in commit order, sends only envelopes and has
+/// fixed routes. Before the switch, `cdc verify` lists each setup that conflicts with that.
+/// Afterwards, the database rejects such appends, contracts and bindings.
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     let outbox = CdcOutbox::new("").await;
@@ -176,7 +179,8 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     outbox.run_expecting_exit(0, "contracts publish");
 }
 
-/// `outbox epoch` changes the authority without a cutover, so no event is assigned to the prepared connector.
+/// `outbox epoch` changes the authority without a cutover, so no event is assigned to the prepared
+/// connector.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manual_switch_to_cdc_stays_unmanaged() {
     let outbox = CdcOutbox::new(ALLOW).await;
@@ -189,8 +193,9 @@ async fn a_manual_switch_to_cdc_stays_unmanaged() {
     assert_eq!(outbox.value("SELECT dispatch_authority FROM countersign.outbox_event").await, "");
 }
 
-/// Drift is a difference from the connector, publication or trigger that Countersign generated. A connector that cannot
-/// send a record must fail, and must send it once `cdc update` has restored its settings.
+/// Drift is a difference from the connector, publication or trigger that Countersign generated. A
+/// connector that cannot send a record must fail, and must send it once `cdc update` has restored
+/// its settings.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_drift_and_stops_instead_of_skipping_a_record() {
     let outbox = CdcOutbox::new(ALLOW).await;

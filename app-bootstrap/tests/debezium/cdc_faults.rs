@@ -1,5 +1,6 @@
-//! While a Debezium connector publishes the outbox (CDC), no event is lost if the connector lacks the Write ACL, or if its
-//! worker crashes before it commits its offset. The crash only repeats a record.
+//! While a Debezium connector publishes the outbox (CDC), no event is lost if the connector lacks
+//! the Write ACL, or if its worker crashes before it commits its offset. The crash only repeats a
+//! record.
 
 use crate::EXIT_PROBLEM_FOUND;
 use crate::app::{TestApp, within};
@@ -11,7 +12,8 @@ use application_core::history::ports::topic_reader::ReadFrom;
 use domain_core::cdc::ConnectorRole::Production;
 use std::path::Path;
 
-/// The broker's only SASL user. The relay uses the plaintext listener here, so that this user is the connector's.
+/// The broker's only SASL user.
+/// The relay uses the plaintext listener here, so that this user is the connector's.
 const USER: &str = "relay";
 
 /// One test, because a broker and a worker take long to start.

@@ -1,6 +1,6 @@
-//! While a Debezium connector publishes the outbox (CDC), a lost slot, lost WAL, a failover or a skipped event must be
-//! reported as a gap: events may be missing from the topic. After a switch back to the relay (`POLLING_V2`), `cdc backfill`
-//! resends only the missing events.
+//! While a Debezium connector publishes the outbox (CDC), a lost slot, lost WAL, a failover or a
+//! skipped event must be reported as a gap: events may be missing from the topic. After a switch
+//! back to the relay (`POLLING_V2`), `cdc backfill` resends only the missing events.
 
 use crate::EXIT_PROBLEM_FOUND;
 use crate::app::{TestApp, environment, eventually, get, within};
@@ -38,8 +38,9 @@ async fn on_server(server: &mut Server, extra: &str) -> CdcOutbox {
     CdcOutbox::on(app, connect, &format!("{ALLOW}\n{extra}")).await
 }
 
-/// Two events are appended while the connector is stopped, and its slot is then dropped. A new slot of the same name
-/// cannot recover them, so the gap stays and retention deletes nothing until they are resent.
+/// Two events are appended while the connector is stopped, and its slot is then dropped. A new slot
+/// of the same name cannot recover them, so the gap stays and retention deletes nothing until they
+/// are resent.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events() {
     let outbox = CdcOutbox::new(ALLOW).await;
@@ -53,7 +54,8 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
         eventually(line, async || get(&address, "/metrics")?.contains(line).then_some(())).await
     };
 
-    // `serve` alone finds the record and sees the connector pass it, which lets retention delete the event.
+    // `serve` alone finds the record and sees the connector pass it, which lets retention delete
+    // the event.
     outbox.append(&["proved"]).await;
     eventually("the proof is complete", async || {
         (outbox.value("SELECT countersign.remove_old('0 s', 100)").await == "1").then_some(())
@@ -105,7 +107,8 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     assert_eq!(outbox.value("SELECT countersign.remove_old('0 s', 100)").await, "3");
 }
 
-/// No check sees the slot missing. The new slot starts after the connector's last offset, which reveals the gap.
+/// No check sees the slot missing.
+/// The new slot starts after the connector's last offset, which reveals the gap.
 #[tokio::test(flavor = "multi_thread")]
 async fn detects_a_slot_that_was_recreated_between_two_checks() {
     let outbox = CdcOutbox::new(ALLOW).await;
@@ -177,7 +180,8 @@ async fn reports_lag_and_retained_wal_and_then_its_loss() {
     })
     .await;
     assert!(report.contains("CDC_WAL_RETAINED") && !report.contains("DATA_GAP"), "{report}");
-    // More segments of 16 MB than `max_slot_wal_keep_size` allows, so the checkpoint invalidates the slot.
+    // More segments of 16 MB than `max_slot_wal_keep_size` allows, so the checkpoint invalidates
+    // the slot.
     for _ in 0..4 {
         outbox.sql(next_segment).await;
     }

@@ -1,5 +1,6 @@
-//! The Kafka Connect client can validate, start and stop a real connector, and the topic reader finds its records by offset
-//! and by time. Against a stub server, the client must distinguish a rejected request from an outage.
+//! The Kafka Connect client can validate, start and stop a real connector, and the topic reader
+//! finds its records by offset and by time. Against a stub server, the client must distinguish a
+//! rejected request from an outage.
 
 use crate::app::{TestApp, within};
 use crate::connect::{CONNECT_LIMIT, Connect, read, reader, records, source_config};

@@ -1,6 +1,7 @@
-//! A Debezium connector that publishes the outbox (CDC) has fixed routes. A destination whose contracts were all retired
-//! (closed to appends) gets no route, so it does not block CDC and cannot be unretired under it. Deleting a retired topic
-//! must not keep other events from being confirmed, that is, found in their topics.
+//! A Debezium connector that publishes the outbox (CDC) has fixed routes. A destination whose
+//! contracts were all retired (closed to appends) gets no route, so it does not block CDC and
+//! cannot be unretired under it. Deleting a retired topic must not keep other events from being
+//! confirmed, that is, found in their topics.
 
 use crate::cdc_fixture::{ALLOW, CdcOutbox};
 use crate::{EXIT_PROBLEM_FOUND, EXIT_REJECTED};

@@ -1,6 +1,7 @@
-//! Under change data capture (CDC), Debezium publishes the outbox, which bypasses the relay's payload validation. An event
-//! that is scheduled for later must therefore be prevalidated, which its writer declares by passing `schema_sha256`. One
-//! without the hash blocks the cutover to CDC, and is rejected afterwards.
+//! Under change data capture (CDC), Debezium publishes the outbox, which bypasses the relay's
+//! payload validation. An event that is scheduled for later must therefore be prevalidated, which
+//! its writer declares by passing `schema_sha256`. One without the hash blocks the cutover to CDC,
+//! and is rejected afterwards.
 
 use crate::EXIT_PROBLEM_FOUND;
 use crate::cdc_fixture::{CdcOutbox, PAYLOAD, refusal};
@@ -32,7 +33,8 @@ async fn validated_events_are_published_and_others_block_the_cutover() {
             .contains("required under CDC")
     );
     outbox.sql(&schedule_sql("during", SCHEMA_HASH)).await;
-    // Moves the due events into the outbox, as the scheduling job does, and then starts the connector.
+    // Moves the due events into the outbox, as the scheduling job does, and then starts the
+    // connector.
     outbox.sql("SELECT countersign.release_scheduled()").await;
     outbox.start_connector().await;
     assert_eq!(outbox.published(2).await, ["before", "during"]);

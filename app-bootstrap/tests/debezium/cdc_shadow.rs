@@ -1,6 +1,6 @@
-//! A shadow connector rehearses publishing with Debezium (CDC): it copies new events to a separate topic while the relay
-//! keeps publishing. Its records must equal the relay's, and `cdc shadow compare` must report each one that is missing or
-//! differs.
+//! A shadow connector rehearses publishing with Debezium (CDC): it copies new events to a separate
+//! topic while the relay keeps publishing. Its records must equal the relay's, and
+//! `cdc shadow compare` must report each one that is missing or differs.
 
 use crate::EXIT_PROBLEM_FOUND;
 use crate::app::within;
@@ -12,7 +12,8 @@ use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
 use serde_json::json;
 
-/// A record without its offset and timestamp. Debezium sends an absent trace context as null headers.
+/// A record without its offset and timestamp.
+/// Debezium sends an absent trace context as null headers.
 fn content(mut record: TopicRecord) -> impl PartialEq + std::fmt::Debug {
     record.headers.retain(|(name, value)| value.is_some() || !name.starts_with("trace"));
     record.headers.sort();
@@ -29,7 +30,8 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     outbox.append(&["history"]).await;
     assert_eq!(outbox.value(stamped).await, "0");
 
-    // The shadow copies every event after its slot is created, including `early`, which precedes the connector's start.
+    // The shadow copies every event after its slot is created, including `early`, which precedes
+    // the connector's start.
     outbox.cdc.prepare(Shadow).await.unwrap();
     outbox.append(&["early"]).await;
     let name = outbox.json(0, "cdc shadow start")["connector"].as_str().unwrap().to_owned();
@@ -129,7 +131,8 @@ async fn compare_succeeds_only_without_unconfirmed_events_and_counts_later_ones_
     assert_eq!(report["appendedLater"], 1, "{report}");
 }
 
-/// The schema never partitions `outbox_event`; the generated publication must still be right if it is.
+/// The schema never partitions `outbox_event`; the generated publication must still be right if it
+/// is.
 #[tokio::test(flavor = "multi_thread")]
 async fn maps_a_partitioned_table_through_its_root() {
     let outbox = CdcOutbox::new("").await;

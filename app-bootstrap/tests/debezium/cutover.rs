@@ -1,6 +1,7 @@
-//! A cutover changes the outbox's publisher from the relay (`polling`) to Debezium (`cdc`), or back. Under load it must
-//! lose and reorder no event, even if it is killed or aborted at any step, or the connector is lost. `gate()` shows the
-//! publisher, the epoch and whether appends are open or frozen.
+//! A cutover changes the outbox's publisher from the relay (`polling`) to Debezium (`cdc`), or
+//! back. Under load it must lose and reorder no event, even if it is killed or aborted at any step,
+//! or the connector is lost. `gate()` shows the publisher, the epoch and whether appends are open
+//! or frozen.
 
 use crate::EXIT_REJECTED;
 use crate::app::within;
@@ -15,7 +16,8 @@ pub(crate) async fn start_writers(outbox: &Outbox) -> Load {
     Load::start(&outbox.app, 2, Duration::from_millis(40)).await
 }
 
-/// Kills the runner after each step's effect, and again after the step is recorded. Each run resumes the one before.
+/// Kills the runner after each step's effect, and again after the step is recorded.
+/// Each run resumes the one before.
 async fn crash_after_every_step(outbox: &Outbox, flags: &str) {
     for step in outbox.approved(flags) {
         outbox.kill_after(&step, "cutover run");
@@ -28,7 +30,8 @@ async fn crash_after_every_step(outbox: &Outbox, flags: &str) {
     assert_eq!(outbox.status()["state"], "COMPLETED");
 }
 
-/// Starts a cutover once for each step before the point of no return, kills it after that step, and aborts it.
+/// Starts a cutover once for each step before the point of no return, kills it after that step, and
+/// aborts it.
 async fn abort_after_every_step(outbox: &Outbox, load: &Load, flags: &str) {
     let before = (outbox.gate().await, outbox.replication_objects().await);
     for index in 0.. {
@@ -158,8 +161,8 @@ async fn abort_after_every_step_to_polling_leaves_the_connector_publishing() {
     assert!(records.iter().all(is_from_connector));
 }
 
-/// After the step `switch`, a cutover cannot be aborted. If its connector then stops, a second cutover with `--recover`
-/// returns to the relay and supersedes the first.
+/// After the step `switch`, a cutover cannot be aborted. If its connector then stops, a second
+/// cutover with `--recover` returns to the relay and supersedes the first.
 #[tokio::test(flavor = "multi_thread")]
 async fn rolls_back_an_unfinished_cutover_past_its_point_of_no_return() {
     let outbox = Outbox::new().await;

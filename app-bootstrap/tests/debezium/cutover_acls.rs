@@ -1,5 +1,6 @@
-//! A cutover changes the outbox's publisher between the relay and Debezium. With `--connector-principal`, only one of them
-//! may have Kafka's Write ACL: the cutover waits for an operator to revoke it and then to grant it, while appends continue.
+//! A cutover changes the outbox's publisher between the relay and Debezium. With
+//! `--connector-principal`, only one of them may have Kafka's Write ACL: the cutover waits for an
+//! operator to revoke it and then to grant it, while appends continue.
 
 use crate::EXIT_REJECTED;
 use crate::app::{TestApp, eventually, within};
@@ -18,8 +19,8 @@ const RELAY: &str = "relay";
 /// Kafka Connect uses the plaintext listener.
 const CONNECTOR: &str = "ANONYMOUS";
 
-/// A shared broker without super users, on which topics without ACLs are open. Returns its plaintext address, and the
-/// profile's keys for the relay's login.
+/// A shared broker without super users, on which topics without ACLs are open. Returns its
+/// plaintext address, and the profile's keys for the relay's login.
 pub(crate) async fn broker() -> (Shared, SocketAddr, String) {
     let open = || {
         let shared = Shared::open("acls", start_broker);

@@ -1,6 +1,7 @@
-//! A cutover changes the outbox's publisher between the relay and Debezium. It needs an approval, has one runner (a
-//! `cutover run` process) at a time, limits how long appends are frozen, and rejects writers and runners that are out of
-//! date. `gate()` shows the publisher, the epoch and whether appends are open or frozen.
+//! A cutover changes the outbox's publisher between the relay and Debezium. It needs an approval,
+//! has one runner (a `cutover run` process) at a time, limits how long appends are frozen, and
+//! rejects writers and runners that are out of date. `gate()` shows the publisher, the epoch and
+//! whether appends are open or frozen.
 
 use crate::app::signal;
 use crate::cutover::start_writers;
@@ -153,7 +154,8 @@ async fn fences_writers_and_runners_of_an_earlier_epoch() {
     open.execute("BEGIN").await.unwrap();
     let before = append(&mut open, "before").await.unwrap();
 
-    // The freeze waits for the transaction that has appended, whose event then belongs to the relay.
+    // The freeze waits for the transaction that has appended, whose event then belongs to the
+    // relay.
     let mut runner = outbox.command("cutover run").stderr(Stdio::null()).spawn().unwrap();
     outbox.until("SELECT progress LIKE '%still open%' FROM countersign.cutover").await;
     // The killed runner's ticket can no longer commit the cutover.
@@ -164,7 +166,8 @@ async fn fences_writers_and_runners_of_an_earlier_epoch() {
     open.execute("COMMIT").await.unwrap();
     assert!(block_in_place(|| runner.wait()).unwrap().success());
 
-    // A snapshot that still shows the relay's epoch cannot append. Another transaction joins the new epoch.
+    // A snapshot that still shows the relay's epoch cannot append.
+    // Another transaction joins the new epoch.
     let error = append(&mut snapshot, "stale").await.unwrap_err();
     assert_eq!(sqlstate(&error), "40001");
     let after = append(&mut idle, "after").await.unwrap();

@@ -10,8 +10,8 @@ use sqlx::{AssertSqlSafe, Executor as _, PgPool};
 const STRING: &str = "org.apache.kafka.connect.storage.StringConverter";
 const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
 
-/// The table, converter, `schemas.enable` and `table.expand.json.payload` of each connector. All write to one topic, so
-/// every event arrives once per connector of its table.
+/// The table, converter, `schemas.enable` and `table.expand.json.payload` of each connector. All
+/// write to one topic, so every event arrives once per connector of its table.
 const CONNECTORS: [(&str, &str, &str, &str); 5] = [
     ("text", STRING, "false", "false"),
     ("text", JSON, "false", "false"),
@@ -51,8 +51,9 @@ async fn note(
     Ok(tx)
 }
 
-/// Each table gets a booking, a row of an unmapped type and a null payload, which counts as a tombstone. The copies
-/// from different converters must be recognized as duplicates, so each table has two effects and no record is held.
+/// Each table gets a booking, a row of an unmapped type and a null payload, which counts as a
+/// tombstone. The copies from different converters must be recognized as duplicates, so each table
+/// has two effects and no record is held.
 #[tokio::test(flavor = "multi_thread")]
 async fn applies_each_routed_event_once_whatever_the_converter() {
     let app = TestApp::ready().await;

@@ -1,4 +1,5 @@
-//! The binary with real PostgreSQL, Kafka, Kafka Connect and Debezium: CDC, table adoption and cutovers.
+//! The binary with real PostgreSQL, Kafka, Kafka Connect and Debezium: CDC, table adoption and
+//! cutovers.
 //!
 //! Invariant: results are read from the database and the topic, not from the product's own reports.
 

@@ -1,6 +1,7 @@
 //! Compares the committed events with the topic's records.
 //!
-//! Invariant: each lost, invented, changed or reordered event is reported individually. Duplicates are allowed.
+//! Invariant: each lost, invented, changed or reordered event is reported individually.
+//! Duplicates are allowed.
 
 use std::collections::HashMap;
 

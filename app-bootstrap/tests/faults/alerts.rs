@@ -1,7 +1,7 @@
 //! The shipped alert rules and dashboard on a real Prometheus, under real faults.
 //!
-//! Only the rules' durations and thresholds are reduced. Each alert must fire during its fault and clear afterwards, and
-//! each dashboard query must return data at some point.
+//! Only the rules' durations and thresholds are reduced. Each alert must fire during its fault and
+//! clear afterwards, and each dashboard query must return data at some point.
 
 use crate::app::{Serving, TestApp, environment, eventually, get, within};
 use crate::server::{Server, resume, stop};
@@ -15,7 +15,8 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_mins(3);
 const RULES: &str = include_str!("../../../config/deploy/prometheus/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../config/deploy/grafana/countersign.json");
-/// Metrics without a value here: there is no consumer, CDC connector or NATS executor, and the whole backlog is counted.
+/// Metrics without a value here: there is no consumer, CDC connector or NATS executor, and the
+/// whole backlog is counted.
 const EMPTY: [&str; 5] = [
     "countersign_cdc_",
     "countersign_nats_",
@@ -71,7 +72,8 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
     drop(other);
     prometheus.wait_for_no_alerts().await;
 
-    // A broker that stops responding makes deliveries indeterminate. One occurrence does not fire the alert.
+    // A broker that stops responding makes deliveries indeterminate.
+    // One occurrence does not fire the alert.
     for _ in 0..2 {
         let before = indeterminate_count(&relay_address).unwrap();
         let mut session = send_to_hung_broker(&app, &kafka).await;
@@ -106,7 +108,8 @@ fn run_operator_command(app: &TestApp, arguments: &[&str]) {
     app.run(&[arguments, &["--reference", "INC-1", "--reason", "a test"]].concat());
 }
 
-/// Suspends the relay before it can settle a batch, until a second relay has taken over. Returns the second relay.
+/// Suspends the relay before it can settle a batch, until a second relay has taken over.
+/// Returns the second relay.
 async fn suspend_past_the_lease(app: &TestApp, relay: &Serving, kafka: &Server) -> Serving {
     let mut session = send_to_hung_broker(app, kafka).await;
     stop(relay.id()).await;

@@ -1,7 +1,9 @@
-//! Three relays and three consumers on one database and one broker, all of which fail at random while services write.
+//! Three relays and three consumers on one database and one broker, all of which fail at random
+//! while services write.
 //!
-//! Invariant checked: every committed event reaches the topic unchanged and, ignoring duplicates, in its aggregate's
-//! order. Consumers apply it once and in that order. No outbox event fails or needs an operator.
+//! Invariant checked: every committed event reaches the topic unchanged and, ignoring duplicates,
+//! in its aggregate's order. Consumers apply it once and in that order. No outbox event fails or
+//! needs an operator.
 
 use crate::account::find_violations;
 use crate::app::{Serving, TestApp, within};
@@ -18,7 +20,8 @@ use sqlx::{ConnectOptions as _, Executor as _, PgConnection, Row as _};
 use std::time::{Duration, Instant};
 
 const TEST: &str = "chaos::every_event_is_accounted_for_whatever_fails";
-/// A broker outage longer than every relay and producer timeout. Only runs of at least [`WITH_OUTAGE`] have one.
+/// A broker outage longer than every relay and producer timeout.
+/// Only runs of at least [`WITH_OUTAGE`] have one.
 const OUTAGE: Duration = Duration::from_secs(75);
 const WITH_OUTAGE: Duration = Duration::from_mins(4);
 /// The deadline for draining after the last fault, and for replacing a suspended relay.
@@ -254,7 +257,8 @@ async fn fail_servers(
             }
         }
     }
-    // In a short run, no event may have been old enough so far. Writers and relays are still running.
+    // In a short run, no event may have been old enough so far.
+    // Writers and relays are still running.
     within(TIMEOUT, "retention deletes events", async || {
         done.removed += query_number(app, REMOVE).await;
         (done.removed > 0).then_some(())

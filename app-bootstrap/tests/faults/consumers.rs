@@ -1,6 +1,7 @@
 //! Consumer processes that insert a row for every event and are killed at random.
 //!
-//! Invariant: each `effect` row has its event's id, so it can be compared with the committed events.
+//! Invariant: each `effect` row has its event's id, so it can be compared with the committed
+//! events.
 
 use crate::Random;
 use crate::app::{PARTITIONS, TestApp, within};
@@ -17,10 +18,12 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_mins(10);
-/// If set, the test process runs as a consumer. The value holds the database URL, the brokers and the topic.
+/// If set, the test process runs as a consumer.
+/// The value holds the database URL, the brokers and the topic.
 const MEMBER: &str = "COUNTERSIGN_FAULT_CONSUMER";
 
-/// These three queries count effects that are missing, have no committed event, or are out of order.
+/// These three queries count effects that are missing, have no committed event, or are out of
+/// order.
 const MISSING: &str = "SELECT count(*) FROM written w WHERE NOT EXISTS (SELECT FROM effect e WHERE e.event_id = w.event_id)";
 const INVENTED: &str = "SELECT count(*) FROM effect e WHERE NOT EXISTS (SELECT FROM written w WHERE w.event_id = e.event_id)";
 const OUT_OF_ORDER: &str = "SELECT count(*) FROM (SELECT sequence, lag(sequence) OVER (PARTITION BY aggregate ORDER BY number)
@@ -60,7 +63,8 @@ async fn record_effect(
 
 const GROUP: &str = "notes";
 
-/// If this process was spawned as a consumer, consumes until it is killed. Otherwise returns `false`.
+/// If this process was spawned as a consumer, consumes until it is killed.
+/// Otherwise returns `false`.
 pub(crate) async fn run_if_child() -> bool {
     let Ok(member) = std::env::var(MEMBER) else {
         return false;
@@ -113,7 +117,8 @@ impl<'s> Consumers<'s> {
         killed
     }
 
-    /// Retries the rejected event, and asserts that every event was applied once and in order, with no lag left.
+    /// Retries the rejected event, and asserts that every event was applied once and in order, with
+    /// no lag left.
     pub(crate) async fn finish(mut self) {
         let app = self.app;
         let wait = async |description, query, wanted| {

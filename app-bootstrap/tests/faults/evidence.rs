@@ -14,7 +14,8 @@ use testkit::service::billing::query_column;
 
 const TIMEOUT: Duration = Duration::from_mins(10);
 
-/// Copies each discrepancy that reconciliation finds to the table `discrepancy`, where even a brief false alarm stays.
+/// Copies each discrepancy that reconciliation finds to the table `discrepancy`, where even a brief
+/// false alarm stays.
 pub(crate) const KEEP_DISCREPANCIES: &str = "
     CREATE TABLE discrepancy (kind text, consumer_id text, event_id text);
     CREATE FUNCTION keep_discrepancy() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$
@@ -24,7 +25,8 @@ pub(crate) const KEEP_DISCREPANCIES: &str = "
     END $$;
     CREATE TRIGGER keep AFTER INSERT ON countersign.outbox_discrepancy FOR EACH ROW EXECUTE FUNCTION keep_discrepancy()";
 
-/// Lets reconciliation examine every remaining event, and asserts that it has found nothing since [`KEEP_DISCREPANCIES`].
+/// Lets reconciliation examine every remaining event, and asserts that it has found nothing since
+/// [`KEEP_DISCREPANCIES`].
 pub(crate) async fn assert_no_discrepancy(app: &TestApp) {
     const STEP: &str = "SELECT countersign.reconcile('shop-events', false, 10000)::int::bigint";
     const UNFINISHED: &str = "SELECT count(*) FROM countersign.reconciliation_status()
@@ -60,8 +62,8 @@ pub(crate) async fn query_number_with(app: &TestApp, query: &'static str, name: 
     .await
 }
 
-/// Every committed event, with its recorded partition and offset. If a business row or its event is missing, the missing
-/// side has placeholder values.
+/// Every committed event, with its recorded partition and offset. If a business row or its event is
+/// missing, the missing side has placeholder values.
 pub(crate) async fn committed_events(app: &TestApp) -> Vec<Event> {
     let all = "
         WITH recorded AS MATERIALIZED (

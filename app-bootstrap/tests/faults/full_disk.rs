@@ -1,5 +1,5 @@
-//! When the broker's disk fills up, the relay reports the outage and is not ready. After the broker restarts, it delivers
-//! every event in order, and none has failed.
+//! When the broker's disk fills up, the relay reports the outage and is not ready. After the broker
+//! restarts, it delivers every event in order, and none has failed.
 
 use crate::account::find_violations;
 use crate::app::{TestApp, eventually};
@@ -8,7 +8,8 @@ use crate::evidence::{committed_events, query_number, topic_records};
 use crate::server::Server;
 use crate::writers::{prepare, write};
 
-/// A file size limit fails the broker's write in mid-batch, like a full disk. A broker with one log directory then exits.
+/// A file size limit fails the broker's write in mid-batch, like a full disk.
+/// A broker with one log directory then exits.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_full_broker_and_recovers() {
     let mut broker = Server::start("kafka", &[]);

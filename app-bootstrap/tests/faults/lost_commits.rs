@@ -1,7 +1,7 @@
 //! Failovers and restores that lose the latest commits after their events were published.
 //!
-//! Invariant checked: every event of the recovered database is in the topic, unchanged and in order, without operator
-//! action. The lost events stay in the topic too.
+//! Invariant checked: every event of the recovered database is in the topic, unchanged and in
+//! order, without operator action. The lost events stay in the topic too.
 
 use crate::account::find_violations;
 use crate::app::{Serving, TestApp, environment, within};
@@ -115,7 +115,8 @@ async fn a_dump_is_restored_into_a_new_server() {
     deployment.fail_over_and_verify(second).await;
 }
 
-/// Adds recovery settings and a signal file to a copied data directory. `cp -a` gives the file the right owner.
+/// Adds recovery settings and a signal file to a copied data directory.
+/// `cp -a` gives the file the right owner.
 fn configure_recovery(copy: &Path, signal: &str, settings: &str) {
     use std::io::Write as _;
     let data = copy.join("data");

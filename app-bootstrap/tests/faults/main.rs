@@ -1,7 +1,7 @@
 //! Fault injection: `serve` processes, PostgreSQL and brokers fail while applications keep writing.
 //!
-//! Invariant: results are read from the database and the topic, not from the relay. A fault that did not take effect
-//! fails the test.
+//! Invariant: results are read from the database and the topic, not from the relay. A fault that
+//! did not take effect fails the test.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 

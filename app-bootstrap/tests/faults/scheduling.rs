@@ -1,9 +1,10 @@
-//! Concurrent calls that schedule, replace and cancel an event must take effect in commit order, at every isolation level.
-//! Seeded writers race with the runners, which move due events into the outbox: two relays, of which one is killed, and a
-//! loop in the test.
+//! Concurrent calls that schedule, replace and cancel an event must take effect in commit order, at
+//! every isolation level. Seeded writers race with the runners, which move due events into the
+//! outbox: two relays, of which one is killed, and a loop in the test.
 //!
-//! Invariant: the oracle is the order of commits, which a trigger records without the product's help. A model replays the
-//! calls and the runner's moves in that order, and the topic must have exactly the events that the model has sent.
+//! Invariant: the oracle is the order of commits, which a trigger records without the product's
+//! help. A model replays the calls and the runner's moves in that order, and the topic must have
+//! exactly the events that the model has sent.
 
 use crate::app::{LIMIT, PARTITIONS, TestApp, consumer, eventually};
 use crate::{Random, RunSettings};
@@ -18,10 +19,12 @@ use testkit::service::billing::{await_row_count, query_column};
 
 const LEVELS: [&str; 3] = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"];
 const WRITERS: usize = 6;
-/// An id cannot be used again once it is sent, so the writers move on to another after this many transactions.
+/// An id cannot be used again once it is sent, so the writers move on to another after this many
+/// transactions.
 const TRANSACTIONS_PER_ID: usize = 30;
 
-/// At commit, a transaction takes a lock that it holds until it has committed, and numbers its calls or moves.
+/// At commit, a transaction takes a lock that it holds until it has committed, and numbers its
+/// calls or moves.
 const RECORD_COMMITS: &str = "
     CREATE TABLE call (action text, name text, event_id text, content text, at timestamptz, cancelled boolean);
     CREATE TABLE history (LIKE call, number bigserial);
@@ -156,7 +159,8 @@ async fn transact(
     connection.execute(end).await.map(drop)
 }
 
-/// The statements of one transaction. It takes its keys in order, so that a deadlock is the product's fault.
+/// The statements of one transaction.
+/// It takes its keys in order, so that a deadlock is the product's fault.
 fn generate(random: &mut Random, number: usize, id: &str) -> Vec<String> {
     let mut calls = Vec::new();
     let schedule = |random: &mut Random, name: &str, function: &str, options: &str| {
@@ -264,7 +268,8 @@ impl Model {
     }
 }
 
-/// The topic has each sent event with its content. Only a batch that the kill interrupted may have left a second record.
+/// The topic has each sent event with its content.
+/// Only a batch that the kill interrupted may have left a second record.
 async fn check_topic(app: &TestApp, sent: &BTreeMap<String, String>) {
     let interrupted = "SELECT event_id FROM countersign.outbox_event WHERE position IN (
                            SELECT unnest(countersign.numbers(positions)) FROM countersign.outbox_window

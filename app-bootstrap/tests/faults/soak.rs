@@ -1,7 +1,7 @@
 //! A long relay run with secret reloads, leader changes and retention.
 //!
-//! Invariant checked: memory, open files, connections and database size do not grow between the early and the late part
-//! of the run. The delivery history (`outbox_window`) is not counted.
+//! Invariant checked: memory, open files, connections and database size do not grow between the
+//! early and the late part of the run. The delivery history (`outbox_window`) is not counted.
 
 use crate::app::{TestApp, leaders, seen_by, within};
 use crate::evidence::query_number;

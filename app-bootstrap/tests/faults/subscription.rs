@@ -1,10 +1,10 @@
-//! A webhook subscription to a topic that another producer writes must account for every record. A seed chooses the
-//! records' formats and the order of the faults: a killed process, a truncated partition, and an erasure or a stalled
-//! receiver.
+//! A webhook subscription to a topic that another producer writes must account for every record. A
+//! seed chooses the records' formats and the order of the faults: a killed process, a truncated
+//! partition, and an erasure or a stalled receiver.
 //!
-//! Invariant: the oracle is a plain consumer and the receiver's log. Each record is delivered once per id and in the order
-//! of its key, unless the product names it as held, dead-lettered, erased or truncated. Every request has
-//! its record's metadata.
+//! Invariant: the oracle is a plain consumer and the receiver's log. Each record is delivered once
+//! per id and in the order of its key, unless the product names it as held, dead-lettered, erased
+//! or truncated. Every request has its record's metadata.
 
 mod records;
 
@@ -106,7 +106,8 @@ async fn run(seed: u64, setup: Setup) {
 }
 
 impl SubscriptionFaultRun {
-    /// The topic is created and written after the subscription has missed it, while no process runs.
+    /// The topic is created and written after the subscription has missed it, while no process
+    /// runs.
     async fn with_late_topic(seed: u64, setup: Setup) -> Self {
         let app = TestApp::migrated().await;
         let billing = Billing::subscribe(&app, SETTINGS).await;
@@ -260,7 +261,8 @@ impl SubscriptionFaultRun {
         self.written.push(written);
     }
 
-    /// Without a process, the status must not be healthy once its last report is old and its lease has ended.
+    /// Without a process, the status must not be healthy once its last report is old and its lease
+    /// has ended.
     async fn kill(&mut self) {
         self.settle().await;
         self.write(10, None).await;
@@ -275,7 +277,8 @@ impl SubscriptionFaultRun {
         self.serve();
     }
 
-    /// Adds a partition and deletes its first records while no process runs, and then does what the status asks for.
+    /// Adds a partition and deletes its first records while no process runs, and then does what the
+    /// status asks for.
     async fn truncate_new_partition(&mut self) {
         self.settle().await;
         assert_eq!(self.serving.take().unwrap().stop().await, Some(0));
@@ -286,7 +289,8 @@ impl SubscriptionFaultRun {
         let first = 1 + i64::try_from(self.random.below(4)).unwrap();
         self.app.kafka().delete_before(partition, first).await;
         self.serve();
-        // Waits until the subscription has either reported the truncation or passed all five records.
+        // Waits until the subscription has either reported the truncation or passed all five
+        // records.
         let known = format!(
             "inbox_partition WHERE partition = {partition} AND (truncated OR next_offset = 5)"
         );
@@ -322,7 +326,8 @@ impl SubscriptionFaultRun {
         assert_eq!(query_column(&self.app, &left).await, [""; 0], "record {number} was not erased");
     }
 
-    /// Waits until the subscription has passed every record, and each stored one is held or behind a held one.
+    /// Waits until the subscription has passed every record, and each stored one is held or behind
+    /// a held one.
     async fn settle(&self) {
         let ends = BTreeMap::from_iter(self.written.iter().map(|it| (it.partition, it.offset + 1)));
         let total: i64 = ends.values().sum();

@@ -1,7 +1,8 @@
-//! Concurrent SQL writers for fault runs, with short, long, rolled-back and partly rolled-back transactions.
+//! Concurrent SQL writers for fault runs, with short, long, rolled-back and partly rolled-back
+//! transactions.
 //!
-//! Invariant: one statement appends an event and inserts its `written` row. That table therefore lists exactly the
-//! committed events, even if a writer never learned the outcome of its commit.
+//! Invariant: one statement appends an event and inserts its `written` row. That table therefore
+//! lists exactly the committed events, even if a writer never learned the outcome of its commit.
 
 use crate::Random;
 use crate::app::TestApp;
@@ -42,7 +43,8 @@ pub(crate) struct Writers {
     tasks: JoinSet<WriteCounts>,
 }
 
-/// Creates the business tables, and `appended`, which keeps a copy of each envelope after retention deletes it.
+/// Creates the business tables, and `appended`, which keeps a copy of each envelope after retention
+/// deletes it.
 pub(crate) async fn prepare(app: &TestApp) {
     let tables = "
         CREATE TABLE aggregate (id text PRIMARY KEY, sequence bigint NOT NULL DEFAULT 0);
@@ -189,7 +191,8 @@ impl Writer {
     }
 }
 
-/// Whether an injected fault explains the error: a lost connection, or a server that is stopping, starting or read-only.
+/// Whether an injected fault explains the error: a lost connection, or a server that is stopping,
+/// starting or read-only.
 pub(crate) fn is_injected_fault(error: &sqlx::Error) -> bool {
     let code = error.as_database_error().map(|refused| refused.code().unwrap_or_default());
     code.is_none_or(|code| code.starts_with("57P") || code == "25006")

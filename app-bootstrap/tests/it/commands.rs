@@ -1,5 +1,5 @@
-//! The setup commands report every problem that they find, with the documented exit code. `preflight` marks a failed
-//! check with `!`.
+//! The setup commands report every problem that they find, with the documented exit code.
+//! `preflight` marks a failed check with `!`.
 
 use crate::app::TestApp;
 use crate::{EXIT_NO_PROCESS, EXIT_REJECTED, EXIT_UNHEALTHY};
@@ -49,7 +49,8 @@ async fn production_admits_a_build_whose_cards_have_evidence() {
     assert_eq!(cards["evidenceStatus"], "PASS");
     assert_eq!(cards["evidence"], cards["evidenceFingerprint"]);
     assert_eq!(cards["stamped"], false);
-    // A build without a release stamp passes the check of its cards, so `serve` fails only later, at a missing secret.
+    // A build without a release stamp passes the check of its cards, so `serve` fails only later,
+    // at a missing secret.
     let stops_at = "kafka.password: cannot read the secret file /etc/shop/kafka.password";
     assert!(printed.contains(stops_at), "{printed}");
 }
@@ -225,8 +226,8 @@ async fn dropping_a_test_app_removes_its_database_and_topic() {
     .await;
 }
 
-/// A queued lock request would block every writer behind it. `migrate` must therefore wait for the long transaction
-/// without joining the lock queue.
+/// A queued lock request would block every writer behind it. `migrate` must therefore wait for the
+/// long transaction without joining the lock queue.
 #[tokio::test(flavor = "multi_thread")]
 async fn migrate_names_a_long_transaction_and_waits_without_queuing() {
     use sqlx::Executor as _;

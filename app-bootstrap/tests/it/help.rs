@@ -1,5 +1,5 @@
-//! Every `--help` page has short lines and at most ten options under a heading. The examples of the main commands are
-//! still valid command lines when the page is wrapped at 80 columns.
+//! Every `--help` page has short lines and at most ten options under a heading. The examples of the
+//! main commands are still valid command lines when the page is wrapped at 80 columns.
 
 use app_bootstrap::cli::Cli;
 use clap::{CommandFactory as _, Parser as _};
@@ -52,7 +52,8 @@ fn examples_parse_as_a_narrow_terminal_shows_them() {
         let examples = rest.split("\n\n").next().unwrap().replace("\\\n", "");
         for example in examples.lines() {
             assert!(example.trim().starts_with(&path), "{path}: {example}");
-            // Split as a shell does: every second part was between single quotes, and is one argument.
+            // Split as a shell does: every second part was between single quotes, and is one
+            // argument.
             let parts = example.split('\'').enumerate();
             let words = parts.flat_map(|(index, part)| match index % 2 {
                 0 => part.split_whitespace().collect(),

@@ -1,6 +1,7 @@
-//! `countersign journal` reads a hash-chained journal file, and never repairs it in place. It exits with 1 for a
-//! general failure, 2 for bad arguments, 3 for an invalid journal, 4 for a locked one, 5 if the expected head record is
-//! missing, and 6 if an export omitted a damaged tail. `--registry` selects the record schemas.
+//! `countersign journal` reads a hash-chained journal file, and never repairs it in place. It exits
+//! with 1 for a general failure, 2 for bad arguments, 3 for an invalid journal, 4 for a locked one,
+//! 5 if the expected head record is missing, and 6 if an export omitted a damaged tail.
+//! `--registry` selects the record schemas.
 
 use domain_core::hashing::Sha256Digest;
 use domain_core::instant::OccurredAt;

@@ -1,12 +1,14 @@
-//! The binary stops reading an endless input file at that file's size limit, and names the limit. `contracts check`
-//! enforces only the compatibility that `--require` asks for. No command connects to a server.
+//! The binary stops reading an endless input file at that file's size limit, and names the limit.
+//! `contracts check` enforces only the compatibility that `--require` asks for. No command connects
+//! to a server.
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-/// Runs a shell line in which `cs` is the binary. A missing limit then aborts at 4 GB instead of filling the machine.
+/// Runs a shell line in which `cs` is the binary.
+/// A missing limit then aborts at 4 GB instead of filling the machine.
 pub(crate) fn run(folder: &Path, line: &str) -> (Option<i32>, String) {
     let script = format!("ulimit -d 4000000; cs() {{ \"$0\" \"$@\"; }}; {line} 2>&1");
     let mut shell = Command::new("bash");
@@ -78,8 +80,8 @@ fn refuses_every_endless_file_at_its_limit() {
     assert_fails(folder, &twice, "the total of all files exceeds the limit of 8 MiB");
 }
 
-/// Version 2 accepts any payload. It can therefore read version 1's events (backward compatible), but version 1 cannot
-/// read all of its events (not forward compatible).
+/// Version 2 accepts any payload. It can therefore read version 1's events (backward compatible),
+/// but version 1 cannot read all of its events (not forward compatible).
 #[test]
 fn contracts_check_fails_only_on_the_required_compatibility() {
     let project = project();

@@ -69,7 +69,8 @@ impl Deployment {
         POSTGRES.url(&format!("{}_{user}", self.name), self.name)
     }
 
-    /// Writes the profile. `kafka` is the body of `[kafka]`; `more` continues `[subscriptions.billing]`.
+    /// Writes the profile. `kafka` is the body of `[kafka]`; `more` continues
+    /// `[subscriptions.billing]`.
     pub(crate) fn configure(&self, kafka: &str, more: &str) {
         let [relay, operator] =
             ["relay", "operator"].map(|user| self.secret(user, &self.database_url(user)));

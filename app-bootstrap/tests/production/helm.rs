@@ -1,5 +1,5 @@
-//! The Helm chart's migration hook installs and upgrades a deployment, and publishes nothing if a check fails. The test
-//! renders the job and runs its commands without Kubernetes.
+//! The Helm chart's migration hook installs and upgrades a deployment, and publishes nothing if a
+//! check fails. The test renders the job and runs its commands without Kubernetes.
 
 use crate::deployment::Deployment;
 use crate::services::{POSTGRES, SECRET, execute};

@@ -1,5 +1,5 @@
-//! In production, the relay delivers to JetStream over TLS with only the documented permissions, and reloads its
-//! credentials without a restart.
+//! In production, the relay delivers to JetStream over TLS with only the documented permissions,
+//! and reloads its credentials without a restart.
 
 use crate::authority::Authority;
 use crate::deployment::Deployment;

@@ -1,5 +1,5 @@
-//! The production binary delivers with each Kafka authentication method that can run locally, and always verifies the
-//! broker's certificate. `preflight` names the cause of a rejected login.
+//! The production binary delivers with each Kafka authentication method that can run locally, and
+//! always verifies the broker's certificate. `preflight` names the cause of a rejected login.
 
 use crate::authority::Authority;
 use crate::deployment::Deployment;
@@ -111,7 +111,8 @@ fn preflight_names_each_rejected_login() {
     deployment.assert_preflight_reports(&["! brokers", "key values mismatch"]);
 }
 
-/// The broker closes a session when its token expires, so each delivery below needs a newly issued token.
+/// The broker closes a session when its token expires, so each delivery below needs a newly issued
+/// token.
 #[test]
 fn reloads_rotated_client_secret() {
     let deployment = Deployment::new("rotation");

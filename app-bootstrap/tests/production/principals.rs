@@ -1,5 +1,5 @@
-//! The relay, a subscription and its dead-letter producer can each use their own Kafka principal with only the
-//! documented ACLs. A missing ACL is reported by name.
+//! The relay, a subscription and its dead-letter producer can each use their own Kafka principal
+//! with only the documented ACLs. A missing ACL is reported by name.
 
 use crate::acls::Operation::{Describe, DescribeConfigs, Read};
 use crate::acls::{PRODUCER, grant, grant_group};
@@ -81,8 +81,8 @@ fn reports_a_verification_without_the_read_acl_until_it_is_acknowledged() {
     deployment.assert_delivers("order");
     relay.stop();
 
-    // Each start runs both jobs at once, which saves waiting for their intervals.
-    // The SQL simulates a database restart, after which reconciliation asks the relay to read and verify the topic.
+    // Each start runs both jobs at once, which saves waiting for their intervals. The SQL simulates
+    // a database restart, after which reconciliation asks the relay to read and verify the topic.
     let restart = "SELECT countersign.reconcile('shop-events', false, 1); \
                    UPDATE countersign.outbox_account SET server = 'before'; \
                    SELECT countersign.reconcile('shop-events', false, 1)";

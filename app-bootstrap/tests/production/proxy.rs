@@ -19,7 +19,8 @@ pub(crate) fn hide_describe_configs(address: SocketAddr, port: u16) {
 fn forward(mut client: TcpStream, mut broker: TcpStream) -> io::Result<()> {
     let (requests, upstream) = (client.try_clone()?, broker.try_clone()?);
     std::thread::spawn(move || pipe(requests, upstream));
-    // The first response is ApiVersions v3: correlation ID (4 bytes), error (2), count (1), then 7 bytes per API.
+    // The first response is ApiVersions v3: correlation ID (4 bytes), error (2), count (1), then 7
+    // bytes per API.
     let mut length = [0; 4];
     broker.read_exact(&mut length)?;
     let mut response = vec![0; u32::from_be_bytes(length) as usize];

@@ -1,6 +1,7 @@
 //! One Kafka broker that offers every login, and one PostgreSQL server that accepts only TLS.
 //!
-//! Invariant: the tests of a run share both, and each uses a database, topics and database users of its own.
+//! Invariant: the tests of a run share both, and each uses a database, topics and database users of
+//! its own.
 
 use crate::authority::Authority;
 use crate::kafka_process;
@@ -51,7 +52,8 @@ impl Broker {
         address
     }
 
-    /// Each user exists for one mechanism only. Topics without ACLs are open to every authenticated principal.
+    /// Each user exists for one mechanism only.
+    /// Topics without ACLs are open to every authenticated principal.
     fn start(shared: &Shared) {
         const MODULES: &str = "org.apache.kafka.common.security";
         let ca = Authority::shared(shared);

@@ -1,4 +1,5 @@
-//! Single sign-on in Chromium, against a real OpenID Connect provider. `browser/sso.mjs` has the cases.
+//! Single sign-on in Chromium, against a real OpenID Connect provider.
+//! `browser/sso.mjs` has the cases.
 
 use crate::authority::Authority;
 use crate::deployment::Deployment;

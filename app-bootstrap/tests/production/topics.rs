@@ -1,5 +1,6 @@
-//! The relay compresses with the configured codec, and reports a broker quota as throttling and not as an outage. Topic
-//! settings that the profile declares count only if the broker does not report them.
+//! The relay compresses with the configured codec, and reports a broker quota as throttling and not
+//! as an outage. Topic settings that the profile declares count only if the broker does not report
+//! them.
 
 use crate::deployment::Deployment;
 use crate::services::BROKER;
@@ -56,7 +57,8 @@ fn reports_quota_as_throttled() {
     let relay = deployment.start();
     deployment.assert_delivers("before");
     BROKER.set_quota("limited", 1_024);
-    // The broker accepts this batch, then ignores the connection for longer than a request may take.
+    // The broker accepts this batch, then ignores the connection for longer than a request may
+    // take.
     deployment.append("burst", 100);
     relay.await_log(&["THROTTLED", "producer"]);
     let throttled_from = relay.log().len();

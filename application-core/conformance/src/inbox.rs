@@ -1,10 +1,13 @@
-//! An in-memory reference implementation of the inbox. Its handler only appends the event's id to `effects`.
+//! An in-memory reference implementation of the inbox.
+//! Its handler only appends the event's id to `effects`.
 //!
-//! A failed record is *held*: it is stored, and later records of its ordering key (`scope`) are stored behind it. An
-//! operator's retry *releases* it, and the consumer then applies the key's stored records in order of arrival.
+//! A failed record is *held*: it is stored, and later records of its ordering key (`scope`) are
+//! stored behind it. An operator's retry *releases* it, and the consumer then applies the key's
+//! stored records in order of arrival.
 //!
-//! `forget` purges old inbox rows, and its cutoff time is the *purge horizon*. An unknown event from before that time
-//! fails as `Forgotten`, because the row that would show it to be a duplicate may be gone.
+//! `forget` purges old inbox rows, and its cutoff time is the *purge horizon*. An unknown event
+//! from before that time fails as `Forgotten`, because the row that would show it to be a duplicate
+//! may be gone.
 //!
 //! Invariant: a batch works on a copy of the tables, which replaces the original only on success.
 
@@ -34,7 +37,8 @@ pub struct FakeInboxes {
 struct Tables {
     /// The inbox rows: (consumer, tenant, event id) to (envelope hash, time of application).
     applied: BTreeMap<(Consumer, String, String), ([u8; 32], DatabaseInstant)>,
-    /// By consumer: the time up to which inbox rows were purged. An unknown event older than that may be a duplicate.
+    /// By consumer: the time up to which inbox rows were purged.
+    /// An unknown event older than that may be a duplicate.
     purge_horizon: BTreeMap<Consumer, DatabaseInstant>,
     effects: Vec<String>,
     /// The number of records stored so far.
@@ -82,8 +86,9 @@ impl FakeInboxes {
         Arc::new(Self { time, bad, tables })
     }
 
-    /// The ids of the events whose handler fails. An id that starts with `late` simulates an unavailable dependency
-    /// (`ApplyError::Later`); any other simulates a failure caused by the event.
+    /// The ids of the events whose handler fails. An id that starts with `late` simulates an
+    /// unavailable dependency (`ApplyError::Later`); any other simulates a failure caused by the
+    /// event.
     pub fn bad(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.bad.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -157,7 +162,8 @@ impl FakeInbox {
         trouble: Option<&Trouble>,
     ) -> HoldOutcome {
         let key = (self.consumer.clone(), record.partition, record.offset);
-        // A recreated topic reuses offsets. The old record moves to a unique negative offset, so that both are kept.
+        // A recreated topic reuses offsets.
+        // The old record moves to a unique negative offset, so that both are kept.
         if tables.stored.get(&key).is_some_and(|stored| stored.record.value != record.value)
             && let Some(mut old) = tables.stored.remove(&key)
         {
@@ -190,7 +196,8 @@ impl FakeInbox {
         HoldOutcome::Stored
     }
 
-    /// Queues the event if its key has a held or earlier stored record. Otherwise deduplicates and applies it.
+    /// Queues the event if its key has a held or earlier stored record.
+    /// Otherwise deduplicates and applies it.
     fn apply_one(&self, tables: &mut Tables, event: &Received) -> Result<Answer, ApplyError> {
         let record = &event.record;
         let first = tables.first(&self.consumer, &record.scope());
@@ -271,14 +278,16 @@ impl Inbox for FakeInbox {
         });
         let mut free: Vec<_> = free.map(|(_, stored)| stored).collect();
         free.sort_by_key(|stored| stored.arrival);
-        // Interleave the keys, so that a long queue delays no other: each key's first record, then each second one.
+        // Interleave the keys, so that a long queue delays no other: each key's first record, then
+        // each second one.
         let mut scopes = BTreeMap::new();
         free.sort_by_cached_key(|stored| {
             let before = scopes.entry(stored.record.scope()).or_insert(0);
             *before += 1;
             *before
         });
-        // A stored record has no timestamp, so an operator's retry is not rejected by the purge horizon again.
+        // A stored record has no timestamp, so an operator's retry is not rejected by the purge
+        // horizon again.
         let released =
             free.into_iter().map(|stored| Record { timestamp: None, ..stored.record.clone() });
         Ok(released.collect())
@@ -340,8 +349,9 @@ impl FakeInboxes {
         let mut tables = self.tables();
         let stored = tables.stored.get_mut(&(consumer.clone(), *partition, *offset));
         let skips = request.how == Resume::Skip;
-        // Releasing raises the version. A second retry with the old version must get `NotHeld`, because a version
-        // mismatch (`HeldAnew`) would tell the operator that the record has failed again.
+        // Releasing raises the version. A second retry with the old version must get `NotHeld`,
+        // because a version mismatch (`HeldAnew`) would tell the operator that the record has
+        // failed again.
         let held = stored.filter(|stored| {
             stored.trouble.is_some()
                 && (skips || !stored.released || stored.version == request.row_version)
@@ -356,7 +366,8 @@ impl FakeInboxes {
         }
         let record = held.record.clone();
         if request.how == Resume::Skip {
-            // Remove the record and its stored copies. The inbox row below makes any later copy a duplicate.
+            // Remove the record and its stored copies.
+            // The inbox row below makes any later copy a duplicate.
             tables.stored.retain(|(owner, ..), other| {
                 let other = &other.record;
                 owner != consumer || other.scope() != record.scope() || other.value != record.value

@@ -15,7 +15,8 @@ pub use crate::{
     sessions as session,
 };
 
-/// Like [`advice`](crate::advice()), and also recognizes throttling and JetStream, whose reasons start with `stream `.
+/// Like [`advice`](crate::advice()), and also recognizes throttling and JetStream, whose reasons
+/// start with `stream `.
 pub fn advice_for(failure: &domain_core::failure::Failure) -> &'static str {
     if failure.reason.starts_with("stream ") {
         crate::BrokerKind::JetStream.advice(failure)

@@ -1,5 +1,6 @@
-//! The results of reconciliation, which checks that each event reached its topic and subscriptions. An account holds
-//! the counts for one destination or subscription, and its watermark is the point up to which events were examined.
+//! The results of reconciliation, which checks that each event reached its topic and subscriptions.
+//! An account holds the counts for one destination or subscription, and its watermark is the point
+//! up to which events were examined.
 
 use domain_core::identity::LogicalDestinationId;
 use domain_core::instant::DatabaseInstant;
@@ -47,7 +48,8 @@ pub enum Stall {
     Full,
     /// The destination has moved, and the subscription does not read its new topic.
     OldTopic,
-    /// The watermark does not move. The text names the open transactions that it waits for, if there are any.
+    /// The watermark does not move.
+    /// The text names the open transactions that it waits for, if there are any.
     Behind(Option<String>),
 }
 

@@ -16,7 +16,8 @@ impl Finding {
         }
     }
 
-    /// These relays renew their leases but do not save their findings, so they cannot report this stall themselves.
+    /// These relays renew their leases but do not save their findings, so they cannot report this
+    /// stall themselves.
     pub(crate) fn report_stalled(relays: &[&str]) -> Self {
         Self {
             code: "JOB_STALLED",

@@ -105,7 +105,8 @@ impl Finding {
         }
     }
 
-    /// A subscription makes no progress and reports no error. A restart may not help, so it stays ready.
+    /// A subscription makes no progress and reports no error.
+    /// A restart may not help, so it stays ready.
     #[doc(hidden)]
     pub fn subscription_without_progress(name: &str, reason: String) -> Self {
         Self {
@@ -115,11 +116,13 @@ impl Finding {
         }
     }
 
-    /// Begins the reason of a partition that has read everything before another producer's open transaction.
+    /// Begins the reason of a partition that has read everything before another producer's open
+    /// transaction.
     #[doc(hidden)]
     pub const OPEN_TRANSACTION: &'static str = "another producer has an open Kafka transaction";
 
-    /// The code for the reasons that a subscription's members stored. Any cause but an open transaction pages.
+    /// The code for the reasons that a subscription's members stored.
+    /// Any cause but an open transaction pages.
     pub(crate) fn stall_code(reasons: &str) -> &'static str {
         let mut reasons = reasons.split("; ");
         if reasons.all(|reason| reason.starts_with(Self::OPEN_TRANSACTION)) {

@@ -8,14 +8,16 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Observation<'a> {
-    /// The store rejected a job's request. Reported once until the job succeeds; the relay reports outages.
+    /// The store rejected a job's request.
+    /// Reported once until the job succeeds; the relay reports outages.
     Refused {
         /// The job's name.
         job: &'static str,
         /// The store's reason.
         reason: &'a str,
     },
-    /// The database user cannot run bulk actions, which is normal for a relay-only user. Reported once.
+    /// The database user cannot run bulk actions, which is normal for a relay-only user.
+    /// Reported once.
     BulkActionsUnavailable(&'a str),
     /// Retention removed this many events.
     Removed(u64),

@@ -1,6 +1,8 @@
-//! The health of a process: current findings, readiness for each role, and the log lines for their changes.
+//! The health of a process: current findings, readiness for each role, and the log lines for their
+//! changes.
 //!
-//! Invariant: normal operation produces no log line. A finding is logged once when it starts and once when it clears.
+//! Invariant: normal operation produces no log line.
+//! A finding is logged once when it starts and once when it clears.
 
 pub(crate) mod accounts;
 mod append;
@@ -40,7 +42,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// A [`HealthState`] with a clock, shared by the relay, the background jobs and the status endpoints.
+/// A [`HealthState`] with a clock, shared by the relay, the background jobs and the status
+/// endpoints.
 pub struct HealthMonitor {
     pub(crate) clock: Arc<dyn Clock>,
     state: Mutex<HealthState>,
@@ -48,9 +51,11 @@ pub struct HealthMonitor {
     pub(crate) only_consumes: AtomicBool,
 }
 
-/// A running background job. Until it is dropped, it is a finding whenever it has not succeeded recently.
+/// A running background job. Until it is dropped, it is a finding whenever it has not succeeded
+/// recently.
 ///
-/// The watchdog watches it too, so each of its calls must end in [`Job::check`] or [`Liveness::call`].
+/// The watchdog watches it too, so each of its calls must end in [`Job::check`] or
+/// [`Liveness::call`].
 #[doc(hidden)]
 pub struct Job<'a> {
     id: u64,
@@ -103,7 +108,8 @@ impl HealthMonitor {
         &self.watchdog
     }
 
-    /// Starts watching a job. The store's refusals go to `observer` if there is one, and other failures to the log lines.
+    /// Starts watching a job. The store's refusals go to `observer` if there is one, and other
+    /// failures to the log lines.
     #[doc(hidden)]
     pub fn job<'a>(
         &'a self,
@@ -162,7 +168,8 @@ impl HealthMonitor {
         self.state().set_findings(self.clock.now(), source, findings);
     }
 
-    /// Records whether a managed connector is the publication authority. The relay then needs no Write ACL.
+    /// Records whether a managed connector is the publication authority.
+    /// The relay then needs no Write ACL.
     pub fn set_cdc_active(&self, active: bool) {
         self.state().set_cdc_active(active);
     }
@@ -184,8 +191,8 @@ impl HealthMonitor {
         self.state().take_log_entries(self.clock.now())
     }
 
-    /// The changes to log at shutdown. Recovery lines are omitted: findings that disappear with the process have not
-    /// cleared.
+    /// The changes to log at shutdown.
+    /// Recovery lines are omitted: findings that disappear with the process have not cleared.
     pub fn take_final_log_lines(&self) -> Vec<Line> {
         let mut lines = self.take_log_lines();
         lines.retain(|line| line.level != Level::Info);

@@ -1,6 +1,8 @@
-//! Reports a background job, or a lane with pending events, as stalled when it has not succeeded recently.
+//! Reports a background job, or a lane with pending events, as stalled when it has not succeeded
+//! recently.
 //!
-//! Invariant: these findings never affect readiness. Time during an outage that is already reported does not count.
+//! Invariant: these findings never affect readiness.
+//! Time during an outage that is already reported does not count.
 
 use super::{About, Finding, Level, Line, Role};
 use domain_core::failure::FailureClass;
@@ -124,7 +126,8 @@ impl Progress {
         }
     }
 
-    /// One line for each job that has begun to fail although another has succeeded since. Not for use during an outage.
+    /// One line for each job that has begun to fail although another has succeeded since.
+    /// Not for use during an outage.
     pub(super) fn take_log_lines(&mut self) -> Vec<Line> {
         let answered = self.jobs.values().map(|job| job.attempts.since).max();
         let is_own_failure = |at: MonotonicInstant| Some(at.plus(OUTAGE_DELAY)) <= answered;
@@ -143,7 +146,8 @@ impl Progress {
             .collect()
     }
 
-    /// Samples each lane's first pending event. An unchanged one means no progress, whichever process owns the lane.
+    /// Samples each lane's first pending event.
+    /// An unchanged one means no progress, whichever process owns the lane.
     pub(super) fn set_lanes(
         &mut self,
         heads: Vec<LaneHead>,

@@ -1,7 +1,7 @@
 //! Debounced readiness for each role of a process.
 //!
-//! Invariant: readiness changes only after the new condition has lasted five seconds, except that a starting process
-//! becomes ready immediately.
+//! Invariant: readiness changes only after the new condition has lasted five seconds, except that a
+//! starting process becomes ready immediately.
 
 use domain_core::instant::MonotonicInstant;
 use serde::{Serialize, Serializer};

@@ -1,4 +1,5 @@
-//! The findings for a destination that no relay serves, or whose Kafka cluster has changed or differs between relays.
+//! The findings for a destination that no relay serves, or whose Kafka cluster has changed or
+//! differs between relays.
 
 use super::{About, Finding, Role};
 use crate::relay::ports::{RouteProblem, RouteProblemKind};

@@ -1,7 +1,8 @@
-//! Derives findings and readiness from the relay's observations. Pure: the caller supplies the time.
+//! Derives findings and readiness from the relay's observations.
+//! Pure: the caller supplies the time.
 //!
-//! Invariant: every stall has a finding, which is logged once when it starts and once when it clears. A database
-//! outage is also logged when it shows a new cause.
+//! Invariant: every stall has a finding, which is logged once when it starts and once when it
+//! clears. A database outage is also logged when it shows a new cause.
 
 use super::finding::{FAILED_EVENTS, RELAY_STARTING};
 use super::progress::{LaneHead, Progress};
@@ -23,7 +24,8 @@ const LOG_DELAY: Duration = Duration::from_secs(1);
 const SLOW_START: Duration = Duration::from_secs(30);
 /// How long a relay with lanes may go without polling or recording a delivery.
 const SILENCE: Duration = Duration::from_secs(10);
-/// The key of throttling findings in `external`. While there is one, an inactive relay is not reported as SILENT.
+/// The key of throttling findings in `external`.
+/// While there is one, an inactive relay is not reported as SILENT.
 pub(super) const QUOTA: &str = "quota";
 /// Up to this many failed events of one kind get a log line each; more share one line.
 const LOGGED_SINGLY: usize = 3;
@@ -53,7 +55,8 @@ pub struct HealthState {
     unlogged: BTreeMap<FailureKind, FailedEvents>,
     /// The store's last count of failed events.
     failed_in_store: usize,
-    /// Events that failed here since that count. It may include them already, if an operator requeued them.
+    /// Events that failed here since that count.
+    /// It may include them already, if an operator requeued them.
     failed_here: BTreeSet<String>,
     failed_since: Option<MonotonicInstant>,
     /// Findings whose start was logged and whose end was not.
@@ -210,7 +213,8 @@ impl HealthState {
         self.failed_since = (count > 0).then(|| self.failed_since.unwrap_or(now));
     }
 
-    /// The number of failed events. The two counts may overlap, so the larger one is used as a lower bound.
+    /// The number of failed events.
+    /// The two counts may overlap, so the larger one is used as a lower bound.
     fn failed_events(&self) -> usize {
         self.failed_in_store.max(self.failed_here.len())
     }
@@ -294,7 +298,8 @@ impl HealthState {
         found.into_iter().map(reason).collect()
     }
 
-    /// One finding per destination and cause. The relay stays ready while any partition of the destination works.
+    /// One finding per destination and cause.
+    /// The relay stays ready while any partition of the destination works.
     fn stalled_lanes(&self) -> impl Iterator<Item = (MonotonicInstant, Finding)> {
         // Per destination: all partitions, and those that are not stalled.
         let mut held = BTreeMap::<_, (usize, usize)>::new();

@@ -1,6 +1,8 @@
-//! Derives a subscription's findings, such as a pause or many failing keys, from the store for `status` and metrics.
+//! Derives a subscription's findings, such as a pause or many failing keys, from the store for
+//! `status` and metrics.
 //!
-//! Invariant: none affects readiness, and none depends on the lag, so a slow receiver or a backlog raises none.
+//! Invariant: none affects readiness, and none depends on the lag, so a slow receiver or a backlog
+//! raises none.
 
 use super::{About, Finding};
 use crate::inbox::ports::PAUSED;
@@ -11,7 +13,8 @@ const MANY_KEYS: u64 = 10;
 /// A single record is reported once it has been retried for this long.
 const LONG_RETRY_SECONDS: u64 = 3_600;
 
-/// The store's measurements of a subscription's failures, which `R__5_subscription_health.sql` defines.
+/// The store's measurements of a subscription's failures, which `R__5_subscription_health.sql`
+/// defines.
 #[derive(Debug, Clone, Deserialize)]
 pub struct SubscriptionHealth {
     /// The subscription's name.
@@ -31,7 +34,8 @@ pub struct SubscriptionHealth {
     recent_failing: u64,
     /// Counted only until it exceeds three times `recent_failing`.
     recent_applied: u64,
-    /// The distinct reasons that its members have reported in the last minute; `None` from one that is not stalled.
+    /// The distinct reasons that its members have reported in the last minute; `None` from one that
+    /// is not stalled.
     reports: Vec<Option<String>>,
     incidents: Vec<Incident>,
 }

@@ -1,7 +1,9 @@
-//! Authorizes erasures, which permanently delete selected events from the outbox, and the queries about them.
+//! Authorizes erasures, which permanently delete selected events from the outbox, and the queries
+//! about them.
 //!
-//! Invariant: an erasure spans all destinations, and all tenants unless it names one. A typed approval reference is
-//! never recorded with it, because only an authenticated second operator can approve.
+//! Invariant: an erasure spans all destinations, and all tenants unless it names one. A typed
+//! approval reference is never recorded with it, because only an authenticated second operator can
+//! approve.
 
 use crate::history::ports::erasure::{
     Erasure, ErasureOffset, ErasureRefusal, ErasureStepCommand, ErasureStore, ErasureSubject,
@@ -18,7 +20,8 @@ use domain_core::permission::Permission;
 const NEEDED: &[Permission] = &[Permission::Read, Permission::Dispose, Permission::Destroy];
 
 impl Operators {
-    /// Requests an erasure. Nothing is deleted until it is approved and applied. A denial is audited.
+    /// Requests an erasure. Nothing is deleted until it is approved and applied.
+    /// A denial is audited.
     ///
     /// # Errors
     /// [`Denial`].

@@ -1,4 +1,5 @@
-//! Authorizes reading reconciliation's results. An account holds the counts for one destination or subscription.
+//! Authorizes reading reconciliation's results.
+//! An account holds the counts for one destination or subscription.
 //!
 //! Invariant: the accounts mix tenants, so a principal limited to some tenants sees none.
 

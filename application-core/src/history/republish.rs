@@ -1,6 +1,8 @@
-//! Authorizes the preview and status of a republish, the bulk action that sends delivered events again.
+//! Authorizes the preview and status of a republish, the bulk action that sends delivered events
+//! again.
 //!
-//! Invariant: the filter is narrowed to the principal's destinations and tenants before it is stored.
+//! Invariant: the filter is narrowed to the principal's destinations and tenants before it is
+//! stored.
 
 use crate::history::ports::republish::{RepublishRefusal, RepublishSelection, RepublishStatus};
 use crate::operator::access::{may_read, within_reach};
@@ -15,7 +17,8 @@ impl Operators {
     /// Previews a republish as the bulk action `id`. A denial is audited.
     ///
     /// # Errors
-    /// [`Denial`], which is [`Denial::Unknown`] if the store cannot republish; inside, why the selection was rejected.
+    /// [`Denial`], which is [`Denial::Unknown`] if the store cannot republish; inside, why the
+    /// selection was rejected.
     pub async fn preview_republish(
         &self,
         who: &Principal,

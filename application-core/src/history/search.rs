@@ -1,6 +1,7 @@
 //! Authorization of event search, and of events' outcomes at consumers.
 //!
-//! Invariant: a principal limited to some tenants or destinations finds only their events, and sees no subscription.
+//! Invariant: a principal limited to some tenants or destinations finds only their events, and sees
+//! no subscription.
 
 use crate::history::ports::search::{
     ConsumerOutcome, ErasedEvents, EventQuery, EventSearch, FoundPage, PageRequest, TailBatch,
@@ -24,7 +25,8 @@ impl Operators {
         Ok(search.search(&visible(who, query), page).await?)
     }
 
-    /// The events that the principal may see and that have committed since `cursor`, or else the latest `last`.
+    /// The events that the principal may see and that have committed since `cursor`, or else the
+    /// latest `last`.
     ///
     /// # Errors
     /// [`Denial::Unknown`] if the store cannot search.
@@ -57,7 +59,8 @@ impl Operators {
         }
     }
 
-    /// The erasures that removed events with the query's aggregate or event id, among those the principal could see.
+    /// The erasures that removed events with the query's aggregate or event id, among those the
+    /// principal could see.
     ///
     /// # Errors
     /// [`Denial`].

@@ -1,6 +1,8 @@
-//! Authorizes requesting and reading verifications, which compare a topic with the events recorded as delivered to it.
+//! Authorizes requesting and reading verifications, which compare a topic with the events recorded
+//! as delivered to it.
 //!
-//! Invariant: a topic mixes tenants, so a principal limited to some tenants neither starts nor sees a verification.
+//! Invariant: a topic mixes tenants, so a principal limited to some tenants neither starts nor sees
+//! a verification.
 
 use crate::history::ports::verification::{
     Verification, VerificationItem, VerificationReports, VerificationRequest,
@@ -13,7 +15,8 @@ use domain_core::identity::CommandId;
 use domain_core::permission::Permission;
 
 impl Operators {
-    /// Requests a verification, which a [`Verifier`](crate::history::reconcile::Verifier) then runs. A denial is audited.
+    /// Requests a verification, which a [`Verifier`](crate::history::reconcile::Verifier) then
+    /// runs. A denial is audited.
     ///
     /// # Errors
     /// [`Denial`].

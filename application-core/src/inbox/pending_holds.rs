@@ -1,7 +1,8 @@
-//! Events whose handlers must not run again, because their writes may have committed without an inbox row.
+//! Events whose handlers must not run again, because their writes may have committed without an
+//! inbox row.
 //!
-//! Invariant: such an event is held only when it leads a batch. Holding it sooner would put earlier events of its key
-//! behind it.
+//! Invariant: such an event is held only when it leads a batch.
+//! Holding it sooner would put earlier events of its key behind it.
 
 use super::ports::{ApplyError, HoldOutcome, Inbox, Received};
 use domain_core::inbox::{Trouble, TroubleClass};
@@ -25,7 +26,8 @@ impl PendingHolds {
         self.entries().insert(key(event), cause);
     }
 
-    /// Returns the events before the first one that is to be held. If that is the first of all, holds it and returns `None`.
+    /// Returns the events before the first one that is to be held.
+    /// If that is the first of all, holds it and returns `None`.
     ///
     /// # Errors
     /// The event could not be stored, and is still to be held.

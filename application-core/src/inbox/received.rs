@@ -1,4 +1,5 @@
-//! Accessors for consumed records in either form: a plain envelope, or another format packed as a [`Captured`] value.
+//! Accessors for consumed records in either form: a plain envelope, or another format packed as a
+//! [`Captured`] value.
 
 use crate::inbox::ports::{Received, Record};
 use crate::wire::{Captured, Content, ORIGIN_HEADER, TWIN_HASH_HEADER, metadata};
@@ -9,7 +10,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 impl Record {
-    /// The hash that an inbox stores for a record with this value. It equals [`Received::envelope_sha256`].
+    /// The hash that an inbox stores for a record with this value. It equals
+    /// [`Received::envelope_sha256`].
     pub fn sha256_of(value: &[u8]) -> Sha256Digest {
         Captured::unpack(value).map_or_else(|| envelope_sha256(value), |captured| captured.sha256)
     }
@@ -19,8 +21,9 @@ impl Record {
         Captured::unpack(&self.value)
     }
 
-    /// A hash that distinguishes twins: records with the same value and derived id, but another key or event type.
-    /// Two hashes are comparable only if their first four bytes, which stand for the configured type header, are equal.
+    /// A hash that distinguishes twins: records with the same value and derived id, but another key
+    /// or event type. Two hashes are comparable only if their first four bytes, which stand for the
+    /// configured type header, are equal.
     #[doc(hidden)]
     pub fn twin_hash(&self) -> Option<&[u8]> {
         self.captured()?.header(TWIN_HASH_HEADER)
@@ -28,18 +31,20 @@ impl Record {
 }
 
 impl Received {
-    /// The value of a Kafka header, whose name may be in any ASCII case. A record in the `envelope` format keeps its
-    /// headers only if the consumer lists them with `Mapping::forward_header`.
+    /// The value of a Kafka header, whose name may be in any ASCII case. A record in the `envelope`
+    /// format keeps its headers only if the consumer lists them with `Mapping::forward_header`.
     pub fn header(&self, name: &str) -> Option<&[u8]> {
         self.record.captured()?.header_in_any_case(name)
     }
 
-    /// The attributes of a `CloudEvent` by name, such as `source`, including its extensions. Any other record has none.
+    /// The attributes of a `CloudEvent` by name, such as `source`, including its extensions.
+    /// Any other record has none.
     pub fn cloud_event_attributes(&self) -> BTreeMap<String, String> {
         self.record.captured().map(|captured| captured.cloud_event_attributes()).unwrap_or_default()
     }
 
-    /// The full name of the payload's Avro record or Protobuf message, or the title of its registered JSON Schema.
+    /// The full name of the payload's Avro record or Protobuf message, or the title of its
+    /// registered JSON Schema.
     pub fn schema_type(&self) -> Option<&str> {
         self.record.captured()?.schema_type()
     }
@@ -52,7 +57,8 @@ impl Received {
         })
     }
 
-    /// Whether the event's id stands for its position in this topic, so that no record at another offset has it.
+    /// Whether the event's id stands for its position in this topic, so that no record at another
+    /// offset has it.
     #[doc(hidden)]
     pub fn has_offset_id(&self) -> bool {
         let record = &self.record;
@@ -82,7 +88,8 @@ impl Received {
         Trouble::new(TroubleClass::IdentityCollision, reason)
     }
 
-    /// The event's envelope, whatever its wire format. `destination` is used only if the record names none.
+    /// The event's envelope, whatever its wire format.
+    /// `destination` is used only if the record names none.
     pub fn envelope(&self, destination: &str) -> Cow<'_, [u8]> {
         match self.record.captured().map(|captured| captured.content) {
             None => Cow::Borrowed(&self.record.value),
@@ -109,7 +116,8 @@ impl Received {
     }
 }
 
-/// `YYYY-MM-DDThh:mm:ss.sssZ`. The date is computed in years that start in March, so that a leap day comes last.
+/// `YYYY-MM-DDThh:mm:ss.sssZ`.
+/// The date is computed in years that start in March, so that a leap day comes last.
 fn timestamp(epoch_millis: i64) -> String {
     const DAY: i64 = 86_400_000;
     const DAYS_IN_400_YEARS: i64 = 146_097;

@@ -1,5 +1,6 @@
-//! Jobs for adopted tables, which are applications' own outbox tables whose inserts a trigger queues for the relay.
-//! One appends (releases) the queued rows as events. The other reports what keeps rows from being published.
+//! Jobs for adopted tables, which are applications' own outbox tables whose inserts a trigger
+//! queues for the relay. One appends (releases) the queued rows as events. The other reports what
+//! keeps rows from being published.
 
 use super::BackgroundJobs;
 use crate::debezium::adopt::{AdoptionQueue, RELEASE_BATCH, State, Status};
@@ -51,7 +52,8 @@ impl BackgroundJobs {
             let check = async {
                 let (statuses, findings) = inspect(queue, &job).await?;
                 self.health.set_findings("adoption", findings);
-                // Store that rows may have been missed, so that the finding stays if the trigger is restored by hand.
+                // Store that rows may have been missed, so that the finding stays if the trigger is
+                // restored by hand.
                 for status in statuses.iter().filter(|status| trigger(status).is_some()) {
                     job.call(queue.note_missed_rows(&status.table)).await?;
                 }
@@ -63,7 +65,8 @@ impl BackgroundJobs {
     }
 }
 
-/// Reads the adopted tables and their findings, including rows that a restored trigger may have missed.
+/// Reads the adopted tables and their findings, including rows that a restored trigger may have
+/// missed.
 ///
 /// # Errors
 /// [`StoreError`].

@@ -56,7 +56,8 @@ impl BackgroundJobs {
     }
 }
 
-/// Appends still succeed beyond a limit. The size limits make the append role unready, so that callers can shed load.
+/// Appends still succeed beyond a limit.
+/// The size limits make the append role unready, so that callers can shed load.
 fn limit_exceeded(breach: CapacityBreach, limits: &BacklogQuota, now: &BacklogSample) -> Finding {
     let (code, stops, text): (_, &[Role], _) = match breach {
         CapacityBreach::Unresolved => (

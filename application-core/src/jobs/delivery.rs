@@ -1,4 +1,5 @@
-//! Samples the first pending event of each lane, to notice a lane that delivers nothing and reports no error.
+//! Samples the first pending event of each lane, to notice a lane that delivers nothing and reports
+//! no error.
 
 use super::BackgroundJobs;
 use super::ports::MaintenanceStore;

@@ -1,7 +1,8 @@
-//! Records the ids of the relay's topics, and completes handovers. Adding partitions moves keys, so a handover keeps
-//! new events pending until the consumer groups have finished the old partitions.
+//! Records the ids of the relay's topics, and completes handovers. Adding partitions moves keys, so
+//! a handover keeps new events pending until the consumer groups have finished the old partitions.
 //!
-//! Invariant: a handover completes only when every group is seen at the old end offsets. Any error keeps it waiting.
+//! Invariant: a handover completes only when every group is seen at the old end offsets.
+//! Any error keeps it waiting.
 
 use super::{BackgroundJobs, Observation};
 use crate::health::{About, Finding, Job};

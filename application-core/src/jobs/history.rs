@@ -7,7 +7,8 @@ use std::time::Duration;
 
 /// Searches scan the events that are not indexed yet, so this bounds their cost on a busy outbox.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The pause between steps while existing events are indexed, which leaves the database time for other work.
+/// The pause between steps while existing events are indexed, which leaves the database time for
+/// other work.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
 
 impl BackgroundJobs {

@@ -1,6 +1,8 @@
-//! The background jobs that run beside the relay. `serve` and programs that embed the relay run the same list.
+//! The background jobs that run beside the relay.
+//! `serve` and programs that embed the relay run the same list.
 //!
-//! Invariant: no job decides an event's outcome, and any number of processes may run the jobs at once.
+//! Invariant: no job decides an event's outcome, and any number of processes may run the jobs at
+//! once.
 
 mod adoption;
 mod append_check;
@@ -32,7 +34,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use step_size::StepSize;
 
-/// Events of a bulk action that one transaction resolves. It must finish in time on a busy server too.
+/// Events of a bulk action that one transaction resolves.
+/// It must finish in time on a busy server too.
 pub const BULK_STEP_EVENTS: u32 = 25;
 /// The pause between those transactions. Each locks every lane, so the relay needs a gap.
 pub const BULK_STEP_PAUSE: Duration = Duration::from_millis(20);

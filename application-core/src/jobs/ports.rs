@@ -1,5 +1,6 @@
-//! Ports for the background jobs: queue maintenance, topic tracking and handovers to added partitions.
-//! An incarnation is one topic id in one cluster, so a recreated topic is a new incarnation.
+//! Ports for the background jobs: queue maintenance, topic tracking and handovers to added
+//! partitions. An incarnation is one topic id in one cluster, so a recreated topic is a new
+//! incarnation.
 
 pub use crate::health::jobs::{Depth, Waiting};
 
@@ -11,8 +12,8 @@ use domain_core::topic::{Commit, TopicIdentity};
 /// A store whose pending queue needs regular maintenance.
 #[async_trait::async_trait]
 pub trait MaintenanceStore: Send + Sync {
-    /// Continues large releases of parked events and reclaims queue space. Each call MUST do a bounded amount of work,
-    /// and several processes MAY call it at once.
+    /// Continues large releases of parked events and reclaims queue space. Each call MUST do a
+    /// bounded amount of work, and several processes MAY call it at once.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -24,7 +25,8 @@ pub trait MaintenanceStore: Send + Sync {
     /// [`StoreError`].
     async fn depth(&self) -> Result<Depth, StoreError>;
 
-    /// Does a bounded step of indexing events for search, and returns whether another is due at once.
+    /// Does a bounded step of indexing events for search, and returns whether another is due at
+    /// once.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -98,7 +100,8 @@ pub trait TopicInspector: Send + Sync {
     /// The topic's current incarnation; `None` while the topic or the broker is unavailable.
     async fn identify(&self, topic: &str) -> Option<TopicIdentity>;
 
-    /// The topic's incarnation, and a group's offsets in the first `partitions` partitions, in partition order.
+    /// The topic's incarnation, and a group's offsets in the first `partitions` partitions, in
+    /// partition order.
     ///
     /// # Errors
     /// A description of the failure, without secrets.
@@ -130,8 +133,8 @@ pub trait TopicInspector: Send + Sync {
     fn disconnect(&self);
 }
 
-/// When drained partitions of the pending queue are truncated. `TRUNCATE` keeps polling fast beside long transactions,
-/// but stalls replay and cancels queries on a physical standby.
+/// When drained partitions of the pending queue are truncated. `TRUNCATE` keeps polling fast beside
+/// long transactions, but stalls replay and cancels queries on a physical standby.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum TruncatePolicy {
     /// Unless the server has a physical standby.

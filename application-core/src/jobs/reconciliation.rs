@@ -1,7 +1,8 @@
-//! The job that checks that each event reached its topic and subscriptions, and reports discrepancies as findings.
-//! An account holds the counts for one destination or subscription.
+//! The job that checks that each event reached its topic and subscriptions, and reports
+//! discrepancies as findings. An account holds the counts for one destination or subscription.
 //!
-//! Invariant: a discrepancy never affects readiness. Restarting the process or taking it out of service repairs nothing.
+//! Invariant: a discrepancy never affects readiness.
+//! Restarting the process or taking it out of service repairs nothing.
 
 use super::step_size::StepSize;
 use super::{BackgroundJobs, Observation};
@@ -30,7 +31,8 @@ impl BackgroundJobs {
         job.allow_long_calls();
 
         let mut sizes = BTreeMap::new();
-        // The time slept since the brokers were asked for offsets. Ask once per `INTERVAL`, even while catching up.
+        // The time slept since the brokers were asked for offsets.
+        // Ask once per `INTERVAL`, even while catching up.
         let mut paused = INTERVAL;
         loop {
             let served = topics.topics();

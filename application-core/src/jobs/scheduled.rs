@@ -6,7 +6,8 @@ use crate::operator::ports::scheduled::Schedule;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a step that found work. It lets the relay keep up, so that a burst does not queue ahead of ordinary events.
+/// The pause after a step that found work. It lets the relay keep up, so that a burst does not
+/// queue ahead of ordinary events.
 const BUSY_PAUSE: Duration = Duration::from_millis(40);
 
 impl BackgroundJobs {

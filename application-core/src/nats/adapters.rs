@@ -1,5 +1,6 @@
-//! The extension points of NATS operations, such as choosing peers or verifying results, and their shipped
-//! implementations. A contract calls them adapters, and selects each by a version string such as `count.v1`.
+//! The extension points of NATS operations, such as choosing peers or verifying results, and their
+//! shipped implementations. A contract calls them adapters, and selects each by a version string
+//! such as `count.v1`.
 
 use super::definition::{Adapter, AudienceKind, Consumer};
 use super::{Directory, Error};
@@ -25,15 +26,18 @@ pub struct Adapters {
     pub audiences: BTreeMap<String, Arc<dyn AudienceResolver>>,
     /// Adapters of kind `authorization`, which decide which peers may take part.
     pub authorizers: BTreeMap<String, Arc<dyn Authorizer>>,
-    /// Adapters of kind `result-verifier`, which accept or reject a peer's result, or ask for a retry.
+    /// Adapters of kind `result-verifier`, which accept or reject a peer's result, or ask for a
+    /// retry.
     pub verifiers: BTreeMap<String, Arc<Verifier>>,
     /// Adapters of kind `aggregation`, which compute the output from the results.
     pub aggregators: BTreeMap<String, Arc<Aggregator>>,
-    /// Adapters of kind `transform`, which turn a pipeline step's output into the next step's input.
+    /// Adapters of kind `transform`, which turn a pipeline step's output into the next step's
+    /// input.
     pub transforms: BTreeMap<String, Arc<Transform>>,
     /// Adapters of kind `selection`, which pick the peer for `one-eligible` dispatch.
     pub selectors: BTreeMap<String, Arc<Selector>>,
-    /// Adapters of kind `ownership`, which decide whether a peer's lease is renewed. `pulling.v1` is built in.
+    /// Adapters of kind `ownership`, which decide whether a peer's lease is renewed.
+    /// `pulling.v1` is built in.
     pub owners: BTreeMap<String, Arc<dyn LeaseRenewer>>,
     /// The versions of kind `delivery` that the executor's transport implements.
     pub deliveries: BTreeSet<String>,
@@ -41,7 +45,8 @@ pub struct Adapters {
     pub state_stores: BTreeSet<String>,
     /// The time limit of each call of an asynchronous adapter; 30 seconds if unset.
     pub timeout: Option<Duration>,
-    /// Used to reject revoked principals even in sending operations, which declare no authorization adapter.
+    /// Used to reject revoked principals even in sending operations, which declare no authorization
+    /// adapter.
     pub(super) directory: Option<Arc<Directory>>,
 }
 
@@ -101,7 +106,8 @@ pub struct Members {
 /// Decides which peers may take part in an operation.
 #[async_trait]
 pub trait Authorizer: Send + Sync {
-    /// Returns the allowed subset of `peers`. After admission, the others' open branches are revoked.
+    /// Returns the allowed subset of `peers`.
+    /// After admission, the others' open branches are revoked.
     async fn authorize(
         &self,
         context: &Context,
@@ -163,7 +169,8 @@ pub struct Claim<'a> {
     pub consumer: Option<Consumer>,
 }
 
-/// A pure function that judges a result, given its subject and payload. A panic counts as [`Verdict::Retry`].
+/// A pure function that judges a result, given its subject and payload.
+/// A panic counts as [`Verdict::Retry`].
 pub type Verifier = dyn Fn(&Context, &Claim<'_>, &str, &Value) -> Verdict + Send + Sync;
 
 /// A verifier's answer.
@@ -195,7 +202,8 @@ pub struct Accepted<'a> {
     pub value: &'a Value,
 }
 
-/// A pure function from a pipeline step's output to the next step's input. An error fails the pipeline.
+/// A pure function from a pipeline step's output to the next step's input.
+/// An error fails the pipeline.
 pub type Transform = dyn Fn(&Context, &Value) -> Result<Value, String> + Send + Sync;
 
 /// A pure function that picks one of the authorized peers, given those that earlier attempts used.

@@ -1,5 +1,6 @@
-//! Starts (admits) a NATS operation: validates the caller's input, stores the operation, then publishes its first
-//! requests. The operation id is derived from the caller's idempotency key, so a repeated call finds the same record.
+//! Starts (admits) a NATS operation: validates the caller's input, stores the operation, then
+//! publishes its first requests. The operation id is derived from the caller's idempotency key, so
+//! a repeated call finds the same record.
 
 use super::adapters::{PULLING, find, unsupported};
 use super::cache::{Home, Key, Transaction};
@@ -68,7 +69,8 @@ impl Executor {
         self.admit(invocation, true, admitted).await
     }
 
-    /// Like [`start`](Self::start), but leaves a first step that awaits a reply to a running executor.
+    /// Like [`start`](Self::start), but leaves a first step that awaits a reply to a running
+    /// executor.
     ///
     /// # Errors
     /// As for [`start`](Self::start).
@@ -126,7 +128,8 @@ impl Executor {
         }
     }
 
-    /// Starts an admission (the operation's immutable data) with the fields that need no lookup of peers.
+    /// Starts an admission (the operation's immutable data) with the fields that need no lookup of
+    /// peers.
     pub(super) fn draft(
         &self,
         invocation: &Invocation,
@@ -153,8 +156,9 @@ impl Executor {
         }
     }
 
-    /// The store and record id of the interaction whose messages carry the operation id `wire_id`. A caller-supplied id
-    /// maps to a different record id, because the operation that published the requests may be in the same store.
+    /// The store and record id of the interaction whose messages carry the operation id `wire_id`.
+    /// A caller-supplied id maps to a different record id, because the operation that published the
+    /// requests may be in the same store.
     pub(super) fn key_of(&self, name: &str, interaction: &Interaction, wire_id: &str) -> Key {
         let id = if interaction.takes_operation_id() {
             operation_id("", &self.setup.contract.digest, &format!("{name}.{wire_id}"))
@@ -262,7 +266,8 @@ impl Executor {
         let key = self.check_arguments(interaction, &mut draft)?;
         self.await_subscriptions(interaction).await?;
         self.check_key_elsewhere(&key, &draft).await?;
-        // A pipeline's step skips the capacity check: the pipeline is already admitted, so it retries instead.
+        // A pipeline's step skips the capacity check: the pipeline is already admitted, so it
+        // retries instead.
         let action = Action::Interaction(draft.name.clone());
         let actions = Vec::from_iter(draft.parent.is_none().then_some(&action));
         let mut rejection = self.check_preconditions(&draft.principal, &actions).await.err();

@@ -1,7 +1,9 @@
-//! Advances a NATS interaction: enforces time limits, revokes peers, sends requests and decides the outcome.
+//! Advances a NATS interaction: enforces time limits, revokes peers, sends requests and decides the
+//! outcome.
 //!
-//! A branch is one peer's part of the work. Branches can stay open after the decision; the operation is settled once
-//! all have ended. Each change is a compare-and-set, which its loop repeats after a conflict.
+//! A branch is one peer's part of the work. Branches can stay open after the decision; the
+//! operation is settled once all have ended. Each change is a compare-and-set, which its loop
+//! repeats after a conflict.
 
 use super::adapters::{Accepted, Access, Claim, Context, find};
 use super::bind::MessageError;
@@ -18,7 +20,8 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// A running interaction's definition, start data and current time, for one load and commit of its record.
+/// A running interaction's definition, start data and current time, for one load and commit of its
+/// record.
 pub(super) struct Run<'a> {
     pub(super) interaction: &'a Interaction,
     pub(super) admission: Arc<Admission>,
@@ -156,7 +159,8 @@ impl Executor {
         }
     }
 
-    /// Looks up the interaction, and records the publish outcomes that arrived since the last commit.
+    /// Looks up the interaction, and records the publish outcomes that arrived since the last
+    /// commit.
     pub(super) fn resume(
         &self,
         admission: Arc<Admission>,
@@ -179,7 +183,8 @@ impl Executor {
                     None
                 }
                 Published::Acknowledged => Some(published),
-                // Core NATS does not deduplicate, so a request that may have arrived is not repeated.
+                // Core NATS does not deduplicate, so a request that may have arrived is not
+                // repeated.
                 Published::Unknown(_) if core && !cancel => {
                     Some(if awaits_result { published } else { BranchEvent::Abandon })
                 }
@@ -197,7 +202,8 @@ impl Executor {
         Ok(run)
     }
 
-    /// Decides the outcome if the branches determine it, and commits the record with its next due time.
+    /// Decides the outcome if the branches determine it, and commits the record with its next due
+    /// time.
     pub(super) async fn finish(
         &self,
         run: &Run<'_>,
@@ -312,8 +318,8 @@ impl Executor {
         }
     }
 
-    /// Enforces the deadline and the settlement grace. A result that another executor commits in the
-    /// meantime makes this transaction conflict.
+    /// Enforces the deadline and the settlement grace. A result that another executor commits in
+    /// the meantime makes this transaction conflict.
     async fn expire(&self, run: &Run<'_>, transaction: &mut Transaction) {
         let record = &mut *transaction.record;
         if record.is_settled() {

@@ -1,5 +1,6 @@
-//! Chooses the peers of a new NATS interaction (its audience), and splits the work into branches, each assigned to one
-//! peer. Both are stored at the start, so later changes of membership do not alter the number of successes needed.
+//! Chooses the peers of a new NATS interaction (its audience), and splits the work into branches,
+//! each assigned to one peer. Both are stored at the start, so later changes of membership do not
+//! alter the number of successes needed.
 
 use super::adapters::{Access, Context, DIRECTORY, find};
 use super::admit::text_input;
@@ -162,7 +163,8 @@ impl Executor {
     }
 }
 
-/// Reads the branches from a manifest: an argument in which the caller lists each branch with its peer.
+/// Reads the branches from a manifest: an argument in which the caller lists each branch with its
+/// peer.
 fn manifest(
     input: &str,
     admission: &Admission,

@@ -1,5 +1,6 @@
-//! Builds and validates a NATS message. The contract's bindings say where each subject parameter and payload field
-//! comes from: a constant, the input, the operation's context, or the branch (one peer's part of the operation).
+//! Builds and validates a NATS message. The contract's bindings say where each subject parameter
+//! and payload field comes from: a constant, the input, the operation's context, or the branch (one
+//! peer's part of the operation).
 
 use super::Error;
 use super::adapters::Context;
@@ -77,7 +78,8 @@ impl Sources<'_> {
         }
         let mut payload = Value::Object(Map::new());
         for (pointer, binding) in &bindings.payload {
-            // An absent optional source leaves its destination out; the schema decides if that is valid.
+            // An absent optional source leaves its destination out; the schema decides if that is
+            // valid.
             if let Some(value) = self.value(binding) {
                 *destination(&mut payload, pointer)
                     .ok_or_else(|| MessageError::Unbindable(pointer.clone()))? = value;

@@ -1,4 +1,5 @@
-//! Loads and commits NATS operations. Each is stored as a log of entries, and its replayed state is cached here.
+//! Loads and commits NATS operations.
+//! Each is stored as a log of entries, and its replayed state is cached here.
 //!
 //! Invariant: the cache is never trusted. A transaction first reads the entries that it lacks, and
 //! commits only if the revision is still the same.
@@ -38,7 +39,8 @@ pub(super) struct Slot {
     pub(super) confirmations: Mutex<Vec<Confirmation>>,
     /// Each publication in flight holds a clone, so the reference count shows whether there is one.
     pub(super) publishing: Arc<()>,
-    /// Raised when the operation is decided or, with `waitFor: settled`, when all its work has ended too.
+    /// Raised when the operation is decided or, with `waitFor: settled`, when all its work has
+    /// ended too.
     pub(super) completed: Signal,
     /// When renewing the leases last worked again after a failure; `u64::MAX` while it fails.
     pub(super) recovered_ms: AtomicU64,
@@ -55,7 +57,8 @@ pub(super) struct Confirmation {
     pub(super) outcome: Published,
 }
 
-/// Exclusive access, within this process, to an up-to-date record. Dropping it discards its changes.
+/// Exclusive access, within this process, to an up-to-date record.
+/// Dropping it discards its changes.
 pub(super) struct Transaction {
     pub(super) key: Key,
     pub(super) now_ms: u64,
@@ -148,7 +151,8 @@ impl Executor {
         Ok(None)
     }
 
-    /// The operation's immutable start data; `None` before its start. Fails if it began under other contract files.
+    /// The operation's immutable start data; `None` before its start.
+    /// Fails if it began under other contract files.
     pub(super) fn admission(
         &self,
         transaction: &Transaction,

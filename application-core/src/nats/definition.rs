@@ -1,5 +1,6 @@
-//! The NATS operations that an application's AsyncAPI contract declares, as plain data for the executor.
-//! A branch is the part of an interaction that is assigned to one peer, and a manifest is a caller's list of branches.
+//! The NATS operations that an application's AsyncAPI contract declares, as plain data for the
+//! executor. A branch is the part of an interaction that is assigned to one peer, and a manifest is
+//! a caller's list of branches.
 //!
 //! Invariant: a definition comes from a bundle that passed every check, so names resolve and modes
 //! agree. Durations are milliseconds, and pointers are JSON Pointers such as `/op`.
@@ -21,7 +22,8 @@ pub struct Contract {
     pub version: String,
     /// The SHA-256 of the AsyncAPI file in lowercase hex. Operation ids are derived from it.
     pub digest: String,
-    /// A digest of every file that the contract reaches. An operation resumes only under the same one.
+    /// A digest of every file that the contract reaches.
+    /// An operation resumes only under the same one.
     pub closure_digest: String,
     /// The interactions, by name.
     pub interactions: BTreeMap<String, Interaction>,
@@ -80,7 +82,8 @@ pub struct Reply {
 /// A receiving operation whose subject names the publishing peer.
 #[derive(Debug, Clone)]
 pub struct Receiver {
-    /// The channel's name in the contract, as passed to the [`Evidence`](super::ports::Evidence) port.
+    /// The channel's name in the contract, as passed to the [`Evidence`](super::ports::Evidence)
+    /// port.
     pub channel: String,
     /// The channel's address.
     pub address: Address,
@@ -160,7 +163,8 @@ pub struct Bindings {
     pub payload: BTreeMap<String, Binding>,
 }
 
-/// The source of one value. It deserializes from the contract's form, such as `{"branch": "peerId"}`.
+/// The source of one value. It deserializes from the contract's form, such as
+/// `{"branch": "peerId"}`.
 #[derive(Debug, Clone, serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Binding {
@@ -265,7 +269,8 @@ pub struct Results {
     pub verifier: Adapter,
     /// A pointer into the result, and the value there that means success.
     pub success: (String, Value),
-    /// Whether a caller waits until every branch has ended (`waitFor: settled`), and not only for the decision.
+    /// Whether a caller waits until every branch has ended (`waitFor: settled`), and not only for
+    /// the decision.
     pub wait_for_settled: bool,
     /// Set for `remaining: cooperative`.
     pub cancellation: Option<Cancellation>,

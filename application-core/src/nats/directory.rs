@@ -1,4 +1,5 @@
-//! `directory.v1`, the shipped adapter that lists and authorizes the peers of a NATS operation from configured lists.
+//! `directory.v1`, the shipped adapter that lists and authorizes the peers of a NATS operation from
+//! configured lists.
 
 use super::adapters::{Access, Allowed, AudienceResolver, Authorizer, Context, Members};
 use super::definition::AudienceKind;

@@ -1,5 +1,6 @@
-//! Builds a NATS interaction's requests and cancel requests, and publishes them once they are committed.
-//! A branch (one peer's part of the work) is `Claimed`, and its request resent, until the publication is confirmed.
+//! Builds a NATS interaction's requests and cancel requests, and publishes them once they are
+//! committed. A branch (one peer's part of the work) is `Claimed`, and its request resent, until
+//! the publication is confirmed.
 
 use super::adapters::{Access, find};
 use super::advance::Run;
@@ -21,7 +22,8 @@ const RESEND_MS: u64 = 2_000;
 /// Messages to publish after the commit, each with its branch, its attempt and whether it cancels.
 #[derive(Default)]
 pub(super) struct Batch {
-    /// The batch's number within its operation, which shows later whether every batch's outcome was recorded.
+    /// The batch's number within its operation, which shows later whether every batch's outcome was
+    /// recorded.
     number: u64,
     messages: Vec<Outgoing>,
     origins: Vec<(usize, u32, bool)>,
@@ -71,7 +73,8 @@ impl Executor {
         else {
             return Ok(batch);
         };
-        // Check `publishing` first: a publisher adds its confirmations before it drops that count, so none is missed.
+        // Check `publishing` first: a publisher adds its confirmations before it drops that count,
+        // so none is missed.
         let idle = Arc::strong_count(&transaction.slot.publishing) == 1
             && lock(&transaction.slot.confirmations).len() == transaction.confirmed;
         let resend = idle && record.progress.resend_ms <= now;

@@ -1,5 +1,6 @@
-//! Decides which executor may begin a pipeline step that cannot be repeated, and waits for such steps at shutdown.
-//! These are Core NATS sends, which are not deduplicated, and in-memory interactions, which end with their process.
+//! Decides which executor may begin a pipeline step that cannot be repeated, and waits for such
+//! steps at shutdown. These are Core NATS sends, which are not deduplicated, and in-memory
+//! interactions, which end with their process.
 //!
 //! Invariant: an executor begins such a step only if it can finish it. Otherwise the pipeline is
 //! committed between two steps, where any other executor can continue it.
@@ -64,7 +65,8 @@ impl Executor {
 
     /// Waits until no step is running here, and every in-memory interaction is complete.
     pub(super) async fn drain(&self) {
-        // Check the calls first: a call stores its interaction before it returns, so none is missed.
+        // Check the calls first: a call stores its interaction before it returns, so none is
+        // missed.
         while Arc::strong_count(&self.lifecycle.calls) > 1 || self.has_in_memory_work().await {
             self.setup.timer.sleep(POLL).await;
         }

@@ -12,7 +12,8 @@ pub enum Error {
     /// The contract has nothing of this name.
     #[error("RUN_NAME: {0}")]
     Name(String),
-    /// A workflow, an adapter version without an implementation, or an aggregation that cannot fit its schema.
+    /// A workflow, an adapter version without an implementation, or an aggregation that cannot fit
+    /// its schema.
     #[error("RUN_UNSUPPORTED: {0}")]
     Unsupported(String),
     /// The key, the input or a message built from it is invalid.
@@ -21,7 +22,8 @@ pub enum Error {
     /// The key or the supplied operation id belongs to another invocation.
     #[error("RUN_KEY_REUSED: {0}")]
     KeyReused(String),
-    /// The audience is empty, too large, or lacks a peer of the manifest; or the principal is revoked.
+    /// The audience is empty, too large, or lacks a peer of the manifest; or the principal is
+    /// revoked.
     #[error("RUN_AUDIENCE: {0}")]
     Audience(String),
     /// The audience is smaller than the quorum.

@@ -1,5 +1,6 @@
-//! The executor, which runs NATS operations, and the calls that read and cancel them.
-//! An operation is *admitted* when stored, *decided* when it has an outcome, and *settled* when all its work has ended.
+//! The executor, which runs NATS operations, and the calls that read and cancel them. An operation
+//! is *admitted* when stored, *decided* when it has an outcome, and *settled* when all its work has
+//! ended.
 
 use super::adapters::{Access, Allowed, Context, find};
 use super::cache::{Cache, Home, Key};
@@ -29,27 +30,32 @@ pub(super) const POLL: Duration = Duration::from_millis(100);
 /// ones, in any other that shares the store.
 pub struct Executor {
     pub(super) setup: Setup,
-    /// A *slot* for each recently used operation, with its state and a completion signal. A `Transaction` locks that
-    /// state within this process and refreshes it from the store; it is not a database transaction.
+    /// A *slot* for each recently used operation, with its state and a completion signal. A
+    /// `Transaction` locks that state within this process and refreshes it from the store; it is
+    /// not a database transaction.
     pub(super) cache: Cache,
-    /// The operations that the main loop should advance next. Raising `wakeup` makes it check this set.
+    /// The operations that the main loop should advance next.
+    /// Raising `wakeup` makes it check this set.
     pub(super) woken: Mutex<BTreeSet<Key>>,
     pub(super) wakeup: Signal,
     /// The subjects and JetStream consumers from which this executor is receiving results now.
     pub(super) subscribed: Mutex<BTreeSet<Source>>,
-    /// Tracks the calls in progress and whether the process is stopping, so that it begins only steps it can finish.
+    /// Tracks the calls in progress and whether the process is stopping, so that it begins only
+    /// steps it can finish.
     pub(super) lifecycle: Lifecycle,
     /// Requests to read results from their stream again, because a shared consumer can lose them.
     pub(super) rereads: Rereads,
-    /// The operations that only wait for a reply, and so do not count towards the concurrency limit.
+    /// The operations that only wait for a reply, and so do not count towards the concurrency
+    /// limit.
     pub(super) awaiting_reply: Mutex<BTreeSet<Key>>,
     pub(super) contact: Mutex<Option<Contact>>,
     /// The interactions that can only fail, each with the reason.
     pub(super) unrunnable: BTreeMap<String, String>,
 }
 
-/// Measures the age of the NATS connection: `since_ms` is the store's time at the first lease renewal over it.
-/// `connection` is the transport's count of connects, so a reconnect invalidates the measurement.
+/// Measures the age of the NATS connection: `since_ms` is the store's time at the first lease
+/// renewal over it. `connection` is the transport's count of connects, so a reconnect invalidates
+/// the measurement.
 #[derive(Clone, Copy)]
 pub(super) struct Contact {
     pub(super) connection: u64,
@@ -211,8 +217,8 @@ impl Executor {
     }
 
     /// Decides an undecided operation as `CANCELLED`, and returns it. No further attempt or step
-    /// starts, and with `remaining: cooperative` the peers are asked to stop. Nothing is undone, and
-    /// an existing decision stays. `None` is as for [`show`](Self::show).
+    /// starts, and with `remaining: cooperative` the peers are asked to stop. Nothing is undone,
+    /// and an existing decision stays. `None` is as for [`show`](Self::show).
     ///
     /// # Errors
     /// [`Error::Store`] or [`Error::ContractChanged`].
@@ -244,7 +250,8 @@ impl Executor {
                 .all(|step| !matches!(&step.action, Action::Interaction(name) if !durable(name)))
     }
 
-    /// Does whatever is due for an operation. A failure is retried when the store reports it as due.
+    /// Does whatever is due for an operation.
+    /// A failure is retried when the store reports it as due.
     pub(super) async fn advance_or_report(&self, key: &Key) {
         if let Err(error) = self.advance(key).await {
             self.observe(Event::Failed(&error));

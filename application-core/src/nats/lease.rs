@@ -1,9 +1,10 @@
-//! Renews the lease under which a NATS peer works on a request, and retries the request when the lease expires.
-//! The executor renews it for the peer, as long as the contract's ownership adapter says that the peer still holds it.
+//! Renews the lease under which a NATS peer works on a request, and retries the request when the
+//! lease expires. The executor renews it for the peer, as long as the contract's ownership adapter
+//! says that the peer still holds it.
 //!
-//! Invariant: an outage says nothing about the peers, so they get a whole lease after it. A new or reconnected
-//! executor only refrains from expiring leases. If it extended them, frequent short-lived executors would keep a dead
-//! peer's lease alive.
+//! Invariant: an outage says nothing about the peers, so they get a whole lease after it. A new or
+//! reconnected executor only refrains from expiring leases. If it extended them, frequent
+//! short-lived executors would keep a dead peer's lease alive.
 
 use super::adapters::{Claim, PULLING, find};
 use super::advance::Run;
@@ -42,7 +43,8 @@ impl Executor {
                 return self.observe(Event::Failed(&error));
             }
         };
-        // `u64::MAX` marks a failed check. The first success replaces it with `now`, and leases then count from there.
+        // `u64::MAX` marks a failed check.
+        // The first success replaces it with `now`, and leases then count from there.
         let recovered_ms = recovered_ms.fetch_min(now, Relaxed).min(now);
         let may_expire = self.connected_ms(run).await >= ownership.lease_ms;
         if all {
@@ -73,7 +75,8 @@ impl Executor {
         if let Some(elapsed) = contact.and_then(|it| run.context.now_ms.checked_sub(it.since_ms)) {
             return elapsed;
         }
-        // Loading the empty id reads the store's clock. The transaction's own time may precede the reconnection.
+        // Loading the empty id reads the store's clock.
+        // The transaction's own time may precede the reconnection.
         if let Ok(loaded) = self.store(run.interaction.home()).load("", 0).await {
             let since_ms = contact.map_or(loaded.now_ms, |it| it.since_ms.min(loaded.now_ms));
             *lock(&self.contact) = Some(Contact { connection, since_ms });

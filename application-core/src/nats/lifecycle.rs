@@ -1,5 +1,6 @@
-//! Tracks whether a NATS executor's process will live long enough to finish a pipeline step. A draining process is
-//! shutting down, and a short-lived one exits as soon as the pipelines that it started have ended.
+//! Tracks whether a NATS executor's process will live long enough to finish a pipeline step. A
+//! draining process is shutting down, and a short-lived one exits as soon as the pipelines that it
+//! started have ended.
 
 use super::signal::lock;
 use std::collections::BTreeSet;
@@ -8,7 +9,8 @@ use std::sync::{Arc, Mutex};
 #[derive(Default)]
 pub(super) struct Lifecycle {
     state: Mutex<State>,
-    /// Cloned by each call that may begin a step, so that shutdown can wait for the reference count to drop.
+    /// Cloned by each call that may begin a step, so that shutdown can wait for the reference count
+    /// to drop.
     pub(super) calls: Arc<()>,
 }
 

@@ -1,9 +1,10 @@
 //! Stores NATS operations in memory, for the interactions that declare `state: memory`.
 //!
-//! An operation is a summary and a log of *entries*: opaque JSON changes, one per revision. A snapshot entry replaces
-//! the earlier ones. Its *invocation* is an id derived from the caller's idempotency key, which must be unique. Its
-//! *closure digest* is the hash of its contract files; an executor takes only operations with its own digest. `due_ms`
-//! is when it next needs an executor. A nameless row only holds results that arrived before their operation started.
+//! An operation is a summary and a log of *entries*: opaque JSON changes, one per revision. A
+//! snapshot entry replaces the earlier ones. Its *invocation* is an id derived from the caller's
+//! idempotency key, which must be unique. Its *closure digest* is the hash of its contract files;
+//! an executor takes only operations with its own digest. `due_ms` is when it next needs an
+//! executor. A nameless row only holds results that arrived before their operation started.
 
 use super::ports::{Commit, Committed, InteractionStore, ListFilter, Loaded, Summary};
 use super::signal::lock;

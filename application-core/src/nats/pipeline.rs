@@ -1,8 +1,10 @@
-//! Runs a NATS pipeline, in which each step's output is the next one's input. A single send is a pipeline of one step.
+//! Runs a NATS pipeline, in which each step's output is the next one's input.
+//! A single send is a pipeline of one step.
 //!
-//! Invariant: a step is committed before it starts. A durable interaction or a JetStream publication
-//! can then be repeated safely by any executor. Any other step is run only by the call that committed
-//! it, and is indeterminate if that call is lost. `drain` decides which executor may begin a step.
+//! Invariant: a step is committed before it starts. A durable interaction or a JetStream
+//! publication can then be repeated safely by any executor. Any other step is run only by the call
+//! that committed it, and is indeterminate if that call is lost. `drain` decides which executor may
+//! begin a step.
 
 use super::adapters::{Context, find};
 use super::admit::key_reused;
@@ -22,7 +24,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long after a step's commit the pipeline is due again, so that any executor can check on the step.
+/// How long after a step's commit the pipeline is due again, so that any executor can check on the
+/// step.
 const CHECK_MS: u64 = 1_000;
 
 impl Step {
@@ -67,7 +70,8 @@ impl Executor {
             self.begin_step(&admission, &steps, &mut transaction)
                 .map_err(|error| Error::Input(error.to_string()))?;
             if defers {
-                // A running executor must begin this step to get its response. Here it was begun only to validate it.
+                // A running executor must begin this step to get its response.
+                // Here it was begun only to validate it.
                 transaction.record.progress = Progress::default();
             }
             if self.commit_pipeline(&mut transaction).await? == Committed::Saved {
@@ -122,7 +126,8 @@ impl Executor {
         })
     }
 
-    /// Rejects a pipeline that cannot run before it is stored, so that its idempotency key stays unused.
+    /// Rejects a pipeline that cannot run before it is stored, so that its idempotency key stays
+    /// unused.
     async fn check_steps(&self, draft: &Admission, steps: &[Step]) -> Result<(), Error> {
         for (index, step) in steps.iter().enumerate() {
             if let Some(adapter) = &step.input_adapter {
@@ -174,7 +179,8 @@ impl Executor {
         Ok(())
     }
 
-    /// Drafts the child operation of an interaction step. Its key is `PIPELINE_ID.INDEX`, so a repeated step finds it.
+    /// Drafts the child operation of an interaction step.
+    /// Its key is `PIPELINE_ID.INDEX`, so a repeated step finds it.
     pub(super) fn child(
         &self,
         parent: &Admission,
@@ -196,7 +202,8 @@ impl Executor {
         context
     }
 
-    /// The time until a step's deadline, and the further time that the executor waits for its outcome to be recorded.
+    /// The time until a step's deadline, and the further time that the executor waits for its
+    /// outcome to be recorded.
     fn time_limits(&self, step: &Step) -> Result<(u64, u64), Error> {
         if let Action::Interaction(name) = &step.action {
             let interaction = self.interaction(name)?;
@@ -304,7 +311,8 @@ impl Executor {
             });
         let due = match &record.progress.attempt {
             None => transaction.now_ms,
-            // Only this call can receive the reply, so polling earlier would just delay other operations.
+            // Only this call can receive the reply, so polling earlier would just delay other
+            // operations.
             Some(attempt) if awaits_reply => attempt.until_ms,
             Some(_) => transaction.now_ms + CHECK_MS,
         };
@@ -357,7 +365,8 @@ impl Executor {
                 Action::Send(name, _) => self.run_send(name, key, &current).await?,
             };
             let Some(end) = end else { return Ok(()) };
-            // A reply or a Core publication cannot be repeated, so retry saving its outcome if the store fails.
+            // A reply or a Core publication cannot be repeated, so retry saving its outcome if the
+            // store fails.
             let mut retries = MARGIN_MS / CHECK_MS;
             begun = loop {
                 match self.end_step(key, &current, &steps, &end).await {

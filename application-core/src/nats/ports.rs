@@ -63,8 +63,9 @@ pub trait Transport: Send + Sync {
 /// Reads a stream without a consumer.
 #[async_trait]
 pub trait History: Send + Sync {
-    /// Returns a page of the messages that match `filter` and were stored from the first to the last
-    /// millisecond of `span`. `next` comes from the previous page. It MUST return in bounded time.
+    /// Returns a page of the messages that match `filter` and were stored from the first to the
+    /// last millisecond of `span`. `next` comes from the previous page. It MUST return in bounded
+    /// time.
     async fn read(
         &self,
         stream: &str,

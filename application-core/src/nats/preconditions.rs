@@ -1,4 +1,5 @@
-//! Rejects a new NATS operation if its principal is revoked, a stream is full, or an interaction is marked unrunnable.
+//! Rejects a new NATS operation if its principal is revoked, a stream is full, or an interaction is
+//! marked unrunnable.
 
 use super::definition::Action;
 use super::{Error, Executor};
@@ -78,7 +79,8 @@ impl Executor {
         Some(&self.sender(name).ok()?.stream.as_ref()?.name)
     }
 
-    /// The streams that need room. An interaction that only gathers needs none, because its results may be stored already.
+    /// The streams that need room.
+    /// An interaction that only gathers needs none, because its results may be stored already.
     fn interaction_streams(&self, name: &str) -> Vec<&str> {
         let Some((interaction, request)) =
             self.interaction(name).ok().and_then(|it| Some((it, it.request.as_ref()?)))

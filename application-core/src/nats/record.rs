@@ -1,5 +1,6 @@
-//! The state of one NATS operation, and its stored form: a log of JSON entries that each hold what one commit changed.
-//! A branch is one peer's part of the work. An operation is settled once it is decided and no branch or step is open.
+//! The state of one NATS operation, and its stored form: a log of JSON entries that each hold what
+//! one commit changed. A branch is one peer's part of the work. An operation is settled once it is
+//! decided and no branch or step is open.
 //!
 //! Invariant: field and state names here are a stored format. Changes are tracked, so that a failed
 //! commit is undone and a successful one costs only what it changed.
@@ -45,7 +46,8 @@ pub(super) struct Admission {
     pub(super) votes_by_peer: bool,
     pub(super) needed: u64,
     pub(super) wait_for_settled: bool,
-    /// Whether the executors of this bundle version act on [`Progress::reread`]. Version 0.1.1 does not.
+    /// Whether the executors of this bundle version act on [`Progress::reread`].
+    /// Version 0.1.1 does not.
     #[serde(default)]
     pub(super) rereads: bool,
 }
@@ -75,15 +77,18 @@ pub(super) struct Progress {
     /// The peer and the field of the latest invalid result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) last_invalid_result: Option<String>,
-    /// The time span to reread from the stream, because an executor acknowledged results that it could not evaluate.
+    /// The time span to reread from the stream, because an executor acknowledged results that it
+    /// could not evaluate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) reread: Option<(u64, u64)>,
-    /// `None` once a version up to 0.1.5, which publishes without counting, has changed the operation.
+    /// `None` once a version up to 0.1.5, which publishes without counting, has changed the
+    /// operation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) batches: Option<Batches>,
     /// The steps of a pipeline that have begun.
     pub(super) steps: Vec<StepRecord>,
-    /// The current step, until it ends. An undecided pipeline without one waits for an executor to begin the next.
+    /// The current step, until it ends.
+    /// An undecided pipeline without one waits for an executor to begin the next.
     pub(super) attempt: Option<StepAttempt>,
     /// The output of the pipeline's previous step, kept until the next step takes it as its input.
     pub(super) stage: Option<Value>,
@@ -91,12 +96,14 @@ pub(super) struct Progress {
     pub(super) inherited: Option<(String, String)>,
 }
 
-/// Counts an interaction's batches of requests, to tell whether the outcome of every publication is known.
+/// Counts an interaction's batches of requests, to tell whether the outcome of every publication is
+/// known.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Batches {
     /// The number of the latest batch, which is committed before it is published.
     pub(super) begun: u64,
-    /// The outcomes of all batches up to this one are recorded. It never passes a batch whose executor crashed.
+    /// The outcomes of all batches up to this one are recorded.
+    /// It never passes a batch whose executor crashed.
     pub(super) recorded: u64,
 }
 
@@ -136,10 +143,12 @@ pub(super) struct BranchRecord {
     /// The request, until its publication is confirmed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) payload: String,
-    /// Whether the peer may have received a request: some publication was acknowledged or had an unknown outcome.
+    /// Whether the peer may have received a request: some publication was acknowledged or had an
+    /// unknown outcome.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) sent: bool,
-    /// The peer's accepted result. It is stored as text, so that numbers and nesting survive unchanged.
+    /// The peer's accepted result.
+    /// It is stored as text, so that numbers and nesting survive unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) result: Option<String>,
     /// `requested`, or the peer's answer to the cancel request.
@@ -209,7 +218,8 @@ pub(super) struct Record {
     decision: Option<Decision>,
     branches: Vec<BranchRecord>,
     by_id: HashMap<String, usize>,
-    /// The entries and branch changes logged since the last snapshot. The count decides when the next one is due.
+    /// The entries and branch changes logged since the last snapshot.
+    /// The count decides when the next one is due.
     logged: usize,
     saved: Saved,
 }
@@ -225,9 +235,9 @@ struct Saved {
 }
 
 impl Admission {
-    /// One of the operation's messages. Its `Nats-Msg-Id` ends with `name`, and includes the time of admission,
-    /// because a stream may still remember an earlier operation with the same key and id, from
-    /// another store or from before a purge.
+    /// One of the operation's messages. Its `Nats-Msg-Id` ends with `name`, and includes the time
+    /// of admission, because a stream may still remember an earlier operation with the same key and
+    /// id, from another store or from before a purge.
     pub(super) fn outgoing(
         &self,
         sender: &Sender,
@@ -329,7 +339,8 @@ impl Record {
         }
     }
 
-    /// Records the outcome of a request. A batch's outcomes must be recorded in one commit; repeating that is harmless.
+    /// Records the outcome of a request.
+    /// A batch's outcomes must be recorded in one commit; repeating that is harmless.
     pub(super) fn count_publication(&mut self, batch: u64, index: usize, outcome: &Published) {
         let branch = &self.branches[index];
         if branch.at.state.is_open() && !branch.sent && !matches!(outcome, Published::Refused(_)) {
@@ -343,7 +354,8 @@ impl Record {
         }
     }
 
-    /// Ends the branches that no peer can be working on: those between attempts, and those whose every publication was refused.
+    /// Ends the branches that no peer can be working on: those between attempts, and those whose
+    /// every publication was refused.
     pub(super) fn exhaust_unsent(&mut self) {
         self.apply_to_all(BranchEvent::Deadline);
         if self.progress.batches.is_some_and(|it| it.recorded == it.begun) {
@@ -359,7 +371,8 @@ impl Record {
             && !self.branches.iter().any(|branch| branch.at.state.is_open())
     }
 
-    /// Whether a caller can stop waiting: the operation is decided or, with `waitFor: settled`, settled.
+    /// Whether a caller can stop waiting: the operation is decided or, with `waitFor: settled`,
+    /// settled.
     pub(super) fn is_complete(&self) -> bool {
         let settles = self.admission.as_ref().is_some_and(|admission| admission.wait_for_settled);
         if settles { self.is_settled() } else { self.decision.is_some() }

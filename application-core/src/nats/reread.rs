@@ -1,8 +1,9 @@
-//! Rereads the results of NATS peers from their stream, because a shared consumer can lose them: it reaches its
-//! `max_deliver`, is deleted, or delivers to an executor with another version of the bundle.
+//! Rereads the results of NATS peers from their stream, because a shared consumer can lose them: it
+//! reaches its `max_deliver`, is deleted, or delivers to an executor with another version of the
+//! bundle.
 //!
-//! Invariant: before a deadline or a lease expires, this executor has judged (accepted or ignored) every result that
-//! the stream stored until then. Judging a result twice changes nothing.
+//! Invariant: before a deadline or a lease expires, this executor has judged (accepted or ignored)
+//! every result that the stream stored until then. Judging a result twice changes nothing.
 
 use super::advance::Run;
 use super::cache::{Home, Key};
@@ -14,7 +15,8 @@ use super::{Error, Event, Executor};
 
 /// The consecutive failed reads after which the waiting operations get `Reread::Failed`.
 const MAX_FAILURES: u32 = 3;
-/// Bounds memory: above this many finished time spans, the list is cleared and they may be read again.
+/// Bounds memory: above this many finished time spans, the list is cleared and they may be read
+/// again.
 const MAX_SPANS: usize = 4096;
 
 impl Executor {

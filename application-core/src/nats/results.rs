@@ -1,6 +1,7 @@
-//! Applies a batch of NATS peers' results and cancellation answers, with one commit for each operation.
-//! Judging a message means validating it, matching it to the current attempt of a branch (one peer's part of the
-//! operation), and checking the peer's authorization. The message then counts, or is ignored with a reason.
+//! Applies a batch of NATS peers' results and cancellation answers, with one commit for each
+//! operation. Judging a message means validating it, matching it to the current attempt of a branch
+//! (one peer's part of the operation), and checking the peer's authorization. The message then
+//! counts, or is ignored with a reason.
 //!
 //! Invariant: the publishing peer is read from the subject, which NATS permissions protect. The
 //! payload and the record must agree with it.
@@ -25,7 +26,8 @@ use std::time::Duration;
 const REDELIVERY: Duration = Duration::from_secs(5);
 /// The operations of one batch that are committed concurrently.
 const CONCURRENCY: usize = 8;
-/// Validation errors are cut to this length, because they can quote field names that the peer chose.
+/// Validation errors are cut to this length, because they can quote field names that the peer
+/// chose.
 const MAX_VIOLATION_CHARS: usize = 300;
 
 /// The results, or the cancellation answers, of the interaction `name`, and where they arrive.
@@ -37,7 +39,8 @@ pub(super) struct Route<'a> {
     pub(super) receiver: &'a Receiver,
     /// Whether the messages are `CancelResult`s.
     cancel: bool,
-    /// Whether the messages were probably judged before, so that those that do not count are not reported.
+    /// Whether the messages were probably judged before, so that those that do not count are not
+    /// reported.
     reread: bool,
 }
 
@@ -51,7 +54,8 @@ struct Candidate<'a> {
     stored_ms: Option<u64>,
 }
 
-/// The attempt that a message claims to answer. `fence` is a fencing token, which grows with each new attempt.
+/// The attempt that a message claims to answer.
+/// `fence` is a fencing token, which grows with each new attempt.
 struct Attempt<'a> {
     branch: &'a str,
     peer: &'a Value,
@@ -66,12 +70,13 @@ struct Matched {
     fence: u64,
 }
 
-/// For each candidate, `Ok` if it counted, or the reason why not. `None` if the operation is unknown.
+/// For each candidate, `Ok` if it counted, or the reason why not.
+/// `None` if the operation is unknown.
 type Verdicts = Option<Vec<Result<(), &'static str>>>;
 
 impl Route<'_> {
-    /// Where the route's messages are read. An in-memory operation is known only to its own process,
-    /// so it cannot share a consumer with others.
+    /// Where the route's messages are read. An in-memory operation is known only to its own
+    /// process, so it cannot share a consumer with others.
     pub(super) fn source(&self) -> Source {
         match self.receiver.consumer.clone().filter(|_| self.interaction.delivery.durable) {
             Some(consumer) => Source::Consumer(consumer),
@@ -122,7 +127,8 @@ impl Executor {
         routes
     }
 
-    /// Groups messages by operation and commits each group. Returns whether to acknowledge or redeliver each one.
+    /// Groups messages by operation and commits each group.
+    /// Returns whether to acknowledge or redeliver each one.
     pub(super) async fn admit_batch(
         &self,
         routes: &[Route<'_>],
@@ -223,8 +229,9 @@ impl Executor {
                     if !admission.rereads {
                         self.check_can_judge(route, &transaction)?;
                     }
-                    // Acknowledge the results, and note their times for an executor that can judge them to reread.
-                    // Redelivery could keep returning them here until the consumer drops them.
+                    // Acknowledge the results, and note their times for an executor that can judge
+                    // them to reread. Redelivery could keep returning them here until the consumer
+                    // drops them.
                     let span = &mut transaction.record.progress.reread;
                     for time in candidates.iter().filter_map(|it| it.stored_ms) {
                         let (first, last) = span.unwrap_or((time, time));
@@ -271,7 +278,8 @@ impl Executor {
         }
     }
 
-    /// Keeps results that precede their operation, which happens when another application publishes the requests.
+    /// Keeps results that precede their operation, which happens when another application publishes
+    /// the requests.
     fn keep_early(
         &self,
         route: Route<'_>,
@@ -366,7 +374,8 @@ impl Executor {
                 }
             };
             if matched.is_ok() && route.receiver.attested {
-                // Without proof that only this peer can use the subject, fail so that the message is redelivered.
+                // Without proof that only this peer can use the subject, fail so that the message
+                // is redelivered.
                 let attested = self.setup.evidence.publisher_identity(
                     &route.receiver.channel,
                     candidate.peer,

@@ -1,5 +1,6 @@
-//! The NATS executor's main loop: receives results, polls the stores for due operations, and advances them.
-//! `Home` selects the in-memory or the durable store. Loading the empty id only probes a store and reads its clock.
+//! The NATS executor's main loop: receives results, polls the stores for due operations, and
+//! advances them. `Home` selects the in-memory or the durable store. Loading the empty id only
+//! probes a store and reads its clock.
 
 use super::cache::{Home, Key};
 use super::contain::contain;
@@ -65,7 +66,8 @@ impl Executor {
         let mut sources: BTreeMap<Source, Vec<Route<'_>>> = BTreeMap::new();
         for route in self.routes() {
             sources.entry(route.source()).or_default().push(route);
-            // Read the consumer even if no route uses it, so that its messages can leave the stream.
+            // Read the consumer even if no route uses it, so that its messages can leave the
+            // stream.
             if let Some(consumer) = &route.receiver.consumer {
                 sources.entry(Source::Consumer(consumer.clone())).or_default();
             }
@@ -93,7 +95,8 @@ impl Executor {
         ReleasedSlot(self, key)
     }
 
-    /// Advances woken operations, until the receivers and pollers in `producers` have ended and no work is left.
+    /// Advances woken operations, until the receivers and pollers in `producers` have ended and no
+    /// work is left.
     async fn schedule(&self, producers: impl Future<Output = ()>) {
         let mut producers = pin!(producers.fuse());
         let mut running = FuturesUnordered::new();
@@ -251,7 +254,8 @@ impl Executor {
         }
     }
 
-    /// Whether to poll less often and leave due operations visible to others: a short-lived executor skips some steps.
+    /// Whether to poll less often and leave due operations visible to others: a short-lived
+    /// executor skips some steps.
     fn yields(&self, home: Home) -> bool {
         home == Home::Durable && self.lifecycle.is_short_lived()
     }

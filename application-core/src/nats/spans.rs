@@ -1,4 +1,5 @@
-//! Tracks the time spans of a JetStream stream that were reread, or must be, to find results that a consumer lost.
+//! Tracks the time spans of a JetStream stream that were reread, or must be, to find results that a
+//! consumer lost.
 
 use super::signal::{Signal, lock};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +20,8 @@ pub(super) enum Reread {
     Failed,
 }
 
-/// The progress of each interaction, which its operations share so that a message is read only once.
+/// The progress of each interaction, which its operations share so that a message is read only
+/// once.
 #[derive(Default)]
 pub(super) struct Rereads {
     by_name: Mutex<BTreeMap<String, Progress>>,

@@ -1,6 +1,6 @@
-//! Runs one step of a NATS pipeline, after its start was committed. A result of `None` means that it has not ended.
-//! Any executor may repeat a durable interaction or a JetStream send. Other steps would run twice, so only the call
-//! that committed them runs them.
+//! Runs one step of a NATS pipeline, after its start was committed. A result of `None` means that
+//! it has not ended. Any executor may repeat a durable interaction or a JetStream send. Other steps
+//! would run twice, so only the call that committed them runs them.
 
 use super::bind::matches_any;
 use super::cache::Key;

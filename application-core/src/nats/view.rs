@@ -1,5 +1,6 @@
-//! The state and result of a NATS operation, as they are returned to its caller. A branch is one peer's part of the
-//! work. Each successful branch or peer is a vote towards the number that the operation needs to succeed.
+//! The state and result of a NATS operation, as they are returned to its caller. A branch is one
+//! peer's part of the work. Each successful branch or peer is a vote towards the number that the
+//! operation needs to succeed.
 
 use super::cache::{Home, Transaction};
 use domain_core::interaction::{BranchState, CompletionMode, Outcome, Rule, Unit};
@@ -16,7 +17,8 @@ pub struct Operation {
     pub id: String,
     /// The interaction, pipeline or sending operation.
     pub name: String,
-    /// The decision, which never changes once made. In JSON it is `state`, and `RUNNING` until then.
+    /// The decision, which never changes once made.
+    /// In JSON it is `state`, and `RUNNING` until then.
     #[serde(rename = "state", serialize_with = "state")]
     pub outcome: Option<Outcome>,
     /// Why the operation did not succeed.
@@ -117,7 +119,8 @@ fn branch_state<S: Serializer>(state: &BranchState, serializer: S) -> Result<S::
 }
 
 impl Transaction {
-    /// The operation, if it is admitted. It needs no contract, so it also shows other versions' operations.
+    /// The operation, if it is admitted.
+    /// It needs no contract, so it also shows other versions' operations.
     pub(super) fn view(&self) -> Option<Operation> {
         let record = &*self.record;
         let admission = record.admission.as_ref()?;

@@ -29,7 +29,8 @@ pub enum Denial {
 }
 
 impl Denial {
-    /// The reason in the audit log. These texts are hashed and searched for, so they do not follow the messages.
+    /// The reason in the audit log.
+    /// These texts are hashed and searched for, so they do not follow the messages.
     pub(super) fn audit_reason(&self) -> String {
         match self {
             Self::Unknown => "there is none, or none that you may know of".to_owned(),
@@ -45,8 +46,8 @@ impl Denial {
     }
 }
 
-/// Requires every permission in `needed`, and then `in_reach`: the caller's check that the request is within the
-/// principal's destinations and tenants.
+/// Requires every permission in `needed`, and then `in_reach`: the caller's check that the request
+/// is within the principal's destinations and tenants.
 pub(crate) fn authorize(
     principal: &Principal,
     in_reach: bool,
@@ -67,7 +68,8 @@ pub(super) fn may_read_all(principal: &Principal) -> Result<(), Denial> {
     authorize(principal, !principal.is_limited(), &[Permission::Read])
 }
 
-/// Whether the principal's roles cover a destination for all tenants, as an action on its topic or lanes requires.
+/// Whether the principal's roles cover a destination for all tenants, as an action on its topic or
+/// lanes requires.
 pub(crate) fn covers_destination(
     principal: &Principal,
     destination: &LogicalDestinationId,

@@ -1,7 +1,7 @@
 //! The pipeline of every operator action: authorize, check approval, deduplicate, apply, audit.
 //!
-//! [`Operators::submit`] takes the first two steps. The store takes the others in one transaction, by calling
-//! [`apply_once`](super::execute::apply_once).
+//! [`Operators::submit`] takes the first two steps. The store takes the others in one transaction,
+//! by calling [`apply_once`](super::execute::apply_once).
 //!
 //! Invariant: a denied request and a refused self-approval are audited and change nothing else.
 
@@ -23,7 +23,8 @@ pub(crate) trait Action: Sync {
     /// Its name and its subject in the audit log.
     fn audited_as(&self, id: &CommandId) -> (String, String);
 
-    /// The required permissions and approval. An action that reads its subject for this fails if the principal may not see it.
+    /// The required permissions and approval.
+    /// An action that reads its subject for this fails if the principal may not see it.
     async fn requirements(
         &self,
         operators: &Operators,
@@ -38,7 +39,8 @@ pub(crate) trait Action: Sync {
         context: &ActionContext,
     ) -> Result<Result<ActionOutcome, Self::Refusal>, Denial>;
 
-    /// Whether a refusal is due to the two-person rule. Only [`ApprovalClass::SecondOperator`] needs this.
+    /// Whether a refusal is due to the two-person rule.
+    /// Only [`ApprovalClass::SecondOperator`] needs this.
     fn lacks_second_operator(_: &Self::Refusal) -> bool {
         false
     }

@@ -1,7 +1,7 @@
 //! The approval that an action needs, and the two-person rule.
 //!
-//! Invariant: names are compared only by [`is_same_person`], and the identities behind them only by the store. Each
-//! action decides which roles must be different people:
+//! Invariant: names are compared only by [`is_same_person`], and the identities behind them only by
+//! the store. Each action decides which roles must be different people:
 //!
 //! | action | must differ |
 //! |---|---|
@@ -16,12 +16,15 @@ use domain_core::identity::is_same_person;
 pub(crate) enum ApprovalClass {
     /// None.
     NotNeeded,
-    /// A ticket that the operator types. It is audited as unverified, so it never suffices for several events or records.
+    /// A ticket that the operator types.
+    /// It is audited as unverified, so it never suffices for several events or records.
     Reference,
-    /// A step of a two-person action. Only the store can tell whether the rule applies, for example whether a
-    /// republish is past its horizon, so the rule is checked in its transaction, with the action's row locked.
+    /// A step of a two-person action. Only the store can tell whether the rule applies, for example
+    /// whether a republish is past its horizon, so the rule is checked in its transaction, with the
+    /// action's row locked.
     SecondOperator {
-        /// The operator of the earlier step that must have been taken by another person, if it has been taken.
+        /// The operator of the earlier step that must have been taken by another person, if it has
+        /// been taken.
         other_than: Option<String>,
     },
 }

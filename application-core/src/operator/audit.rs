@@ -1,7 +1,8 @@
 //! Audit search, and how each audited action was approved.
 //!
-//! Invariant: a second operator is named as approver only if the audit log has that operator's own approval. The
-//! `approval` column cannot tell: it holds either an approver's name or whatever the acting operator typed.
+//! Invariant: a second operator is named as approver only if the audit log has that operator's own
+//! approval. The `approval` column cannot tell: it holds either an approver's name or whatever the
+//! acting operator typed.
 
 use super::access::{authorize, may_read};
 use super::approval::is_second_operator;
@@ -12,7 +13,8 @@ use domain_core::audit::AuditRow;
 use domain_core::permission::Permission;
 use std::collections::BTreeSet;
 
-/// The actions by which an operator approves the bulk action, replay or erasure that is their subject.
+/// The actions by which an operator approves the bulk action, replay or erasure that is their
+/// subject.
 const APPROVING: &[&str] = &["approve_bulk", "approve_replay", "approve_erasure"];
 
 /// The actions that create the bulk action that is their subject.
@@ -69,7 +71,8 @@ impl Operators {
         Ok(approvals.collect())
     }
 
-    /// The audit rows of the requests for bulk actions that the principal has read, so that an approver sees who asked and why.
+    /// The audit rows of the requests for bulk actions that the principal has read, so that an
+    /// approver sees who asked and why.
     ///
     /// # Errors
     /// [`Denial`].
@@ -108,7 +111,8 @@ fn approved_subject(row: &AuditRow) -> Option<&str> {
     if entry.act.starts_with("apply_") {
         return Some(&entry.subject);
     }
-    // A bulk item's row has the bulk action's id in `command`. Exclude payload reads, which alone can reuse an id.
+    // A bulk item's row has the bulk action's id in `command`.
+    // Exclude payload reads, which alone can reuse an id.
     let is_read = entry.permission.as_deref() == Some(Permission::Payload.as_str());
     let command = entry.command.as_deref();
     command.filter(|_| entry.approval.is_some() && !is_read)

@@ -1,4 +1,5 @@
-//! Decides which operator actions, such as requeue or skip, can succeed on an event and should be offered.
+//! Decides which operator actions, such as requeue or skip, can succeed on an event and should be
+//! offered.
 //!
 //! Invariant: requeue is offered only where the store accepts it and the relay can send the event.
 

@@ -1,9 +1,10 @@
-//! The transactional half of the action pipeline: deduplicate, apply, audit. Stores implement their operator ports with
-//! these functions; callers use [`Operators`](super::Operators). A request is stored (admitted) as a command under its
-//! idempotency key, and the `Receipt` says whether it is new, a duplicate or a conflict.
+//! The transactional half of the action pipeline: deduplicate, apply, audit. Stores implement their
+//! operator ports with these functions; callers use [`Operators`](super::Operators). A request is
+//! stored (admitted) as a command under its idempotency key, and the `Receipt` says whether it is
+//! new, a duplicate or a conflict.
 //!
-//! Invariant: an action, its audit entry and its saved outcome commit together. A rejected or repeated action leaves
-//! no trace, because the store rolls back unless [`should_commit`] is true.
+//! Invariant: an action, its audit entry and its saved outcome commit together. A rejected or
+//! repeated action leaves no trace, because the store rolls back unless [`should_commit`] is true.
 
 mod bulk;
 
@@ -39,7 +40,8 @@ pub trait Effect<T: CommandTransaction>: Sync {
     /// Why the action can be rejected.
     type Refusal: From<Refusal> + Send;
 
-    /// Makes the changes and returns the outcome, a JSON object. After a refusal, the store rolls the changes back.
+    /// Makes the changes and returns the outcome, a JSON object.
+    /// After a refusal, the store rolls the changes back.
     async fn apply(
         &self,
         tx: &mut T,
@@ -65,8 +67,9 @@ impl<T: ActionTransaction> Effect<T> for OperatorAction {
 
 /// Applies and audits an action, or returns the saved outcome if `command` repeats an earlier one.
 ///
-/// `receipt` is the result of the store's own lookup or admission of the command. With `None`, the command is admitted
-/// after the action, so that the lock that serializes operator actions is taken last.
+/// `receipt` is the result of the store's own lookup or admission of the command. With `None`, the
+/// command is admitted after the action, so that the lock that serializes operator actions is taken
+/// last.
 ///
 /// # Errors
 /// The store's error; inside, why the action was rejected.
@@ -87,7 +90,8 @@ pub async fn apply_once<T: CommandTransaction, E: Effect<T>>(
     record(tx, command, receipt, context, subject, applied).await
 }
 
-/// Applies and audits an [`OperatorAction`], or returns the saved outcome if `command` repeats an earlier one.
+/// Applies and audits an [`OperatorAction`], or returns the saved outcome if `command` repeats an
+/// earlier one.
 ///
 /// `receipt` is the result of the store's own lookup or admission of the command, if it made one.
 ///
@@ -129,7 +133,8 @@ async fn record<T: CommandTransaction, R: From<Refusal>>(
     applied: Result<Value, R>,
 ) -> Result<Result<ActionOutcome, R>, T::Error> {
     let id = &command.id;
-    // Check the key even after a rejection, which a concurrent duplicate that succeeded may have caused.
+    // Check the key even after a rejection, which a concurrent duplicate that succeeded may have
+    // caused.
     let receipt = match receipt {
         Some(receipt) => receipt,
         None => tx.admit(command).await?,
@@ -247,8 +252,8 @@ async fn dispose<T: ActionTransaction>(
     Ok(Ok(Some(disposition_outcome(tx, request, &event, after).await?)))
 }
 
-/// Builds the audited outcome, with enough to identify the event after retention has removed it. The outcome is kept
-/// permanently, so it has no aggregate id.
+/// Builds the audited outcome, with enough to identify the event after retention has removed it.
+/// The outcome is kept permanently, so it has no aggregate id.
 async fn disposition_outcome<T: EventTransaction>(
     tx: &mut T,
     request: &DispositionRequest,

@@ -1,5 +1,6 @@
-//! Authorizes and runs an `Invocation`: a validated request for one of the operator actions in `actions/`. Each has a
-//! descriptor, which declares the permissions and the approval that it needs.
+//! Authorizes and runs an `Invocation`: a validated request for one of the operator actions in
+//! `actions/`. Each has a descriptor, which declares the permissions and the approval that it
+//! needs.
 
 use super::access::covers_destination;
 use super::action::{Action, Requirements};
@@ -27,7 +28,8 @@ impl Operators {
 }
 
 impl ActionKind {
-    /// The descriptor's permissions and approval. `destination` is the action's subject, if that is a destination.
+    /// The descriptor's permissions and approval.
+    /// `destination` is the action's subject, if that is a destination.
     pub(super) fn requirements(
         self,
         who: &Principal,

@@ -1,4 +1,5 @@
-//! Authorizes the preview of a destructive bulk action on events or held records that the operator lists by id.
+//! Authorizes the preview of a destructive bulk action on events or held records that the operator
+//! lists by id.
 
 use super::access::within_reach;
 use super::action::{Action, Requirements};
@@ -10,7 +11,8 @@ use domain_core::identity::CommandId;
 use domain_core::permission::Permission;
 
 impl Operators {
-    /// Previews the bulk action `id`. Nothing changes until a second operator has approved it and it is applied.
+    /// Previews the bulk action `id`.
+    /// Nothing changes until a second operator has approved it and it is applied.
     ///
     /// # Errors
     /// [`Denial`]; inside, why the selection was rejected.

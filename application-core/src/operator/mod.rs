@@ -1,10 +1,11 @@
-//! Operator actions and queries. [`Operators`] is the only way from an interface to the operators' ports.
+//! Operator actions and queries.
+//! [`Operators`] is the only way from an interface to the operators' ports.
 //!
-//! Every action goes through the pipeline in `action.rs`, whose transactional half is [`execute`]. `approval.rs` has
-//! the two-person rule, and `actions/` has one descriptor per file.
+//! Every action goes through the pipeline in `action.rs`, whose transactional half is [`execute`].
+//! `approval.rs` has the two-person rule, and `actions/` has one descriptor per file.
 //!
-//! Invariant: nothing is read or changed before the principal's permissions, destinations and tenants are checked
-//! here. An event that a principal may not see is reported as not found.
+//! Invariant: nothing is read or changed before the principal's permissions, destinations and
+//! tenants are checked here. An event that a principal may not see is reported as not found.
 
 pub(crate) mod access;
 pub(crate) mod action;

@@ -1,4 +1,5 @@
-//! Permissions and approvals of the actions on events, the outbox, held records, bulk actions and replays.
+//! Permissions and approvals of the actions on events, the outbox, held records, bulk actions and
+//! replays.
 
 use super::access::{covers_destination, may_read, within_reach};
 use super::action::{Action, Requirements};
@@ -142,7 +143,8 @@ fn to_dispose(destructive: bool) -> Requirements {
 /// Whether the principal's destinations and tenants cover everything that the action affects.
 fn is_in_reach(who: &Principal, action: &OperatorAction) -> bool {
     match action {
-        // Events and bulk actions outside the roles are reported as not found, and a selection is narrowed.
+        // Events and bulk actions outside the roles are reported as not found, and a selection is
+        // narrowed.
         OperatorAction::Dispose(_)
         | OperatorAction::LegalHold { .. }
         | OperatorAction::Select(_)

@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 const ACTION: &str = "read_payload";
 
 impl Operators {
-    /// Returns an event with its payload, exactly as the writer serialized it. The audit entry has the request id.
+    /// Returns an event with its payload, exactly as the writer serialized it.
+    /// The audit entry has the request id.
     ///
     /// # Errors
     /// [`Denial::Unknown`] also for an event that the principal may not see.

@@ -1,7 +1,7 @@
 //! Authenticated operators and their roles.
 //!
-//! Invariant: a destination or tenant restriction in any role applies to the whole principal. Another role never widens
-//! it.
+//! Invariant: a destination or tenant restriction in any role applies to the whole principal.
+//! Another role never widens it.
 
 use domain_core::identity::{LogicalDestinationId, OperatorId, TenantScope};
 use domain_core::permission::Permission;
@@ -25,7 +25,8 @@ impl<T: Ord + Clone> Reach<T> {
         }
     }
 
-    /// Whether access to every value in `wanted` is allowed. `None` requests all values, which only `All` allows.
+    /// Whether access to every value in `wanted` is allowed.
+    /// `None` requests all values, which only `All` allows.
     pub(crate) fn holds(&self, wanted: Option<&[T]>) -> bool {
         match (self, wanted) {
             (Self::All, _) => true,
@@ -70,7 +71,8 @@ pub struct Principal {
 }
 
 impl Principal {
-    /// An unrestricted principal with all permissions, for the database owner and for development profiles.
+    /// An unrestricted principal with all permissions, for the database owner and for development
+    /// profiles.
     pub fn owner(name: OperatorId) -> Self {
         Self {
             name,
@@ -80,7 +82,8 @@ impl Principal {
         }
     }
 
-    /// Combines roles: the union of their permissions, and the intersection of their destinations and tenants.
+    /// Combines roles: the union of their permissions, and the intersection of their destinations
+    /// and tenants.
     pub fn with_roles<'r>(name: OperatorId, roles: impl IntoIterator<Item = &'r Role>) -> Self {
         let unprivileged = Self {
             name,

@@ -55,7 +55,8 @@ impl Operators {
         Ok(self.view.notes(event.position).await?)
     }
 
-    /// A page of the failed and resolved events that match the filter and that the principal may see.
+    /// A page of the failed and resolved events that match the filter and that the principal may
+    /// see.
     ///
     /// # Errors
     /// [`Denial`].
@@ -118,7 +119,8 @@ impl Operators {
     /// A bulk action's filter and progress.
     ///
     /// # Errors
-    /// [`Denial::Unknown`] also for one whose filter covers destinations or tenants outside the principal's roles.
+    /// [`Denial::Unknown`] also for one whose filter covers destinations or tenants outside the
+    /// principal's roles.
     pub async fn bulk(&self, who: &Principal, bulk: &CommandId) -> Result<BulkStatus, Denial> {
         if !who.may(Permission::Read) {
             return Err(Denial::Unknown);
@@ -155,7 +157,8 @@ impl Operators {
         Ok(self.view.audit(filter, from, limit).await?)
     }
 
-    /// The outbox's status, with the pauses that the principal may see. Counting stops at `count_limit`.
+    /// The outbox's status, with the pauses that the principal may see.
+    /// Counting stops at `count_limit`.
     ///
     /// # Errors
     /// [`Denial`].

@@ -55,7 +55,8 @@ impl Operators {
     }
 }
 
-/// Filters in memory, where no record has a known contract. `describe` returns the id, the cause and whether it is released.
+/// Filters in memory, where no record has a known contract.
+/// `describe` returns the id, the cause and whether it is released.
 fn page_of<T>(
     all: Vec<T>,
     search: &RecordSearch,

@@ -1,7 +1,7 @@
 //! The steps that an operator may take on a replay.
 //!
-//! Invariant: a replay is approved or started only after its events are counted. One that reprocesses applied events
-//! needs an approver who neither requested it nor starts it.
+//! Invariant: a replay is approved or started only after its events are counted. One that
+//! reprocesses applied events needs an approver who neither requested it nor starts it.
 
 use crate::inbox::ports::ReplayStatus;
 use crate::operator::approval::is_second_operator;
@@ -13,7 +13,8 @@ impl ReplayStatus {
     /// The replay's state after `operator` takes `step`.
     ///
     /// # Errors
-    /// The step is not allowed in this state, the events are not counted yet, or a second person must approve.
+    /// The step is not allowed in this state, the events are not counted yet, or a second person
+    /// must approve.
     pub fn after(&self, step: BulkStep, operator: &OperatorId) -> Result<BulkState, Refusal> {
         let after = self.state.after(step).ok_or(Refusal::Bulk(Some(self.state)))?;
         if matches!(step, BulkStep::Approve | BulkStep::Apply) && self.counted.is_none() {

@@ -1,6 +1,7 @@
 //! Authorization of the operator views and actions for subscriptions.
 //!
-//! Invariant: a topic mixes tenants, so a principal limited to some tenants or destinations sees no subscription.
+//! Invariant: a topic mixes tenants, so a principal limited to some tenants or destinations sees no
+//! subscription.
 
 use super::access::{authorize, may_read, may_read_all};
 use super::action::{Action, Requirements};
@@ -143,8 +144,8 @@ impl Operators {
         Ok(self.submit(who, id, why, action).await??)
     }
 
-    /// Returns a stored record's failed attempts. A response can quote the payload, so this needs the payload
-    /// permission and is audited each time.
+    /// Returns a stored record's failed attempts. A response can quote the payload, so this needs
+    /// the payload permission and is audited each time.
     ///
     /// # Errors
     /// [`Denial::Unknown`] if the record is not stored.

@@ -10,7 +10,8 @@ use domain_core::identity::{LogicalDestinationId, SYSTEM_SCOPE};
 /// Sends single records that no outbox holds.
 #[async_trait::async_trait]
 pub trait BestEffortBroker: Send + Sync {
-    /// Sends a record once and returns its offset, or −1 if the broker did not report one. MUST end by itself.
+    /// Sends a record once and returns its offset, or −1 if the broker did not report one.
+    /// MUST end by itself.
     ///
     /// # Errors
     /// Why the record is not known to be in the destination's topic.

@@ -1,8 +1,9 @@
 //! Paces a worker while it keeps up with the writers.
 //!
-//! A cycle costs about the same for one event as for fifty, so the worker starts one cycle per tick and batches form in
-//! between. After a minute without events, it skips ticks. On a busy database most cycles are much slower than the fastest, so the
-//! tick then grows and leaves more capacity to the writers. A distant database slows all cycles alike, and has no such effect.
+//! A cycle costs about the same for one event as for fifty, so the worker starts one cycle per tick
+//! and batches form in between. After a minute without events, it skips ticks. On a busy database
+//! most cycles are much slower than the fastest, so the tick then grows and leaves more capacity to
+//! the writers. A distant database slows all cycles alike, and has no such effect.
 //!
 //! Invariant: the cadence only delays cycles. It never changes what is sent or recorded.
 
@@ -14,21 +15,23 @@ use std::time::Duration;
 /// After this long without work, [`FastPolls`] sets the tick, up to `QUIET_TICK`.
 const QUIET_AFTER: Duration = Duration::from_secs(1);
 const QUIET_TICK: Duration = Duration::from_millis(120);
-/// Each millisecond by which a typical cycle exceeds the fastest one and at least this margin adds `SLOW_FACTOR` milliseconds
-/// to the tick, up to `QUIET_TICK`.
+/// Each millisecond by which a typical cycle exceeds the fastest one and at least this margin adds
+/// `SLOW_FACTOR` milliseconds to the tick, up to `QUIET_TICK`.
 const SLOW_MARGIN: Duration = Duration::from_millis(6);
 const SLOW_FACTOR: u32 = 8;
-/// How many cycles are compared. The typical one is their median, so that a short stall does not slow the following cycles.
+/// How many cycles are compared.
+/// The typical one is their median, so that a short stall does not slow the following cycles.
 const SAMPLES: usize = 32;
 
 /// How a relay without a backlog schedules its cycles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Polling {
-    /// Polls at [`Settings::look_every`](super::Settings::look_every), and sends and records events at once.
+    /// Polls at [`Settings::look_every`](super::Settings::look_every), and sends and records events
+    /// at once.
     Fixed,
-    /// Runs a cycle every 22 ms, slowing to 120 ms when the outbox has been idle for a minute or the database is busy. This
-    /// costs the database far less than a short fixed interval.
+    /// Runs a cycle every 22 ms, slowing to 120 ms when the outbox has been idle for a minute or
+    /// the database is busy. This costs the database far less than a short fixed interval.
     Adaptive,
 }
 
@@ -36,7 +39,8 @@ pub enum Polling {
 pub(super) struct Cadence {
     pub(super) fast_polls: FastPolls,
     last_work: Option<MonotonicInstant>,
-    /// The durations of the latest cycles that sent events. Other cycles have fewer round trips, and are not comparable.
+    /// The durations of the latest cycles that sent events.
+    /// Other cycles have fewer round trips, and are not comparable.
     samples: VecDeque<Duration>,
     /// The time that a busy database adds to the tick.
     extra: Duration,

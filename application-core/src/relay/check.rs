@@ -1,4 +1,5 @@
-//! Validates an event before the relay sends it. A corrupt or invalid one goes to HOLD, an expired one to EXHAUSTED.
+//! Validates an event before the relay sends it.
+//! A corrupt or invalid one goes to HOLD, an expired one to EXHAUSTED.
 //!
 //! Invariant: a published event has the bytes that its writer committed, and satisfies its schema.
 
@@ -12,8 +13,8 @@ use domain_core::identity::SYSTEM_SCOPE;
 use domain_core::trouble::State;
 use std::time::Duration;
 
-/// The fraction of the requeue horizon, as numerator and denominator, after which a pending event becomes EXHAUSTED.
-/// The remaining quarter leaves an operator time to requeue it.
+/// The fraction of the requeue horizon, as numerator and denominator, after which a pending event
+/// becomes EXHAUSTED. The remaining quarter leaves an operator time to requeue it.
 pub const GIVE_UP_AFTER: (u32, u32) = (3, 4);
 
 /// The record of an event that has a wire format, or the state and failure of a rejected event.
@@ -53,7 +54,8 @@ pub(super) fn validate(
     let (record, scope) = match rendered {
         None => (None, None),
         Some(Ok(rendered)) => (Some(rendered.record), rendered.scope),
-        // Encoding with the registry schema (the pin) stops at the first bad field. The contract's check lists all.
+        // Encoding with the registry schema (the pin) stops at the first bad field.
+        // The contract's check lists all.
         Some(Err(error))
             if format.is_some_and(|format| format.destination.format.pin().is_some()) =>
         {
@@ -116,7 +118,8 @@ fn hold(class: FailureClass, reason: String) -> Verdict {
     Err((State::Hold, Failure::new(Certainty::NotAccepted, class, reason)))
 }
 
-/// The failure of an expired event. It is indeterminate, because an unacknowledged send may have reached the broker.
+/// The failure of an expired event.
+/// It is indeterminate, because an unacknowledged send may have reached the broker.
 fn too_old(age: Duration) -> Failure {
     let hours = age.as_secs() / 3600;
     let reason = format!(

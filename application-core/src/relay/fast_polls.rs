@@ -1,6 +1,8 @@
-//! Keeps a queue's polls fast for a minute after its last event, so that light traffic has a low latency.
+//! Keeps a queue's polls fast for a minute after its last event, so that light traffic has a low
+//! latency.
 //!
-//! Dead rows can make an empty poll slow. The interval then grows, so that the polls leave the database time for other work.
+//! Dead rows can make an empty poll slow.
+//! The interval then grows, so that the polls leave the database time for other work.
 
 use domain_core::instant::MonotonicInstant;
 use std::time::Duration;
@@ -15,7 +17,8 @@ const SLOW_FACTOR: u32 = 5;
 pub(crate) struct FastPolls {
     last_event: Option<MonotonicInstant>,
     fastest: Option<Duration>,
-    /// The durations of the last two empty polls. The shorter one counts, so that a single stall changes nothing.
+    /// The durations of the last two empty polls.
+    /// The shorter one counts, so that a single stall changes nothing.
     latest: [Duration; 2],
 }
 

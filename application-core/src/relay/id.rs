@@ -1,4 +1,5 @@
-//! The relay's types for lane numbers, positions and batch ids. The ports carry them as plain integers and bytes.
+//! The relay's types for lane numbers, positions and batch ids.
+//! The ports carry them as plain integers and bytes.
 
 use crate::relay::ports::{OutboxEvent, Revision};
 use domain_core::identity::ClaimToken;
@@ -28,7 +29,8 @@ impl Position {
 }
 
 impl BatchId {
-    /// Joins a hash of the worker's token, which is new at every start, with the worker's batch counter.
+    /// Joins a hash of the worker's token, which is new at every start, with the worker's batch
+    /// counter.
     pub(super) fn new(token: ClaimToken, number: u64) -> Self {
         let mut id = [0; 16];
         id[..8].copy_from_slice(&token.digest().as_bytes()[..8]);

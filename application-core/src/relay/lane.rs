@@ -1,7 +1,7 @@
 //! One lane in one worker: its state, its in-flight batches and its backoff.
 //!
-//! Invariant: outcomes are processed in batch order. After an incomplete batch, the lane fetches nothing until
-//! every later batch has ended too.
+//! Invariant: outcomes are processed in batch order. After an incomplete batch, the lane fetches
+//! nothing until every later batch has ended too.
 
 mod state;
 
@@ -22,15 +22,17 @@ use std::time::Duration;
 /// Two batches let the lane send one while it fetches the next.
 const MAX_IN_FLIGHT: usize = 2;
 
-/// In a worker with more lanes, only a lane with a backlog sends a second batch. Many small batches queue at the broker, and
-/// a queued batch cannot take the events that arrive meanwhile.
+/// In a worker with more lanes, only a lane with a backlog sends a second batch. Many small batches
+/// queue at the broker, and a queued batch cannot take the events that arrive meanwhile.
 const FEW_LANES: usize = 16;
 
-/// The minimum size of a fetch, however small the next batch is: thousands of events may need parking.
+/// The minimum size of a fetch, however small the next batch is: thousands of events may need
+/// parking.
 const MIN_FETCH: u32 = 100;
 
-/// How many further batches a busy lane prefetches. Reaching the head of a lane scans the dead rows that an old
-/// snapshot keeps from being vacuumed, and prefetching shares that cost between the batches.
+/// How many further batches a busy lane prefetches. Reaching the head of a lane scans the dead rows
+/// that an old snapshot keeps from being vacuumed, and prefetching shares that cost between the
+/// batches.
 const PREFETCH_BATCHES: u32 = 16;
 
 /// Events that are sent and recorded together.
@@ -64,7 +66,8 @@ pub(super) struct ActiveLane {
     state: LaneState,
     /// Adapts the batch size and the backoff to the outcomes of earlier batches.
     pace: Pace,
-    /// The batches in sending order. One that has ended waits here with its outcome until the earlier ones end.
+    /// The batches in sending order.
+    /// One that has ended waits here with its outcome until the earlier ones end.
     in_flight: VecDeque<(InFlightBatch, Option<PublishResult>)>,
     /// Acknowledged events that the store still lists as pending.
     unrecorded: Vec<i64>,
@@ -94,7 +97,8 @@ impl ActiveLane {
         }
     }
 
-    /// Advances the state machine. An illegal event fails the simulator and is ignored in a release build.
+    /// Advances the state machine.
+    /// An illegal event fails the simulator and is ignored in a release build.
     pub(super) fn on(&mut self, event: LaneEvent) {
         let next = self.state.next(event);
         debug_assert!(next.is_ok(), "{event:?} in {:?}", self.state);
@@ -126,7 +130,8 @@ impl ActiveLane {
         self.backlog = read.is_some_and(full);
     }
 
-    /// Whether the lane sends through a producer that healthy lanes do not use, so that its failures affect no other.
+    /// Whether the lane sends through a producer that healthy lanes do not use, so that its
+    /// failures affect no other.
     pub(super) fn is_isolated(&self) -> bool {
         self.pace.alone()
     }
@@ -146,7 +151,8 @@ impl ActiveLane {
         self.unrecorded.clear();
     }
 
-    /// The lane's next fetch, if one is due. It prefetches at most `budget` events. Its worker has `lanes` lanes.
+    /// The lane's next fetch, if one is due. It prefetches at most `budget` events.
+    /// Its worker has `lanes` lanes.
     pub(super) fn fetch_request(
         &mut self,
         now: MonotonicInstant,
@@ -199,7 +205,8 @@ impl ActiveLane {
         while let Some((_, Some(_))) = self.in_flight.front()
             && let Some((batch, Some(published))) = self.in_flight.pop_front()
         {
-            // A batch behind an incomplete one cannot succeed, so it must not change the batch size or the backoff.
+            // A batch behind an incomplete one cannot succeed, so it must not change the batch size
+            // or the backoff.
             let next = if self.state.is_draining() {
                 Next::Go
             } else {

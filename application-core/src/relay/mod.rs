@@ -1,7 +1,8 @@
 //! The relay: fetches pending events from its lanes, sends them in batches and records the results.
 //!
-//! Invariant: a batch is stored before its first record is sent, and an event stays pending until the broker
-//! acknowledges it or it is marked as failed. After an interruption, a lane restarts at its first pending event.
+//! Invariant: a batch is stored before its first record is sent, and an event stays pending until
+//! the broker acknowledges it or it is marked as failed. After an interruption, a lane restarts at
+//! its first pending event.
 
 pub mod best_effort;
 mod cadence;
@@ -32,7 +33,8 @@ use std::time::Duration;
 pub struct Settings {
     /// The batch size and backoff of each lane.
     pub limits: Limits,
-    /// The poll interval. With [`Polling::Adaptive`], it applies only while the relay has a backlog.
+    /// The poll interval. With [`Polling::Adaptive`], it applies only while the relay has a
+    /// backlog.
     pub look_every: Duration,
     /// How long a worker keeps a lane without renewing its lease.
     pub lease: Duration,
@@ -63,9 +65,9 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// Relays until `stop` completes, then finishes in-flight batches and releases its lanes. That waits for an
-    /// unavailable store, so the caller should set a deadline. Dropping the future at any point loses nothing: the
-    /// lease expires and another worker takes over.
+    /// Relays until `stop` completes, then finishes in-flight batches and releases its lanes. That
+    /// waits for an unavailable store, so the caller should set a deadline. Dropping the future at
+    /// any point loses nothing: the lease expires and another worker takes over.
     pub async fn run(&self, stop: impl Future<Output = ()> + Send) {
         self.run_with(Polling::Fixed, stop).await;
     }

@@ -7,7 +7,8 @@ use domain_core::trouble::State;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The stages of a batch's latency, from the append of its first event until its acknowledgements were recorded.
+/// The stages of a batch's latency, from the append of its first event until its acknowledgements
+/// were recorded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Times {
     /// Until the relay sent it.

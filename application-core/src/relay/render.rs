@@ -1,4 +1,5 @@
-//! Builds the key, value and headers of an event's record in its destination's wire format, such as Avro.
+//! Builds the key, value and headers of an event's record in its destination's wire format, such as
+//! Avro.
 
 use crate::relay::ports::OutboxEvent;
 use crate::wire::metadata;
@@ -16,8 +17,8 @@ type Headers = Vec<(String, Option<String>)>;
 /// A record with its ordering key.
 pub(crate) struct Rendered {
     pub(crate) record: WireRecord,
-    /// The ordering key of a record that is not keyed by the aggregate's hash. It depends only on the destination and
-    /// the record key, as in the SQL function `append`.
+    /// The ordering key of a record that is not keyed by the aggregate's hash. It depends only on
+    /// the destination and the record key, as in the SQL function `append`.
     pub(crate) scope: Option<PartitionKey>,
 }
 
@@ -27,7 +28,8 @@ pub(crate) fn render(
     envelope: &Envelope<'_>,
     format: &EventFormat,
 ) -> Result<Rendered, RenderError> {
-    // A real aggregate always has a tenant scope and a type, so these keys never equal an aggregate's.
+    // A real aggregate always has a tenant scope and a type, so these keys never equal an
+    // aggregate's.
     let scope_of = |key: &str| Some(PartitionKey::derive("", envelope.destination, "", key));
     let tombstone = format.contract.tombstone;
     let fields = metadata::of(envelope, format.contract.event_type.as_deref());

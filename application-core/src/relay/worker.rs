@@ -1,7 +1,8 @@
-//! The relay's cycle: collect finished batches, fetch pending events, write both to the store, and send.
+//! The relay's cycle: collect finished batches, fetch pending events, write both to the store, and
+//! send.
 //!
-//! Invariant: no outcome is collected between a fetch and the sending of its events. A batch therefore knows its
-//! predecessor, and the broker port knows whether that one completed.
+//! Invariant: no outcome is collected between a fetch and the sending of its events. A batch
+//! therefore knows its predecessor, and the broker port knows whether that one completed.
 
 mod fetch;
 mod write;
@@ -32,7 +33,8 @@ use write::FollowUp;
 /// The delay before a failed store call is retried.
 const STORE_RETRY: Duration = Duration::from_millis(250);
 
-/// The longest interval between lease renewals. It bounds how long a lane that another worker released has no owner.
+/// The longest interval between lease renewals.
+/// It bounds how long a lane that another worker released has no owner.
 const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of a call to the broker port.
@@ -53,7 +55,8 @@ struct FailedEvent {
 pub(super) struct Worker<'r> {
     relay: &'r Relay,
     liveness: &'r Liveness,
-    /// Times the cycles under adaptive polling. Without it, an idle worker polls at a fixed interval.
+    /// Times the cycles under adaptive polling.
+    /// Without it, an idle worker polls at a fixed interval.
     cadence: Option<Cadence>,
     lanes: BTreeMap<LaneId, ActiveLane>,
     /// These are not polled during a store call, so they must hold nothing that the store needs.
@@ -62,7 +65,8 @@ pub(super) struct Worker<'r> {
     queued: Vec<(LaneWrite, FollowUp)>,
     batches_opened: u64,
     renew_at: Option<MonotonicInstant>,
-    /// Whether shutdown has begun. The worker then awaits its batches in flight, and fetches nothing.
+    /// Whether shutdown has begun.
+    /// The worker then awaits its batches in flight, and fetches nothing.
     stopping: bool,
     /// No broker was reachable at the last lease renewal, or there has been no renewal yet.
     brokers_unavailable: bool,
@@ -133,7 +137,8 @@ impl<'r> Worker<'r> {
         self.renew().await;
     }
 
-    /// When the next cycle is due, if the cadence decides that. A backlog is sent as fast as the broker allows.
+    /// When the next cycle is due, if the cadence decides that.
+    /// A backlog is sent as fast as the broker allows.
     fn next_tick(
         &mut self,
         started: MonotonicInstant,
@@ -145,7 +150,8 @@ impl<'r> Worker<'r> {
         (!backlog && !self.stopping && self.store_failure.is_none()).then_some(due)
     }
 
-    /// Collects outcomes without recording them, so that one transaction settles them and opens the next batches.
+    /// Collects outcomes without recording them, so that one transaction settles them and opens the
+    /// next batches.
     async fn collect_until(&mut self, due: MonotonicInstant) {
         let delay = self.now().until(due);
         let mut sleep = self.relay.timer.sleep(delay);
@@ -184,8 +190,8 @@ impl<'r> Worker<'r> {
         self.liveness.stamp();
     }
 
-    /// Renews the lease at least three times per lease period, and at once when the brokers recover, their routes
-    /// change or a lane can be handed over.
+    /// Renews the lease at least three times per lease period, and at once when the brokers
+    /// recover, their routes change or a lane can be handed over.
     async fn renew_if_due(&mut self) {
         let now = self.now();
         let unavailable = self.relay.broker.reachable().is_err();

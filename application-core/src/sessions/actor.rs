@@ -1,8 +1,9 @@
-//! Opens sessions and admits commands for actors. An actor is the application's access and validation rules for a kind
-//! of session, such as one per order. Its sessions are created on demand, under ids that clients choose.
+//! Opens sessions and admits commands for actors. An actor is the application's access and
+//! validation rules for a kind of session, such as one per order. Its sessions are created on
+//! demand, under ids that clients choose.
 //!
-//! Invariant: a caller that the session's actor does not authorize gets `not_found`, before anything saved is compared
-//! or disclosed.
+//! Invariant: a caller that the session's actor does not authorize gets `not_found`, before
+//! anything saved is compared or disclosed.
 
 use super::{Host, Refusal, submitter};
 use crate::Cause;
@@ -30,7 +31,8 @@ pub trait Actor: Send + Sync {
     /// The most updates that a new session can hold.
     fn capacity(&self) -> i64;
 
-    /// Whether a principal may use a session now. For a session that does not exist yet, `creator` is that principal.
+    /// Whether a principal may use a session now.
+    /// For a session that does not exist yet, `creator` is that principal.
     ///
     /// # Errors
     /// The decision cannot be made now; the client is told to retry.

@@ -1,10 +1,12 @@
-//! Leases queued commands, runs their handlers, and commits each handler's writes together with its outcome.
-//! An *external* handler has effects that a rollback does not undo. After an interruption its command is *in doubt*,
-//! and the application's *reconciliation hook* is asked whether the effect happened.
+//! Leases queued commands, runs their handlers, and commits each handler's writes together with its
+//! outcome. An *external* handler has effects that a rollback does not undo. After an interruption
+//! its command is *in doubt*, and the application's *reconciliation hook* is asked whether the
+//! effect happened.
 //!
-//! Invariant: a handler with external effects runs again only after it, or its reconciliation hook, has established
-//! that the earlier attempt had none. A worker that cannot renew its lease stops the handler before the lease expires.
-//! A command is not released for reconciliation while its handler is still running.
+//! Invariant: a handler with external effects runs again only after it, or its reconciliation hook,
+//! has established that the earlier attempt had none. A worker that cannot renew its lease stops
+//! the handler before the lease expires. A command is not released for reconciliation while its
+//! handler is still running.
 
 use super::handler::{CommandHandler, Evidence, Execution, HandlerError, Step};
 use super::payload;
@@ -30,7 +32,8 @@ use std::time::Duration;
 const LEASE: Duration = Duration::from_secs(20);
 /// The interval between lease renewals, which also detect cancellations.
 const HEARTBEAT: Duration = Duration::from_secs(1);
-/// How long an external handler may keep running after it was told to stop. It fits into a lease that is not renewed.
+/// How long an external handler may keep running after it was told to stop.
+/// It fits into a lease that is not renewed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const STILL_RUNNING: &str = "the handler could not be stopped and may still have an effect; check its effect before resubmitting";
 /// Unexpected failures after which a command is not run again.
@@ -87,7 +90,8 @@ impl<Tx: Send + 'static> Executor<Tx> {
         self.queue.claim(&routes, worker, LEASE).await
     }
 
-    /// Makes one attempt at a command from [`claim`](Self::claim). Waits for an unavailable store to save the result.
+    /// Makes one attempt at a command from [`claim`](Self::claim).
+    /// Waits for an unavailable store to save the result.
     ///
     /// # Errors
     /// [`StoreError::Refused`]. The command is claimed again when its lease expires.
@@ -104,8 +108,9 @@ impl<Tx: Send + 'static> Executor<Tx> {
                 Decision::Abandon(UpdateKind::Uncertain, "uncertain", STILL_RUNNING.to_owned());
         }
         loop {
-            // Unless it completes, a transactional handler or a failed hook is assumed to have been rolled back. Check
-            // that it did not commit by itself, or a retry would repeat its writes.
+            // Unless it completes, a transactional handler or a failed hook is assumed to have been
+            // rolled back. Check that it did not commit by itself, or a retry would repeat its
+            // writes.
             let assumes_no_writes = match decision {
                 Decision::Complete(..) => false,
                 Decision::Retry { failed: true, .. } if claim.in_doubt => true,
@@ -146,7 +151,8 @@ impl<Tx: Send + 'static> Executor<Tx> {
         }
     }
 
-    /// Saves `uncertain` for a command whose handler outlasts a shutdown, so that no other process runs it meanwhile.
+    /// Saves `uncertain` for a command whose handler outlasts a shutdown, so that no other process
+    /// runs it meanwhile.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -160,7 +166,8 @@ impl<Tx: Send + 'static> Executor<Tx> {
         })
     }
 
-    /// Keeps the lease until the command's calls have returned. Returns `false` if one is still running at the limit.
+    /// Keeps the lease until the command's calls have returned.
+    /// Returns `false` if one is still running at the limit.
     async fn wait_for_calls(&self, claim: &ClaimedCommand, execution: &Execution) -> bool {
         let renew = async {
             loop {
@@ -248,7 +255,8 @@ impl<Tx: Send + 'static> Executor<Tx> {
                 let renewed = self.retry_store(|| self.queue.renew(claim, LEASE)).await;
                 renewed.unwrap_or(CommandLease::Lost)
             };
-            // The last renewal may be as old as the whole previous round, so each round gets half a lease.
+            // The last renewal may be as old as the whole previous round, so each round gets half a
+            // lease.
             let expiry = self.timer.sleep(LEASE / 2).map(|()| CommandLease::Lost);
             match first(renewal, expiry).await {
                 CommandLease::Held => {}
@@ -293,7 +301,8 @@ impl<Tx: Send + 'static> Executor<Tx> {
             Err(StoreError::Unavailable(cause)) if cause.is::<SerializationFailure>() => {
                 Err(after_error(HandlerError::Transient(cause.to_string()), external))
             }
-            // If the commit did succeed, the command has left the queue and the retry changes nothing.
+            // If the commit did succeed, the command has left the queue and the retry changes
+            // nothing.
             Err(error) => Err(after_error(HandlerError::Unexpected(describe(&error)), external)),
         }
     }

@@ -1,6 +1,7 @@
 //! The arguments and results of a command handler.
 //!
-//! Invariant: application updates and state are validated when they are recorded, and saved only with a completed outcome.
+//! Invariant: application updates and state are validated when they are recorded, and saved only
+//! with a completed outcome.
 
 use super::{payload, submitter};
 use crate::operator::Principal;
@@ -32,14 +33,16 @@ pub struct CommandHandler<Tx> {
     pub run: Step<Tx>,
     /// Whether it has effects that a rollback does not undo.
     pub external: bool,
-    /// Establishes the external effect of an interrupted attempt. Without it, the outcome is `uncertain`.
+    /// Establishes the external effect of an interrupted attempt.
+    /// Without it, the outcome is `uncertain`.
     pub reconcile: Option<Step<Tx>>,
 }
 
 /// Whether a command has taken effect.
 #[derive(Debug)]
 pub enum Evidence<Tx, Output = Value> {
-    /// It took effect. The transaction commits together with a `completed` outcome that has this output.
+    /// It took effect. The transaction commits together with a `completed` outcome that has this
+    /// output.
     Completed(Tx, Output),
     /// It had no effect and no earlier attempt can still have one, so the handler may run again.
     NoEffect,
@@ -153,15 +156,17 @@ impl Execution {
         let _aborted = self.cancelled.clone().await;
     }
 
-    /// Declares that the handler may commit its transaction, so that a failed attempt is not known to be without effect.
+    /// Declares that the handler may commit its transaction, so that a failed attempt is not known
+    /// to be without effect.
     #[doc(hidden)]
     pub fn watch(&self, transaction: Box<dyn OwnedTransaction>) {
-        // Keep the first transaction. A second is an external handler's, whose failure is treated as uncertain anyway.
+        // Keep the first transaction.
+        // A second is an external handler's, whose failure is treated as uncertain anyway.
         drop(self.transaction.set(transaction));
     }
 
-    /// Declares that a call can continue after its future is dropped. `ended` is first polled after the attempt's last
-    /// step, and completes when no call for this command is running.
+    /// Declares that a call can continue after its future is dropped. `ended` is first polled after
+    /// the attempt's last step, and completes when no call for this command is running.
     #[doc(hidden)]
     pub fn watch_calls(&self, ended: BoxFuture<'static, ()>) {
         self.calls_ended.get_or_init(|| ended.shared());

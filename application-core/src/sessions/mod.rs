@@ -1,9 +1,10 @@
 //! Command sessions: idempotent commands, and the ordered history of their outcomes.
 //!
-//! A [`Host`] serves sessions that are declared with a [`Profile`], and sessions that clients create for an [`Actor`].
+//! A [`Host`] serves sessions that are declared with a [`Profile`], and sessions that clients
+//! create for an [`Actor`].
 //!
-//! Invariant: a caller without access to a session cannot read or change it. A rejected command is not saved, so its id
-//! stays free.
+//! Invariant: a caller without access to a session cannot read or change it. A rejected command is
+//! not saved, so its id stays free.
 
 mod actor;
 mod executor;
@@ -30,14 +31,16 @@ use domain_core::identity::{ActorId, CommandId, SessionId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A session's access rules and command handlers. With the default methods, the session is read-only.
+/// A session's access rules and command handlers.
+/// With the default methods, the session is read-only.
 #[async_trait::async_trait]
 pub trait Profile: Send + Sync {
-    /// Whether a principal may follow the session. It is checked before each response, and others get "not found".
+    /// Whether a principal may follow the session.
+    /// It is checked before each response, and others get "not found".
     fn lets_in(&self, who: &Principal) -> bool;
 
-    /// Checks that a principal with access may submit this command, and that the command is valid. It is not called for a
-    /// command that was already admitted.
+    /// Checks that a principal with access may submit this command, and that the command is valid.
+    /// It is not called for a command that was already admitted.
     ///
     /// # Errors
     /// Why the command is rejected.
@@ -45,8 +48,8 @@ pub trait Profile: Send + Sync {
         Err(Refusal::UnsupportedCommand)
     }
 
-    /// Whether the command is idempotent, so that it may run again after its worker crashed or timed out. Otherwise its
-    /// outcome is then `uncertain`.
+    /// Whether the command is idempotent, so that it may run again after its worker crashed or
+    /// timed out. Otherwise its outcome is then `uncertain`.
     fn is_repeatable(&self, _command: &Command) -> bool {
         false
     }
@@ -102,8 +105,8 @@ impl Host {
         }
     }
 
-    /// The CloudEvents `source` of all replies and updates. It is the same for every process on one store, and differs
-    /// for a store that was recreated.
+    /// The CloudEvents `source` of all replies and updates. It is the same for every process on one
+    /// store, and differs for a store that was recreated.
     ///
     /// # Errors
     /// [`Refusal::Unavailable`].
@@ -141,7 +144,8 @@ impl Host {
     /// Admits a command, once per id. It then runs even if the caller disconnects.
     ///
     /// # Errors
-    /// [`Refusal`]. After a store error the command may have been admitted; retry with the same id to find out.
+    /// [`Refusal`]. After a store error the command may have been admitted; retry with the same id
+    /// to find out.
     pub async fn admit(&self, who: &Principal, command: &Command) -> Result<Admitted, Refusal> {
         let receipt = match self.actors_for(&command.session) {
             Some(actors) => actors.admit(self, who, command).await?,
@@ -163,7 +167,8 @@ impl Host {
         Ok(Admitted { sequence, again })
     }
 
-    /// Up to `limit` updates after the sequence `after`, and the sequence of the session's last update.
+    /// Up to `limit` updates after the sequence `after`, and the sequence of the session's last
+    /// update.
     ///
     /// # Errors
     /// [`Refusal`].
@@ -214,7 +219,8 @@ impl Host {
         Ok(View { session: declared.clone(), cursor, state: "{}".to_owned() })
     }
 
-    /// A retry of an admitted command gets its original receipt, even if the command would be rejected now.
+    /// A retry of an admitted command gets its original receipt, even if the command would be
+    /// rejected now.
     async fn reject_unless_admitted(
         &self,
         command: &Command,
@@ -230,7 +236,8 @@ impl Host {
         self.actors.as_ref().filter(|_| !declared)
     }
 
-    /// Checks the caller's access. For an actor's session, it also returns the sequence of the last update.
+    /// Checks the caller's access.
+    /// For an actor's session, it also returns the sequence of the last update.
     async fn authorize(
         &self,
         who: &Principal,

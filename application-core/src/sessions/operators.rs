@@ -1,4 +1,5 @@
-//! A read-only session that lists operator actions. The operator store admits them, together with their audit rows.
+//! A read-only session that lists operator actions.
+//! The operator store admits them, together with their audit rows.
 
 use super::Profile;
 use crate::operator::Principal;

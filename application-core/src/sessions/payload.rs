@@ -1,7 +1,9 @@
-//! Checks a session's JSON against the limits of DASP, the clients' protocol, and repairs saved data that breaks them.
+//! Checks a session's JSON against the limits of DASP, the clients' protocol, and repairs saved
+//! data that breaks them.
 //!
-//! Invariant: the wire form of a saved update depends on the saved text alone, and every client can decode it. Clients
-//! must not skip an update, so one that they cannot decode would block its session for good.
+//! Invariant: the wire form of a saved update depends on the saved text alone, and every client can
+//! decode it. Clients must not skip an update, so one that they cannot decode would block its
+//! session for good.
 
 use domain_core::command::Session;
 use serde_json::{Value, json};
@@ -34,7 +36,8 @@ pub(super) enum PayloadError {
     TooLarge { bytes: usize, limit: usize },
 }
 
-/// Lists the limits that a value breaks, if it may nest `levels` deep. Application keys and values are not quoted.
+/// Lists the limits that a value breaks, if it may nest `levels` deep.
+/// Application keys and values are not quoted.
 pub fn violations(value: &Value, levels: usize) -> Vec<String> {
     let mut found = Vec::new();
     visit(value, "", levels, &mut found);
@@ -49,9 +52,9 @@ pub fn encode(value: &Value) -> Result<String, String> {
     encode_within(value, MAX_BYTES).map_err(|error| error.to_string())
 }
 
-/// The wire form of a saved payload. Numbers that DASP forbids become strings with the same digits. A payload that
-/// breaks another rule is wrapped as `{"unportable_json": TEXT}`, or is replaced by `{"unportable_bytes": LENGTH}` if
-/// that is too large.
+/// The wire form of a saved payload. Numbers that DASP forbids become strings with the same digits.
+/// A payload that breaks another rule is wrapped as `{"unportable_json": TEXT}`, or is replaced by
+/// `{"unportable_bytes": LENGTH}` if that is too large.
 pub fn readable(saved: &str) -> Value {
     let fits = |value: &Value| encode_within(value, MAX_SAVED_BYTES).is_ok();
     let repaired = serde_json::from_str(&quote_unsafe_numbers(saved)).ok();
@@ -71,7 +74,8 @@ pub fn readable_error(saved: &str) -> Value {
     )
 }
 
-/// A DASP error object. The code is normalized to `[a-z][a-z0-9_.-]{0,127}`, and an oversized message is truncated.
+/// A DASP error object. The code is normalized to `[a-z][a-z0-9_.-]{0,127}`, and an oversized
+/// message is truncated.
 pub fn error(code: &str, message: &str, retryable: bool) -> Value {
     let mut name = code
         .to_ascii_lowercase()
@@ -88,7 +92,8 @@ pub fn error(code: &str, message: &str, retryable: bool) -> Value {
     json!({ "code": name, "message": message, "retryable": retryable })
 }
 
-/// Quotes every number of a JSON text that is not a safe integer. Working on the text keeps all digits.
+/// Quotes every number of a JSON text that is not a safe integer.
+/// Working on the text keeps all digits.
 pub(super) fn quote_unsafe_numbers(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len());
     let mut rest = text;

@@ -1,7 +1,7 @@
 //! Storage for sessions that are created on demand, and the queue of their commands.
 //!
-//! Invariant: a session runs one command at a time, in admission order. Only the worker that holds a command's lease
-//! can settle it, and the handler's writes commit with the outcome or not at all.
+//! Invariant: a session runs one command at a time, in admission order. Only the worker that holds
+//! a command's lease can settle it, and the handler's writes commit with the outcome or not at all.
 
 use crate::operator::ports::{Receipt, Report};
 use crate::store::StoreError;
@@ -22,8 +22,8 @@ pub struct StoredSession {
     pub state: String,
 }
 
-/// Creates sessions and admits their commands. Each method is one transaction, is safe to repeat, and fails with
-/// [`StoreError`].
+/// Creates sessions and admits their commands. Each method is one transaction, is safe to repeat,
+/// and fails with [`StoreError`].
 #[async_trait::async_trait]
 pub trait SessionStore: Send + Sync {
     /// Reads a session.
@@ -39,8 +39,9 @@ pub trait SessionStore: Send + Sync {
     /// Admits and queues a command, with its encoded principal.
     async fn submit(&self, command: &Command, submitter: &str) -> Result<Receipt, StoreError>;
 
-    /// Admits and completes a command that cancels `target`. A target that cannot have had an effect is cancelled at
-    /// once; otherwise its worker is asked to stop. The output's `result` is `cancelled`, `requested` or `already_settled`.
+    /// Admits and completes a command that cancels `target`. A target that cannot have had an
+    /// effect is cancelled at once; otherwise its worker is asked to stop. The output's `result` is
+    /// `cancelled`, `requested` or `already_settled`.
     async fn cancel(&self, command: &Command, target: &CommandId) -> Result<Receipt, StoreError>;
 }
 
@@ -124,11 +125,12 @@ pub enum CommandSettled {
     Lost,
 }
 
-/// Leases and settles commands. `Tx` is the transaction that handlers write in. Each method fails with [`StoreError`].
+/// Leases and settles commands. `Tx` is the transaction that handlers write in.
+/// Each method fails with [`StoreError`].
 #[async_trait::async_trait]
 pub trait CommandQueue<Tx>: Send + Sync {
-    /// Leases the longest-waiting command that is first in its session and has one of these routes. After an error, a
-    /// command MAY be leased until the lease expires.
+    /// Leases the longest-waiting command that is first in its session and has one of these routes.
+    /// After an error, a command MAY be leased until the lease expires.
     async fn claim(
         &self,
         routes: &[CommandRoute],
@@ -146,7 +148,8 @@ pub trait CommandQueue<Tx>: Send + Sync {
     /// Returns the command to the queue, if the lease is still held.
     async fn release(&self, claim: &ClaimedCommand, retry: CommandRetry) -> Result<(), StoreError>;
 
-    /// Begins a handler's transaction. The database ends it if one statement or pause exceeds `limit`.
+    /// Begins a handler's transaction.
+    /// The database ends it if one statement or pause exceeds `limit`.
     async fn begin(&self, limit: Duration) -> Result<Tx, StoreError>;
 
     /// Saves the settlement in the handler's transaction, or else in a new one, and commits.
@@ -166,7 +169,8 @@ pub trait OwnedTransaction: Send + Sync {
     async fn was_committed(&self) -> Result<bool, StoreError>;
 }
 
-/// The cause of a [`StoreError::Unavailable`] from [`CommandQueue::settle`] that says nothing about the handler.
+/// The cause of a [`StoreError::Unavailable`] from [`CommandQueue::settle`] that says nothing about
+/// the handler.
 #[doc(hidden)]
 #[derive(Debug, Default, thiserror::Error)]
 #[error("the handler's transaction conflicted with a concurrent one")]

@@ -2,8 +2,8 @@
 
 use crate::store::StoreError;
 
-/// A rejected request, with its error code from the DASP draft. Nothing was changed, unless the store reports an
-/// unknown outcome.
+/// A rejected request, with its error code from the DASP draft. Nothing was changed, unless the
+/// store reports an unknown outcome.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
     /// The message or the command's input is invalid.

@@ -1,6 +1,7 @@
 //! The stored form of the principal that submitted a command.
 //!
-//! Invariant: decoding never widens access. A permission, destination or tenant that this release cannot read is dropped.
+//! Invariant: decoding never widens access.
+//! A permission, destination or tenant that this release cannot read is dropped.
 
 use crate::operator::{Principal, Reach};
 use domain_core::identity::{OperatorId, TenantScope};

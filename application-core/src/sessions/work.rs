@@ -1,7 +1,8 @@
-//! Runs the pending commands of sessions that the host declared at startup. Each session's `Profile` is the handler.
+//! Runs the pending commands of sessions that the host declared at startup.
+//! Each session's `Profile` is the handler.
 //!
-//! Invariant: after its worker is lost, a command runs again only if it is idempotent. Otherwise its final outcome is
-//! `uncertain`. Saving an outcome is retried until the store responds.
+//! Invariant: after its worker is lost, a command runs again only if it is idempotent. Otherwise
+//! its final outcome is `uncertain`. Saving an outcome is retried until the store responds.
 
 use super::payload::PayloadError;
 use super::{Host, payload};
@@ -18,8 +19,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How a command ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It succeeded. The output is a JSON object of at most 60 KiB that follows the rules for inputs. Fractions and
-    /// unsafe integers are saved as strings; any other violation makes the outcome `uncertain`.
+    /// It succeeded. The output is a JSON object of at most 60 KiB that follows the rules for
+    /// inputs. Fractions and unsafe integers are saved as strings; any other violation makes the
+    /// outcome `uncertain`.
     Completed(String),
     /// The command failed, possibly after a partial effect.
     Failed {
@@ -70,8 +72,8 @@ fn portable(output: &str) -> Result<String, PayloadError> {
 }
 
 impl Host {
-    /// Runs the first pending command of each session, and returns whether any ended. A command that outlasts `lease`
-    /// is dropped, and is later taken over as after a crash.
+    /// Runs the first pending command of each session, and returns whether any ended. A command
+    /// that outlasts `lease` is dropped, and is later taken over as after a crash.
     ///
     /// # Errors
     /// [`StoreError`]: the store cannot list pending commands, or rejects an outcome.
@@ -95,8 +97,8 @@ impl Host {
                 }
             };
             let report = outcome.report();
-            // Any response is final: the outcome is saved, an earlier attempt saved it, or another worker has taken the
-            // command over.
+            // Any response is final: the outcome is saved, an earlier attempt saved it, or another
+            // worker has taken the command over.
             while let Err(error) = self.store.report(worker, &next.command.id, &report).await {
                 if matches!(error, StoreError::Refused { .. }) {
                     return Err(error);

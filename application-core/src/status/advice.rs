@@ -1,6 +1,8 @@
-//! For each finding in `countersign status`, gives a one-sentence summary and the commands to run next.
+//! For each finding in `countersign status`, gives a one-sentence summary and the commands to run
+//! next.
 //!
-//! Invariant: a destructive command comes after one that shows what it would affect. Words in capitals are placeholders.
+//! Invariant: a destructive command comes after one that shows what it would affect.
+//! Words in capitals are placeholders.
 
 use super::snapshot::Snapshot;
 use crate::health::About;
@@ -233,7 +235,8 @@ fn is_unserved(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
     snapshot.knows_relays && destination.is_some_and(|name| snapshot.relays_of(name).count() == 0)
 }
 
-/// Whether the finding's destination is a JetStream stream or, if it names none, every destination is.
+/// Whether the finding's destination is a JetStream stream or, if it names none, every destination
+/// is.
 fn is_about_jetstream(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
     let named = finding.destination.as_ref();
     let mut affected = snapshot
@@ -247,7 +250,8 @@ fn is_about_jetstream(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
         && affected.all(|destination| StreamSubject::parse(&destination.topic).is_some())
 }
 
-/// The steps to create a missing topic. If it existed, a pause keeps new events behind the republished ones.
+/// The steps to create a missing topic.
+/// If it existed, a pause keeps new events behind the republished ones.
 fn restore_topic(finding: &ReportedFinding, snapshot: &Snapshot) -> Option<Vec<Step>> {
     let destination = snapshot
         .deployment

@@ -1,7 +1,9 @@
-//! Builds the report of `countersign status`: the deployment's components, and its problems with their next steps.
+//! Builds the report of `countersign status`: the deployment's components, and its problems with
+//! their next steps.
 //!
-//! Invariant: a problem is a finding of [`crate::health`]. Findings that the store can show are derived when the status
-//! is read, so they need no running relay. The others are those that the live relays have saved with [`report_findings`].
+//! Invariant: a problem is a finding of [`crate::health`]. Findings that the store can show are
+//! derived when the status is read, so they need no running relay. The others are those that the
+//! live relays have saved with [`report_findings`].
 
 mod advice;
 mod problems;
@@ -31,7 +33,8 @@ pub struct Status {
 }
 
 impl Operators {
-    /// The status of the deployment. `local` has the findings of the calling process, if it runs a relay.
+    /// The status of the deployment.
+    /// `local` has the findings of the calling process, if it runs a relay.
     ///
     /// # Errors
     /// [`Denial`].
@@ -51,8 +54,9 @@ impl Operators {
 }
 
 impl Status {
-    /// Hides data outside a restricted principal's destinations, including accounts (reconciliation counts). It hides
-    /// all subscriptions, adopted tables and paused aggregates, because those mix destinations and tenants.
+    /// Hides data outside a restricted principal's destinations, including accounts (reconciliation
+    /// counts). It hides all subscriptions, adopted tables and paused aggregates, because those mix
+    /// destinations and tenants.
     fn limit_to(&mut self, who: &Principal) {
         if !who.is_limited() {
             return;

@@ -1,5 +1,6 @@
-//! Builds the problem list of `countersign status`: merges the findings derived from the store with those that relays
-//! saved, drops duplicates, and sorts causes first. An account is a destination's or subscription's reconciliation.
+//! Builds the problem list of `countersign status`: merges the findings derived from the store with
+//! those that relays saved, drops duplicates, and sorts causes first. An account is a destination's
+//! or subscription's reconciliation.
 
 use super::advice::{self, Step};
 use super::snapshot::Snapshot;
@@ -12,7 +13,8 @@ use crate::relay::ports::{RouteProblem, RouteProblemKind};
 use domain_core::identity::LogicalDestinationId;
 use domain_core::severity::Severity;
 
-/// The codes that are always derived from the store. A relay's copy can be 15 seconds old, and only supplies the age.
+/// The codes that are always derived from the store.
+/// A relay's copy can be 15 seconds old, and only supplies the age.
 const DERIVED: [&str; 21] = [
     "ADOPTION_QUARANTINE",
     "ADOPTION_STALLED",
@@ -38,7 +40,8 @@ const DERIVED: [&str; 21] = [
 ];
 /// The age from which a pending event is overdue, if its relay cannot say why it waits.
 const OVERDUE_SECONDS: u64 = 60;
-/// A paused destination's topic is reported once no relay has seen it for this long. Relays look every five seconds.
+/// A paused destination's topic is reported once no relay has seen it for this long.
+/// Relays look every five seconds.
 const UNSEEN_SECONDS: u64 = 30;
 
 /// A finding, with what an operator needs to resolve it.
@@ -52,7 +55,8 @@ pub struct Problem {
     pub next: Vec<Step>,
     /// The relays that report it.
     pub relays: Vec<String>,
-    /// The severity of the finding's code, or a notice if the rest of the deployment shows that it is harmless.
+    /// The severity of the finding's code, or a notice if the rest of the deployment shows that it
+    /// is harmless.
     pub severity: Severity,
 }
 
@@ -111,7 +115,8 @@ fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
     }
     found.extend(outbox.fences.iter().filter_map(backlog::paused));
     for mut account in snapshot.accounts.iter().cloned() {
-        // Reconciliation is expected to fall behind if no relay runs it. A missing relay has its own finding.
+        // Reconciliation is expected to fall behind if no relay runs it.
+        // A missing relay has its own finding.
         let name = account.destination.as_ref().map_or("", |destination| destination.as_str());
         if account.stall == Some(Stall::Behind(None)) && !is_reconciled(name, snapshot) {
             account.stall = None;
@@ -167,7 +172,8 @@ fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Ve
             let unserved = RouteProblem::new(id.clone(), RouteProblemKind::Unserved);
             found.push(routes::finding(&unserved));
         }
-        // A starting relay is only a notice, which must not hide a restore. It may begin to verify before its first lease.
+        // A starting relay is only a notice, which must not hide a restore.
+        // It may begin to verify before its first lease.
         let is_unverified = destination.replaced || verifying.is_some();
         if is_unverified && relays.iter().any(LiveRelay::is_starting) {
             found.push(Finding::verification_pending(about(), error));
@@ -189,13 +195,15 @@ fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Ve
     found
 }
 
-/// Whether any relay reconciles the destination. `countersign dev` and relays of earlier releases do not.
+/// Whether any relay reconciles the destination.
+/// `countersign dev` and relays of earlier releases do not.
 fn is_reconciled(destination: &str, snapshot: &Snapshot) -> bool {
     let mut relays = snapshot.relays_of(destination);
     relays.any(|relay| relay.cluster_id.is_some() && relay.version.is_some())
 }
 
-/// Derives a finding from a subscription's stored state, which is the only way that Rust consumers report.
+/// Derives a finding from a subscription's stored state, which is the only way that Rust consumers
+/// report.
 fn of_subscription(subscription: &SubscriptionStatus) -> Option<Finding> {
     let name = &subscription.consumer;
     let reason = subscription.reason.as_deref();
@@ -241,8 +249,8 @@ fn is_harmless(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
     match finding.code.as_str() {
         // It is shown for an hour, and reconciliation reports the events that were lost.
         "TOPIC_RECREATED" => accounts.any(|account| account.not_checked.is_none()),
-        // A stopped consumer matters once an event waits for it. Its own last lag is out of date, so only
-        // reconciliation can show that none does.
+        // A stopped consumer matters once an event waits for it. Its own last lag is out of date,
+        // so only reconciliation can show that none does.
         "SUBSCRIPTION_UNSERVED" => {
             subscriptions.all(|subscription| {
                 subscription.unread + subscription.stored == 0 && subscription.reason.is_none()

@@ -1,4 +1,5 @@
-//! Saves this process's health findings in the store, so that `countersign status` can show them from any host.
+//! Saves this process's health findings in the store, so that `countersign status` can show them
+//! from any host.
 
 use crate::clock::Timer;
 use crate::health::jobs::Observer;
@@ -7,7 +8,8 @@ use crate::operator::ports::status::{Process, ReportedFinding, StatusStore};
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_secs(1);
-/// Ticks between two reports with the same codes. They update the texts, and replace a report that a failover lost.
+/// Ticks between two reports with the same codes.
+/// They update the texts, and replace a report that a failover lost.
 const REFRESH_TICKS: u32 = 5;
 /// The longest text that is stored, in characters.
 const MAX_TEXT: usize = 4_000;
@@ -39,7 +41,8 @@ pub async fn report_findings(
     }
 }
 
-/// Truncates the text and replaces NUL, which a quoted broker or handler error may contain and PostgreSQL rejects.
+/// Truncates the text and replaces NUL, which a quoted broker or handler error may contain and
+/// PostgreSQL rejects.
 fn storable(Reason { finding, seconds, .. }: &Reason) -> ReportedFinding {
     let text = finding.text.replace('\0', "\u{fffd}");
     let text = text.chars().take(MAX_TEXT).collect();

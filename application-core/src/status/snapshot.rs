@@ -57,7 +57,8 @@ impl Snapshot {
         if let Some(admin) = store.subscription_admin() {
             snapshot.subscriptions = snapshot.readable("subscriptions", admin.statuses().await)?;
         }
-        // Read last, so that a replaced topic shows either in the inventory above or here as a pending verification.
+        // Read last, so that a replaced topic shows either in the inventory above or here as a
+        // pending verification.
         if let Some(reconciliation) = store.reconciliation() {
             snapshot.accounts = reconciliation.accounts().await?;
         }
@@ -79,7 +80,8 @@ impl Snapshot {
         }
     }
 
-    /// Turns a missing privilege into a finding, so that the relay's own database user still sees the other parts.
+    /// Turns a missing privilege into a finding, so that the relay's own database user still sees
+    /// the other parts.
     fn readable<T>(
         &mut self,
         part: &'static str,

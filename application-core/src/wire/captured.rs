@@ -1,10 +1,11 @@
 //! The self-contained form in which a consumer keeps a record whose value is not an envelope.
 //!
-//! Such a record has part of its meaning in its headers. Holds, retries and dead letters keep only a
-//! [`Record`](crate::inbox::ports::Record)'s value, so the whole original is packed into that value.
+//! Such a record has part of its meaning in its headers. Holds, retries and dead letters keep only
+//! a [`Record`](crate::inbox::ports::Record)'s value, so the whole original is packed into that
+//! value.
 //!
-//! Invariant: packing needs no configuration, so a held record can be retried after a subscription is corrected. The
-//! layout is stored in `inbox_hold` and never changes.
+//! Invariant: packing needs no configuration, so a held record can be retried after a subscription
+//! is corrected. The layout is stored in `inbox_hold` and never changes.
 
 use domain_core::hashing::Sha256Digest;
 
@@ -13,11 +14,13 @@ const MAGIC: &[u8] = b"\0countersign.captured.v1\0";
 /// The length that stands for a null.
 const NULL: u32 = u32::MAX;
 
-/// The header that a consumer adds to another producer's record: `TOPIC_ID/PARTITION/OFFSET`. It stays with a dead letter.
+/// The header that a consumer adds to another producer's record: `TOPIC_ID/PARTITION/OFFSET`.
+/// It stays with a dead letter.
 #[doc(hidden)]
 pub const ORIGIN_HEADER: &str = "dead-letter-origin";
 
-/// The last header of a stored record whose key was decoded. It holds the aggregate id, where erasure finds it.
+/// The last header of a stored record whose key was decoded.
+/// It holds the aggregate id, where erasure finds it.
 #[doc(hidden)]
 pub const DECODED_KEY_HEADER: &str = "countersign-decoded-key";
 
@@ -33,7 +36,8 @@ pub const UNION_HEADER: &str = "countersign-union";
 #[doc(hidden)]
 pub const TWIN_HASH_HEADER: &str = "countersign-twin-hash";
 
-/// The headers in which a consumer stores its own results. They are never read from a topic or written to one.
+/// The headers in which a consumer stores its own results.
+/// They are never read from a topic or written to one.
 #[doc(hidden)]
 pub const DERIVED_HEADERS: [&str; 4] =
     [DECODED_KEY_HEADER, SCHEMA_TYPE_HEADER, UNION_HEADER, TWIN_HASH_HEADER];
@@ -63,7 +67,8 @@ pub struct Captured<'a> {
 pub enum Content<'a> {
     /// The envelope, rebuilt from the `payload` or `CloudEvents` format.
     Envelope(&'a [u8]),
-    /// The JSON payload of a record that names no contract, such as one from Debezium's outbox router.
+    /// The JSON payload of a record that names no contract, such as one from Debezium's outbox
+    /// router.
     Foreign(&'a [u8]),
     /// Why the record has no event. The reason never quotes the record.
     Malformed(&'a str),

@@ -1,7 +1,8 @@
 //! The context attributes of a `CloudEvent`, in either content mode of the Kafka protocol binding.
 //!
-//! This reader only forwards metadata, so it accepts quoted headers and numeric attributes. The reader that derives a record's
-//! id and payload must not, or such records would get other ids than those that inboxes have stored.
+//! This reader only forwards metadata, so it accepts quoted headers and numeric attributes. The
+//! reader that derives a record's id and payload must not, or such records would get other ids than
+//! those that inboxes have stored.
 
 use super::metadata::{ATTRIBUTE_PREFIX, CONTENT_TYPE};
 use super::{Captured, key_text};
@@ -13,7 +14,8 @@ const REQUIRED: [&str; 4] = ["specversion", "id", "source", "type"];
 type Attributes = BTreeMap<String, String>;
 
 impl Captured<'_> {
-    /// The attributes by name, including extensions. The map is empty unless the record is a `CloudEvent`.
+    /// The attributes by name, including extensions.
+    /// The map is empty unless the record is a `CloudEvent`.
     #[doc(hidden)]
     pub fn cloud_event_attributes(&self) -> Attributes {
         let is_complete =
@@ -24,7 +26,8 @@ impl Captured<'_> {
             .unwrap_or_default()
     }
 
-    /// The value without a leading schema id. A JSON Schema serializer writes plain JSON after the id.
+    /// The value without a leading schema id.
+    /// A JSON Schema serializer writes plain JSON after the id.
     #[doc(hidden)]
     pub fn unframed_value(&self) -> Option<&[u8]> {
         match super::SchemaId::split(self) {

@@ -4,8 +4,8 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 
-/// The `payload` of a document that Kafka Connect's `JsonConverter` wrote with `schemas.enable=true`; any other
-/// document unchanged.
+/// The `payload` of a document that Kafka Connect's `JsonConverter` wrote with
+/// `schemas.enable=true`; any other document unchanged.
 pub fn unwrap_converter(document: &RawValue) -> &RawValue {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]

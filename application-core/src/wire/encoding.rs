@@ -1,5 +1,5 @@
-//! Turns the `value` of a `record` payload into the bytes that Debezium's outbox event router and a Kafka Connect
-//! converter produce for it.
+//! Turns the `value` of a `record` payload into the bytes that Debezium's outbox event router and a
+//! Kafka Connect converter produce for it.
 //!
 //! Invariant: an error never quotes the payload.
 
@@ -12,7 +12,8 @@ use super::RenderError;
 use expand::{Expanded, Expansion};
 use serde::Deserialize;
 
-/// The `encoding` member. Its JSON form is stored with each event, so a member's meaning never changes.
+/// The `encoding` member. Its JSON form is stored with each event, so a member's meaning never
+/// changes.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Encoding {

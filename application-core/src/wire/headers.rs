@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 const MAX_HEADERS: usize = 16;
 const MAX_NAME_BYTES: usize = 128;
 const MAX_VALUE_BYTES: usize = 1_024;
-/// Names that Countersign, NATS or a registry's deserializers interpret, besides those of the metadata.
+/// Names that Countersign, NATS or a registry's deserializers interpret, besides those of the
+/// metadata.
 const RESERVED_NAMES: [&str; 3] = [CONTENT_TYPE, "ordering-key", super::registry::SCHEMA_ID_HEADER];
 const RESERVED_PREFIXES: [&str; 3] = [ATTRIBUTE_PREFIX, "dead-letter-", "nats-"];
 

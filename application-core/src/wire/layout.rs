@@ -1,8 +1,10 @@
-//! A destination's wire format with its declared headers and registry schema, from which the relay renders records.
+//! A destination's wire format with its declared headers and registry schema, from which the relay
+//! renders records.
 
 use super::{Encoder, Format, HeaderSet};
 
-/// An immutable record layout. A store loads each one once, and keeps it for the life of the process.
+/// An immutable record layout.
+/// A store loads each one once, and keeps it for the life of the process.
 #[derive(Debug)]
 pub struct Layout {
     pub(crate) format: Format,
@@ -11,7 +13,8 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// A format with declared headers and, for a registry format, the pinned schema's id and encoder.
+    /// A format with declared headers and, for a registry format, the pinned schema's id and
+    /// encoder.
     pub fn new(
         format: Format,
         headers: HeaderSet,

@@ -1,7 +1,9 @@
-//! Wire formats: how a stored event becomes a broker record, and how a consumer keeps such a record.
+//! Wire formats: how a stored event becomes a broker record, and how a consumer keeps such a
+//! record.
 //!
-//! Invariant: a record is a pure function of the stored event, the format that the event was appended under, and its
-//! immutable contract. Every attempt and every resend therefore has the same key, value and headers.
+//! Invariant: a record is a pure function of the stored event, the format that the event was
+//! appended under, and its immutable contract. Every attempt and every resend therefore has the
+//! same key, value and headers.
 
 mod captured;
 mod cloud_event;
@@ -58,7 +60,8 @@ pub enum Format {
     Protobuf,
     /// Like [`Self::Payload`], with a schema id before the value.
     JsonSchema,
-    /// A format with its declared headers and registry schema. As a variant, it passes through store wrappers.
+    /// A format with its declared headers and registry schema.
+    /// As a variant, it passes through store wrappers.
     #[doc(hidden)]
     Published(&'static Layout),
 }
@@ -110,7 +113,8 @@ pub struct EventFormat {
     pub contract: ContractFormat,
 }
 
-/// The settings of fetched events by position. An event that is absent is a plain envelope with the hashed key.
+/// The settings of fetched events by position.
+/// An event that is absent is a plain envelope with the hashed key.
 pub type EventFormats = BTreeMap<i64, EventFormat>;
 
 /// A record exactly as the broker receives it. `None` is a null, which differs from empty bytes.
@@ -148,7 +152,8 @@ impl RenderError {
     }
 }
 
-/// The records of a batch by position. An event that is absent is sent as a plain envelope with the hashed key.
+/// The records of a batch by position.
+/// An event that is absent is sent as a plain envelope with the hashed key.
 pub type WireRecords = BTreeMap<i64, WireRecord>;
 
 impl Format {
@@ -164,7 +169,8 @@ impl Format {
         }
     }
 
-    /// The id and encoder of the pinned schema: the registry schema under which this contract version is sent.
+    /// The id and encoder of the pinned schema: the registry schema under which this contract
+    /// version is sent.
     pub(crate) fn pin(self) -> Option<&'static (u32, Box<dyn Encoder>)> {
         match self {
             Self::Published(layout) => layout.schema.as_ref(),

@@ -1,6 +1,7 @@
 //! The schemas, framing and ports of the schema registry formats.
 //!
-//! Invariant: the JSON form of a [`RegistrySchema`] is stored in contract folders and in the database, and stays readable.
+//! Invariant: the JSON form of a [`RegistrySchema`] is stored in contract folders and in the
+//! database, and stays readable.
 
 use super::Captured;
 use serde::{Deserialize, Serialize};
@@ -87,7 +88,8 @@ pub enum SchemaId {
 
 /// Converts JSON payloads for one schema.
 pub trait Encoder: fmt::Debug + Send + Sync + RefUnwindSafe {
-    /// Appends the bytes that follow the schema id. They MUST depend only on the payload and the schema.
+    /// Appends the bytes that follow the schema id.
+    /// They MUST depend only on the payload and the schema.
     ///
     /// # Errors
     /// Where the payload does not fit. The message MUST NOT quote a value.
@@ -105,8 +107,8 @@ pub trait Decoder: Send + Sync {
     /// [`DecodeError`].
     fn decode(&self, id: SchemaId, body: &[u8]) -> Result<String, DecodeError>;
 
-    /// Like [`Self::decode`], for a record that was written to `topic`. A registry with several contexts needs the topic,
-    /// because each context has its own ids.
+    /// Like [`Self::decode`], for a record that was written to `topic`. A registry with several
+    /// contexts needs the topic, because each context has its own ids.
     ///
     /// # Errors
     /// [`DecodeError`].
@@ -140,7 +142,8 @@ pub trait Decoder: Send + Sync {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecordType {
-    /// The full name of the Avro record or Protobuf message, or the JSON Schema's title. It is empty if there is none.
+    /// The full name of the Avro record or Protobuf message, or the JSON Schema's title.
+    /// It is empty if there is none.
     pub name: String,
     /// Whether the record is a union's branch, and is decoded as `{"NAME": record}`.
     pub is_wrapped: bool,
@@ -190,7 +193,8 @@ impl SchemaPin {
 }
 
 impl SchemaId {
-    /// The schema id of a record in a registry's framing, and its body in two parts: a header also has Protobuf's message indexes.
+    /// The schema id of a record in a registry's framing, and its body in two parts: a header also
+    /// has Protobuf's message indexes.
     pub fn split<'a>(record: &Captured<'a>) -> Option<(Self, [&'a [u8]; 2])> {
         let value = record.value.filter(|value| !Captured::is_packed(value))?;
         Self::unframe(value, record.header(SCHEMA_ID_HEADER))

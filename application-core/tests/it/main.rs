@@ -1,4 +1,5 @@
-//! Error paths of the use cases, on mocked ports. A call that a test does not expect fails that test.
+//! Error paths of the use cases, on mocked ports.
+//! A call that a test does not expect fails that test.
 
 mod consume;
 mod maintenance;

@@ -1,5 +1,6 @@
-//! The background jobs retry after failures, report each once, and complete a handover only when it is safe. A handover
-//! starts the use of added partitions, once each consumer group has read the old ones to their saved end offsets.
+//! The background jobs retry after failures, report each once, and complete a handover only when it
+//! is safe. A handover starts the use of added partitions, once each consumer group has read the
+//! old ones to their saved end offsets.
 
 use crate::operate::MockStore;
 use crate::{refused, unavailable};
@@ -64,7 +65,8 @@ impl Observer for Log {
     }
 }
 
-/// Runs the jobs on an empty store for five rounds. Returns the observations and the codes of the findings.
+/// Runs the jobs on an empty store for five rounds.
+/// Returns the observations and the codes of the findings.
 fn run_five_rounds(
     configure: impl FnOnce(&mut BackgroundJobs),
 ) -> (Vec<String>, Vec<&'static str>) {

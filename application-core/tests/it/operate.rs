@@ -1,4 +1,5 @@
-//! An operator action that is denied or fails is audited, and is never retried on the operator's behalf.
+//! An operator action that is denied or fails is audited, and is never retried on the operator's
+//! behalf.
 
 use crate::{outcome_unknown, unavailable};
 use application_core::operator::ports::{

@@ -1,7 +1,7 @@
 //! The hash of one exact envelope document.
 //!
-//! Invariant: the input is the stored bytes, never a reserialized document. The hash detects id collisions and provides
-//! no confidentiality.
+//! Invariant: the input is the stored bytes, never a reserialized document. The hash detects id
+//! collisions and provides no confidentiality.
 
 use super::{CanonicalHasher, Sha256Digest};
 

@@ -1,4 +1,5 @@
-//! The ordering key: a hash that all events of one aggregate share, and their default Kafka record key.
+//! The ordering key: a hash that all events of one aggregate share, and their default Kafka record
+//! key.
 //!
 //! Invariant: 64 lower-case hexadecimal characters, derived only from tenant, destination and
 //! aggregate, so that polling and change data capture send the same bytes.

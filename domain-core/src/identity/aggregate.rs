@@ -18,9 +18,9 @@ text_identity!(
     )
 );
 text_identity!(
-    /// An aggregate's id within its type: 1–256 bytes of UTF-8 in normalization form C. Control, format and invisible
-    /// characters are rejected, as is white space other than single interior spaces. Otherwise two identical-looking
-    /// ids could have different ordering keys.
+    /// An aggregate's id within its type: 1–256 bytes of UTF-8 in normalization form C. Control,
+    /// format and invisible characters are rejected, as is white space other than single interior
+    /// spaces. Otherwise two identical-looking ids could have different ordering keys.
     AggregateId,
     check_aggregate_id
 );

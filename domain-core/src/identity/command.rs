@@ -12,7 +12,8 @@ fn check_client_id(what: &'static str, text: &str) -> Result<(), IdentityError> 
 }
 
 text_identity!(
-    /// A command's id, chosen by the client: 1–128 bytes of `[A-Za-z0-9._:-]`. In HTTP it is the `Idempotency-Key`.
+    /// A command's id, chosen by the client: 1–128 bytes of `[A-Za-z0-9._:-]`.
+    /// In HTTP it is the `Idempotency-Key`.
     CommandId,
     |text| check_client_id("command id", text)
 );
@@ -22,7 +23,8 @@ text_identity!(
     |text| check_client_id("session id", text)
 );
 text_identity!(
-    /// The logical executor of a session's commands, independent of any process: 1–128 bytes of `[A-Za-z0-9._:-]`.
+    /// The logical executor of a session's commands, independent of any process: 1–128 bytes of
+    /// `[A-Za-z0-9._:-]`.
     ActorId,
     |text| check_client_id("actor id", text)
 );

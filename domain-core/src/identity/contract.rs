@@ -1,6 +1,7 @@
 //! The stable semantic name of a contract and the version of its payload.
 //!
-//! Invariant: the name and the version are separate values, and neither contains a topic, a class name or a tenant.
+//! Invariant: the name and the version are separate values, and neither contains a topic, a class
+//! name or a tenant.
 
 use super::text::{IdentityError, ascii_token, text_identity};
 

@@ -1,7 +1,7 @@
 //! Identities of events, contracts, destinations, aggregates, tenants and commands.
 //!
-//! Invariant: these types are validated on construction and immutable. Errors never quote the rejected text, which
-//! could contain anything.
+//! Invariant: these types are validated on construction and immutable. Errors never quote the
+//! rejected text, which could contain anything.
 
 mod aggregate;
 mod command;

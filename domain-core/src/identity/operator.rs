@@ -7,8 +7,8 @@ use super::aggregate::is_invisible;
 use super::text::{IdentityError, ascii_token, canonical, text_identity};
 
 text_identity!(
-    /// An authenticated principal's name, as its identity provider gives it: 1–128 bytes of visible US-ASCII, such as
-    /// `ada@example.com` or `auth0|5f7c8e`.
+    /// An authenticated principal's name, as its identity provider gives it: 1–128 bytes of visible
+    /// US-ASCII, such as `ada@example.com` or `auth0|5f7c8e`.
     OperatorId,
     |text| {
         let visible = |byte: u8| byte.is_ascii_graphic();
@@ -24,8 +24,9 @@ impl OperatorId {
 
 /// Whether two operator names may belong to one person. Every two-person rule uses this comparison.
 ///
-/// Case is ignored, because identity providers vary it. A local operator is named `local:USER@HOST`, and is the same
-/// person as that user on any other host, or with a token for `USER` or `USER@DOMAIN`.
+/// Case is ignored, because identity providers vary it. A local operator is named
+/// `local:USER@HOST`, and is the same person as that user on any other host, or with a token for
+/// `USER` or `USER@DOMAIN`.
 #[doc(hidden)]
 pub fn is_same_person(one: &str, other: &str) -> bool {
     const LOCAL: &str = "local:";
@@ -46,8 +47,9 @@ text_identity!(
     |text| canonical("reason code", text, 64)
 );
 text_identity!(
-    /// An incident, change or approval in another system: 1–512 bytes of visible US-ASCII that start with a letter, a
-    /// digit or `#`, such as `INC-7`, `#4711` or a URL. A URL has no credentials, because the audit log is permanent.
+    /// An incident, change or approval in another system: 1–512 bytes of visible US-ASCII that
+    /// start with a letter, a digit or `#`, such as `INC-7`, `#4711` or a URL. A URL has no
+    /// credentials, because the audit log is permanent.
     ActReference,
     |text| {
         const WHAT: &str = "reference";
@@ -73,7 +75,8 @@ text_identity!(
     }
 );
 text_identity!(
-    /// An operator's free-text reason: 1–1,000 bytes, not blank, without control or bidirectional control characters.
+    /// An operator's free-text reason: 1–1,000 bytes, not blank, without control or bidirectional
+    /// control characters.
     ReasonText,
     |text| {
         const WHAT: &str = "reason text";

@@ -1,6 +1,8 @@
-//! Tenant ids and tenant scopes. An event's scope is its tenant or else `system`, and is hashed into its ordering key.
+//! Tenant ids and tenant scopes.
+//! An event's scope is its tenant or else `system`, and is hashed into its ordering key.
 //!
-//! Invariant: no tenant may be named `system` in any letter case, so it cannot share keys with tenantless events.
+//! Invariant: no tenant may be named `system` in any letter case, so it cannot share keys with
+//! tenantless events.
 
 use super::text::{IdentityError, canonical, text_identity};
 use crate::failure::named;

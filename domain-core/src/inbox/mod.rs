@@ -1,7 +1,8 @@
 //! The outcomes, failures and retries of consuming a record.
 //!
-//! Invariant: the offset passes a record only after it is applied, recognized as a duplicate, stored or acknowledged by
-//! a dead-letter topic. Retries are bounded, and no record is skipped silently.
+//! Invariant: the offset passes a record only after it is applied, recognized as a duplicate,
+//! stored or acknowledged by a dead-letter topic. Retries are bounded, and no record is skipped
+//! silently.
 
 mod ownership;
 pub mod schedule;
@@ -63,7 +64,8 @@ impl Trouble {
     /// The maximum length of a reason in bytes.
     pub const MAXIMUM_REASON: usize = 500;
 
-    /// Truncates a long reason at a character boundary, and replaces NUL, which PostgreSQL cannot store in text.
+    /// Truncates a long reason at a character boundary, and replaces NUL, which PostgreSQL cannot
+    /// store in text.
     pub fn new(class: TroubleClass, reason: impl Into<String>) -> Self {
         let mut reason = reason.into().replace('\0', "\u{fffd}");
         reason.truncate(reason.floor_char_boundary(Self::MAXIMUM_REASON));
@@ -81,7 +83,8 @@ pub struct Tries {
 }
 
 impl Tries {
-    /// Retries for about two seconds, which outlasts brief errors without stalling the partition for long.
+    /// Retries for about two seconds, which outlasts brief errors without stalling the partition
+    /// for long.
     pub const DEFAULT: Self = Self { most: 5, first_wait: Duration::from_millis(150) };
 
     /// The delay after `failed` failed attempts, or `None` to stop retrying.

@@ -1,7 +1,7 @@
 //! Tracks a consumer's assigned partitions and the offsets to commit.
 //!
-//! Invariant: a partition's offset only increases during an assignment, and work from an earlier assignment cannot
-//! change it. The broker enforces neither.
+//! Invariant: a partition's offset only increases during an assignment, and work from an earlier
+//! assignment cannot change it. The broker enforces neither.
 
 use std::collections::BTreeMap;
 
@@ -44,8 +44,8 @@ impl Ownership {
         self.owned.remove(&partition);
     }
 
-    /// Marks the records before `next` as finished. Returns `false`, and changes nothing, if the grant is stale or the
-    /// offset would not advance.
+    /// Marks the records before `next` as finished. Returns `false`, and changes nothing, if the
+    /// grant is stale or the offset would not advance.
     pub fn pass(&mut self, grant: Grant, next: i64) -> bool {
         let progress = self.owned.get_mut(&grant.partition);
         let Some(progress) = progress.filter(|progress| progress.grant == grant.number) else {
@@ -63,7 +63,8 @@ impl Ownership {
         self.owned.get(&partition)?.next
     }
 
-    /// The partitions whose offsets need a commit, each with its next offset. An offset is returned only once.
+    /// The partitions whose offsets need a commit, each with its next offset.
+    /// An offset is returned only once.
     pub fn take(&mut self) -> Vec<(i32, i64)> {
         let due = self.owned.iter_mut().filter_map(|(partition, progress)| {
             let next = progress.next.filter(|_| progress.next != progress.taken)?;
@@ -73,8 +74,8 @@ impl Ownership {
         due.collect()
     }
 
-    /// Records the broker's committed offset. If it differs from the last one taken, the commit failed or is still in
-    /// flight, so [`Self::take`] returns the partition again.
+    /// Records the broker's committed offset. If it differs from the last one taken, the commit
+    /// failed or is still in flight, so [`Self::take`] returns the partition again.
     pub fn committed(&mut self, partition: i32, next: i64) {
         if let Some(progress) = self.owned.get_mut(&partition)
             && progress.taken != Some(next)

@@ -1,4 +1,5 @@
-//! The state machine of one branch of a NATS operation: a request to one peer, over one or more attempts.
+//! The state machine of one branch of a NATS operation: a request to one peer, over one or more
+//! attempts.
 
 /// The state of a branch. The first three are open; the others are terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

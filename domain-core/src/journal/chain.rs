@@ -2,7 +2,8 @@
 //!
 //! Invariant: a head moves forward only, one record at a time, and by a record that hashes to its
 //! own checksum, names the head's checksum as its predecessor and carries the next sequence. A
-//! chain cannot see that whole records were removed from its end; that takes a head noted elsewhere.
+//! chain cannot see that whole records were removed from its end; that takes a head noted
+//! elsewhere.
 
 use super::Sequence;
 use crate::hashing::Sha256Digest;

@@ -1,9 +1,10 @@
-//! Rules of the hash-chained journal: sequences, checksums, the chain head and subscription progress.
+//! Rules of the hash-chained journal: sequences, checksums, the chain head and subscription
+//! progress.
 //!
 //! Invariant: a [`ChainHead`] is reached only through [`ChainHead::EMPTY`], [`ChainHead::seal`] and
 //! [`ChainHead::accept`], so a head always names the last record of one unbroken chain whose
-//! sequences run from 1 without a gap. Nothing here knows files, threads or encodings; the covered bytes arrive as
-//! the adapter read or encoded them.
+//! sequences run from 1 without a gap. Nothing here knows files, threads or encodings; the covered
+//! bytes arrive as the adapter read or encoded them.
 
 mod chain;
 mod sequence;

@@ -5,8 +5,8 @@
 //!     └──────────────┴──── failed ────▶ Degraded ◀──── failed ───────┘
 //! ```
 //!
-//! Invariant: the cursor advances one record at a time, and stops once the subscription is degraded. The cursor and the
-//! phase are one value, so readers always see a consistent pair.
+//! Invariant: the cursor advances one record at a time, and stops once the subscription is
+//! degraded. The cursor and the phase are one value, so readers always see a consistent pair.
 
 use super::Sequence;
 
@@ -105,7 +105,8 @@ impl Progress {
         Ok(Progress { processed_through, phase: Phase::Replaying { through: records } })
     }
 
-    /// The sequence of the last processed record. Initially one less than the sequence that the replay starts at.
+    /// The sequence of the last processed record.
+    /// Initially one less than the sequence that the replay starts at.
     pub fn processed_through(&self) -> u64 {
         self.processed_through
     }
@@ -122,7 +123,8 @@ impl Progress {
     /// The state after a step.
     ///
     /// # Errors
-    /// [`IllegalStep`] for a record out of order, for readiness before the cutover, and for any step after a failure.
+    /// [`IllegalStep`] for a record out of order, for readiness before the cutover, and for any
+    /// step after a failure.
     pub fn next(self, step: Step) -> Result<Progress, IllegalStep> {
         let cursor = self.processed_through;
         match (self.phase, step) {

@@ -1,4 +1,5 @@
-//! Tests a journal subscription's state machine: every step in every phase, where a replay may start, and barriers.
+//! Tests a journal subscription's state machine: every step in every phase, where a replay may
+//! start, and barriers.
 
 use super::*;
 

@@ -1,9 +1,11 @@
-//! Adjusts a lane's batch size and backoff after each batch, and searches for poison messages. A lane that is `alone`
-//! uses the isolated producer, which sends one record per request and is not shared with healthy lanes.
+//! Adjusts a lane's batch size and backoff after each batch, and searches for poison messages. A
+//! lane that is `alone` uses the isolated producer, which sends one record per request and is not
+//! shared with healthy lanes.
 //!
-//! Invariant: an event is marked as failed only after the broker has rejected it on its own, through the isolated
-//! producer. A rejection can apply to a whole batch, so the lane bisects the rejected events until it finds the poison
-//! message. The batch size then doubles again with each success.
+//! Invariant: an event is marked as failed only after the broker has rejected it on its own,
+//! through the isolated producer. A rejection can apply to a whole batch, so the lane bisects the
+//! rejected events until it finds the poison message. The batch size then doubles again with each
+//! success.
 
 use std::time::Duration;
 
@@ -77,7 +79,8 @@ impl Pace {
         self.failures
     }
 
-    /// Records the result of a batch of `sent` events, of which the first `acknowledged` were delivered.
+    /// Records the result of a batch of `sent` events, of which the first `acknowledged` were
+    /// delivered.
     pub fn ended(&mut self, sent: u32, acknowledged: u32, ending: Ending) -> Next {
         if acknowledged > 0 {
             self.failures = 0;
@@ -90,8 +93,9 @@ impl Pace {
                 self.suspects = self.suspects.saturating_sub(acknowledged);
                 self.records = match (searching, self.suspects) {
                     (true, left @ 1..) => left.div_ceil(2),
-                    // An isolated batch takes one round trip per event, so on a slow link it runs out of time long
-                    // before it is full. It must still grow, or the lane would never leave isolation.
+                    // An isolated batch takes one round trip per event, so on a slow link it runs
+                    // out of time long before it is full. It must still grow, or the lane would
+                    // never leave isolation.
                     _ if ending == Ending::Short && !self.alone => self.records,
                     _ => self.records.saturating_mul(2).min(self.limits.records),
                 };

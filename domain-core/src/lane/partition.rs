@@ -1,7 +1,7 @@
 //! The partition of a key, as Kafka's producers choose it.
 //!
-//! Invariant: each partitioner agrees with its producers and with the SQL function `append`, so that one producer can
-//! take a topic over from another and keep every key where it is.
+//! Invariant: each partitioner agrees with its producers and with the SQL function `append`, so
+//! that one producer can take a topic over from another and keep every key where it is.
 
 /// A rule that assigns record keys to partitions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

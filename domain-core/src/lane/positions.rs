@@ -1,7 +1,7 @@
 //! A compact encoding of a batch's positions and offsets.
 //!
-//! Each number is stored as its difference from the previous one (from zero for the first), in zigzag LEB128.
-//! Consecutive numbers take one byte each.
+//! Each number is stored as its difference from the previous one (from zero for the first), in
+//! zigzag LEB128. Consecutive numbers take one byte each.
 
 /// Encodes numbers in the order they are given.
 pub fn encode_positions(numbers: impl IntoIterator<Item = i64>) -> Vec<u8> {

@@ -1,7 +1,8 @@
-//! Set operations on domains. A domain is the set of values that one dot-separated token of a NATS subject may take.
+//! Set operations on domains.
+//! A domain is the set of values that one dot-separated token of a NATS subject may take.
 //!
-//! Invariant: each set has one representation, so `==` compares sets. A rule that allows at most 256 tokens is stored
-//! as those tokens, and a larger one with its tightest length bounds.
+//! Invariant: each set has one representation, so `==` compares sets. A rule that allows at most
+//! 256 tokens is stored as those tokens, and a larger one with its tightest length bounds.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -157,8 +158,8 @@ impl Domain {
             }
             (Set::Rule(short), Set::Rule(long)) => {
                 let between = long.prefix.strip_prefix(short.prefix.as_str())?;
-                // The shorter prefix's `first` constraint applies to the rest of the longer prefix or, if the prefixes
-                // are equal, to the character after both.
+                // The shorter prefix's `first` constraint applies to the rest of the longer prefix
+                // or, if the prefixes are equal, to the character after both.
                 let first = if between.is_empty() {
                     short.first.max(long.first)
                 } else if short.allows_suffix(between) {
@@ -224,8 +225,9 @@ impl Domain {
         self.candidates(other.longest()).find(|token| !other.contains(token))
     }
 
-    /// Candidate tokens outside another domain, whose longest token has `beyond` bytes. They vary the length, the first
-    /// character after the prefix and the last character, and outnumber any enumerated domain.
+    /// Candidate tokens outside another domain, whose longest token has `beyond` bytes. They vary
+    /// the length, the first character after the prefix and the last character, and outnumber any
+    /// enumerated domain.
     fn candidates(&self, beyond: usize) -> Box<dyn Iterator<Item = String> + '_> {
         let (prefix, alphabet, first, min, max) = match &self.0 {
             Set::Values(values) => return Box::new(values.iter().cloned()),

@@ -1,6 +1,7 @@
 //! Sets of NATS subjects: the addresses that a channel, filter or subscription matches.
 //!
-//! Invariant: comparisons are exact. If two sets differ, a subject that shows the difference can be produced.
+//! Invariant: comparisons are exact.
+//! If two sets differ, a subject that shows the difference can be produced.
 //!
 //! ```
 //! use domain_core::subject::{Alphabet, Domain, First, Pattern, Shape};

@@ -1,5 +1,5 @@
-//! Parses NATS subject patterns, tests them for overlap and containment, and finds a subject that shows a difference.
-//! A domain is the set of values that a placeholder such as `{peer}` may take.
+//! Parses NATS subject patterns, tests them for overlap and containment, and finds a subject that
+//! shows a difference. A domain is the set of values that a placeholder such as `{peer}` may take.
 //!
 //! Invariant: a pattern has 1 to 16 segments, and only the last can be `>`.
 
@@ -123,7 +123,8 @@ impl Pattern {
         }
     }
 
-    /// A short subject that matches this pattern but none of `subjects`, which may use the NATS wildcards `*` and `>`.
+    /// A short subject that matches this pattern but none of `subjects`, which may use the NATS
+    /// wildcards `*` and `>`.
     pub fn missed_by<S: AsRef<str>>(&self, subjects: &[S]) -> Option<String> {
         let subjects: Vec<Vec<&str>> =
             subjects.iter().map(|subject| subject.as_ref().split('.').collect()).collect();
@@ -162,11 +163,12 @@ fn foreign(domain: &Domain) -> String {
     "a".repeat(domain.longest() + 1)
 }
 
-/// Memoizes the covered cases, as the number of remaining segments and the remaining subject suffixes.
+/// Memoizes the covered cases, as the number of remaining segments and the remaining subject
+/// suffixes.
 type Covered<'s> = HashSet<(usize, Vec<&'s [&'s str]>)>;
 
-/// Searches recursively for an uncovered subject. Tries each first token that a subject names, and one representative
-/// of all other tokens.
+/// Searches recursively for an uncovered subject. Tries each first token that a subject names, and
+/// one representative of all other tokens.
 fn missed<'s>(
     segments: &[Segment],
     subjects: &[&'s [&'s str]],

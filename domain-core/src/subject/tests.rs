@@ -1,5 +1,6 @@
-//! Property tests that compare the set operations on NATS subjects with brute-force enumeration. A few characters stand
-//! for each character class, which is enough to expose any difference between two small token rules.
+//! Property tests that compare the set operations on NATS subjects with brute-force enumeration. A
+//! few characters stand for each character class, which is enough to expose any difference between
+//! two small token rules.
 
 use super::*;
 use proptest::prelude::*;
@@ -224,7 +225,8 @@ fn rejects_invalid_patterns_with_a_reason() {
     }
 }
 
-/// Every position can be a literal, and each choice leaves the same remainder, which must be examined only once.
+/// Every position can be a literal, and each choice leaves the same remainder, which must be
+/// examined only once.
 #[test]
 fn many_literal_positions_do_not_take_exponential_time() {
     const TOKENS: usize = 16;

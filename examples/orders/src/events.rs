@@ -1,4 +1,5 @@
-//! The service's events. `countersign contracts add src/events.rs TYPE` generates a type's contract.
+//! The service's events. `countersign contracts add src/events.rs TYPE` generates a type's
+//! contract.
 
 use countersign::Event;
 use rust_decimal::Decimal;

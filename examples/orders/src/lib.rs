@@ -1,4 +1,5 @@
-//! Orders: a row and its event are committed together, and an order expires unless it is paid in time.
+//! Orders: a row and its event are committed together, and an order expires unless it is paid in
+//! time.
 
 pub mod events;
 pub mod totals;

@@ -1,4 +1,5 @@
-//! The public crates beside sqlx's macros, tokio-postgres and rustls's default provider. `test.sh` runs this.
+//! The public crates beside sqlx's macros, tokio-postgres and rustls's default provider.
+//! `test.sh` runs this.
 
 use countersign::{Event, Outbox};
 use countersign_consumer::testing::{Delivery, TestInbox};

@@ -1,7 +1,7 @@
 //! The business tables, and the transactions that change them.
 //!
-//! Invariant: a command is executed once even if its line is repeated, and an event is applied once even if it is
-//! redelivered.
+//! Invariant: a command is executed once even if its line is repeated, and an event is applied once
+//! even if it is redelivered.
 
 use crate::command::{Action, Command};
 use application_core::inbox::ports::Handler;
@@ -162,15 +162,16 @@ fn refused(rule: &str) -> Error {
     Error::Refused(Findings::from(rule.to_owned()))
 }
 
-/// Defines the handler for one database. It counts an event if it directly follows its aggregate's previous one.
+/// Defines the handler for one database.
+/// It counts an event if it directly follows its aggregate's previous one.
 macro_rules! effect {
     ($(#[$about:meta])* $name:ident $database:ty) => {
         $(#[$about])*
         pub fn $name() -> Handler<Transaction<'static, $database>> {
             Arc::new(|mut tx, event| {
                 Box::pin(async move {
-                    // An out-of-order event is not counted, so the final total reveals it. The topic may also have the
-                    // events of other databases.
+                    // An out-of-order event is not counted, so the final total reveals it. The
+                    // topic may also have the events of other databases.
                     let count = "INSERT INTO portfolio_activity AS a (aggregate, events, version)
                         SELECT $1, 1, $2 WHERE EXISTS (SELECT 1 FROM portfolio_command WHERE event_id = $3)
                         ON CONFLICT (aggregate) DO UPDATE SET events = a.events + 1, version = excluded.version

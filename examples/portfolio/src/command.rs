@@ -1,7 +1,7 @@
 //! Parses a line of input into a command.
 //!
-//! Invariant: a parsed command satisfies its event's schema. A rejection lists every error by JSON pointer and rule,
-//! and quotes no values.
+//! Invariant: a parsed command satisfies its event's schema. A rejection lists every error by JSON
+//! pointer and rule, and quotes no values.
 
 use crate::events::{PosterPublished, WorkLogCompleted, WorkLogReserved};
 use countersign::{Event, Outbox};
@@ -16,7 +16,8 @@ use time::format_description::well_known::Rfc3339;
 /// One command.
 #[derive(Debug)]
 pub struct Command {
-    /// The line's `eventId`, or else derived from its hash, so that a repeated line has the same id.
+    /// The line's `eventId`, or else derived from its hash, so that a repeated line has the same
+    /// id.
     pub(crate) event_id: String,
     /// The line's hash.
     pub(crate) line: String,

@@ -1,10 +1,10 @@
 //! Sample feature: work logs and posters with their own contracts.
 //!
-//! A command changes an aggregate and appends one event, in one transaction; a consumer folds the events into
-//! a read model. It runs on SQLite and PostgreSQL with the same statements.
+//! A command changes an aggregate and appends one event, in one transaction; a consumer folds the
+//! events into a read model. It runs on SQLite and PostgreSQL with the same statements.
 //!
-//! Invariant: business row and event commit together or not at all, and an input line that is refused leaves
-//! nothing.
+//! Invariant: business row and event commit together or not at all, and an input line that is
+//! refused leaves nothing.
 #![forbid(unsafe_code)]
 
 mod business;

@@ -1,4 +1,5 @@
-//! Prints a job with the session client, and kills the print service on the way. Run it with `cargo xtask demo sessions`.
+//! Prints a job with the session client, and kills the print service on the way.
+//! Run it with `cargo xtask demo sessions`.
 //!
 //! Its argument is the service's executable, which inherits `DATABASE_URL`.
 

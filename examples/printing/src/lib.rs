@@ -1,7 +1,8 @@
 //! A print service with one session per job.
 //!
-//! `add_page` only writes to the database, so it commits together with its outcome. `print` writes a file, which a
-//! rollback cannot undo, so a reconciliation hook looks for that file after a crash.
+//! `add_page` only writes to the database, so it commits together with its outcome. `print` writes
+//! a file, which a rollback cannot undo, so a reconciliation hook looks for that file after a
+//! crash.
 
 use countersign_sessions::{Actor, Command, Effect, Error, Failure, Transaction};
 use serde::{Deserialize, Serialize};

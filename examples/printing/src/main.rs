@@ -1,6 +1,8 @@
-//! Runs the print service on `PRINTING_ADDRESS`, by default 127.0.0.1:8086, and prints into the folder `tray`.
+//! Runs the print service on `PRINTING_ADDRESS`, by default 127.0.0.1:8086, and prints into the
+//! folder `tray`.
 //!
-//! `DATABASE_URL` names a database that `countersign migrate` has set up. Clients authenticate with `PRINTING_TOKEN`.
+//! `DATABASE_URL` names a database that `countersign migrate` has set up.
+//! Clients authenticate with `PRINTING_TOKEN`.
 
 use countersign_sessions::{Authenticator, Error, PATH, Principal, Service};
 use std::path::Path;

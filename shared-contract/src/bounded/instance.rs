@@ -1,7 +1,9 @@
-//! Wraps a JSON payload so that each read by the `jsonschema` validator counts towards a step limit.
+//! Wraps a JSON payload so that each read by the `jsonschema` validator counts towards a step
+//! limit.
 //!
-//! Invariant: a read is charged in proportion to its cost. It returns what the unwrapped value would, except while an
-//! error is built, and after the limit, when objects and arrays appear empty.
+//! Invariant: a read is charged in proportion to its cost. It returns what the unwrapped value
+//! would, except while an error is built, and after the limit, when objects and arrays appear
+//! empty.
 
 use super::{address_of, meter, size, text_size};
 use jsonschema::JsonType;
@@ -107,8 +109,8 @@ impl<'a> Node<'a, Metered> for Instance<'a> {
         cmp::equal(self.read(), expected)
     }
 
-    /// The validator calls this only to build an error. It gets `null`, because a failed union copies the value of
-    /// each error inside it.
+    /// The validator calls this only to build an error. It gets `null`, because a failed union
+    /// copies the value of each error inside it.
     fn to_value(&self) -> Cow<'a, Value> {
         meter::error(self.0);
         Cow::Owned(Value::Null)
@@ -160,7 +162,8 @@ impl<'a> Array<'a, Metered> for Items<&'a [Value]> {
         Items(self.0.iter())
     }
 
-    /// The validator's own hash ignores the nesting of arrays and rounds large integers, so it can take quadratic time.
+    /// The validator's own hash ignores the nesting of arrays and rounds large integers, so it can
+    /// take quadratic time.
     fn is_unique(&self) -> bool {
         if !meter::descend(self.0.iter().map(size).sum()) {
             return true;

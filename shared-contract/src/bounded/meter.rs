@@ -1,9 +1,11 @@
 //! Counts the steps of the validation that runs on this thread, and ends it at a limit.
 //!
-//! The validator cannot be cancelled, so there are two ways to end it. *Truncating* makes every object and array look
-//! empty, and the validator returns the errors that it has. *Abandoning* unwinds the stack, without the panic hook.
+//! The validator cannot be cancelled, so there are two ways to end it. *Truncating* makes every
+//! object and array look empty, and the validator returns the errors that it has. *Abandoning*
+//! unwinds the stack, without the panic hook.
 //!
-//! Invariant: truncation begins only after the first error was built, or when the result is discarded anyway.
+//! Invariant: truncation begins only after the first error was built, or when the result is
+//! discarded anyway.
 
 use super::address_of;
 use serde_json::Value;
@@ -12,7 +14,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 /// Steps between the first error and truncation. This bounds the memory that errors use.
 const STEPS_UNTIL_TRUNCATION: u64 = 250_000;
-/// Steps between truncation and abandonment, in which the branches that are still open report their errors.
+/// Steps between truncation and abandonment, in which the branches that are still open report their
+/// errors.
 const STEPS_AFTER_TRUNCATION: u64 = 1_000_000;
 /// Steps that an error costs, besides its pointer.
 const STEPS_PER_ERROR: u64 = 50;

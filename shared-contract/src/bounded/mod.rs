@@ -1,10 +1,10 @@
 //! JSON Schema validation in bounded time and memory.
 //!
-//! References let a small schema apply itself to a small payload an exponential number of times, and the validator
-//! builds the errors of every branch of a failed `anyOf` before it returns one.
+//! References let a small schema apply itself to a small payload an exponential number of times,
+//! and the validator builds the errors of every branch of a failed `anyOf` before it returns one.
 //!
-//! Invariant: a payload is valid only if the validator finished within the step limit. The limit counts work, not
-//! time, so every process reaches the same result.
+//! Invariant: a payload is valid only if the validator finished within the step limit. The limit
+//! counts work, not time, so every process reaches the same result.
 
 mod instance;
 mod meter;
@@ -54,7 +54,8 @@ impl Validator {
         options.build(&prepare::prepare(schema)?).map(Self)
     }
 
-    /// The payload's errors: none if it is valid, and only the first if there are too many to collect.
+    /// The payload's errors: none if it is valid, and only the first if there are too many to
+    /// collect.
     ///
     /// # Errors
     /// The step limit was exceeded.

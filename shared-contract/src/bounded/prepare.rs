@@ -1,4 +1,5 @@
-//! Prepares a JSON Schema for validation under a step limit, and rejects one that would be too large to compile.
+//! Prepares a JSON Schema for validation under a step limit, and rejects one that would be too
+//! large to compile.
 //!
 //! Invariant: the prepared schema accepts the same payloads.
 
@@ -6,12 +7,14 @@ use jsonschema::ValidationError;
 use serde_json::{Map, Value, json};
 use std::collections::HashMap;
 
-/// The compiler inlines every reference that an `unevaluated*` keyword depends on. This limits the result.
+/// The compiler inlines every reference that an `unevaluated*` keyword depends on.
+/// This limits the result.
 const MAXIMUM_INLINED_SUBSCHEMAS: u64 = 100_000;
 
 pub(super) fn prepare(schema: &Value) -> Result<Value, ValidationError<'static>> {
     check_inlining(schema)?;
-    // Only reads are counted, so every definition must read its value. Any value has one of these types.
+    // Only reads are counted, so every definition must read its value.
+    // Any value has one of these types.
     let any = json!(["null", "boolean", "number", "string", "array", "object"]);
     let mut schema = schema.clone();
     let definitions = schema.get_mut("$defs").and_then(Value::as_object_mut);

@@ -40,7 +40,8 @@ impl Authority {
         Self { issuer: Issuer::new(parameters(name), key), pem: certificate.pem() }
     }
 
-    /// The CA of a shared fixture, created on the first call. Its certificate is the fixture's file `ca.pem`.
+    /// The CA of a shared fixture, created on the first call.
+    /// Its certificate is the fixture's file `ca.pem`.
     pub fn shared(fixture: &Shared) -> Self {
         const NAME: &str = "shared CA";
         if !fixture.path("ca.pem").exists() {
@@ -52,7 +53,8 @@ impl Authority {
         Self { issuer: Issuer::new(parameters(NAME), key), pem: fixture.read("ca.pem") }
     }
 
-    /// A broker's key and certificate in one PEM file, valid for `localhost` but not for an IP address.
+    /// A broker's key and certificate in one PEM file, valid for `localhost` but not for an IP
+    /// address.
     pub fn broker(&self) -> String {
         let (certificate, key) = self.issue("broker", ExtendedKeyUsagePurpose::ServerAuth);
         format!("{key}{certificate}{}", self.pem)

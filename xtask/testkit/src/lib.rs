@@ -1,7 +1,7 @@
 //! Servers, databases, fixtures and waits for the workspace's tests and benchmarks.
 //!
-//! Invariant: a missing service fails the test, and no server outlives the test run. Fixtures work both with one
-//! process per test (nextest) and with one process per test binary (`cargo test`).
+//! Invariant: a missing service fails the test, and no server outlives the test run. Fixtures work
+//! both with one process per test (nextest) and with one process per test binary (`cargo test`).
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a fixture fails by panicking")]
 #![expect(missing_docs, reason = "no API is offered outside the workspace")]
@@ -60,7 +60,8 @@ pub fn binary() -> PathBuf {
     binary
 }
 
-/// Fails unless the binary reads the `COUNTERSIGN_TEST_*` variables. Without them, a test would wait until its deadline.
+/// Fails unless the binary reads the `COUNTERSIGN_TEST_*` variables.
+/// Without them, a test would wait until its deadline.
 pub fn require_qualification() {
     static ENABLED: LazyLock<bool> = LazyLock::new(|| {
         let cards = Command::new(binary()).args(["cards", "--json"]).output();
@@ -95,7 +96,8 @@ pub fn unique_name(prefix: &str) -> String {
     format!("{prefix}_{process}_{seconds:x}_{number}")
 }
 
-/// Writes a file atomically. `fs::write` truncates first, so a process that is starting or reloading can read it empty.
+/// Writes a file atomically. `fs::write` truncates first, so a process that is starting or
+/// reloading can read it empty.
 pub fn replace_file(path: impl AsRef<Path>, contents: impl AsRef<[u8]>) {
     let draft = path.as_ref().with_file_name(unique_name(".draft"));
     std::fs::write(&draft, contents).unwrap();

@@ -1,4 +1,5 @@
-//! Ways for a faulty handler to misuse its transaction. Every caller of handlers is tested with all of them.
+//! Ways for a faulty handler to misuse its transaction.
+//! Every caller of handlers is tested with all of them.
 
 use sqlx::{Acquire as _, AssertSqlSafe, Database, Executor, Pool, Transaction};
 use std::pin::pin;

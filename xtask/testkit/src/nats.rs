@@ -11,7 +11,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The oldest supported server and the newest tested one, each with the SHA-256 of its Linux wheels for x86-64 and ARM64.
+/// The oldest supported server and the newest tested one, each with the SHA-256 of its Linux wheels
+/// for x86-64 and ARM64.
 pub const VERSIONS: [(&str, &str); 2] = [
     (
         "2.11.0",
@@ -25,7 +26,8 @@ pub const VERSIONS: [(&str, &str); 2] = [
     ),
 ];
 
-/// The newest version, or all of them if `COUNTERSIGN_TEST_NATS_VERSIONS` is `all`, as in the release tier.
+/// The newest version, or all of them if `COUNTERSIGN_TEST_NATS_VERSIONS` is `all`, as in the
+/// release tier.
 pub fn versions() -> impl Iterator<Item = (&'static str, &'static str)> {
     let all = std::env::var("COUNTERSIGN_TEST_NATS_VERSIONS").is_ok_and(|value| value == "all");
     VERSIONS.into_iter().skip(usize::from(!all))
@@ -153,7 +155,8 @@ impl Nats {
         self.restart_after(r#"rm -r "$0" && mv "$0.backup" "$0""#);
     }
 
-    /// Kills all nodes, runs a shell script with each one's data folder as `$0`, and starts them again.
+    /// Kills all nodes, runs a shell script with each one's data folder as `$0`, and starts them
+    /// again.
     fn restart_after(&mut self, script: &str) {
         self.nodes.iter_mut().for_each(Node::kill);
         for (number, node) in self.nodes.iter_mut().enumerate() {
@@ -167,8 +170,8 @@ impl Nats {
 
     /// Repeats a JetStream API request until there is a response, so it may take effect twice.
     pub fn answer(&self, subject: &str, body: &Value) -> Value {
-        // After deleting its last stream, a server removes the streams' folder in the background. That can fail the
-        // creation of the next stream with this code.
+        // After deleting its last stream, a server removes the streams' folder in the background.
+        // That can fail the creation of the next stream with this code.
         const STORE_NOT_CREATED: u32 = 10049;
         until("JetStream responds", || {
             let response = self.try_api_request(subject, body)?;
@@ -202,7 +205,8 @@ impl Nats {
 }
 
 impl Message {
-    /// Reads the next message of a connection. A protocol error counts as a message with only a status.
+    /// Reads the next message of a connection.
+    /// A protocol error counts as a message with only a status.
     pub fn read(connection: &mut BufReader<TcpStream>) -> Option<Self> {
         loop {
             let mut line = String::new();

@@ -1,6 +1,7 @@
 //! Copies of the example bundle with edits.
 //!
-//! Invariant: an edit that changes nothing fails the test, so that a typo cannot make a fixture pass.
+//! Invariant: an edit that changes nothing fails the test, so that a typo cannot make a fixture
+//! pass.
 
 use domain_core::hashing::Sha256Digest;
 use outbound_contract_asyncapi::{Bundle, Finding, Options, Proof, Refused};
@@ -45,7 +46,8 @@ impl Plant {
         &self.folder
     }
 
-    /// A file of the bundle. `P`, `W`, `C` and `S` abbreviate the planner, worker, crew and streams files.
+    /// A file of the bundle. `P`, `W`, `C` and `S` abbreviate the planner, worker, crew and streams
+    /// files.
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder().join(match name {
             "P" => "planner/asyncapi/asyncapi.yaml",
@@ -56,7 +58,8 @@ impl Plant {
         })
     }
 
-    /// `[file, text]` writes a file, `[file, "->", target]` creates a symlink, and `[file, old, new]` replaces text once.
+    /// `[file, text]` writes a file, `[file, "->", target]` creates a symlink, and
+    /// `[file, old, new]` replaces text once.
     pub fn edit(&self, edit: &[&str]) {
         let path = self.path(edit[0]);
         let word = |text: &str| match text {

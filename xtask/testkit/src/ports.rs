@@ -1,7 +1,7 @@
 //! Loopback ports for servers that tests start.
 //!
-//! Invariant: a port lies below the kernel's ephemeral range and stays reserved until the process ends, so neither a
-//! client nor another test takes it while its server is starting or down.
+//! Invariant: a port lies below the kernel's ephemeral range and stays reserved until the process
+//! ends, so neither a client nor another test takes it while its server is starting or down.
 
 use std::hash::BuildHasher as _;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -12,7 +12,8 @@ pub fn reserve<const N: usize>() -> [u16; N] {
     reserve_in(&(20_000..30_000))
 }
 
-/// Like [`reserve`], for a shared server. It outlives the reservation, so it has a range of its own.
+/// Like [`reserve`], for a shared server.
+/// It outlives the reservation, so it has a range of its own.
 pub fn reserve_shared<const N: usize>() -> [u16; N] {
     reserve_in(&(30_000..32_700))
 }

@@ -1,6 +1,7 @@
 //! Databases on the shared PostgreSQL server.
 //!
-//! Invariant: a template is visible only once it is complete, and is built once for each content of the migrations.
+//! Invariant: a template is visible only once it is complete, and is built once for each content of
+//! the migrations.
 
 use outbound_persistence_postgres::{PostgresStore, migration_script};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
@@ -26,7 +27,8 @@ pub async fn execute(url: &str, sql: &str) {
     connection.close().await.unwrap();
 }
 
-/// Runs a statement and returns the shared buffers that it touched. Unlike its time, they do not depend on the load.
+/// Runs a statement and returns the shared buffers that it touched.
+/// Unlike its time, they do not depend on the load.
 pub async fn buffers(connection: &mut PgConnection, sql: &str) -> i64 {
     let explain = format!("EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) {sql}");
     let row = connection.fetch_one(AssertSqlSafe(explain)).await;
@@ -38,7 +40,8 @@ pub async fn buffers(connection: &mut PgConnection, sql: &str) -> i64 {
 
 /// Creates a database as a copy of another.
 pub async fn create(server: &str, name: &str, template: &str) {
-    // The default strategy logs every page, and each running Debezium connector would have to decode them.
+    // The default strategy logs every page, and each running Debezium connector would have to
+    // decode them.
     let create = format!("CREATE DATABASE {name} TEMPLATE {template} STRATEGY FILE_COPY");
     execute(server, &create).await;
 }
@@ -65,8 +68,8 @@ pub async fn create_migrated(name: &str) {
 
 /// Creates a database on the shared server as a copy of a template.
 ///
-/// `fill` is given the URL of an empty database if there is no template for `key` yet. It must close its connections.
-/// A copy gets a store id of its own, as a newly migrated database would.
+/// `fill` is given the URL of an empty database if there is no template for `key` yet. It must
+/// close its connections. A copy gets a store id of its own, as a newly migrated database would.
 pub async fn create_from_template(name: &str, key: impl Hash, fill: impl AsyncFnOnce(&str)) {
     let (server, template) = (server(), template_name(key));
     let mut connection = PgConnection::connect(&server).await.unwrap();

@@ -1,7 +1,7 @@
 //! A server that a test may stop, kill and start again.
 //!
-//! Invariant: the server exits when its [`Server`] is dropped or the test process ends. Stopping, killing and suspending
-//! wait until the process has reached that state.
+//! Invariant: the server exits when its [`Server`] is dropped or the test process ends. Stopping,
+//! killing and suspending wait until the process has reached that state.
 
 use crate::wait::{pass, within};
 use std::fs::File;
@@ -198,7 +198,8 @@ pub fn resume(pid: u32) {
     signal(pid, "-CONT");
 }
 
-/// Whether a process is suspended. The kernel resumes it, with SIGHUP and SIGCONT, if its process group is orphaned.
+/// Whether a process is suspended.
+/// The kernel resumes it, with SIGHUP and SIGCONT, if its process group is orphaned.
 pub fn is_stopped(pid: u32) -> bool {
     state(pid).unwrap() == 'T'
 }
@@ -208,7 +209,8 @@ pub(crate) fn state(pid: u32) -> Option<char> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The process name precedes the state, in parentheses, and may contain any character.
     let (_, rest) = stat.rsplit_once(") ")?;
-    // The main thread of a killed process is a zombie while the other threads still hold its files and ports.
+    // The main thread of a killed process is a zombie while the other threads still hold its files
+    // and ports.
     let threads = rest.split(' ').nth(17)?;
     match rest.chars().next()? {
         'Z' if threads != "1" => Some('R'),

@@ -1,9 +1,10 @@
 //! Servers that the test processes of one run share.
 //!
-//! The first test that needs a fixture starts it. Its servers read their standard input from a FIFO that
-//! `xtask/services/keep.sh` holds open, and stop when that closes.
+//! The first test that needs a fixture starts it. Its servers read their standard input from a FIFO
+//! that `xtask/services/keep.sh` holds open, and stop when that closes.
 //!
-//! Invariant: the servers run while a [`Shared`] exists. They stop once unused for a while, or when the run ends.
+//! Invariant: the servers run while a [`Shared`] exists.
+//! They stop once unused for a while, or when the run ends.
 
 use crate::server::{script, signal};
 use crate::wait::until;
@@ -20,13 +21,15 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Joins the run's fixture of this name. If it is not running, `start` fills a new folder and starts its servers.
+    /// Joins the run's fixture of this name.
+    /// If it is not running, `start` fills a new folder and starts its servers.
     pub fn open(name: &str, start: impl FnOnce(&Self)) -> Self {
         let run = match std::env::var_os("NEXTEST") {
             Some(_) => parent_id(),
             None => std::process::id(),
         };
-        // PostgreSQL runs as another user, who must be able to reach its folder. xtask removes these by process id.
+        // PostgreSQL runs as another user, who must be able to reach its folder. xtask removes
+        // these by process id.
         let home = PathBuf::from(format!("/var/tmp/countersign-{run}-shared"));
         let current = home.join(name);
         let _starting = crate::lock(&current);
@@ -119,7 +122,8 @@ impl Shared {
     }
 }
 
-/// Starts a process outside the test's process group, so that it survives the test and a timeout of the test.
+/// Starts a process outside the test's process group, so that it survives the test and a timeout of
+/// the test.
 fn detach(command: &mut Command, log: &Path) -> u32 {
     let log = File::options().create(true).append(true).open(log).unwrap();
     command.stdout(log.try_clone().unwrap()).stderr(log);

@@ -1,6 +1,7 @@
 //! A copy of a test's database on the shared server, to which the database can be rolled back.
 //!
-//! Both steps end that database's sessions and no others, as a failover would, so they work under running clients.
+//! Both steps end that database's sessions and no others, as a failover would, so they work under
+//! running clients.
 
 use crate::postgres::{execute, server};
 

@@ -1,9 +1,11 @@
-//! The addresses of the test servers, as `cargo xtask services up` writes them to `target/services/env`.
+//! The addresses of the test servers, as `cargo xtask services up` writes them to
+//! `target/services/env`.
 
 use std::fs::File;
 use std::path::Path;
 
-/// The variables of the servers that are up. A file that their process has left behind does not count.
+/// The variables of the servers that are up.
+/// A file that their process has left behind does not count.
 pub fn of_running_services(workspace: &Path) -> Option<Vec<(String, String)>> {
     let folder = workspace.join("target/services");
     // The file is read first, because touching the lock would disturb a process that is starting.

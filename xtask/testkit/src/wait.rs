@@ -1,6 +1,7 @@
 //! Waiting for a condition with a deadline.
 //!
-//! Invariant: a deadline is generous enough for a busy machine. It ends a broken test and never measures speed.
+//! Invariant: a deadline is generous enough for a busy machine.
+//! It ends a broken test and never measures speed.
 #![expect(clippy::disallowed_methods, reason = "the one place that sleeps")]
 
 use std::io::{Read as _, Seek as _};
@@ -77,8 +78,8 @@ pub async fn pass(time: Duration) {
     tokio::time::sleep(time).await;
 }
 
-/// Many probes start a process or open a connection. Slow probes and long waits therefore poll less often, which leaves
-/// the CPU to the work that the test is waiting for.
+/// Many probes start a process or open a connection. Slow probes and long waits therefore poll less
+/// often, which leaves the CPU to the work that the test is waiting for.
 fn pause(start: Instant, probed: Instant) -> Duration {
     let pause = (start.elapsed() / 10).max(probed.elapsed() * 2);
     pause.clamp(Duration::from_millis(20), Duration::from_millis(750))

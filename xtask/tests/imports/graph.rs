@@ -1,7 +1,7 @@
 //! Which file of a crate imports which, read from its production code.
 //!
-//! A file imports the file that defines an item it names. Re-exports are followed, and neither they nor `mod`
-//! declarations count as imports. Paths inside macro calls are not seen.
+//! A file imports the file that defines an item it names. Re-exports are followed, and neither they
+//! nor `mod` declarations count as imports. Paths inside macro calls are not seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 

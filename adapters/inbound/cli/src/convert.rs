@@ -1,4 +1,5 @@
-//! `countersign config convert`: writes the files that replace a profile of *layout 1*, the first prototype's format.
+//! `countersign config convert`: writes the files that replace a profile of *layout 1*, the first
+//! prototype's format.
 
 use crate::print_line;
 use anyhow::{Context as _, ensure};

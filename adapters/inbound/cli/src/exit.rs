@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-/// Every exit code, as listed in `docs/reference/exit-codes.md`. A code is never reused for another meaning.
+/// Every exit code, as listed in `docs/reference/exit-codes.md`.
+/// A code is never reused for another meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {

@@ -1,6 +1,7 @@
 //! The commands of the `countersign` binary: their arguments, logic and output.
 //!
-//! Data goes to standard output and messages to standard error. The composition root supplies every connection.
+//! Data goes to standard output and messages to standard error.
+//! The composition root supplies every connection.
 #![forbid(unsafe_code)]
 
 mod command;

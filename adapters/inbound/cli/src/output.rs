@@ -1,6 +1,7 @@
 //! Standard output and standard error. A closed pipe, as in `| head`, never interrupts a command.
 //!
-//! Invariant: text from events and users cannot control a terminal. Output to a pipe or file is never altered.
+//! Invariant: text from events and users cannot control a terminal.
+//! Output to a pipe or file is never altered.
 
 use std::fmt::{Display, Write as _};
 use std::io::{self, IsTerminal as _, Write as _};
@@ -9,7 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 static CLOSED: AtomicBool = AtomicBool::new(false);
 static DIVERTED: AtomicBool = AtomicBool::new(false);
 
-/// Runs a step that reports in prose. With `json`, its lines go to standard error, so that standard output stays JSON.
+/// Runs a step that reports in prose.
+/// With `json`, its lines go to standard error, so that standard output stays JSON.
 #[doc(hidden)]
 pub async fn divert_prose<T>(json: bool, step: impl Future<Output = T>) -> T {
     DIVERTED.store(json, Ordering::Relaxed);
@@ -59,8 +61,8 @@ pub fn print_stderr(text: impl Display) {
     };
 }
 
-/// Replaces control characters and bidirectional overrides with JSON's `\uXXXX`, which keeps a JSON string's value.
-/// Tabs and line ends stay.
+/// Replaces control characters and bidirectional overrides with JSON's `\uXXXX`, which keeps a JSON
+/// string's value. Tabs and line ends stay.
 fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.replace("\r\n", "\n").chars() {

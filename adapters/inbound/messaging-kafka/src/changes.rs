@@ -1,5 +1,6 @@
-//! Skips a periodic database poll while nothing has changed. The store's *heartbeat* is an opaque value that changes
-//! whenever the consumer's checkpoints, stored records, group, topics or replays do.
+//! Skips a periodic database poll while nothing has changed. The store's *heartbeat* is an opaque
+//! value that changes whenever the consumer's checkpoints, stored records, group, topics or replays
+//! do.
 
 use crate::checkpoints::store_of;
 use application_core::inbox::ports::Inbox;

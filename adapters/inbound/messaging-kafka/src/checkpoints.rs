@@ -1,8 +1,10 @@
-//! Saves a consumer's offsets in the database, as *checkpoints*, before they are committed to Kafka. After a database
-//! restore, the consumer can then resume from the restored offsets instead of Kafka's later ones.
+//! Saves a consumer's offsets in the database, as *checkpoints*, before they are committed to
+//! Kafka. After a database restore, the consumer can then resume from the restored offsets instead
+//! of Kafka's later ones.
 //!
-//! Invariant: only saved offsets are committed. After a conflict (the database was restarted or restored, or the
-//! subscription was reset) nothing more is saved, and the consumer rejoins its group at the database's offsets.
+//! Invariant: only saved offsets are committed. After a conflict (the database was restarted or
+//! restored, or the subscription was reset) nothing more is saved, and the consumer rejoins its
+//! group at the database's offsets.
 
 use crate::sync::lock;
 use application_core::inbox::ports::{
@@ -16,8 +18,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// The prefixes of a *stamp*, the metadata of a Kafka commit. A `+` marks an offset that was saved as a checkpoint
-/// first. Older releases still parse such a stamp, because they read the `+` as the sign of the number that follows.
+/// The prefixes of a *stamp*, the metadata of a Kafka commit. A `+` marks an offset that was saved
+/// as a checkpoint first. Older releases still parse such a stamp, because they read the `+` as the
+/// sign of the number that follows.
 const STAMP: &str = "countersign:";
 const CHECKPOINTED_STAMP: &str = "countersign:+";
 
@@ -27,7 +30,8 @@ pub(crate) struct Checkpoints {
     /// The saved offset of each owned partition, and whether Kafka has it.
     pub(crate) saved: Mutex<Ownership>,
     grants: Mutex<BTreeMap<i32, Grant>>,
-    /// Identifies the database as of the first assignment. The lock also keeps a save from overlapping an assignment.
+    /// Identifies the database as of the first assignment.
+    /// The lock also keeps a save from overlapping an assignment.
     epoch: tokio::sync::Mutex<Option<DatabaseEpoch>>,
     conflict: AtomicBool,
 }
@@ -58,7 +62,8 @@ impl Checkpoints {
         self.conflict.load(Ordering::Acquire)
     }
 
-    /// Returns the first offset of each partition. Those offsets are committed too, which replaces a rewound commit.
+    /// Returns the first offset of each partition.
+    /// Those offsets are committed too, which replaces a rewound commit.
     pub(crate) async fn resume(
         &self,
         partitions: &[AssignedPartition],
@@ -89,7 +94,8 @@ impl Checkpoints {
         updates.iter().any(|(_, update)| update.finished > update.previous)
     }
 
-    /// Saves the finished offsets and the count of filtered records. Without any, it still verifies the checkpoints.
+    /// Saves the finished offsets and the count of filtered records.
+    /// Without any, it still verifies the checkpoints.
     pub(crate) async fn save(
         &self,
         finished: &Mutex<Ownership>,

@@ -1,6 +1,7 @@
 //! Deletes inbox rows that are no longer needed for deduplication.
 //!
-//! Invariant: a row is kept until its record has left the topics and no relay may send the event again.
+//! Invariant: a row is kept until its record has left the topics and no relay may send the event
+//! again.
 
 use crate::checkpoints::store_of;
 use crate::log::report;
@@ -22,7 +23,8 @@ const RETRY: Duration = Duration::from_secs(5);
 const BATCH_ROWS: u32 = 10_000;
 
 impl Member {
-    /// Runs the cleanup periodically until the future is dropped. A replay leaves it to the live consumer.
+    /// Runs the cleanup periodically until the future is dropped.
+    /// A replay leaves it to the live consumer.
     pub(crate) async fn clean_up(&self, client: Weak<Client>) -> Infallible {
         let mut turn = interval(INTERVAL);
         let mut retry = RETRY;
@@ -59,7 +61,8 @@ impl Member {
         }
     }
 
-    /// Shows a problem in the deployment's status, or clears it. The next round repeats a note that was lost.
+    /// Shows a problem in the deployment's status, or clears it.
+    /// The next round repeats a note that was lost.
     pub(crate) async fn note_incident(&self, code: &str, detail: Option<&str>) {
         if let Some(store) = store_of(&*self.inbox) {
             let _ = store.note_incident(code, detail).await;

@@ -1,6 +1,7 @@
 //! A subscription's configuration, and the librdkafka settings derived from it.
 //!
-//! Invariant: the timing of offset commits and the handling of out-of-range offsets are not configurable.
+//! Invariant: the timing of offset commits and the handling of out-of-range offsets are not
+//! configurable.
 
 use domain_core::identity::ConsumerId;
 use domain_core::inbox::Tries;
@@ -16,8 +17,8 @@ pub struct Configuration {
     pub topic: String,
     /// The consumer group. Defaults to the consumer's name.
     pub group: Option<String>,
-    /// The topic for records that cannot be applied, if their order does not matter. Without it, such a record is held
-    /// and blocks later records with its key.
+    /// The topic for records that cannot be applied, if their order does not matter. Without it,
+    /// such a record is held and blocks later records with its key.
     pub dead_letter_topic: Option<String>,
     /// The maximum number of a partition's records that one transaction applies.
     pub window_records: usize,
@@ -25,7 +26,8 @@ pub struct Configuration {
     pub record_bytes: u32,
     /// The retry policy for a failing handler.
     pub tries: Tries,
-    /// Uses eager rebalancing, for a group with members that do not support the cooperative protocol.
+    /// Uses eager rebalancing, for a group with members that do not support the cooperative
+    /// protocol.
     pub eager: bool,
 }
 
@@ -82,19 +84,23 @@ impl Configuration {
             .set("partition.assignment.strategy", strategy)
             .set("enable.auto.commit", "false")
             .set("enable.auto.offset.store", "false")
-            // An out-of-range offset may mean lost records, so an operator must decide where to resume.
+            // An out-of-range offset may mean lost records, so an operator must decide where to
+            // resume.
             .set("auto.offset.reset", "error")
             .set("isolation.level", "read_committed")
             .set("check.crcs", "true")
-            // Frequent refreshes find added partitions. The maximum age is set because it defaults to three intervals.
+            // Frequent refreshes find added partitions.
+            // The maximum age is set because it defaults to three intervals.
             .set("topic.metadata.refresh.interval.ms", "3000")
             .set("metadata.max.age.ms", "900000")
-            // A crashed member's partitions are reassigned after this time, unless `Options::session_timeout` overrides it.
+            // A crashed member's partitions are reassigned after this time, unless
+            // `Options::session_timeout` overrides it.
             .set("session.timeout.ms", "10000")
             .set("heartbeat.interval.ms", "2000")
             // The polling thread runs no handlers, so exceeding this means that it has hung.
             .set("max.poll.interval.ms", "120000")
-            // Prefetch limits per queue. A group member lowers them, because it has one queue for each partition.
+            // Prefetch limits per queue.
+            // A group member lowers them, because it has one queue for each partition.
             .set("queued.min.messages", "5000")
             .set("queued.max.messages.kbytes", "8192")
             .set("fetch.queue.backoff.ms", "20")

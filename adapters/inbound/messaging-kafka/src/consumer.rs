@@ -58,8 +58,9 @@ impl KafkaConsumer {
         Ok(Self { member })
     }
 
-    /// Delivers keys in parallel, one event at a time, with durable retries and a circuit breaker, instead of applying
-    /// each partition in batches. `retries` must share its storage with the inbox. Replays stay sequential.
+    /// Delivers keys in parallel, one event at a time, with durable retries and a circuit breaker,
+    /// instead of applying each partition in batches. `retries` must share its storage with the
+    /// inbox. Replays stay sequential.
     #[doc(hidden)]
     #[must_use]
     pub fn by_key(mut self, policy: Policy, retries: Arc<dyn RetryStore>) -> Self {
@@ -68,8 +69,8 @@ impl KafkaConsumer {
         self
     }
 
-    /// Sets how long a stopping partition may take to finish its work in flight. It must be well below the client's
-    /// `max.poll.interval.ms`, which is two minutes.
+    /// Sets how long a stopping partition may take to finish its work in flight. It must be well
+    /// below the client's `max.poll.interval.ms`, which is two minutes.
     #[doc(hidden)]
     #[must_use]
     pub fn with_drain_timeout(mut self, timeout: Duration) -> Self {
@@ -91,18 +92,20 @@ impl KafkaConsumer {
         self
     }
 
-    /// Sets the compression of dead letters, the session timeout, the memory budget, and the `retention.ms` to assume for
-    /// topics that report none.
+    /// Sets the compression of dead letters, the session timeout, the memory budget, and the
+    /// `retention.ms` to assume for topics that report none.
     #[must_use]
     pub fn with_options(mut self, options: Options) -> Self {
         self.member.options = options;
         self
     }
 
-    /// Declares that the events were published to `topic` before. The consumer reads that topic to its end first, and
-    /// takes its stored records along. Call it once per previous topic, oldest first.
+    /// Declares that the events were published to `topic` before. The consumer reads that topic to
+    /// its end first, and takes its stored records along. Call it once per previous topic, oldest
+    /// first.
     ///
-    /// It is not needed if the inbox is in the producer's database and no other destination uses either topic.
+    /// It is not needed if the inbox is in the producer's database and no other destination uses
+    /// either topic.
     #[must_use]
     pub fn moved_from(mut self, topic: &str) -> Self {
         self.member.moved_from.push(topic.to_owned());
@@ -121,8 +124,9 @@ impl KafkaConsumer {
         Arc::clone(&self.member.status)
     }
 
-    /// Consumes and serves replays until `stop` completes. It then finishes the batches in flight, commits their offsets
-    /// and leaves the group. Dropping the future does the same in the background.
+    /// Consumes and serves replays until `stop` completes. It then finishes the batches in flight,
+    /// commits their offsets and leaves the group. Dropping the future does the same in the
+    /// background.
     ///
     /// # Errors
     /// [`ConsumerError`]; the group continues without this member.

@@ -1,7 +1,8 @@
-//! Sends records that cannot be applied to the dead-letter topic, with headers that give their source and failure.
+//! Sends records that cannot be applied to the dead-letter topic, with headers that give their
+//! source and failure.
 //!
-//! Invariant: this producer sends to that topic and nowhere else. A record counts as sent once the broker has
-//! acknowledged it. A resent record keeps its dead-letter id.
+//! Invariant: this producer sends to that topic and nowhere else. A record counts as sent once the
+//! broker has acknowledged it. A resent record keeps its dead-letter id.
 
 mod producer;
 
@@ -94,7 +95,8 @@ impl DeadLetters for DeadLetterTopic {
                 "the brokers did not report a cluster id, which is needed to identify dead letters",
             )
         })?;
-        // Offsets can repeat after a reset, so the id then includes the reset. Other ids stay as in earlier releases.
+        // Offsets can repeat after a reset, so the id then includes the reset.
+        // Other ids stay as in earlier releases.
         let id = match self.session.incarnation(record.partition) {
             Some(incarnation) => {
                 identity(&format!("{cluster}/{incarnation}"), &self.consumer, record)
@@ -121,7 +123,8 @@ impl DeadLetters for DeadLetterTopic {
             (header::DEAD_LETTER_FIRST_FAILURE, Some(&first)),
             (header::DEAD_LETTER_LAST_FAILURE, Some(&last)),
         ];
-        // A record in another wire format keeps its value and all its headers, so it reads the same when replayed.
+        // A record in another wire format keeps its value and all its headers, so it reads the same
+        // when replayed.
         let kept = original
             .iter()
             .flat_map(|original| &original.headers)

@@ -10,7 +10,8 @@ pub enum ConsumerError {
     /// The configuration is invalid.
     #[error(transparent)]
     Configuration(#[from] ConfigurationError),
-    /// The database rejected a request and must be repaired. No offset was committed past the affected record.
+    /// The database rejected a request and must be repaired.
+    /// No offset was committed past the affected record.
     #[error(
         "the consumer stopped: its database rejected a request and must be repaired before a restart"
     )]

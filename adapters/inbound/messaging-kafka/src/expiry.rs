@@ -14,7 +14,8 @@ use std::time::UNIX_EPOCH;
 type Offsets = BTreeMap<i32, i64>;
 
 impl Member {
-    /// Checks every partition, so that all members come to the same result. A failed check leaves the last result in place.
+    /// Checks every partition, so that all members come to the same result.
+    /// A failed check leaves the last result in place.
     pub(crate) async fn check_expiry(&self, client: Arc<Client>, session: &Session) {
         let partitions = lock(&session.state).partitions.clone().into_iter();
         let positions: Offsets = partitions
@@ -35,8 +36,8 @@ impl Member {
         }
     }
 
-    /// The partitions whose next record is older than half of `retention.ms`, or in the older half of a log that
-    /// `retention.bytes` may be shortening. `None` if the brokers did not answer.
+    /// The partitions whose next record is older than half of `retention.ms`, or in the older half
+    /// of a log that `retention.bytes` may be shortening. `None` if the brokers did not answer.
     fn expiring(&self, client: &Client, positions: &Offsets) -> Option<Vec<i32>> {
         let topic = &self.configuration.topic;
         let timeout = self.configuration.connection.timeout;

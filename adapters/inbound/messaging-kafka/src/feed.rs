@@ -1,11 +1,13 @@
-//! Hands one partition's prefetched records to its worker, once the topic is verified and there is memory for them.
+//! Hands one partition's prefetched records to its worker, once the topic is verified and there is
+//! memory for them.
 //!
-//! librdkafka silently follows a recreated topic at its old offset. So each record waits for a check of the topic id
-//! that started after the fetch; its *ticket* is that check's number. If this member may filter the record out, the
-//! check also reads the contracts of its *peers*, the group's other members, which can differ during a rolling deploy.
+//! librdkafka silently follows a recreated topic at its old offset. So each record waits for a
+//! check of the topic id that started after the fetch; its *ticket* is that check's number. If this
+//! member may filter the record out, the check also reads the contracts of its *peers*, the group's
+//! other members, which can differ during a rolling deploy.
 //!
-//! Invariant: the feed stops if the log was truncated, and at a record that only a peer accepts. A record counts
-//! against the memory budget until the worker has dropped it.
+//! Invariant: the feed stops if the log was truncated, and at a record that only a peer accepts. A
+//! record counts against the memory budget until the worker has dropped it.
 
 use crate::memory::{Account, Buffer};
 use crate::shared::{Shared, Wait};
@@ -29,7 +31,8 @@ pub(crate) struct Feed {
     ready: Arc<Notify>,
     fetched: Account,
     stored: Account,
-    /// The size of the last *stored* record (one kept in the inbox for a retry), as an estimate for the next ones.
+    /// The size of the last *stored* record (one kept in the inbox for a retry), as an estimate for
+    /// the next ones.
     stored_size: usize,
 }
 
@@ -57,7 +60,8 @@ impl Feed {
         self.take_within(most, Account::request)
     }
 
-    /// Like [`Self::take`], but may use all free memory. A failing batch calls it to test whether other keys fail too.
+    /// Like [`Self::take`], but may use all free memory.
+    /// A failing batch calls it to test whether other keys fail too.
     pub(crate) fn look_ahead(&mut self, most: usize) -> Vec<Record> {
         self.take_within(most, Account::free)
     }
@@ -78,7 +82,8 @@ impl Feed {
         let mut bytes = 0;
         let mut granted = None;
         while records.len() < most && !shared.session.is_ended() {
-            // The prefetcher must not wait while a record is decoded, so the record leaves the buffer meanwhile.
+            // The prefetcher must not wait while a record is decoded, so the record leaves the
+            // buffer meanwhile.
             let Some(mut next) = lock(&self.buffer).lend(|next| {
                 shared.session.is_verified(next.ticket)
                     && bytes
@@ -160,7 +165,8 @@ impl Feed {
         self.stored.set(stored);
     }
 
-    /// Whether further records wait in the buffer or in Kafka, and the worker has used at least half of its memory.
+    /// Whether further records wait in the buffer or in Kafka, and the worker has used at least
+    /// half of its memory.
     pub(crate) fn is_crowded(&self) -> bool {
         let buffer = lock(&self.buffer);
         (buffer.is_paused() || !buffer.is_empty())
@@ -173,7 +179,8 @@ impl Feed {
         records.max(usize::from(self.stored.is_empty()))
     }
 
-    /// Prepares a stored record and counts its memory. Returns `false` if it must stay in the inbox for now.
+    /// Prepares a stored record and counts its memory.
+    /// Returns `false` if it must stay in the inbox for now.
     pub(crate) fn admit_stored(&mut self, record: &mut Record) -> bool {
         let is_admitted = self.stored.request(self.shared.share.stored()) > 0
             && self.shared.admit(record).is_ok();

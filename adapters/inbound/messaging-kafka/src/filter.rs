@@ -1,6 +1,7 @@
-//! Records this group member's *filter*, the contracts that it accepts, in the database. A filtered record leaves no
-//! inbox row, so reconciliation needs the filter to tell it from a lost one. During a rolling deploy, each member also
-//! reads the filters of the others, its *peers*, so that it does not skip records that only they accept.
+//! Records this group member's *filter*, the contracts that it accepts, in the database. A filtered
+//! record leaves no inbox row, so reconciliation needs the filter to tell it from a lost one.
+//! During a rolling deploy, each member also reads the filters of the others, its *peers*, so that
+//! it does not skip records that only they accept.
 //!
 //! Invariant: a member records its filter before it joins its group, and again while it runs.
 
@@ -13,8 +14,8 @@ use application_core::inbox::ports::{TopicState, TopicStore};
 use application_core::store::StoreError;
 use std::time::Duration;
 
-/// The store closes a filter that no member has recorded for a minute. A renewal waits for the next report, and one after
-/// more than 30 seconds counts as a restart.
+/// The store closes a filter that no member has recorded for a minute. A renewal waits for the next
+/// report, and one after more than 30 seconds counts as a restart.
 pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
 
 impl Member {
@@ -52,7 +53,8 @@ impl Member {
         state: &TopicState,
     ) -> Result<(), AttachError> {
         let (_, partitions) = inspector.identify().await.map_err(AttachError::Transient)?;
-        // Prefer the checkpoint (the offset saved in the database), then Kafka's commit, then the start of the log.
+        // Prefer the checkpoint (the offset saved in the database), then Kafka's commit, then the
+        // start of the log.
         let checkpoint = |partition| state.partitions.get(&partition)?.checkpoint;
         let others = (0..partitions).filter(|partition| checkpoint(*partition).is_none());
         let offsets = inspector.offsets(others.collect()).await.map_err(AttachError::Transient)?;

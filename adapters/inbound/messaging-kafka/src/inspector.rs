@@ -1,7 +1,9 @@
-//! Reads a topic's identity (its cluster id and topic id) and a group's offsets without joining the group.
+//! Reads a topic's identity (its cluster id and topic id) and a group's offsets without joining the
+//! group.
 //!
-//! Invariant: its clients fetch no records, and each request has a thread of its own. A request therefore waits neither
-//! behind a consumer's long poll, nor for another subscription, nor on the async runtime.
+//! Invariant: its clients fetch no records, and each request has a thread of its own. A request
+//! therefore waits neither behind a consumer's long poll, nor for another subscription, nor on the
+//! async runtime.
 
 mod client;
 
@@ -20,7 +22,8 @@ use std::time::{Duration, Instant};
 
 pub use application_core::jobs::ports::PartitionOffsets;
 
-/// The timeout after a success, so that one unresponsive broker delays little. A retry gets the full timeout.
+/// The timeout after a success, so that one unresponsive broker delays little.
+/// A retry gets the full timeout.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 const NO_THREAD: &str = "cannot start a thread for a Kafka request";
 
@@ -29,8 +32,8 @@ pub struct Inspector {
     shared: Arc<SharedClient>,
     topic: Arc<str>,
     group: String,
-    /// Reads the group's commits, and starts on first use. The admin request for them shares the code path on which
-    /// `DescribeConsumerGroups` aborts the process.
+    /// Reads the group's commits, and starts on first use. The admin request for them shares the
+    /// code path on which `DescribeConsumerGroups` aborts the process.
     group_client: Mutex<Option<DropOffThread<WatchedConsumer>>>,
     /// Whether the last identity request succeeded.
     connected: AtomicBool,

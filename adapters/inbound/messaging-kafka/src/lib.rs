@@ -1,13 +1,15 @@
 //! Consumes one topic for one consumer.
 //!
-//! `KafkaConsumer::run` runs a `Member`, on any previous topics first (`moves`), as a series of sessions (`supervisor`).
-//! Each session has one Kafka client, and saves its offsets in the database before they are committed (`checkpoints`). One
-//! thread polls it (`poll_loop`) and handles rebalances and commits (`membership`), however slow the handlers are. Each
-//! partition has its own task (`partition`) and queue (`feed`), so a slow partition blocks no other. A second thread
-//! fills those queues within the process's budget (`memory`).
+//! `KafkaConsumer::run` runs a `Member`, on any previous topics first (`moves`), as a series of
+//! sessions (`supervisor`). Each session has one Kafka client, and saves its offsets in the
+//! database before they are committed (`checkpoints`). One thread polls it (`poll_loop`) and
+//! handles rebalances and commits (`membership`), however slow the handlers are. Each partition has
+//! its own task (`partition`) and queue (`feed`), so a slow partition blocks no other. A second
+//! thread fills those queues within the process's budget (`memory`).
 //!
-//! Invariant: a partition's offset passes a record only after that record was applied, recognised as a duplicate, stored
-//! or acknowledged by the dead-letter topic, and only while the partition is owned.
+//! Invariant: a partition's offset passes a record only after that record was applied, recognised
+//! as a duplicate, stored or acknowledged by the dead-letter topic, and only while the partition is
+//! owned.
 #![forbid(unsafe_code)]
 
 mod changes;

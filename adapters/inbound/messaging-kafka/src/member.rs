@@ -28,14 +28,16 @@ pub(crate) struct Member {
     pub(crate) subscription: Arc<Subscription>,
     pub(crate) status: Arc<ConsumerStatus>,
     pub(crate) observer: Option<Arc<dyn Observer>>,
-    /// The consumer's running Kafka clients (its own and a replay's), which divide its share of memory.
+    /// The consumer's running Kafka clients (its own and a replay's), which divide its share of
+    /// memory.
     pub(crate) sessions: Arc<AtomicUsize>,
     /// The previous topics that the application has declared, oldest first.
     pub(crate) moved_from: Vec<String>,
     pub(crate) start: Start,
     /// Set in a member of a replay's group.
     pub(crate) replay: Option<Arc<Plan>>,
-    /// A Kafka client id that tells this database's members from those of a copy of the database; see `ownership`.
+    /// A Kafka client id that tells this database's members from those of a copy of the database;
+    /// see `ownership`.
     pub(crate) client_id: Option<String>,
 }
 
@@ -44,7 +46,8 @@ impl Member {
         Inspector::new(&self.configuration.connection, topic, self.group())
     }
 
-    /// The store of the subscription's position. `None` in a replay, which must not change that position.
+    /// The store of the subscription's position.
+    /// `None` in a replay, which must not change that position.
     pub(crate) fn topic_store(&self) -> Option<&dyn TopicStore> {
         self.inbox.topics().filter(|_| self.replay.is_none())
     }

@@ -1,9 +1,11 @@
-//! Group membership: starts a worker for each assigned partition, stops it on revocation, and commits offsets. Offsets
-//! are first saved in the database, as *checkpoints*. Each commit carries a *stamp* with the topic id, so that it is
-//! ignored if the topic is recreated. Ending the *session* makes the consumer rejoin with a new client.
+//! Group membership: starts a worker for each assigned partition, stops it on revocation, and
+//! commits offsets. Offsets are first saved in the database, as *checkpoints*. Each commit carries
+//! a *stamp* with the topic id, so that it is ignored if the topic is recreated. Ending the
+//! *session* makes the consumer rejoin with a new client.
 //!
-//! Invariant: everything here runs on the polling thread. A partition's queue is split off before its first record is
-//! fetched. A revoked partition gets a grace period to finish its batch, and later progress changes no offset.
+//! Invariant: everything here runs on the polling thread. A partition's queue is split off before
+//! its first record is fetched. A revoked partition gets a grace period to finish its batch, and
+//! later progress changes no offset.
 
 use crate::checkpoints::{Checkpoints, checkpointed_stamp, origin_of};
 use crate::inspector::commit_of;
@@ -28,10 +30,12 @@ use tokio::runtime::Handle;
 
 /// How long to retry fetching the committed offsets before the session is restarted.
 const OFFSET_FETCH_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the polling thread waits for the database to choose the first offsets, and to save the last ones.
+/// How long the polling thread waits for the database to choose the first offsets, and to save the
+/// last ones.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(15);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The grace period after a checkpoint conflict, when the inbox rejects everything except results of requests in flight.
+/// The grace period after a checkpoint conflict, when the inbox rejects everything except results
+/// of requests in flight.
 const CONFLICT_GRACE: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -72,7 +76,8 @@ impl Membership {
         lock(&self.workers).insert(partition, worker);
     }
 
-    /// Stops the workers of these partitions, or of all. Commits their offsets unless the assignment was `lost`.
+    /// Stops the workers of these partitions, or of all.
+    /// Commits their offsets unless the assignment was `lost`.
     pub(crate) fn end(&self, client: &Client, partitions: Option<&[i32]>, lost: bool) {
         let mut workers = lock(&self.workers);
         let revoked: Vec<_> = match partitions {
@@ -100,7 +105,8 @@ impl Membership {
                 let shared = Arc::clone(&self.shared);
                 self.wait_for(SAVE_TIMEOUT, async move { shared.save_checkpoints().await });
             }
-            // A synchronous commit can block for minutes. Closing the client waits for an asynchronous one.
+            // A synchronous commit can block for minutes.
+            // Closing the client waits for an asynchronous one.
             let is_closing = self.shared.session.is_ended() || self.shared.watch.is_lost();
             self.commit(client, if is_closing { CommitMode::Async } else { CommitMode::Sync });
         }
@@ -146,7 +152,8 @@ impl Membership {
         range.map_or(Offset::End, |range| Offset::Offset(range.begin))
     }
 
-    /// Sets each partition's first offset: the group's position, or else the start of the log or of the replay's range.
+    /// Sets each partition's first offset: the group's position, or else the start of the log or of
+    /// the replay's range.
     fn seek(&self, client: &Client, partitions: &mut TopicPartitionList) {
         let until = Instant::now() + OFFSET_FETCH_TIMEOUT;
         let committed = loop {
@@ -177,7 +184,8 @@ impl Membership {
         }
     }
 
-    /// Chooses each partition's first offset. `None` if the database did not decide, so that nothing may be read.
+    /// Chooses each partition's first offset.
+    /// `None` if the database did not decide, so that nothing may be read.
     fn resume(&self, committed: &TopicPartitionList) -> Option<BTreeMap<i32, Option<i64>>> {
         let session = &self.shared.session;
         let committed = committed.elements();
@@ -207,7 +215,8 @@ impl Membership {
         })?
     }
 
-    /// Runs a store call on the runtime and blocks until it returns. A call that times out is cancelled.
+    /// Runs a store call on the runtime and blocks until it returns.
+    /// A call that times out is cancelled.
     fn wait_for<T: Send + 'static>(
         &self,
         timeout: Duration,
@@ -219,7 +228,8 @@ impl Membership {
     }
 }
 
-/// Whether every partition's offset was fetched. A failed partition would otherwise look like one without a commit.
+/// Whether every partition's offset was fetched.
+/// A failed partition would otherwise look like one without a commit.
 fn is_complete(committed: &TopicPartitionList) -> bool {
     let elements = committed.elements();
     elements.iter().all(|found| found.error().is_ok())
@@ -234,7 +244,8 @@ impl ClientContext for Membership {
         self.shared.status.throttle.record(Throttle::delay_in(&statistics), Instant::now());
         let topic = statistics.topics.get(&*self.shared.topic);
         for partition in topic.iter().flat_map(|topic| topic.partitions.values()) {
-            // The client does not report a rejected asynchronous commit, which is common during a rebalance.
+            // The client does not report a rejected asynchronous commit, which is common during a
+            // rebalance.
             self.shared.committable().committed(partition.partition, partition.committed_offset);
             let status = &self.shared.status;
             status.watermarks(partition.partition, partition.ls_offset, partition.hi_offset);

@@ -9,7 +9,8 @@ use std::sync::Arc;
 /// How a partition is consumed.
 pub(crate) enum Mode {
     Batched,
-    /// A replay in batches. Records that it stores for a retry are delivered by the live consumer, key by key.
+    /// A replay in batches. Records that it stores for a retry are delivered by the live consumer,
+    /// key by key.
     BesideScheduler,
     ByKey(Arc<Keyed>),
 }

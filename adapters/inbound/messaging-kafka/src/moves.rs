@@ -1,7 +1,9 @@
-//! Follows a destination to a new topic: reads each previous topic to its end, then the configured one.
+//! Follows a destination to a new topic: reads each previous topic to its end, then the configured
+//! one.
 //!
-//! Invariant: a previous topic is finished only when the checkpoints (the offsets saved in the database) of all its
-//! partitions have reached the end of the log, or when an operator has accepted that the topic is gone.
+//! Invariant: a previous topic is finished only when the checkpoints (the offsets saved in the
+//! database) of all its partitions have reached the end of the log, or when an operator has
+//! accepted that the topic is gone.
 
 use crate::changes::Changes;
 use crate::configuration::Configuration;
@@ -95,7 +97,8 @@ impl Member {
         }
     }
 
-    /// Completes when the configured topic has an unfinished predecessor. `consume` reports store errors meanwhile.
+    /// Completes when the configured topic has an unfinished predecessor.
+    /// `consume` reports store errors meanwhile.
     async fn moved(&self, moves: &dyn TopicMoveStore) {
         let mut changes = Changes::of(&*self.inbox);
         loop {
@@ -112,7 +115,8 @@ impl Member {
         }
     }
 
-    /// Completes when this member's topic is finished. `consume` reports broker and store errors meanwhile.
+    /// Completes when this member's topic is finished.
+    /// `consume` reports broker and store errors meanwhile.
     async fn finished(&self, topics: &dyn TopicStore, inspector: &Inspector) {
         let mut end = None::<TopicEnd>;
         let mut missing_since = None::<Instant>;
@@ -153,7 +157,8 @@ impl Member {
             })
     }
 
-    /// Treats a deleted topic as a truncated log, and returns whether an operator has reset the subscription since.
+    /// Treats a deleted topic as a truncated log, and returns whether an operator has reset the
+    /// subscription since.
     async fn is_loss_accepted(&self, topics: &dyn TopicStore) -> Result<bool, StoreError> {
         let topic = &self.configuration.topic;
         let unknown = TopicIdentity::default();

@@ -1,8 +1,9 @@
-//! The task that processes one partition: it applies batches in order, or feeds the scheduler that delivers by key.
-//! Between batches it retries *released* records, which the inbox held until an operator asked for a retry.
+//! The task that processes one partition: it applies batches in order, or feeds the scheduler that
+//! delivers by key. Between batches it retries *released* records, which the inbox held until an
+//! operator asked for a retry.
 //!
-//! Invariant: the next batch is taken from the queue only after the previous one is finished, which frees its memory.
-//! A stopped worker finishes its batch or rolls it back.
+//! Invariant: the next batch is taken from the queue only after the previous one is finished, which
+//! frees its memory. A stopped worker finishes its batch or rolls it back.
 
 use crate::error::ConsumerError;
 use crate::feed::Feed;
@@ -48,7 +49,8 @@ pub(crate) struct Stopping {
     task: AbortHandle,
 }
 
-/// Stops the consumer if a partition's task panics. Otherwise it would keep the partition without consuming it.
+/// Stops the consumer if a partition's task panics.
+/// Otherwise it would keep the partition without consuming it.
 pub(crate) struct FailOnPanic(pub(crate) mpsc::UnboundedSender<ConsumerError>);
 
 impl Drop for FailOnPanic {
@@ -73,7 +75,8 @@ impl Worker {
         let feed = Mutex::new(Feed::new(Arc::clone(&shared), grant.partition, buffer, &more));
         let failed = shared.failed.clone();
         let task = runtime.spawn(async move {
-            // Dropping this sender signals that the worker has ended. It is dropped last, after the records.
+            // Dropping this sender signals that the worker has ended.
+            // It is dropped last, after the records.
             let _ending: Sender<()> = ending;
             let _on_panic = FailOnPanic(failed.clone());
             let partition = Partition { shared, grant, feed, stopped };
@@ -103,7 +106,8 @@ impl Stopping {
     }
 }
 
-/// The task's state. `grant` identifies this assignment of the partition, and `feed` supplies its fetched records.
+/// The task's state. `grant` identifies this assignment of the partition, and `feed` supplies its
+/// fetched records.
 struct Partition {
     shared: Arc<Shared>,
     grant: Grant,

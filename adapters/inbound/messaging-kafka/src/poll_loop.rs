@@ -1,5 +1,5 @@
-//! Runs one *session*, the life of one Kafka client in the consumer group: creates the client, and polls it on a thread
-//! of its own until the consumer stops or must rejoin.
+//! Runs one *session*, the life of one Kafka client in the consumer group: creates the client, and
+//! polls it on a thread of its own until the consumer stops or must rejoin.
 
 use crate::checkpoints::Checkpoints;
 use crate::dead_letters::DeadLetterTopic;
@@ -78,12 +78,14 @@ impl Member {
         }
         // Statistics show refused commits and quota delays.
         config.set("statistics.interval.ms", "5000");
-        // librdkafka requires that a fetch is no smaller than `message.max.bytes`, which limits only producers.
+        // librdkafka requires that a fetch is no smaller than `message.max.bytes`, which limits
+        // only producers.
         for limit in ["fetch.max.bytes", "fetch.message.max.bytes", "message.max.bytes"] {
             config.set(limit, share.fetch_bytes().to_string());
         }
         config.set("queued.max.messages.kbytes", (share.fetch_bytes() / 1_024).to_string());
-        // A resumed partition waits for the fetch in progress, and batches empty a buffer sooner than single deliveries.
+        // A resumed partition waits for the fetch in progress, and batches empty a buffer sooner
+        // than single deliveries.
         config.set("fetch.wait.max.ms", if self.by_key.is_some() { "250" } else { "100" });
         config
     }
@@ -206,7 +208,8 @@ impl Member {
     }
 }
 
-/// Runs the prefetcher on a second thread meanwhile, because a rebalance can block this one for many seconds.
+/// Runs the prefetcher on a second thread meanwhile, because a rebalance can block this one for
+/// many seconds.
 fn prefetching(client: &Client, work: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
     let Membership { shared, runtime, prefetcher, .. } = &**client.context();
     let span = tracing::Span::current();

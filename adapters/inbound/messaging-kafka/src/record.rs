@@ -21,7 +21,8 @@ pub(crate) struct Origin {
     pub(crate) forwards_headers: bool,
 }
 
-/// A copied message. Copying must keep up with the network, so the slower decoding is a separate step.
+/// A copied message. Copying must keep up with the network, so the slower decoding is a separate
+/// step.
 pub(crate) struct Copied {
     record: Record,
     /// Set until the record is decoded. The relay's own envelopes usually need no decoding.
@@ -67,7 +68,8 @@ impl Copied {
 }
 
 pub(crate) fn copy(message: &BorrowedMessage<'_>, origin: &Origin) -> Copied {
-    // Invalid UTF-8 and NUL become U+FFFD, so a malformed header can be stored and matches no event.
+    // Invalid UTF-8 and NUL become U+FFFD, so a malformed header can be stored and matches no
+    // event.
     let text = |name| {
         let value = last_header(message, name)?;
         let value = value.get(..HEADER_BYTES).unwrap_or(value);
@@ -95,7 +97,8 @@ pub(crate) fn copy(message: &BorrowedMessage<'_>, origin: &Origin) -> Copied {
         return Copied { record, raw: None };
     }
     let mut headers = all_headers(message);
-    // Record where the message was read. The consumer's own dead letter keeps the position of its first read instead.
+    // Record where the message was read.
+    // The consumer's own dead letter keeps the position of its first read instead.
     if last_header(message, header::DEAD_LETTER_CONSUMER)
         != Some(origin.consumer.as_str().as_bytes())
     {

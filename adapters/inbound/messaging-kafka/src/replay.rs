@@ -132,7 +132,8 @@ impl Session for KafkaSession<'_> {
         let member = Member {
             configuration: self.configuration.clone(),
             options: live.options.clone(),
-            // Set only if the live consumer's scheduler delivers the records that this replay stores.
+            // Set only if the live consumer's scheduler delivers the records that this replay
+            // stores.
             by_key: live.by_key.clone().filter(|_| shares_scheduler),
             drain_timeout: live.drain_timeout,
             dead_letter_security: live.dead_letter_security.clone(),

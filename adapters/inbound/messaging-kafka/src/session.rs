@@ -1,9 +1,10 @@
-//! The state of a *session*: the life of one Kafka client in the consumer group. Its *stamp* holds the cluster id, the
-//! topic id and the *revision*, which counts the subscription's offset resets. Fetched records wait for an *identity
-//! check*, a metadata request that shows that the topic was not recreated meanwhile.
+//! The state of a *session*: the life of one Kafka client in the consumer group. Its *stamp* holds
+//! the cluster id, the topic id and the *revision*, which counts the subscription's offset resets.
+//! Fetched records wait for an *identity check*, a metadata request that shows that the topic was
+//! not recreated meanwhile.
 //!
-//! Invariant: a session's stamp never changes. When the topic or the revision does, the session ends and the consumer
-//! rejoins its group with a new client.
+//! Invariant: a session's stamp never changes. When the topic or the revision does, the session
+//! ends and the consumer rejoins its group with a new client.
 
 use crate::sync::lock;
 use application_core::inbox::ports::{PeerContracts, TopicState};
@@ -15,8 +16,8 @@ use tokio::sync::Notify;
 
 pub(crate) struct Session {
     pub(crate) stamp: OffsetStamp,
-    /// A paused session keeps its partitions and delivers nothing. A pause or an unpause ends the session, so a report
-    /// of the pause proves that no request is in flight.
+    /// A paused session keeps its partitions and delivers nothing. A pause or an unpause ends the
+    /// session, so a report of the pause proves that no request is in flight.
     pub(crate) is_paused: bool,
     /// The latest stored state with this stamp.
     pub(crate) state: Mutex<TopicState>,
@@ -30,7 +31,8 @@ pub(crate) struct Session {
     pub(crate) waiting_for_peer: Mutex<BTreeSet<i32>>,
     /// The records that were filtered out since the last checkpoint.
     pub(crate) filtered: AtomicU64,
-    /// Whether the `id` setting has given a record its event id, and whether the store has made that rule permanent.
+    /// Whether the `id` setting has given a record its event id, and whether the store has made
+    /// that rule permanent.
     id_rule_used: AtomicBool,
     id_rule_saved: AtomicBool,
     checks: Mutex<Checks>,
@@ -82,14 +84,16 @@ impl Session {
         lock(&self.resumed).get(&partition) == Some(&true)
     }
 
-    /// Distinguishes a partition's offsets from equal ones before a reset; `None` if it was never reset.
+    /// Distinguishes a partition's offsets from equal ones before a reset; `None` if it was never
+    /// reset.
     pub(crate) fn incarnation(&self, partition: i32) -> Option<String> {
         let revision = lock(&self.state).reset_revision_of(partition);
         let topic_id = self.stamp.identity.topic_id.as_deref().unwrap_or_default();
         (revision > 0).then(|| format!("{topic_id}/{revision}"))
     }
 
-    /// Returns the ticket for a batch that has just been fetched. `ready` is notified when it is verified.
+    /// Returns the ticket for a batch that has just been fetched.
+    /// `ready` is notified when it is verified.
     pub(crate) fn request_check(&self, ready: &Arc<Notify>, may_filter: bool) -> u64 {
         if self.stamp.identity.topic_id.is_none() && !may_filter {
             ready.notify_one();

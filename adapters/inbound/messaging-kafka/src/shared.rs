@@ -1,5 +1,6 @@
-//! The state that the polling thread shares with the partitions' tasks. It also decides whether a record must wait, and
-//! periodically saves finished offsets in the database as *checkpoints*, after which they may be committed to Kafka.
+//! The state that the polling thread shares with the partitions' tasks. It also decides whether a
+//! record must wait, and periodically saves finished offsets in the database as *checkpoints*,
+//! after which they may be committed to Kafka.
 
 use crate::changes::Changes;
 use crate::checkpoints::{CheckpointError, Checkpoints};
@@ -53,14 +54,16 @@ pub(crate) struct Shared {
     pub(crate) ownership: Mutex<Ownership>,
     /// Absent if the inbox keeps no checkpoints.
     pub(crate) checkpoints: Option<Checkpoints>,
-    /// Stops the consumer when the store rejects a partition's request or a partition's task panics.
+    /// Stops the consumer when the store rejects a partition's request or a partition's task
+    /// panics.
     pub(crate) failed: mpsc::UnboundedSender<ConsumerError>,
     pub(crate) replay: Option<Arc<Plan>>,
     pub(crate) session: Arc<Session>,
     pub(crate) watch: Arc<ClientWatch>,
     pub(crate) share: Share,
     pub(crate) prefetcher: Wakeup,
-    /// The memory that workers use for records fetched from Kafka, and for those read back from the inbox for a retry.
+    /// The memory that workers use for records fetched from Kafka, and for those read back from the
+    /// inbox for a retry.
     pub(crate) fetched: Arc<Mutex<Pool>>,
     pub(crate) stored: Arc<Mutex<Pool>>,
     /// Limits the batched partitions that have released records in memory.
@@ -78,8 +81,8 @@ impl Shared {
         !self.subscription.accepts(contract.unwrap_or(Subscription::ANY))
     }
 
-    /// Whether this member would filter out a record that another one accepts. That is assumed of a record without a
-    /// contract header, because the other member's `types` are unknown here.
+    /// Whether this member would filter out a record that another one accepts. That is assumed of a
+    /// record without a contract header, because the other member's `types` are unknown here.
     fn is_for_peer(&self, record: &Record) -> bool {
         if !self.may_filter(record) {
             return false;

@@ -1,8 +1,9 @@
-//! The settings that become permanent when a subscription first reads a topic: its first offsets, the rule that gives
-//! other producers' records an event id, and whether Avro unions are unwrapped.
+//! The settings that become permanent when a subscription first reads a topic: its first offsets,
+//! the rule that gives other producers' records an event id, and whether Avro unions are unwrapped.
 //!
-//! Invariant: the first offsets are resolved once. They are saved in the database and also committed to Kafka, so that
-//! after a database restore the commits still show that the subscription had started.
+//! Invariant: the first offsets are resolved once. They are saved in the database and also
+//! committed to Kafka, so that after a database restore the commits still show that the
+//! subscription had started.
 
 use crate::checkpoints::{checkpointed_stamp, store_of};
 use crate::configuration::{Configuration, ConfigurationError};
@@ -28,15 +29,16 @@ const ID_HEADER_CHANGED: &str = "the subscription's `id-header` cannot change ba
 const UNIONS_CHANGED: &str = "the subscription's `unions` cannot change back from \"unwrap\", because redelivered records \
                               would get other bodies; restore it, or use a new subscription name";
 
-/// Where a new subscription begins. Added partitions, and recreated or moved topics, are read from their first record.
+/// Where a new subscription begins.
+/// Added partitions, and recreated or moved topics, are read from their first record.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Start {
     /// The oldest record.
     #[default]
     Earliest,
-    /// After the records that are committed when the subscription first runs. A topic that is missing then is read from
-    /// its first record.
+    /// After the records that are committed when the subscription first runs. A topic that is
+    /// missing then is read from its first record.
     Latest,
     /// Each partition's first record at or after this time, or else its end.
     Time(SystemTime),
@@ -70,7 +72,8 @@ enum Unresolved {
 }
 
 impl Start {
-    /// Rewrites a time as psql prints it, such as `2026-03-04 05:06:07+00`, in RFC 3339. Other text is unchanged.
+    /// Rewrites a time as psql prints it, such as `2026-03-04 05:06:07+00`, in RFC 3339. Other text
+    /// is unchanged.
     #[doc(hidden)]
     pub fn normalize(text: &str) -> String {
         let is_time = text.starts_with(|first: char| first.is_ascii_digit());
@@ -87,7 +90,8 @@ impl Start {
 impl FromStr for Start {
     type Err = ConfigurationError;
 
-    /// Parses `earliest`, `latest`, `group:NAME`, or a time with a zone in RFC 3339 or as psql prints it.
+    /// Parses `earliest`, `latest`, `group:NAME`, or a time with a zone in RFC 3339 or as psql
+    /// prints it.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const RULE: &str = r#"must be "earliest", "latest", "group:NAME" or a time with a zone, such as "2026-12-01T00:00:00Z""#;
         match (text, text.strip_prefix("group:")) {
@@ -131,7 +135,8 @@ impl Member {
         if self.settings_store()?.start_at(topic, self.group(), identity, &first).await? {
             let stamp =
                 checkpointed_stamp(&OffsetStamp { identity: identity.clone(), revision: 0 });
-            // Kafka refuses this if a replica has joined the group meanwhile. Members commit their checkpoints too.
+            // Kafka refuses this if a replica has joined the group meanwhile.
+            // Members commit their checkpoints too.
             blocking(move || Ok(offsets.commit(&first, &stamp)?)).await?;
         }
         Ok(())
@@ -153,7 +158,8 @@ impl Member {
         Ok(())
     }
 
-    /// Refuses an id rule under which applied records would get new ids. A rule that `is_used` becomes permanent.
+    /// Refuses an id rule under which applied records would get new ids.
+    /// A rule that `is_used` becomes permanent.
     pub(crate) async fn pin_id_rule(&self, is_used: bool) -> Result<(), StoreError> {
         let Some(rule) = self.subscription.id_rule() else {
             return Ok(());
@@ -247,7 +253,8 @@ impl Offsets {
             entry.set_metadata(stamp);
         }
         let client = self.client(&self.group)?;
-        // A commit does not wait for a new client's slow logins, so this finds the coordinator first.
+        // A commit does not wait for a new client's slow logins, so this finds the coordinator
+        // first.
         self.commits(&client)?;
         client.commit(&list, CommitMode::Sync)
     }

@@ -1,6 +1,7 @@
 //! A consumer's progress, and the reasons why it is stalled.
 //!
-//! Invariant: a stalled partition has a reason here until it resumes. Each reason is logged once, when it appears.
+//! Invariant: a stalled partition has a reason here until it resumes.
+//! Each reason is logged once, when it appears.
 
 use crate::delivery_counts::DeliveryCounts;
 use crate::log::{Log, report};
@@ -45,11 +46,13 @@ struct State {
     progress: Progress,
     /// The assigned partitions, each with the reason why it is stalled, if it is.
     partitions: BTreeMap<i32, Option<String>>,
-    /// Each partition's fetch error and its time. The client reports an error once, however long it lasts.
+    /// Each partition's fetch error and its time.
+    /// The client reports an error once, however long it lasts.
     fetch_errors: BTreeMap<i32, (String, Instant)>,
     /// Each partition's lag: its uncommitted offsets plus its stored records.
     behind: BTreeMap<i32, u64>,
-    /// For each partition with unread records, its next offset and the time since which it has made no progress.
+    /// For each partition with unread records, its next offset and the time since which it has made
+    /// no progress.
     waiting: BTreeMap<i32, (i64, Instant)>,
     /// The first offset of the oldest open transaction, in each partition that has one.
     open_transactions: BTreeMap<i32, i64>,
@@ -69,8 +72,9 @@ struct State {
 }
 
 impl State {
-    /// Restarts the no-progress timer of a partition that finished a record, even if a slow key holds its offset back.
-    /// Partitions that wait for memory, or for the shared handler if that has a timeout, count as progressing too.
+    /// Restarts the no-progress timer of a partition that finished a record, even if a slow key
+    /// holds its offset back. Partitions that wait for memory, or for the shared handler if that
+    /// has a timeout, count as progressing too.
     fn progressed(&mut self, partition: i32) {
         self.waiting.retain(|other, _| *other != partition && !self.without_memory.contains(other));
         if self.attempt_timeout.is_some() {
@@ -140,7 +144,8 @@ impl ConsumerStatus {
         }
     }
 
-    /// Records a partition's next offset. The time of a stall with a known reason does not count as waiting.
+    /// Records a partition's next offset.
+    /// The time of a stall with a known reason does not count as waiting.
     pub(crate) fn measured(&self, partition: i32, next: i64, has_work: bool) {
         let is_explained = !self.stall_reasons().is_empty();
         let mut state = self.state();
@@ -151,8 +156,8 @@ impl ConsumerStatus {
         }
     }
 
-    /// Describes a partition that has unread records and has finished none for `limit` plus the time that one attempt
-    /// may take, without an error.
+    /// Describes a partition that has unread records and has finished none for `limit` plus the
+    /// time that one attempt may take, without an error.
     #[doc(hidden)]
     pub fn without_progress(&self, limit: Duration) -> Option<String> {
         let state = self.state();
@@ -162,7 +167,8 @@ impl ConsumerStatus {
             let open = state.open_transactions.get(partition);
             (open.filter(|first| *first <= next), partition, next)
         });
-        // Prefer a partition that no open transaction blocks, because only that case pages an operator.
+        // Prefer a partition that no open transaction blocks, because only that case pages an
+        // operator.
         Some(match causes.min()? {
             (None, partition, next) => format!(
                 "partition {partition} has unread records from offset {next}, and has finished none for over {limit:?}. \
@@ -176,7 +182,8 @@ impl ConsumerStatus {
         })
     }
 
-    /// Records a partition's last stable offset and high watermark. They differ while a transaction is open.
+    /// Records a partition's last stable offset and high watermark.
+    /// They differ while a transaction is open.
     pub(crate) fn watermarks(&self, partition: i32, stable: i64, high: i64) {
         let open = &mut self.state().open_transactions;
         if (0..high).contains(&stable) {
@@ -223,7 +230,8 @@ impl ConsumerStatus {
         self.state().queued_to.insert(partition, offset);
     }
 
-    /// An authentication, TLS or ACL error is reported at once. Any other is reported if a probe confirms it.
+    /// An authentication, TLS or ACL error is reported at once.
+    /// Any other is reported if a probe confirms it.
     pub(crate) fn client_error(&self, message: String, refused: bool) {
         let mut state = self.state();
         state.needs_probe = true;
@@ -283,7 +291,8 @@ impl ConsumerStatus {
         state.fetch_errors.insert(partition, (reason, Instant::now()));
     }
 
-    /// Records a recent successful fetch. Clears the partition's fetch error unless that is recent too.
+    /// Records a recent successful fetch.
+    /// Clears the partition's fetch error unless that is recent too.
     pub(crate) fn reads(&self, partition: i32) {
         let mut state = self.state();
         let fetch_error = state.fetch_errors.get(&partition);

@@ -1,6 +1,7 @@
-//! Runs a consumer as a series of *sessions*, each with a new Kafka client. It *attaches* first: the store compares the
-//! topic's identity (cluster id and topic id) with the one that the saved offsets belong to. It then rechecks that
-//! identity and reports lag, and starts over if the topic changes or the subscription is reset, paused or resumed.
+//! Runs a consumer as a series of *sessions*, each with a new Kafka client. It *attaches* first:
+//! the store compares the topic's identity (cluster id and topic id) with the one that the saved
+//! offsets belong to. It then rechecks that identity and reports lag, and starts over if the topic
+//! changes or the subscription is reset, paused or resumed.
 //!
 //! Invariant: the consumer joins its group only after the store has accepted the topic's identity.
 
@@ -30,7 +31,8 @@ use std::time::{Duration, Instant};
 const RETRY: Duration = Duration::from_millis(500);
 /// The interval of status reports, and of identity checks while no records arrive.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// How often a report is repeated while nothing changes. A subscription without one for a minute counts as unserved.
+/// How often a report is repeated while nothing changes.
+/// A subscription without one for a minute counts as unserved.
 const IDLE_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest interval between identity checks, which bounds the load on the brokers.
 const CHECK_SPACING: Duration = Duration::from_millis(10);
@@ -71,12 +73,14 @@ impl Member {
         }
     }
 
-    /// Whether the subscription resumes from checkpoints (offsets saved in the database) instead of Kafka's commits.
+    /// Whether the subscription resumes from checkpoints (offsets saved in the database) instead of
+    /// Kafka's commits.
     fn has_checkpoints(&self) -> bool {
         self.topic_store().is_some_and(|store| store.checkpoints().is_some())
     }
 
-    /// Whether the subscription was paused at the last attach or report. The store withholds a paused one's replays.
+    /// Whether the subscription was paused at the last attach or report.
+    /// The store withholds a paused one's replays.
     fn is_paused(&self) -> bool {
         let store = self.topic_store().and_then(TopicStore::checkpoints);
         store.is_some_and(|store| store.is_paused())
@@ -144,8 +148,8 @@ impl Member {
         }
     }
 
-    /// The state of a session that keeps no checkpoints. A replay inherits the subscription's resets, so that both
-    /// give a dead letter the same identity.
+    /// The state of a session that keeps no checkpoints. A replay inherits the subscription's
+    /// resets, so that both give a dead letter the same identity.
     async fn replay_state(&self, observed: TopicIdentity) -> Result<TopicState, AttachError> {
         let mut state = match self.inbox.topics() {
             Some(store) => {
@@ -190,7 +194,8 @@ impl Member {
         Ok(state)
     }
 
-    /// Rechecks the topic's identity, which fetched records wait for. Returns if it changes or the session ends.
+    /// Rechecks the topic's identity, which fetched records wait for.
+    /// Returns if it changes or the session ends.
     async fn verify(&self, session: &Session, inspector: &Inspector) {
         let mut failing_since = None;
         while !session.is_ended() {
@@ -235,7 +240,8 @@ impl Member {
         }
     }
 
-    /// Measures lag and reports it to the store. Returns when an operator or another member has reset the subscription.
+    /// Measures lag and reports it to the store.
+    /// Returns when an operator or another member has reset the subscription.
     async fn monitor(&self, session: &Session, inspector: &Inspector) -> Result<(), StoreError> {
         let mut filter_recorded = Instant::now();
         let mut changes = Changes::of(&*self.inbox);
@@ -243,7 +249,8 @@ impl Member {
         loop {
             Sleep.sleep(REPORT_INTERVAL).await;
             let report = self.measure(session, inspector).await;
-            // While other replicas accept contracts that this one lacks, always report: time alone makes that overdue.
+            // While other replicas accept contracts that this one lacks, always report: time alone
+            // makes that overdue.
             let has_changed = changes.any() || !lock(&session.peers).contracts.is_empty();
             reported.take_if(|(last, at)| {
                 has_changed || *last != report || at.elapsed() >= IDLE_REPORT_INTERVAL
@@ -260,7 +267,8 @@ impl Member {
                     Ok(_) if self.is_paused() != session.is_paused => return Ok(()),
                     Ok(state) => {
                         self.status.checkpointed(&state);
-                        // Recording our accepted contracts also expires those of stopped members, which can block us.
+                        // Recording our accepted contracts also expires those of stopped members,
+                        // which can block us.
                         let is_due = filter_recorded.elapsed() >= RENEWAL_INTERVAL
                             || !lock(&session.peers).contracts.is_empty();
                         if is_due && self.record_filter(store, inspector, &state).await.is_ok() {
@@ -305,7 +313,8 @@ impl Member {
         }
     }
 
-    /// Saves the counts of successful and failed deliveries. Only charts use them, so errors are just logged.
+    /// Saves the counts of successful and failed deliveries.
+    /// Only charts use them, so errors are just logged.
     async fn save_delivery_counts(&self) {
         let Some(store) = self.topic_store().and_then(TopicStore::checkpoints) else {
             return;
@@ -327,7 +336,8 @@ impl Member {
 
     async fn measure(&self, session: &Session, inspector: &Inspector) -> MemberReport {
         let mut owned = self.status.partitions();
-        // A deleted topic has no partitions to own, and its last reports would go on showing no lag.
+        // A deleted topic has no partitions to own, and its last reports would go on showing no
+        // lag.
         if owned.is_empty()
             && !self.status.stall_reasons().is_empty()
             && inspector.is_missing().await
@@ -358,7 +368,8 @@ impl Member {
         let report = |partition| PartitionReport {
             partition,
             offsets: offsets.get(&partition).map(|found| {
-                // A commit must never become a checkpoint: after a restore it is ahead of the database.
+                // A commit must never become a checkpoint: after a restore it is ahead of the
+                // database.
                 let committed = state.resume_at(partition, found.commit.as_ref());
                 let next = committed.filter(|_| !self.has_checkpoints());
                 (next.unwrap_or(found.start), found.end)
@@ -380,7 +391,8 @@ impl Member {
     }
 }
 
-/// Whether the topic has changed, or the brokers have begun to report an id that the session should record.
+/// Whether the topic has changed, or the brokers have begun to report an id that the session should
+/// record.
 fn is_outdated(session: &Session, observed: &TopicIdentity) -> bool {
     let known = &session.stamp.identity;
     known.change_to(observed).is_some() || (known.topic_id.is_none() && observed.topic_id.is_some())

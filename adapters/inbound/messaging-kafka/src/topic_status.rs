@@ -1,6 +1,8 @@
-//! Records and logs the problems of a consumer's topic, such as a recreation, another cluster or a truncated log.
+//! Records and logs the problems of a consumer's topic, such as a recreation, another cluster or a
+//! truncated log.
 //!
-//! Invariant: a *truncated* partition, whose next offset has left the log, stays stopped until the consumer rejoins.
+//! Invariant: a *truncated* partition, whose next offset has left the log, stays stopped until the
+//! consumer rejoins.
 
 use crate::log::report;
 use crate::status::ConsumerStatus;
@@ -37,8 +39,8 @@ pub(crate) struct TopicStatus {
 }
 
 impl ConsumerStatus {
-    /// A database copy, cluster change or truncation that stops the consumer, a recreation during the last hour, and a
-    /// lasting wait for a replica with other contracts.
+    /// A database copy, cluster change or truncation that stops the consumer, a recreation during
+    /// the last hour, and a lasting wait for a replica with other contracts.
     pub fn topic_incidents(&self) -> Vec<TopicIncident> {
         let status = lock(&self.topic);
         let truncated =

@@ -126,7 +126,8 @@ mod tests {
         }
     }
 
-    /// Posts an action to a server that sends these responses in turn. Returns the result and the number of attempts.
+    /// Posts an action to a server that sends these responses in turn.
+    /// Returns the result and the number of attempts.
     async fn act(responses: &[&str]) -> (Result<Value, CallError>, usize) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let caller = Caller::There {

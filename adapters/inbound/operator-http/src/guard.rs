@@ -1,6 +1,7 @@
 //! Authentication, and limits on request rate, size and duration.
 //!
-//! Invariant: no request reaches an API route without a principal. Requests without a valid token are counted, not stored.
+//! Invariant: no request reaches an API route without a principal.
+//! Requests without a valid token are counted, not stored.
 
 use crate::api::{ApiError, Code};
 use crate::identity::{Authenticator, Reason, Rejection, RejectionLog, VerifiedToken};
@@ -31,8 +32,8 @@ pub(crate) const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 pub(crate) struct Guard {
     pub(crate) authenticator: Authenticator,
-    /// Whether a token must grant a permission. Otherwise a principal without roles could fill the audit log with
-    /// denials.
+    /// Whether a token must grant a permission.
+    /// Otherwise a principal without roles could fill the audit log with denials.
     needs_role: bool,
     pub(crate) rejections: RejectionLog,
     /// Each principal's remaining requests, and when they were counted.
@@ -100,7 +101,8 @@ impl Guard {
 
     async fn api_principal(&self, headers: &HeaderMap) -> Result<(Principal, Arc<str>), Reason> {
         let reject = |rejection: Rejection| Err(self.rejections.record(&rejection));
-        // A proxy adds the token to every request of a signed-in browser, including another site's WebSocket.
+        // A proxy adds the token to every request of a signed-in browser, including another site's
+        // WebSocket.
         if self.authenticator.token_header().is_some()
             && headers.contains_key(ORIGIN)
             && !is_same_origin(headers)
@@ -157,7 +159,8 @@ impl Guard {
     }
 }
 
-/// Whether the request is same-origin. Browsers omit `Sec-Fetch-Site` over plain HTTP to another host.
+/// Whether the request is same-origin.
+/// Browsers omit `Sec-Fetch-Site` over plain HTTP to another host.
 pub(crate) fn is_same_origin(headers: &HeaderMap) -> bool {
     match (headers.get(SITE), headers.get(ORIGIN), headers.get(HOST)) {
         (Some(site), ..) => site == "same-origin",

@@ -1,7 +1,9 @@
-//! The operator HTTP API and its client, the web console, the session endpoint and the local status socket.
+//! The operator HTTP API and its client, the web console, the session endpoint and the local status
+//! socket.
 //!
-//! Invariant: the local Unix socket is read-only and open only to the process's own user. On the operator endpoint,
-//! everything but the sign-in page, static assets and runbooks needs a principal.
+//! Invariant: the local Unix socket is read-only and open only to the process's own user. On the
+//! operator endpoint, everything but the sign-in page, static assets and runbooks needs a
+//! principal.
 #![forbid(unsafe_code)]
 
 pub mod api;

@@ -1,8 +1,9 @@
 //! The TCP listener for the HTTP endpoints.
 //!
-//! Invariant: a slow client holds at most one request slot per connection, for a bounded time. A connection gets a slot
-//! only after sending complete headers, and the oldest connection without one is closed when too many are waiting. Each
-//! connection serves one request, since a client that pipelines without reading would stall the next response.
+//! Invariant: a slow client holds at most one request slot per connection, for a bounded time. A
+//! connection gets a slot only after sending complete headers, and the oldest connection without
+//! one is closed when too many are waiting. Each connection serves one request, since a client that
+//! pipelines without reading would stall the next response.
 
 use crate::request_scope;
 use axum::Router;

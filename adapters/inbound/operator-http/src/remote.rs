@@ -1,7 +1,7 @@
 //! Outgoing HTTP requests, to a token issuer or a running server.
 //!
-//! Invariant: requests are limited in time and size. Redirects are not followed, so a token cannot leak to another
-//! host.
+//! Invariant: requests are limited in time and size.
+//! Redirects are not followed, so a token cannot leak to another host.
 
 use application_core::Cause;
 use axum::body::Bytes;

@@ -11,7 +11,8 @@ use axum::middleware::{from_fn, from_fn_with_state};
 use axum::{Extension, Router};
 use std::sync::Arc;
 
-/// The operator API, the console and the runbooks. The API and the console need a valid token with a role.
+/// The operator API, the console and the runbooks.
+/// The API and the console need a valid token with a role.
 ///
 /// `sessions` streams operator actions, and `findings` are added to the status of the outbox.
 pub fn surface(

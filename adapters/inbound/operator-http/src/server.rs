@@ -45,7 +45,8 @@ pub struct LocalServer {
 }
 
 impl LocalServer {
-    /// Serves pages such as `/readyz` on `PID.sock` in `folder`, which is created if needed. Requires a tokio runtime.
+    /// Serves pages such as `/readyz` on `PID.sock` in `folder`, which is created if needed.
+    /// Requires a tokio runtime.
     ///
     /// # Errors
     /// The directory or socket cannot be created. Socket paths are limited to about 100 bytes.

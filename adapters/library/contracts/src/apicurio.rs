@@ -1,8 +1,10 @@
-//! Recognizes the default framings of Apicurio Registry's serializers, which differ from Confluent's.
+//! Recognizes the default framings of Apicurio Registry's serializers, which differ from
+//! Confluent's.
 
 use application_core::wire::{Captured, DecodeError};
 
-/// Explains why `bytes` are unreadable, if Apicurio's framing is the cause. `part` is `key` or `value`.
+/// Explains why `bytes` are unreadable, if Apicurio's framing is the cause.
+/// `part` is `key` or `value`.
 pub(crate) fn explain(
     error: DecodeError,
     record: &Captured<'_>,

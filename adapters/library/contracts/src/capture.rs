@@ -1,9 +1,10 @@
-//! Recognizes a consumed record's wire format, and *packs* its headers, original value and content into the value of a
-//! [`Record`], so that a held record can be read again without the broker. The content is a rebuilt envelope, or the
-//! payload of a *foreign* record, which no Countersign outbox wrote. A plain envelope normally stays unpacked.
+//! Recognizes a consumed record's wire format, and *packs* its headers, original value and content
+//! into the value of a [`Record`], so that a held record can be read again without the broker. The
+//! content is a rebuilt envelope, or the payload of a *foreign* record, which no Countersign outbox
+//! wrote. A plain envelope normally stays unpacked.
 //!
-//! Invariant: the result depends only on the record, and its hash on nothing that differs between two deliveries of
-//! one event, such as the offset, the timestamp or the trace context.
+//! Invariant: the result depends only on the record, and its hash on nothing that differs between
+//! two deliveries of one event, such as the offset, the timestamp or the trace context.
 
 use crate::external::{NOT_JSON, header_id, unwrap_payload};
 use crate::foreign::{Mapping, TYPE_HEADERS};
@@ -21,19 +22,22 @@ use std::collections::BTreeMap;
 
 type Members<'a> = BTreeMap<String, &'a RawValue>;
 
-/// Stands for an encoded payload, so that erasure can read the envelope of a record that was never decoded.
+/// Stands for an encoded payload, so that erasure can read the envelope of a record that was never
+/// decoded.
 pub(crate) const ENCODED_PAYLOAD: &[u8] = br#""encoded""#;
 
-/// The stored content of another producer's record that has not been read. Releases up to 0.1.3 hold it with this reason.
+/// The stored content of another producer's record that has not been read.
+/// Releases up to 0.1.3 hold it with this reason.
 const NOT_READ: &str = "the record was not written by an outbox; upgrade the consumer to read it";
 
-/// Completes a record that was copied from the broker with its original `headers`. An envelope is returned unchanged.
+/// Completes a record that was copied from the broker with its original `headers`.
+/// An envelope is returned unchanged.
 pub fn capture(record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -> Record {
     pack(record, headers, is_null, &Mapping::default())
 }
 
-/// The mapping decides only which headers are kept. A record with its own id loses the origin header, and an envelope is
-/// packed only if it has a header to forward.
+/// The mapping decides only which headers are kept. A record with its own id loses the origin
+/// header, and an envelope is packed only if it has a header to forward.
 pub(crate) fn pack(
     mut record: Record,
     mut headers: Vec<RawHeader<'_>>,
@@ -114,7 +118,8 @@ pub(crate) fn is_envelope(record: &Record) -> bool {
     let Ok(members) = serde_json::from_slice::<Members<'_>>(&record.value) else {
         return marked.is_some();
     };
-    // Other producers have envelopes with versions such as "2.0". Our other members identify one whose version is damaged.
+    // Other producers have envelopes with versions such as "2.0". Our other members identify one
+    // whose version is damaged.
     members.get("envelopeVersion").is_some_and(|version| {
         is_integer(version.get())
             || ["contractId", "payloadVersion", "logicalDestination"]
@@ -137,7 +142,8 @@ fn is_integer(text: &str) -> bool {
     text.parse::<i64>().is_ok()
 }
 
-/// Whether the fields have an outbox's syntax. One damaged field does not make the record another producer's.
+/// Whether the fields have an outbox's syntax.
+/// One damaged field does not make the record another producer's.
 fn has_outbox_syntax(get: impl Fn(Field) -> Option<String>) -> bool {
     let integers = [metadata::PAYLOAD_VERSION, metadata::SEQUENCE, metadata::EVENT_INDEX]
         .map(|field| get(field).is_some_and(|text| is_integer(&text)));
@@ -148,7 +154,8 @@ fn has_outbox_syntax(get: impl Fn(Field) -> Option<String>) -> bool {
     }
 }
 
-/// The envelope of a record in the `payload` or a `CloudEvents` format; `None` for any other record.
+/// The envelope of a record in the `payload` or a `CloudEvents` format; `None` for any other
+/// record.
 pub(crate) fn rebuild(
     record: &Captured<'_>,
     value: Option<&[u8]>,
@@ -177,7 +184,8 @@ pub(crate) fn rebuild(
     Some(envelope(member, |field| field.attribute, data))
 }
 
-/// Another producer's `CloudEvent` may have a `contractid` attribute of its own, so one more of ours is required.
+/// Another producer's `CloudEvent` may have a `contractid` attribute of its own, so one more of
+/// ours is required.
 fn is_outbox_event(get: impl Fn(Field) -> Option<String>) -> bool {
     let has = |field| get(field).is_some();
     has(metadata::CONTRACT_ID)
@@ -224,8 +232,8 @@ fn envelope(
     .write())
 }
 
-/// The event id and payload of a JSON record that has an `id` header but names no contract. The payload of a
-/// tombstone is empty.
+/// The event id and payload of a JSON record that has an `id` header but names no contract. The
+/// payload of a tombstone is empty.
 fn foreign(record: &Captured<'_>) -> Option<(String, String)> {
     let id = header_id(record).filter(|_| record.header(metadata::CONTRACT_ID.header).is_none())?;
     let value = serde_json::from_slice(record.value.unwrap_or(b"null")).ok()?;

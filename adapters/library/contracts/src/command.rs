@@ -24,7 +24,8 @@ pub enum Origin<'a> {
     NoSchema,
 }
 
-/// Writes the contract of a Rust type that has `#[event(…)]`: `contracts add src/events.rs OrderPlaced`.
+/// Writes the contract of a Rust type that has `#[event(…)]`:
+/// `contracts add src/events.rs OrderPlaced`.
 ///
 /// # Errors
 /// Lists every problem.
@@ -32,7 +33,8 @@ pub fn add_type(folder: &Path, source: &Path, type_name: &str) -> Result<String,
     add_type_to(folder, source, type_name, None, None)
 }
 
-/// Like [`add_type`], with a destination and an aggregate type for a type whose attribute omits them.
+/// Like [`add_type`], with a destination and an aggregate type for a type whose attribute omits
+/// them.
 ///
 /// # Errors
 /// Those of [`add_type`].
@@ -61,8 +63,8 @@ pub fn add_type_to(
     write(folder, &draft, None)
 }
 
-/// Writes a contract from sample payloads. A field that some samples lack is optional: `contracts add --sample
-/// order.json --name shop.order.placed --to shop-events --aggregate order`.
+/// Writes a contract from sample payloads. A field that some samples lack is optional: `contracts
+/// add --sample order.json --name shop.order.placed --to shop-events --aggregate order`.
 ///
 /// # Errors
 /// Lists every problem.
@@ -130,7 +132,8 @@ pub fn add(
     write(folder, &draft, None)
 }
 
-/// Writes a contract with its registry schema. Without a `derived` schema, that one is imported as a JSON Schema.
+/// Writes a contract with its registry schema.
+/// Without a `derived` schema, that one is imported as a JSON Schema.
 ///
 /// # Errors
 /// Those of [`add`].
@@ -157,7 +160,8 @@ pub fn add_registered(
             && from_schema(stem.clone(), &file, registry.schema.as_bytes(), !open)
                 .is_ok_and(|other| lock.has_schema(stem, &other.schema))
     };
-    // An earlier release may have derived another JSON Schema from the same source. The locked one stays.
+    // An earlier release may have derived another JSON Schema from the same source.
+    // The locked one stays.
     if lock.has_registry_schema(stem, Some(registry))
         && !lock.has_schema(stem, &draft.schema)
         && !changes_openness()
@@ -177,7 +181,8 @@ pub fn add_registered(
     write(folder, &draft, Some(registry))
 }
 
-/// Says how to withdraw a version that cannot be published, unless it is unlocked and can simply be added again.
+/// Says how to withdraw a version that cannot be published, unless it is unlocked and can simply be
+/// added again.
 #[doc(hidden)]
 pub fn withdrawal_advice(folder: &Path, contract: &Contract) -> Option<String> {
     let lock = Lock::read(folder).ok()?;
@@ -264,10 +269,12 @@ pub fn check_with(folder: &Path, rules: Option<EncodingRules>) -> Result<String,
     })
 }
 
-/// Requires every version, except those in `allowed` (`NAME.vN`), to be compatible with the previous one.
+/// Requires every version, except those in `allowed` (`NAME.vN`), to be compatible with the
+/// previous one.
 ///
 /// # Errors
-/// Each version and direction that is not compatible, and each of `allowed` that is not in the folder.
+/// Each version and direction that is not compatible, and each of `allowed` that is not in the
+/// folder.
 #[doc(hidden)]
 pub fn require_compatibility(
     folder: &Path,
@@ -390,8 +397,8 @@ fn write(
     Ok(output.join("\n"))
 }
 
-/// Writes a file, or removes it if there is no `text`, and returns a line of output. Differing contents may be manual
-/// edits, so they are kept in a numbered backup.
+/// Writes a file, or removes it if there is no `text`, and returns a line of output. Differing
+/// contents may be manual edits, so they are kept in a numbered backup.
 fn replace(file: &Path, text: Option<&str>) -> Result<Option<String>, Findings> {
     let name = file.display();
     let write = || match text {
@@ -416,8 +423,8 @@ fn replace(file: &Path, text: Option<&str>) -> Result<Option<String>, Findings> 
     Ok(Some(report))
 }
 
-/// Reports fields that were optional and are now required. A sample cannot show that a field is optional, and the
-/// schema cannot be corrected once it is published.
+/// Reports fields that were optional and are now required. A sample cannot show that a field is
+/// optional, and the schema cannot be corrected once it is published.
 fn newly_required(before: &Value, now: &Value, at: &str, output: &mut Vec<String>) {
     for (name, field) in before["properties"].as_object().into_iter().flatten() {
         let requires = |schema: &Value| {

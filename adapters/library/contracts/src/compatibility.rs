@@ -33,7 +33,8 @@ pub enum Direction {
     Forward,
 }
 
-/// Lists why a payload of one schema may be invalid under the other. Empty if there is no such payload.
+/// Lists why a payload of one schema may be invalid under the other.
+/// Empty if there is no such payload.
 pub(crate) fn incompatibilities(
     previous: &Value,
     next: &Value,
@@ -81,7 +82,8 @@ struct Comparison<'a> {
     old: &'a Value,
     new: &'a Value,
     wording: &'static Wording,
-    /// The `$ref` pairs being compared. A pair that recurs is assumed compatible, so that recursive schemas end.
+    /// The `$ref` pairs being compared.
+    /// A pair that recurs is assumed compatible, so that recursive schemas end.
     assumed: BTreeSet<(String, String)>,
     steps: usize,
 }
@@ -143,7 +145,8 @@ impl Comparison<'_> {
             .collect()
     }
 
-    /// One of the new union's branches must accept everything; in a `oneOf`, the others must accept nothing.
+    /// One of the new union's branches must accept everything; in a `oneOf`, the others must accept
+    /// nothing.
     fn one_branch(
         &mut self,
         old: &Value,

@@ -1,4 +1,5 @@
-//! Parses and validates one contract version: its JSON Schema, and its *terms*, the settings in its `.toml` file.
+//! Parses and validates one contract version: its JSON Schema, and its *terms*, the settings in its
+//! `.toml` file.
 //!
 //! Invariant: a value of this type has passed every check that needs no other file.
 

@@ -1,6 +1,7 @@
 //! The encodings in which editors and shells save text files.
 
-/// Removes a byte order mark, and converts the UTF-16 that a redirection in Windows PowerShell writes.
+/// Removes a byte order mark, and converts the UTF-16 that a redirection in Windows PowerShell
+/// writes.
 pub fn to_utf8(file: &[u8]) -> Vec<u8> {
     let decode = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();

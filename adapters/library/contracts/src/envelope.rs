@@ -1,7 +1,7 @@
 //! The consumers' strict envelope parser. It accepts any formatting, but nothing ambiguous.
 //!
-//! Invariant: an accepted envelope satisfies the envelope schema and the limits that a schema cannot express. Errors
-//! name every invalid member, but never its value.
+//! Invariant: an accepted envelope satisfies the envelope schema and the limits that a schema
+//! cannot express. Errors name every invalid member, but never its value.
 
 use crate::Findings;
 use domain_core::identity::{
@@ -115,7 +115,8 @@ pub(crate) fn decode_with_payload(document: &[u8]) -> Result<(Event<'_>, Value),
     }
 }
 
-/// Parses the only accepted timestamp format: `YYYY-MM-DDThh:mm:ss.sssZ`, in the years 0001 to 9999.
+/// Parses the only accepted timestamp format: `YYYY-MM-DDThh:mm:ss.sssZ`, in the years 0001
+/// to 9999.
 fn instant(text: &str) -> Result<OccurredAt, &'static str> {
     const RULE: &str = "must be a timestamp of the form YYYY-MM-DDThh:mm:ss.sssZ";
     let form =

@@ -1,7 +1,9 @@
-//! Finds the payload and the id of a record that no outbox wrote, such as plain JSON or a standard `CloudEvent`.
+//! Finds the payload and the id of a record that no outbox wrote, such as plain JSON or a standard
+//! `CloudEvent`.
 //!
-//! Invariant: an id that a record carries itself takes precedence over a subscription's rule, so adding a rule changes
-//! no identity. Only an explicit setting lets the rule outrank an `id` header.
+//! Invariant: an id that a record carries itself takes precedence over a subscription's rule, so
+//! adding a rule changes no identity. Only an explicit setting lets the rule outrank an `id`
+//! header.
 
 use application_core::inbox::ports::Record;
 use application_core::wire::{

@@ -1,4 +1,5 @@
-//! Loads a folder of contracts. Each version has its settings in `NAME.vN.toml` and a `NAME.vN.schema.json`.
+//! Loads a folder of contracts.
+//! Each version has its settings in `NAME.vN.toml` and a `NAME.vN.schema.json`.
 
 use crate::contract::read_format;
 use crate::{Contract, Findings};
@@ -31,7 +32,8 @@ pub fn load(folder: &Path) -> Result<Vec<Contract>, Findings> {
             Err(Findings(findings)) => found.extend(findings),
         }
     }
-    // The record key depends on both, so changing either would break an aggregate's order across versions.
+    // The record key depends on both, so changing either would break an aggregate's order across
+    // versions.
     let mut firsts = BTreeMap::new();
     for contract in &contracts {
         let first = *firsts.entry(contract.id.as_str()).or_insert(contract);
@@ -66,8 +68,8 @@ pub(crate) fn stems(folder: &Path) -> Result<BTreeSet<String>, Findings> {
     Ok(stems)
 }
 
-/// The wire settings of the folder's `contracts`, by contract id and version. A contract that is compiled into the
-/// program, and so has no file, has the defaults.
+/// The wire settings of the folder's `contracts`, by contract id and version. A contract that is
+/// compiled into the program, and so has no file, has the defaults.
 ///
 /// # Errors
 /// A contract file that can no longer be read.
@@ -113,7 +115,8 @@ pub(crate) fn read(folder: &Path, stem: &str, ending: &str) -> Result<String, St
         _ => library_input::CONTRACT,
     };
     let text = limit.read_to_string(folder.join(&name));
-    // Normalize the byte order mark and line endings, so that the published text does not depend on the checkout.
+    // Normalize the byte order mark and line endings, so that the published text does not depend on
+    // the checkout.
     text.map(|text| text.trim_start_matches('\u{feff}').replace("\r\n", "\n")).map_err(|error| {
         match error.kind() {
             std::io::ErrorKind::NotFound => {

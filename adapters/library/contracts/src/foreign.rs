@@ -1,6 +1,8 @@
-//! Assigns a contract and an event id to other producers' records, such as those of Debezium's outbox event router.
+//! Assigns a contract and an event id to other producers' records, such as those of Debezium's
+//! outbox event router.
 //!
-//! Invariant: such a record is skipped only if its type is known and not mapped. Otherwise it is applied or held.
+//! Invariant: such a record is skipped only if its type is known and not mapped.
+//! Otherwise it is applied or held.
 
 use crate::contract::parse_stem;
 use crate::external::{CloudEvent, IdRule, cloud_event_id, header_id, missing_id, unreadable};
@@ -27,7 +29,8 @@ const LATEST_TIMESTAMP: i64 = 253_402_300_799_999;
 
 type Target = (ContractId, PayloadVersion);
 
-/// Assigns contracts to records that name none. A contract is written `NAME.vN`, or `NAME` for version 1.
+/// Assigns contracts to records that name none.
+/// A contract is written `NAME.vN`, or `NAME` for version 1.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Mapping {
     type_header: Option<String>,
@@ -52,23 +55,24 @@ impl Mapping {
         self
     }
 
-    /// Uses the type's name in the record's registry schema as the event type, instead of a header. The consumer needs a
-    /// registry.
+    /// Uses the type's name in the record's registry schema as the event type, instead of a header.
+    /// The consumer needs a registry.
     #[must_use]
     pub fn type_from_schema(mut self) -> Self {
         self.reads_schema_type = true;
         self
     }
 
-    /// Delivers a record of an Avro union as its fields, instead of as `{"TYPE": fields}`. The inbox stores this, and
-    /// refuses to go back.
+    /// Delivers a record of an Avro union as its fields, instead of as `{"TYPE": fields}`. The
+    /// inbox stores this, and refuses to go back.
     #[must_use]
     pub fn unwrap_unions(mut self) -> Self {
         self.unwraps_unions = true;
         self
     }
 
-    /// Keeps this Kafka header for the handler, in every wire format. Wildcards and credentials are refused.
+    /// Keeps this Kafka header for the handler, in every wire format.
+    /// Wildcards and credentials are refused.
     #[must_use]
     pub fn forward_header(mut self, name: &str) -> Self {
         match forwarding::check_name(name, &self.forwarded_headers) {
@@ -104,24 +108,25 @@ impl Mapping {
         self
     }
 
-    /// Identifies the records that have no `id` header and are not `CloudEvents`: by `json:/POINTER`, `header:NAME` or
-    /// `offset`. The inbox stores the rule, and refuses another one later.
+    /// Identifies the records that have no `id` header and are not `CloudEvents`: by
+    /// `json:/POINTER`, `header:NAME` or `offset`. The inbox stores the rule, and refuses another
+    /// one later.
     #[must_use]
     pub fn id(mut self, rule: &str) -> Self {
         self.id_rule = IdRule::parse(rule).map_err(|error| self.findings.push(error)).ok();
         self
     }
 
-    /// Lets the [`id`](Self::id) rule identify other producers' records even if they have an `id` header. The inbox
-    /// stores this, and refuses to go back.
+    /// Lets the [`id`](Self::id) rule identify other producers' records even if they have an `id`
+    /// header. The inbox stores this, and refuses to go back.
     #[must_use]
     pub fn ignore_id_header(mut self) -> Self {
         self.ignores_id_header = true;
         self
     }
 
-    /// Takes the aggregate id from the decoded key, if a schema registry's serializer wrote the key. Otherwise such a key
-    /// gives its hash. The consumer needs a registry.
+    /// Takes the aggregate id from the decoded key, if a schema registry's serializer wrote the
+    /// key. Otherwise such a key gives its hash. The consumer needs a registry.
     #[must_use]
     pub fn decode_keys(mut self) -> Self {
         self.decodes_keys = true;
@@ -173,7 +178,8 @@ impl Mapping {
         target.map_err(|error| self.findings.push(format!("{contract}: {error}"))).ok()
     }
 
-    /// Gives the remaining records the contracts `external.record` and `external.tombstone`, if either is accepted.
+    /// Gives the remaining records the contracts `external.record` and `external.tombstone`, if
+    /// either is accepted.
     pub(crate) fn or_external(mut self, accepts: impl Fn(&str) -> bool) -> Self {
         let record = "external.record";
         let tombstone = "external.tombstone";
@@ -184,8 +190,8 @@ impl Mapping {
         self
     }
 
-    /// The event id of a record, and whether the id rule gave it. An empty `payload` is a tombstone, which can lack an id
-    /// because it has no value.
+    /// The event id of a record, and whether the id rule gave it. An empty `payload` is a
+    /// tombstone, which can lack an id because it has no value.
     pub(crate) fn identify(
         &self,
         record: &Record,
@@ -208,10 +214,11 @@ impl Mapping {
         (id.flatten(), false)
     }
 
-    /// The [`Record::twin_hash`], which distinguishes records that get the same id from the id rule but differ in key
-    /// or type. It does not depend on the mapped types.
+    /// The [`Record::twin_hash`], which distinguishes records that get the same id from the id rule
+    /// but differ in key or type. It does not depend on the mapped types.
     pub(crate) fn twin_hash(&self, record: &Record, captured: &Captured<'_>) -> Option<Vec<u8>> {
-        // Offsets are unique, and a record without an origin may have been stored without its headers.
+        // Offsets are unique, and a record without an origin may have been stored without its
+        // headers.
         if self.id_rule == Some(IdRule::Offset) || captured.header(ORIGIN_HEADER).is_none() {
             return None;
         }
@@ -233,8 +240,9 @@ impl Mapping {
         )
     }
 
-    /// Whether a structured `CloudEvent` with an `id` header has its `data` as the payload. It does if the subscription
-    /// reads its type or its id from its attributes, and is otherwise delivered whole, like a row of an outbox table.
+    /// Whether a structured `CloudEvent` with an `id` header has its `data` as the payload. It does
+    /// if the subscription reads its type or its id from its attributes, and is otherwise delivered
+    /// whole, like a row of an outbox table.
     pub(crate) fn unwraps_data(&self, captured: &Captured<'_>) -> bool {
         let is_typed_by_attribute = || {
             self.header_type(captured).is_none()
@@ -245,8 +253,9 @@ impl Mapping {
             && CloudEvent::is_structured(captured)
     }
 
-    /// The record without its schema id, if that precedes a structured `CloudEvent` whose type decides the contract. A record
-    /// that gets a contract in any other way is an ordinary one, because its id and body must not change.
+    /// The record without its schema id, if that precedes a structured `CloudEvent` whose type
+    /// decides the contract. A record that gets a contract in any other way is an ordinary one,
+    /// because its id and body must not change.
     pub(crate) fn framed_cloud_event<'a>(
         &self,
         captured: &'a Captured<'_>,
@@ -324,7 +333,8 @@ impl Mapping {
         Ok(Some(target))
     }
 
-    /// The event in a record. An empty `payload` is a tombstone. A missing id is reported before a missing `target`.
+    /// The event in a record. An empty `payload` is a tombstone.
+    /// A missing id is reported before a missing `target`.
     pub(crate) fn event<'a>(
         &self,
         record: &Record,

@@ -1,4 +1,5 @@
-//! Checks which record headers may be forwarded to a handler or webhook, and extracts a record's trace context.
+//! Checks which record headers may be forwarded to a handler or webhook, and extracts a record's
+//! trace context.
 
 use application_core::inbox::ports::Record;
 use application_core::wire::key_text;
@@ -43,7 +44,8 @@ pub(crate) fn check_name(name: &str, listed: &[String]) -> Result<(), &'static s
     }
 }
 
-/// Gives a captured record the first valid trace context among its headers and its `CloudEvents` attributes, or none.
+/// Gives a captured record the first valid trace context among its headers and its `CloudEvents`
+/// attributes, or none.
 pub(crate) fn adopt_trace_context(record: &mut Record) {
     let Some(captured) = record.captured() else {
         return;

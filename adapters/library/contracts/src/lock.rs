@@ -1,6 +1,8 @@
-//! Reads, checks and writes `contracts.lock`, which fixes the settings (*terms*) and schema hashes of each version.
+//! Reads, checks and writes `contracts.lock`, which fixes the settings (*terms*) and schema hashes
+//! of each version.
 //!
-//! Invariant: the lock is append-only. A version's files may be deleted, but its entry is never removed or changed.
+//! Invariant: the lock is append-only.
+//! A version's files may be deleted, but its entry is never removed or changed.
 
 use crate::contract::toml_error;
 use crate::folder::{format, registry_schema};
@@ -14,7 +16,8 @@ use std::path::Path;
 
 const FILE: &str = "contracts.lock";
 const TEXT_HASH: &str = "schema-sha256";
-/// The key of the hash that ignores the schema's formatting. Entries that the first release wrote lack it.
+/// The key of the hash that ignores the schema's formatting.
+/// Entries that the first release wrote lack it.
 const JSON_HASH: &str = "schema-json-sha256";
 const REGISTRY_HASH: &str = "registry-sha256";
 const UNSET: &str = "unset";
@@ -181,7 +184,8 @@ fn as_generated(json: &str) -> String {
     text + "\n"
 }
 
-/// The terms that the lock omits while they are unset, so that entries from before they existed stay valid.
+/// The terms that the lock omits while they are unset, so that entries from before they existed
+/// stay valid.
 fn optional_terms(
     folder: &Path,
     contract: &Contract,

@@ -1,7 +1,7 @@
 //! The relay's view of the contracts that are published in a store.
 //!
-//! A published version never changes, so it is cached for good. Its schema is compiled when the first payload is
-//! validated.
+//! A published version never changes, so it is cached for good.
+//! Its schema is compiled when the first payload is validated.
 
 use crate::Contract;
 use application_core::relay::ports::{Contracts, PublishedContract};

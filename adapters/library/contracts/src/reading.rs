@@ -1,8 +1,10 @@
-//! Turns a consumed record into an event: filters it, decodes it, finds its id and contract, and validates its payload.
-//! Results are saved in the record's *captured* form, which packs them with the original headers and value. *Foreign*
-//! content is another producer's payload, which has no envelope.
+//! Turns a consumed record into an event: filters it, decodes it, finds its id and contract, and
+//! validates its payload. Results are saved in the record's *captured* form, which packs them with
+//! the original headers and value. *Foreign* content is another producer's payload, which has no
+//! envelope.
 //!
-//! Invariant: the record's original bytes and its hash never change, and a prepared record needs no registry again.
+//! Invariant: the record's original bytes and its hash never change, and a prepared record needs no
+//! registry again.
 
 use crate::capture::{ENCODED_PAYLOAD, capture, is_envelope, rebuild};
 use crate::envelope::decode_with_payload;
@@ -64,7 +66,8 @@ impl Subscription {
         }
     }
 
-    /// Gives a record its final content and id, or returns `None` if its type is filtered out. Repeating it changes nothing.
+    /// Gives a record its final content and id, or returns `None` if its type is filtered out.
+    /// Repeating it changes nothing.
     fn resolve(&self, record: &mut Record) -> Result<Option<Preparation>, DecodeError> {
         // Releases up to 0.1.5 held some records of other producers without packing them.
         if !Captured::is_packed(&record.value) && !is_envelope(record) && !record.value.is_empty() {
@@ -89,7 +92,8 @@ impl Subscription {
         self.resolve_content(record).map(Some)
     }
 
-    /// Whether another producer's record has a type that the subscription does not take, whatever its content.
+    /// Whether another producer's record has a type that the subscription does not take, whatever
+    /// its content.
     fn filters_out(&self, captured: &Captured<'_>) -> bool {
         let is_unwanted = |is_tombstone| {
             let target = self.mapping.contract_of(captured, is_tombstone);
@@ -102,14 +106,16 @@ impl Subscription {
             && rebuild(captured, captured.value).is_none()
     }
 
-    /// Looks up the type name of a record that has a registry schema id, and saves it in a captured header.
+    /// Looks up the type name of a record that has a registry schema id, and saves it in a captured
+    /// header.
     fn look_up_type(&self, record: &mut Record) -> Result<(), DecodeError> {
         let Some(captured) =
             record.captured().filter(|captured| captured.header(SCHEMA_TYPE_HEADER).is_none())
         else {
             return Ok(());
         };
-        // A record that an earlier release decoded needs the registry again only if its type changes the result.
+        // A record that an earlier release decoded needs the registry again only if its type
+        // changes the result.
         let is_needed = self.mapping.reads_schema_type
             || self.mapping.unwraps_unions
             || self.mapping.ignores_id_header
@@ -136,8 +142,9 @@ impl Subscription {
         Ok(())
     }
 
-    /// Decodes the value into an envelope or a foreign payload, and gives a foreign one its event id. An id from the
-    /// subscription's rule comes with a *twin hash*, which tells apart different records that get the same id.
+    /// Decodes the value into an envelope or a foreign payload, and gives a foreign one its event
+    /// id. An id from the subscription's rule comes with a *twin hash*, which tells apart different
+    /// records that get the same id.
     fn resolve_content(&self, record: &mut Record) -> Result<Preparation, DecodeError> {
         let Some(mut captured) = Captured::unpack(&record.value) else {
             return Ok(Preparation::Ready);
@@ -212,7 +219,8 @@ impl Subscription {
         }
     }
 
-    /// The schema id and body of a record that is still encoded. Events of other contracts stay encoded.
+    /// The schema id and body of a record that is still encoded.
+    /// Events of other contracts stay encoded.
     fn body_to_decode<'a>(
         &self,
         record: &Record,
@@ -245,7 +253,8 @@ impl Subscription {
         }
     }
 
-    /// Stores the aggregate id of another producer's record whose key is in a schema registry's framing.
+    /// Stores the aggregate id of another producer's record whose key is in a schema registry's
+    /// framing.
     fn decode_key(&self, record: &mut Record) -> Result<(), DecodeError> {
         let Some(key) = record.key.as_deref().filter(|_| self.mapping.decodes_keys) else {
             return Ok(());
@@ -280,8 +289,8 @@ impl Subscription {
         decoder.ok_or_else(|| DecodeError::Unreadable(reason.to_owned()))
     }
 
-    /// Finds a resolved record's contract and validates it. Returns `None` if the subscription filters it out, and
-    /// otherwise a function that combines the event with its record.
+    /// Finds a resolved record's contract and validates it. Returns `None` if the subscription
+    /// filters it out, and otherwise a function that combines the event with its record.
     fn route(
         &self,
         record: &mut Record,
@@ -298,7 +307,8 @@ impl Subscription {
                 Content::Malformed(reason) => return Err(unreadable(reason)),
                 Content::Foreign(payload) => {
                     let target = self.mapping.contract_of(&captured, payload.is_empty());
-                    // Operators select held records by these headers. A held record's earlier mapping is replaced.
+                    // Operators select held records by these headers.
+                    // A held record's earlier mapping is replaced.
                     let known = target.as_ref().ok().copied().flatten();
                     record.headers.contract_id = known.map(|(id, _)| id.to_string());
                     record.headers.payload_version = known.map(|(_, version)| version.to_string());
@@ -350,7 +360,8 @@ impl Subscription {
         }))
     }
 
-    /// Checks a payload against its schema. Another producer's payload must be strict JSON only if it has a schema.
+    /// Checks a payload against its schema.
+    /// Another producer's payload must be strict JSON only if it has a schema.
     fn validate(&self, event: &Event<'_>, parsed: Option<Value>) -> Result<(), Trouble> {
         let contract = event.contract_id.as_str();
         let version = event.payload_version.value();
@@ -388,7 +399,8 @@ fn explain_value(error: DecodeError, captured: &Captured<'_>) -> DecodeError {
     apicurio::explain(error, captured, "value", captured.value.unwrap_or_default())
 }
 
-/// The topic that a record's schema ids belong to. For a dead letter, it is the topic that the record came from.
+/// The topic that a record's schema ids belong to.
+/// For a dead letter, it is the topic that the record came from.
 fn source_topic<'a>(record: &'a Record, captured: &Captured<'a>) -> &'a str {
     let source = captured.header(header::DEAD_LETTER_SOURCE);
     let source = source.and_then(|source| std::str::from_utf8(source).ok()?.split('/').next());

@@ -1,4 +1,5 @@
-//! Reads the two settings that may change after a contract is locked: its retention, and whether it needs a sequence.
+//! Reads the two settings that may change after a contract is locked: its retention, and whether it
+//! needs a sequence.
 
 use crate::contract::{read_requires_sequence, read_retention};
 use crate::folder::{TERMS, read};
@@ -7,8 +8,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-/// The period of each of the folder's `contracts`, by contract id and version; `None` if its file sets none. A contract
-/// that is compiled into the program, and so has no file, is omitted.
+/// The period of each of the folder's `contracts`, by contract id and version; `None` if its file
+/// sets none. A contract that is compiled into the program, and so has no file, is omitted.
 ///
 /// # Errors
 /// A contract file that can no longer be read.
@@ -19,7 +20,8 @@ pub fn retention_periods(
     read_each(folder, contracts, read_retention)
 }
 
-/// Whether each of the folder's `contracts` requires an explicit sequence, keyed as in [`retention_periods`].
+/// Whether each of the folder's `contracts` requires an explicit sequence, keyed as in
+/// [`retention_periods`].
 ///
 /// # Errors
 /// A contract file that can no longer be read.

@@ -1,7 +1,7 @@
 //! Lints a schema for mistakes that a validator would accept.
 //!
-//! A misspelled keyword is rejected, because a validator ignores it. So is an object that accepts any field, because a
-//! misspelled field would then reach the topic.
+//! A misspelled keyword is rejected, because a validator ignores it. So is an object that accepts
+//! any field, because a misspelled field would then reach the topic.
 
 use crate::Findings;
 use serde_json::{Map, Value};

@@ -23,7 +23,8 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// The contract id that stands for all contracts, including `external.record` for the records that name none.
+    /// The contract id that stands for all contracts, including `external.record` for the records
+    /// that name none.
     pub const ANY: &str = "*";
 
     /// A subscription without contracts, for records of at most `max_bytes` bytes.
@@ -114,7 +115,8 @@ impl Subscription {
         self.decoder = Some(decoder);
     }
 
-    /// Like [`capture`](crate::capture), but keeps the headers that this subscription forwards or may need for an id.
+    /// Like [`capture`](crate::capture), but keeps the headers that this subscription forwards or
+    /// may need for an id.
     #[doc(hidden)]
     pub fn capture(&self, record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -> Record {
         pack(record, headers, is_null, &self.mapping)

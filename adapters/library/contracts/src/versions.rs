@@ -7,7 +7,8 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Lists the reasons why a record that was encoded with one registry schema would be misread with another.
+/// Lists the reasons why a record that was encoded with one registry schema would be misread with
+/// another.
 pub type EncodingRules = fn(writer: &RegistrySchema, reader: &RegistrySchema) -> Vec<String>;
 
 /// The comparison of a version with its predecessor in one direction.

@@ -1,4 +1,5 @@
-//! Opens the transport for a URL: a direct connection, a `CONNECT` tunnel (HTTPS) or a forwarding proxy (HTTP).
+//! Opens the transport for a URL: a direct connection, a `CONNECT` tunnel (HTTPS) or a forwarding
+//! proxy (HTTP).
 //!
 //! Invariant: TLS to the server is layered on top of this transport, so it is verified end to end.
 
@@ -23,7 +24,8 @@ use tower::{Service, ServiceExt as _};
 
 /// Time limit for connecting to a proxy and opening its tunnel.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// NAT gateways drop a connection that is silent for a few minutes, as one is while a slow receiver works.
+/// NAT gateways drop a connection that is silent for a few minutes, as one is while a slow receiver
+/// works.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
@@ -38,7 +40,8 @@ pub(crate) struct Transport {
     forwarding: bool,
 }
 
-/// Attached to each response and error of a connection, because hyper does not say whether it reused one.
+/// Attached to each response and error of a connection, because hyper does not say whether it
+/// reused one.
 #[derive(Debug, Clone)]
 pub(crate) struct Usage {
     opened: Instant,

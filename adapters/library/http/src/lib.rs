@@ -1,6 +1,8 @@
-//! The outbound HTTP/1.1 client shared by the adapters: system CAs, connection pooling and proxy support.
+//! The outbound HTTP/1.1 client shared by the adapters: system CAs, connection pooling and proxy
+//! support.
 //!
-//! Invariant: redirects are never followed, and no error or log line contains a path, a query or credentials.
+//! Invariant: redirects are never followed, and no error or log line contains a path, a query or
+//! credentials.
 #![forbid(unsafe_code)]
 
 mod connector;
@@ -34,15 +36,18 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 use tower::ServiceExt as _;
 
-/// In TLS 1.3, a server rejects a client certificate only after the client has finished its handshake.
+/// In TLS 1.3, a server rejects a client certificate only after the client has finished its
+/// handshake.
 const ALERT_WAIT: Duration = Duration::from_millis(500);
 
-/// A request extension: the server may safely receive this request twice, although its method does not say so.
+/// A request extension: the server may safely receive this request twice, although its method does
+/// not say so.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct Idempotent;
 
-/// An HTTP client. Clones share their connections. Connections and CAs are replaced every minute and after a failure.
+/// An HTTP client. Clones share their connections.
+/// Connections and CAs are replaced every minute and after a failure.
 #[derive(Debug, Clone)]
 pub struct Client {
     proxies: Arc<Proxies>,
@@ -50,7 +55,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Builds a client that trusts the system CAs and follows `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
+    /// Builds a client that trusts the system CAs and follows `HTTPS_PROXY`, `HTTP_PROXY` and
+    /// `NO_PROXY`.
     ///
     /// # Errors
     /// [`Error::Roots`].
@@ -67,8 +73,9 @@ impl Client {
         Self::with_tls(move || Ok(roots.load()?.with_no_client_auth()))
     }
 
-    /// Like [`Self::trusting`] or, without `ca`, [`Self::from_environment`], but presents a client certificate. `load`
-    /// returns the PEM chain and its PEM private key, and is called whenever the CAs are replaced.
+    /// Like [`Self::trusting`] or, without `ca`, [`Self::from_environment`], but presents a client
+    /// certificate. `load` returns the PEM chain and its PEM private key, and is called whenever
+    /// the CAs are replaced.
     ///
     /// # Errors
     /// Those of the two functions, and [`Error::ClientCertificate`].
@@ -95,8 +102,8 @@ impl Client {
         Ok(Self { proxies, pool })
     }
 
-    /// The URL's host and, if one applies, its proxy, for error messages. Over plain HTTP an error status may come from
-    /// either.
+    /// The URL's host and, if one applies, its proxy, for error messages.
+    /// Over plain HTTP an error status may come from either.
     pub fn route(&self, url: &Uri) -> String {
         let host = url.host().unwrap_or_default();
         match self.proxies.select(url) {
@@ -146,8 +153,9 @@ impl Client {
         result.unwrap_or(Err(Error::Timeout(time_limit)))
     }
 
-    /// Sends a request and returns once the response head arrives. The caller bounds the wait. If the server has closed
-    /// a connection that is being reused, an idempotent request is sent again on a new one.
+    /// Sends a request and returns once the response head arrives. The caller bounds the wait. If
+    /// the server has closed a connection that is being reused, an idempotent request is sent again
+    /// on a new one.
     ///
     /// # Errors
     /// [`Error::Connect`] or [`Error::Exchange`].
@@ -156,7 +164,8 @@ impl Client {
         request: Request<impl Into<Bytes>>,
     ) -> Result<Response<Incoming>, Error> {
         let mut request = request.map(|body| Full::new(body.into()));
-        // A tunnel carries the credentials in its CONNECT request; inside it they would reach the server.
+        // A tunnel carries the credentials in its CONNECT request; inside it they would reach the
+        // server.
         if request.uri().scheme_str() == Some("http")
             && let Some(proxy) = self.proxies.select(request.uri())
             && let Some(credentials) = proxy.basic_auth()
@@ -191,7 +200,8 @@ impl Client {
     }
 }
 
-/// Reports a failure when it is dropped, so that a request which the caller has abandoned counts as one.
+/// Reports a failure when it is dropped, so that a request which the caller has abandoned counts as
+/// one.
 struct Outcome<'a> {
     pool: &'a Pool,
     has_failed: bool,

@@ -1,7 +1,8 @@
 //! Replaces a client's connections and CAs while it is in use.
 //!
-//! An open connection keeps reaching the server that it was opened to, also after that server was replaced and only
-//! answers with errors. All connections are therefore dropped together, periodically and after a failure.
+//! An open connection keeps reaching the server that it was opened to, also after that server was
+//! replaced and only answers with errors. All connections are therefore dropped together,
+//! periodically and after a failure.
 //!
 //! Invariant: a request in flight finishes on its connection.
 

@@ -1,6 +1,7 @@
 //! Chooses the proxy for a URL from the conventional environment variables.
 //!
-//! Invariant: a loopback or link-local URL is never proxied. It would name the proxy's machine, and may carry a token without TLS.
+//! Invariant: a loopback or link-local URL is never proxied. It would name the proxy's machine, and
+//! may carry a token without TLS.
 
 use hyper::Uri;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
@@ -68,7 +69,8 @@ fn is_local(url: &Uri) -> bool {
         }
 }
 
-/// The matcher splits at the first `@`, so a second one would leave part of the password in the proxy's address.
+/// The matcher splits at the first `@`, so a second one would leave part of the password in the
+/// proxy's address.
 fn is_supported(proxy: &str) -> bool {
     let parsed = proxy.parse::<Uri>();
     proxy.matches('@').count() < 2

@@ -8,8 +8,9 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 
-/// Keeps its connections open. `script` gets the number of a connection and of a request on it, and returns a status,
-/// 0 to never answer, or `None` to close the connection. Each response's body is its connection's number.
+/// Keeps its connections open. `script` gets the number of a connection and of a request on it, and
+/// returns a status, 0 to never answer, or `None` to close the connection. Each response's body is
+/// its connection's number.
 fn serve(script: fn(usize, usize) -> Option<u16>) -> (String, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());

@@ -71,7 +71,8 @@ pub(crate) fn present(builder: Builder, chain: &str, key: &str) -> Result<Client
     builder.with_client_auth_cert(chain, key).map_err(|error| explain("the client", error.into()))
 }
 
-/// A configuration for another protocol's client. `identity` is a certificate chain with its key. All are PEM.
+/// A configuration for another protocol's client. `identity` is a certificate chain with its key.
+/// All are PEM.
 ///
 /// # Errors
 /// A certificate or the key is unusable.
@@ -104,7 +105,8 @@ pub(crate) struct UnsupportedCertificate {
     fault: &'static str,
 }
 
-/// Replaces the errors for which rustls has no message. It does not export their type, so they are matched by name.
+/// Replaces the errors for which rustls has no message.
+/// It does not export their type, so they are matched by name.
 pub(crate) fn explain(whose: &'static str, error: BoxError) -> BoxError {
     let fault = match format!("{error:?}") {
         name if name.contains("CaUsedAsEndEntity") => "a CA certificate",

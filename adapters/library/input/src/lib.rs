@@ -1,7 +1,7 @@
 //! Bounded reading of files and streams. Internal to the workspace.
 //!
-//! Invariant: a read holds at most its limit plus one byte, and never waits indefinitely for a path. Errors contain
-//! neither the path, which callers add, nor the content.
+//! Invariant: a read holds at most its limit plus one byte, and never waits indefinitely for a
+//! path. Errors contain neither the path, which callers add, nor the content.
 #![forbid(unsafe_code)]
 #![doc(hidden)]
 
@@ -35,7 +35,8 @@ macro_rules! limits {
 
 const WRONG_FILE: &str = "check that this is the right file";
 
-// `docs/reference/limits.md` has a row for each. Parsed JSON and TOML can take over 100 times the size of their text.
+// `docs/reference/limits.md` has a row for each.
+// Parsed JSON and TOML can take over 100 times the size of their text.
 limits! {
     PROFILE = ("a profile", 2, "check the path, or split the destinations between profiles"),
     SECRET = ("a secret", 1, WRONG_FILE),
@@ -81,7 +82,8 @@ impl Limit {
     /// Reads a file, device or pipe to its end.
     ///
     /// # Errors
-    /// Those of [`fs::read`] and [`Self::admit`], or [`ErrorKind::TimedOut`] for a pipe that delivers nothing.
+    /// Those of [`fs::read`] and [`Self::admit`], or [`ErrorKind::TimedOut`] for a pipe that
+    /// delivers nothing.
     pub fn read(self, path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
         self.read_from(Source::open(path.as_ref())?)
     }
@@ -104,8 +106,8 @@ impl Limit {
         self.admit(bytes.len()).map(|()| bytes)
     }
 
-    /// Streams the lines of a file of any size, each with its line break. The limit applies to each line, and the first
-    /// error is the last item.
+    /// Streams the lines of a file of any size, each with its line break. The limit applies to each
+    /// line, and the first error is the last item.
     ///
     /// # Errors
     /// The file cannot be opened.
@@ -128,10 +130,12 @@ impl Limit {
         }))
     }
 
-    /// Checks a file that a library opens by itself, without consuming it. A missing file is left to that library.
+    /// Checks a file that a library opens by itself, without consuming it.
+    /// A missing file is left to that library.
     ///
     /// # Errors
-    /// The file is too large, or it is a pipe or a device other than `/dev/null`, whose size cannot be known.
+    /// The file is too large, or it is a pipe or a device other than `/dev/null`, whose size cannot
+    /// be known.
     pub fn check(self, path: &Path) -> io::Result<()> {
         match fs::metadata(path) {
             Ok(file) if file.is_file() => self.admit(file.len().try_into().unwrap_or(usize::MAX)),

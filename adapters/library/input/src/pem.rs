@@ -1,7 +1,7 @@
 //! Splits PEM text into its blocks.
 //!
-//! PEM parsers look for a block only at the start of a line. `cat a.pem b.pem` puts it elsewhere if the first file lacks
-//! its final line break, or if the second has a byte order mark.
+//! PEM parsers look for a block only at the start of a line. `cat a.pem b.pem` puts it elsewhere if
+//! the first file lacks its final line break, or if the second has a byte order mark.
 
 const BEGIN: &str = "-----BEGIN ";
 

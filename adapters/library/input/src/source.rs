@@ -23,7 +23,8 @@ pub(crate) struct Source {
 
 impl Source {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
-        // A blocking open of a named pipe returns only once it has a writer. Regular files ignore the flag.
+        // A blocking open of a named pipe returns only once it has a writer.
+        // Regular files ignore the flag.
         let flags = OFlags::NONBLOCK.bits().cast_signed();
         let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
         Ok(Self {

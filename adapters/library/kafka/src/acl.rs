@@ -1,7 +1,7 @@
 //! Finds out which topics a principal may write to.
 //!
-//! Invariant: only metadata is read. A broker reports the effective permissions of the client's own principal, but only
-//! the ACLs of another, so `super.users` is not visible for those.
+//! Invariant: only metadata is read. A broker reports the effective permissions of the client's own
+//! principal, but only the ACLs of another, so `super.users` is not visible for those.
 
 use crate::connection::{Connection, creation_failure};
 use crate::ffi::{WriteAcl, describe_acls, is_authorized};
@@ -44,7 +44,8 @@ impl Connection {
                 },
                 Some(principal) => {
                     let acls = describe_acls(client, topic, self.timeout).map_err(explain)?;
-                    // librdkafka drops the response's error code, so a refusal is an empty list too.
+                    // librdkafka drops the response's error code, so a refusal is an empty list
+                    // too.
                     if acls.is_empty() {
                         return Err(permanent(format!(
                             "no ACLs are visible on topic {topic}: it has none, the brokers have no authorizer, or the \
@@ -60,7 +61,8 @@ impl Connection {
     }
 }
 
-/// Whether the principal may write from at least one host. A deny overrides an allow, as in Kafka's authorizer.
+/// Whether the principal may write from at least one host.
+/// A deny overrides an allow, as in Kafka's authorizer.
 fn may_write<'a>(principal: &str, acls: impl Iterator<Item = &'a WriteAcl>) -> bool {
     let applies = |acl: &&WriteAcl| acl.principal == principal || acl.principal == "User:*";
     let (allows, denies): (Vec<_>, Vec<_>) = acls.filter(applies).partition(|acl| acl.allows);

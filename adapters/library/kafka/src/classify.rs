@@ -1,8 +1,8 @@
-//! Classifies librdkafka errors. Only allow-listed codes prove that a record was not stored; all others are
-//! `INDETERMINATE`.
+//! Classifies librdkafka errors.
+//! Only allow-listed codes prove that a record was not stored; all others are `INDETERMINATE`.
 //!
-//! Invariant: only an error caused by the record itself can fail an event permanently. Errors of the brokers, the
-//! topic, the ACLs or the client never do.
+//! Invariant: only an error caused by the record itself can fail an event permanently. Errors of
+//! the brokers, the topic, the ACLs or the client never do.
 
 use crate::ffi::MessageStatus;
 use domain_core::failure::{Certainty, Failure, FailureClass};
@@ -48,8 +48,9 @@ fn explanation(code: Code) -> Option<&'static str> {
     }
 }
 
-/// Whether an error is caused by the record or its Kafka batch. `InvalidTimestamp` is excluded, because only the sender
-/// knows whether the timestamp came from the event or from this host's clock.
+/// Whether an error is caused by the record or its Kafka batch. `InvalidTimestamp` is excluded,
+/// because only the sender knows whether the timestamp came from the event or from this host's
+/// clock.
 pub fn names_record(code: Code) -> bool {
     matches!(
         code,
@@ -61,14 +62,16 @@ pub fn names_record(code: Code) -> bool {
     )
 }
 
-/// Returns the authentication, TLS or authorization failure that a client-level error indicates, if any.
+/// Returns the authentication, TLS or authorization failure that a client-level error indicates, if
+/// any.
 ///
-/// librdkafka uses the same code for a rejected handshake and an interrupted one, so `message` decides. An
-/// unrecognized message counts as a rejection.
+/// librdkafka uses the same code for a rejected handshake and an interrupted one, so `message`
+/// decides. An unrecognized message counts as a rejection.
 pub fn provider_refusal(code: Code, message: &str) -> Option<Failure> {
     const INTERRUPTED: [&str; 4] =
         ["unexpected eof", "Disconnected", "Local: Broker transport failure", "Local: Timed out"];
-    // In TLS 1.3 a broker rejects a client certificate after the client's handshake, so the alert fails a read.
+    // In TLS 1.3 a broker rejects a client certificate after the client's handshake, so the alert
+    // fails a read.
     let rejected_certificate = message
         .split_once(" alert ")
         .is_some_and(|(_, alert)| alert.contains("certificate") || alert.starts_with("unknown ca"));
@@ -86,9 +89,9 @@ pub fn provider_refusal(code: Code, message: &str) -> Option<Failure> {
 
 /// Whether an error proves that the broker did not store the record.
 ///
-/// librdkafka's `NOT_PERSISTED` is not enough, because it also accompanies errors after which the broker may have the
-/// record. `MessageTimedOut` and `PurgeQueue` never qualify: they can follow internal retries whose responses the
-/// client does not expose.
+/// librdkafka's `NOT_PERSISTED` is not enough, because it also accompanies errors after which the
+/// broker may have the record. `MessageTimedOut` and `PurgeQueue` never qualify: they can follow
+/// internal retries whose responses the client does not expose.
 fn proves_absence(code: Code, phase: Phase) -> bool {
     match phase {
         Phase::Send => matches!(

@@ -1,12 +1,13 @@
 //! Tells the owner of a Kafka client when to distrust it, and when to replace it.
 //!
-//! Replacing a client is the only recovery that works after every outage. A running one can lose all of its brokers, keeps
-//! dialling its coordinator's old address, and follows another cluster that takes a broker's address.
+//! Replacing a client is the only recovery that works after every outage. A running one can lose
+//! all of its brokers, keeps dialling its coordinator's old address, and follows another cluster
+//! that takes a broker's address.
 //!
 //! # States
 //!
-//! A client is checked with a Metadata request every five seconds, and every second while it is not healthy. If several
-//! states apply, the last one in this table wins.
+//! A client is checked with a Metadata request every five seconds, and every second while it is not
+//! healthy. If several states apply, the last one in this table wins.
 //!
 //! | State | Entered when | Left when | Replaced |
 //! |---|---|---|---|
@@ -15,13 +16,14 @@
 //! | moved | a broker has another address than at first | never | once the cluster is reachable |
 //! | foreign | it has, or may have, reached another cluster | never | once the cluster is reachable |
 //!
-//! A foreign client must not send, and its results do not count. Every replacement is delayed by up to a second of
-//! jitter.
+//! A foreign client must not send, and its results do not count.
+//! Every replacement is delayed by up to a second of jitter.
 //!
-//! Separately, each partition is *unconfirmed* until its leader has reported its cluster id, or has not answered in
-//! time. Any new connection makes all partitions unconfirmed again.
+//! Separately, each partition is *unconfirmed* until its leader has reported its cluster id, or has
+//! not answered in time. Any new connection makes all partitions unconfirmed again.
 //!
-//! Invariant: a client is replaced only after the [`ClusterWatch`] has reached the cluster, so an outage creates no clients.
+//! Invariant: a client is replaced only after the [`ClusterWatch`] has reached the cluster, so an
+//! outage creates no clients.
 
 use crate::cluster_watch::{ClusterWatch, id_at, lock};
 use crate::connection::Connection;
@@ -43,9 +45,11 @@ use std::time::{Duration, Instant};
 /// The pause after a check that succeeded.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a client may fail while the cluster is reachable. After a plain outage, it reconnects in less.
+/// How long a client may fail while the cluster is reachable.
+/// After a plain outage, it reconnects in less.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
-/// The limits for hearing from a leader. librdkafka sends each Metadata request to a random recently used broker.
+/// The limits for hearing from a leader. librdkafka sends each Metadata request to a random
+/// recently used broker.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 const LEADER_REQUESTS: usize = 20;
 
@@ -68,7 +72,8 @@ struct State {
     answered_at: Option<Instant>,
     /// The first and the latest of a series of failed checks.
     failing: Option<(Instant, Instant)>,
-    /// The first address at which the client saw each broker. A different one later sets `moved_at`.
+    /// The first address at which the client saw each broker.
+    /// A different one later sets `moved_at`.
     addresses: BTreeMap<i32, String>,
     moved_at: Option<Instant>,
     foreign_at: Option<Instant>,
@@ -76,7 +81,8 @@ struct State {
     connections: u64,
     /// When it last lost a connection to an advertised broker.
     disconnected_at: Option<Instant>,
-    /// By topic, the partitions whose leader has named its cluster since the client's latest connection.
+    /// By topic, the partitions whose leader has named its cluster since the client's latest
+    /// connection.
     confirmed: BTreeMap<String, BTreeSet<i32>>,
     /// The partition leaders in each topic's latest metadata.
     leaders: BTreeMap<String, Leaders>,
@@ -103,7 +109,8 @@ impl ClientWatch {
         }))
     }
 
-    /// Handles a log line of the client. Debug lines are not passed on, because they can quote a login's messages.
+    /// Handles a log line of the client.
+    /// Debug lines are not passed on, because they can quote a login's messages.
     pub fn log(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
         let mut state = lock(&self.state);
         state.log_lines += 1;
@@ -115,7 +122,8 @@ impl ClientWatch {
             (_, "STATE") if line.ends_with("UP -> DOWN") && !line.contains("/bootstrap") => {
                 state.disconnected_at = Some(Instant::now());
             }
-            // librdkafka has seen the cluster id change. The client is foreign even if it has changed back since.
+            // librdkafka has seen the cluster id change.
+            // The client is foreign even if it has changed back since.
             (RDKafkaLogLevel::Warning, "CLUSTERID") => self.mark_foreign(&mut state),
             (RDKafkaLogLevel::Debug, _) => {}
             _ => tracing::debug!(facility, line, "kafka client"),
@@ -131,7 +139,8 @@ impl ClientWatch {
         lock(&self.state).pinned = cluster_id.map(str::to_owned);
     }
 
-    /// Whether the client has ever reached another cluster. It may then send nothing, and its results do not count.
+    /// Whether the client has ever reached another cluster.
+    /// It may then send nothing, and its results do not count.
     pub fn is_foreign<C: ClientContext>(&self, client: &Client<C>) -> bool {
         let listed = self.cluster.id(Duration::ZERO).flatten();
         let actual = cluster_id(client, Duration::ZERO);
@@ -157,7 +166,8 @@ impl ClientWatch {
         state.foreign_at.is_some() || state.failing.is_some()
     }
 
-    /// The cluster's id, for a client that has just had an answer. Blocks until the listed brokers have answered once.
+    /// The cluster's id, for a client that has just had an answer.
+    /// Blocks until the listed brokers have answered once.
     ///
     /// # Errors
     /// They have not, or the client has reached another cluster.
@@ -180,8 +190,9 @@ impl ClientWatch {
         Err(Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, reason))
     }
 
-    /// Completes when the client must be replaced, or has been closed. The checks ask for `topic`, which need not exist.
-    /// Each holds the client for a second or two, and so may be the one that closes it.
+    /// Completes when the client must be replaced, or has been closed. The checks ask for `topic`,
+    /// which need not exist. Each holds the client for a second or two, and so may be the one that
+    /// closes it.
     pub async fn outdated<T: Send + Sync + 'static, C: ClientContext + 'static>(
         self: &Arc<Self>,
         owner: Weak<T>,
@@ -211,7 +222,8 @@ impl ClientWatch {
             || state.answered_at.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL)
     }
 
-    /// Checks the client, which blocks for a second or two, and returns whether it must be replaced.
+    /// Checks the client, which blocks for a second or two, and returns whether it must be
+    /// replaced.
     pub(crate) fn is_outdated<C: ClientContext>(&self, client: &Client<C>, topic: &str) -> bool {
         self.check(client, topic);
         let state = lock(&self.state);
@@ -243,7 +255,8 @@ impl ClientWatch {
         let brokers = metadata.as_ref().map_or(&[][..], |found| found.brokers());
         let mut state = lock(&self.state);
         if brokers.is_empty() {
-            // The request was sent, and may wait behind a fetch or a quota. librdkafka closes a connection that stays silent.
+            // The request was sent, and may wait behind a fetch or a quota. librdkafka closes a
+            // connection that stays silent.
             let is_slow =
                 matches!(metadata, Err(KafkaError::MetadataFetch(Code::OperationTimedOut)));
             let first = state.failing.map_or(start, |(first, _)| first);
@@ -268,8 +281,9 @@ impl ClientWatch {
         }
     }
 
-    /// Asks a partition's leader for its cluster if the connection may be new, so that [`Self::is_foreign`] covers the
-    /// acknowledgements so far. librdkafka writes to a new connection without asking.
+    /// Asks a partition's leader for its cluster if the connection may be new, so that
+    /// [`Self::is_foreign`] covers the acknowledgements so far. librdkafka writes to a new
+    /// connection without asking.
     pub async fn confirm_leader<T: Send + Sync + 'static, C: ClientContext + 'static>(
         self: &Arc<Self>,
         owner: &Arc<T>,
@@ -289,8 +303,8 @@ impl ClientWatch {
         on_thread(confirm).await;
     }
 
-    /// Asks the partitions' leaders for their cluster id, and blocks meanwhile. A leader that does not answer in time
-    /// is trusted, because a quota can delay it indefinitely.
+    /// Asks the partitions' leaders for their cluster id, and blocks meanwhile. A leader that does
+    /// not answer in time is trusted, because a quota can delay it indefinitely.
     pub fn confirm_leaders<C: ClientContext>(
         &self,
         client: &Client<C>,
@@ -321,8 +335,9 @@ impl ClientWatch {
         self.mark_confirmed(topic, partitions.iter().copied(), before, start);
     }
 
-    /// Asks each unconfirmed leader through a fresh client. The client's own Metadata requests never go to a broker that has
-    /// been idle for a second longer than another, as it is after a slow acknowledgement.
+    /// Asks each unconfirmed leader through a fresh client. The client's own Metadata requests
+    /// never go to a broker that has been idle for a second longer than another, as it is after a
+    /// slow acknowledgement.
     fn confirm_addresses<C: ClientContext>(
         &self,
         client: &Client<C>,
@@ -378,7 +393,8 @@ impl ClientWatch {
         Ok(found)
     }
 
-    /// Records a confirmation, unless the client has connected again since it counted `connections`.
+    /// Records a confirmation, unless the client has connected again since it counted
+    /// `connections`.
     fn mark_confirmed(
         &self,
         topic: &str,
@@ -387,8 +403,9 @@ impl ClientWatch {
         answered_at: Instant,
     ) {
         let mut state = lock(&self.state);
-        // A broker that has answered and then disconnected cannot be asked, and its address may have changed hands since. That
-        // counts only while another cluster is known to be present, or every unstable network would cause duplicates.
+        // A broker that has answered and then disconnected cannot be asked, and its address may
+        // have changed hands since. That counts only while another cluster is known to be present,
+        // or every unstable network would cause duplicates.
         let was_lost = state.disconnected_at.is_some_and(|at| at + LEADER_TIMEOUT >= answered_at);
         if was_lost && self.cluster.has_foreign_address() {
             state.foreign_at.get_or_insert_with(Instant::now);

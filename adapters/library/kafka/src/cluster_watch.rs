@@ -1,11 +1,12 @@
 //! Finds out which cluster a list of brokers leads to, independently of the clients that use it.
 //!
-//! A running client follows whichever brokers answer it, so only a fresh one can tell. One thread per list asks through
-//! such a client: rarely while all is well, and every two seconds while any client fails. *Listed* addresses are the
-//! configured bootstrap servers, and *advertised* ones come from the cluster's metadata.
+//! A running client follows whichever brokers answer it, so only a fresh one can tell. One thread
+//! per list asks through such a client: rarely while all is well, and every two seconds while any
+//! client fails. *Listed* addresses are the configured bootstrap servers, and *advertised* ones
+//! come from the cluster's metadata.
 //!
-//! Invariant: only the listed addresses establish or change the cluster id, and they change it only if no advertised
-//! address still answers with the old one.
+//! Invariant: only the listed addresses establish or change the cluster id, and they change it only
+//! if no advertised address still answers with the old one.
 
 use crate::connection::Connection;
 use crate::ffi::cluster_id;
@@ -21,14 +22,16 @@ const HEALTHY_INTERVAL: Duration = Duration::from_mins(1);
 const FAILING_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval while a connected client waits for the first answer.
 const AWAITED_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a client counts as failing after it has reported a failure. It may be blocked in a request meanwhile.
+/// How long a client counts as failing after it has reported a failure.
+/// It may be blocked in a request meanwhile.
 const ALERT: Duration = Duration::from_secs(15);
 /// How long another cluster is assumed to be at a broker's address after a client has found it.
 const FOREIGN_PRESENCE: Duration = Duration::from_secs(30);
 /// How long the fresh client waits for metadata before its errors are read.
 const POLL: Duration = Duration::from_millis(100);
 
-/// The watch of each bootstrap list. It outlives its last client by two minutes, so that a replacement finds it.
+/// The watch of each bootstrap list.
+/// It outlives its last client by two minutes, so that a replacement finds it.
 static WATCHES: Mutex<BTreeMap<Vec<String>, Arc<ClusterWatch>>> = Mutex::new(BTreeMap::new());
 
 #[derive(Debug)]
@@ -211,7 +214,8 @@ impl ClusterWatch {
         if known.is_none() || listed.as_ref().is_some_and(is_same_cluster) {
             return listed;
         }
-        // During an outage, try one address per round. Before accepting another cluster's id, try them all.
+        // During an outage, try one address per round.
+        // Before accepting another cluster's id, try them all.
         let tries = if listed.is_some() { advertised.len() } else { 1 };
         let mut addresses = advertised.into_iter().take(tries);
         addresses
@@ -256,8 +260,8 @@ fn probe_addresses(login: &Connection, addresses: &[String]) -> Option<Answer> {
     probe_within(login, addresses, login.timeout)
 }
 
-/// Connects to each address about once, and returns the first answer. A new client asks for the brokers by itself. A
-/// request of ours could go to an advertised address instead.
+/// Connects to each address about once, and returns the first answer. A new client asks for the
+/// brokers by itself. A request of ours could go to an advertised address instead.
 fn probe_within(login: &Connection, addresses: &[String], limit: Duration) -> Option<Answer> {
     let mut config = login.client_config();
     config.set("reconnect.backoff.ms", "500");

@@ -1,7 +1,8 @@
 //! The connection settings shared by all Kafka clients.
 //!
-//! Invariant: raw client properties cannot be configured, so no setting can weaken TLS verification or
-//! acknowledgements. Every property that a guarantee depends on is set explicitly, even if it equals the default.
+//! Invariant: raw client properties cannot be configured, so no setting can weaken TLS verification
+//! or acknowledgements. Every property that a guarantee depends on is set explicitly, even if it
+//! equals the default.
 
 use crate::security::Security;
 use domain_core::failure::{Certainty, Failure, FailureClass};
@@ -99,7 +100,8 @@ fn is_address(text: &str) -> bool {
         && port.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
-/// Describes a failure to create a client. Omits the rejected value that librdkafka quotes, which may be a secret.
+/// Describes a failure to create a client.
+/// Omits the rejected value that librdkafka quotes, which may be a secret.
 pub fn creation_failure(error: &KafkaError) -> Failure {
     let reason = match error {
         KafkaError::ClientConfig(_, _, name, _) => {

@@ -8,9 +8,10 @@ use rdkafka::error::KafkaResult;
 use std::sync::Arc;
 
 impl Connection {
-    /// Creates a client that is supplied with tokens until it is dropped. `config` must come from [`Self::client_config`],
-    /// and `client` returns the librdkafka client inside the result. A long-lived client also needs a
-    /// [`ClientWatch`](crate::ClientWatch), which says when to replace it.
+    /// Creates a client that is supplied with tokens until it is dropped. `config` must come from
+    /// [`Self::client_config`], and `client` returns the librdkafka client inside the result. A
+    /// long-lived client also needs a [`ClientWatch`](crate::ClientWatch), which says when to
+    /// replace it.
     ///
     /// # Errors
     /// The client or one of its threads could not be created.
@@ -42,7 +43,8 @@ impl Connection {
         Inner: ClientContext + 'static,
     {
         let mut config = config.clone();
-        // librdkafka's own recovery forgets the advertised brokers, and dials the listed ones without backoff.
+        // librdkafka's own recovery forgets the advertised brokers, and dials the listed ones
+        // without backoff.
         config
             .set("metadata.recovery.strategy", "none")
             .set("bootstrap.servers", addresses.join(","));

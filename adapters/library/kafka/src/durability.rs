@@ -1,6 +1,7 @@
 //! Checks a topic's retention and replication factor.
 //!
-//! Invariant: only a minimum that was configured rejects a topic. Without one, a low value is a warning.
+//! Invariant: only a minimum that was configured rejects a topic.
+//! Without one, a low value is a warning.
 
 use crate::metadata::Topic;
 use std::time::Duration;
@@ -100,7 +101,8 @@ fn limit(topic: &Topic, name: &str) -> Option<u64> {
     value.parse().ok()
 }
 
-/// That of the least replicated partition. A service that replicates below the Kafka protocol may list no replicas.
+/// That of the least replicated partition.
+/// A service that replicates below the Kafka protocol may list no replicas.
 fn replication_factor(topic: &Topic) -> Option<u64> {
     let replicas = topic.partitions.values().map(|partition| partition.replicas as u64);
     replicas.min().filter(|replicas| *replicas > 0)

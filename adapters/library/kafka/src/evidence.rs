@@ -1,8 +1,8 @@
-//! Provisioning evidence: a signed file in which the cluster's owner attests to facts that the producer's principal is
-//! not allowed to read.
+//! Provisioning evidence: a signed file in which the cluster's owner attests to facts that the
+//! producer's principal is not allowed to read.
 //!
-//! Invariant: an [`Evidence`] exists only if a trusted key signed the document's exact bytes. It supplements broker
-//! metadata and never replaces it: where both state a value, they must agree.
+//! Invariant: an [`Evidence`] exists only if a trusted key signed the document's exact bytes. It
+//! supplements broker metadata and never replaces it: where both state a value, they must agree.
 
 use crate::metadata::Topic;
 use domain_core::failure::{Certainty, Failure, FailureClass};
@@ -66,7 +66,8 @@ pub enum EvidenceError {
 }
 
 impl Evidence {
-    /// Verifies a document against its detached 64-byte Ed25519 signature. Errors number the keys from 1.
+    /// Verifies a document against its detached 64-byte Ed25519 signature.
+    /// Errors number the keys from 1.
     ///
     /// # Errors
     /// [`EvidenceError`]; the signature is checked before the document is parsed.
@@ -149,7 +150,8 @@ impl Evidence {
                 &stated.partitions.to_string(),
                 &partitions,
             );
-            // Use the minimum: during a reassignment, a partition lists both its old and its new replicas.
+            // Use the minimum: during a reassignment, a partition lists both its old and its new
+            // replicas.
             let least =
                 topic.partitions.values().map(|partition| partition.replicas).min().unwrap_or(0);
             let replicas = least.min(stated.replication_factor).to_string();

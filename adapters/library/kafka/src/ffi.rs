@@ -1,9 +1,10 @@
 //! librdkafka calls for which the `rdkafka` crate has no safe wrapper.
 //!
-//! Invariant: this is the only unsafe code in the workspace. Every pointer comes from a value that the caller still
-//! borrows, and is never kept. A returned slice borrows from that value.
+//! Invariant: this is the only unsafe code in the workspace. Every pointer comes from a value that
+//! the caller still borrows, and is never kept. A returned slice borrows from that value.
 //!
-//! librdkafka parses a message's headers at the first access, without a lock, so only one thread may read them.
+//! librdkafka parses a message's headers at the first access, without a lock, so only one thread
+//! may read them.
 
 mod acl;
 mod code;
@@ -51,28 +52,28 @@ pub fn message_status(message: &BorrowedMessage<'_>) -> MessageStatus {
 
 /// Always `None`: the broker's message about a rejected record cannot be read safely.
 ///
-/// `rd_kafka_message_produce_errstr` points into the produce result, which librdkafka 2.16 frees on the broker thread
-/// as soon as it has queued the delivery report.
+/// `rd_kafka_message_produce_errstr` points into the produce result, which librdkafka 2.16 frees on
+/// the broker thread as soon as it has queued the delivery report.
 pub fn broker_words(_: &BorrowedMessage<'_>) -> Option<String> {
     None
 }
 
-/// The value of the message's last header of this name; `None` when there is none or its value is null.
-/// Other headers may have names that are not UTF-8.
+/// The value of the message's last header of this name; `None` when there is none or its value is
+/// null. Other headers may have names that are not UTF-8.
 pub fn last_header<'m>(message: &'m BorrowedMessage<'_>, name: &str) -> Option<&'m [u8]> {
     let name = CString::new(name).ok()?;
     let mut headers: *mut rd_kafka_headers_t = std::ptr::null_mut();
     let mut value: *const c_void = std::ptr::null();
     let mut size = 0_usize;
-    // SAFETY: the message outlives the calls and keeps ownership of the header list. The name is NUL-terminated, and
-    // all out-pointers are valid.
+    // SAFETY: the message outlives the calls and keeps ownership of the header list. The name is
+    // NUL-terminated, and all out-pointers are valid.
     let found = unsafe {
         rd_kafka_message_headers(message.ptr(), &raw mut headers) == OK
             && !headers.is_null()
             && rd_kafka_header_get_last(headers, name.as_ptr(), &raw mut value, &raw mut size) == OK
     };
-    // SAFETY: the value has `size` bytes inside the message's headers, which nothing changes as long as
-    // the message is borrowed.
+    // SAFETY: the value has `size` bytes inside the message's headers, which nothing changes as
+    // long as the message is borrowed.
     (found && !value.is_null()).then(|| unsafe { std::slice::from_raw_parts(value.cast(), size) })
 }
 
@@ -118,7 +119,8 @@ unsafe fn list<'l, T>(pointer: *const T, count: usize) -> &'l [T] {
     unsafe { std::slice::from_raw_parts(pointer, count) }
 }
 
-/// The entries of an admin result. librdkafka keeps the request's order and leaves a null where a broker omits one.
+/// The entries of an admin result. librdkafka keeps the request's order and leaves a null where a
+/// broker omits one.
 fn results<T>(entries: &[*const T]) -> impl Iterator<Item = *const T> {
     entries.iter().copied().filter(|entry| !entry.is_null())
 }
@@ -175,11 +177,13 @@ impl AdminRequest {
         }
     }
 
-    /// Addresses the request to a broker that has just answered a plain Metadata request about `topic`.
+    /// Addresses the request to a broker that has just answered a plain Metadata request about
+    /// `topic`.
     ///
-    /// DescribeTopics aborts the process on `REBOOTSTRAP_REQUIRED`, which the plain request reports as an error. A race remains
-    /// if the broker first returns that error between the two requests. The plain request also connects with backoff, whereas a
-    /// pending admin request uses a whole core while connections are refused.
+    /// DescribeTopics aborts the process on `REBOOTSTRAP_REQUIRED`, which the plain request reports
+    /// as an error. A race remains if the broker first returns that error between the two requests.
+    /// The plain request also connects with backoff, whereas a pending admin request uses a whole
+    /// core while connections are refused.
     fn for_live_broker<C: ClientContext>(
         client: &Client<C>,
         kind: rd_kafka_admin_op_t,
@@ -210,7 +214,8 @@ impl AdminRequest {
         Err(Code::BrokerTransportFailure)
     }
 
-    /// Waits for the result event. librdkafka discards one that arrives after the request is dropped.
+    /// Waits for the result event. librdkafka discards one that arrives after the request is
+    /// dropped.
     fn wait(&self) -> Result<Owned<rd_kafka_event_t>, Code> {
         // SAFETY: the queue is alive, and polling transfers ownership of the event.
         unsafe {
@@ -223,7 +228,8 @@ impl AdminRequest {
     }
 }
 
-/// Each topic's partitions and, with `operations`, whether the client's principal may read and write it.
+/// Each topic's partitions and, with `operations`, whether the client's principal may read and
+/// write it.
 ///
 /// # Errors
 /// The outer error is the request's, and an inner one is that topic's.
@@ -236,7 +242,8 @@ pub(crate) fn describe_topics<C: ClientContext>(
     describe_with(client, names, timeout, operations, topic_of)
 }
 
-/// Describes topics, optionally with the principal's permitted operations, and passes each live description to `read`.
+/// Describes topics, optionally with the principal's permitted operations, and passes each live
+/// description to `read`.
 fn describe_with<C: ClientContext, T>(
     client: &Client<C>,
     names: &[&str],
@@ -249,8 +256,9 @@ fn describe_with<C: ClientContext, T>(
     let names: Result<Vec<_>, _> = names.iter().map(|name| CString::new(*name)).collect();
     let names = names.map_err(|_| Code::InvalidTopic)?;
     let mut pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
-    // SAFETY: the names are NUL-terminated and outlive the calls, which copy them. The client, options and queue are
-    // alive. We own a returned error, and the descriptions live as long as the event.
+    // SAFETY: the names are NUL-terminated and outlive the calls, which copy them. The client,
+    // options and queue are alive. We own a returned error, and the descriptions live as long as
+    // the event.
     unsafe {
         let topics = rd_kafka_TopicCollection_of_topic_names(pointers.as_mut_ptr(), pointers.len());
         let topics = Owned::take(topics, rd_kafka_TopicCollection_destroy)?;
@@ -279,8 +287,8 @@ fn describe_with<C: ClientContext, T>(
 /// The description is alive.
 unsafe fn topic_of(topic: *const rd_kafka_TopicDescription_t) -> Result<Described, Code> {
     let mut count = 0;
-    // SAFETY: the caller keeps the description alive, and the out-pointers are valid. Operations are read as integers,
-    // because the enum may have no variant for one.
+    // SAFETY: the caller keeps the description alive, and the out-pointers are valid. Operations
+    // are read as integers, because the enum may have no variant for one.
     unsafe {
         code::of_error(rd_kafka_TopicDescription_error(topic)).check()?;
         let partitions = rd_kafka_TopicDescription_partitions(topic, &raw mut count);
@@ -313,7 +321,8 @@ unsafe fn topic_of(topic: *const rd_kafka_TopicDescription_t) -> Result<Describe
 /// A topic, and whether the principal may consume it.
 type Described = (Topic, bool);
 
-/// Whether the client's principal has `access` to a topic; true when the brokers do not report ACLs.
+/// Whether the client's principal has `access` to a topic; true when the brokers do not report
+/// ACLs.
 pub(crate) fn is_authorized<C: ClientContext>(
     client: &Client<C>,
     name: &str,
@@ -351,8 +360,8 @@ pub(crate) fn describe_settings<C: ClientContext>(
         owned.push(Owned::take(resource, rd_kafka_ConfigResource_destroy)?);
     }
     let mut resources: Vec<_> = owned.iter().map(|resource| resource.pointer).collect();
-    // SAFETY: the arguments are alive, and the call copies the resources. The results live as long as the event, and
-    // the out-pointers are valid.
+    // SAFETY: the arguments are alive, and the call copies the resources. The results live as long
+    // as the event, and the out-pointers are valid.
     unsafe {
         rd_kafka_DescribeConfigs(
             client.native_ptr(),
@@ -400,8 +409,8 @@ unsafe fn settings_of(resource: *const rd_kafka_ConfigResource_t) -> Settings {
 pub(crate) fn every_error_code() -> Vec<Code> {
     let mut table: *const rd_kafka_err_desc = std::ptr::null();
     let mut length = 0_usize;
-    // SAFETY: both out-pointers are valid for the call, which returns a static table of `length` entries,
-    // some of them blank; an entry with a name holds one of the declared codes.
+    // SAFETY: both out-pointers are valid for the call, which returns a static table of `length`
+    // entries, some of them blank; an entry with a name holds one of the declared codes.
     unsafe {
         rd_kafka_get_err_descs(&raw mut table, &raw mut length);
         (0..length)
@@ -422,8 +431,8 @@ pub(crate) fn send_with_header<C: ClientContext>(
 ) {
     let topic = CString::new(topic).expect("a topic's name");
     let length = |bytes: &[u8]| isize::try_from(bytes.len()).expect("a length");
-    // SAFETY: the strings outlive the calls, which copy them. Each tag is followed by an argument of its type, and the
-    // client takes ownership of the headers when it accepts the record.
+    // SAFETY: the strings outlive the calls, which copy them. Each tag is followed by an argument
+    // of its type, and the client takes ownership of the headers when it accepts the record.
     unsafe {
         let headers = rd_kafka_headers_new(1);
         let key = name.as_ptr().cast();

@@ -1,4 +1,5 @@
-//! Fetches a topic's cluster id and topic id, which tell a recreated topic from the earlier one of the same name.
+//! Fetches a topic's cluster id and topic id, which tell a recreated topic from the earlier one of
+//! the same name.
 //!
 //! Invariant: the answer comes from a request sent during the call, never from the client's cache.
 

@@ -1,7 +1,8 @@
 //! Code shared by the Kafka adapters: connections, error classification and topic checks.
 //!
-//! Invariant: the only unsafe code is in `ffi`. A [`Failure`](domain_core::failure::Failure) created here quotes the
-//! broker's or the client's message, which contains no payload, password or key.
+//! Invariant: the only unsafe code is in `ffi`. A [`Failure`](domain_core::failure::Failure)
+//! created here quotes the broker's or the client's message, which contains no payload, password or
+//! key.
 
 mod acl;
 mod classify;

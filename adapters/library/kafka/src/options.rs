@@ -14,21 +14,25 @@ use std::time::Duration;
 pub struct Options {
     /// The codec for produced records. Consumers read every codec.
     pub compression: Compression,
-    /// Values assumed where the brokers report none, by topic and then by Kafka's name for the setting.
+    /// Values assumed where the brokers report none, by topic and then by Kafka's name for the
+    /// setting.
     pub declared_settings: BTreeMap<String, BTreeMap<String, String>>,
     /// The topics whose `cleanup.policy` may include `compact`.
     pub compactable_topics: BTreeSet<String>,
-    /// Whether topics pass their check without the Write ACL, because another principal publishes to them.
+    /// Whether topics pass their check without the Write ACL, because another principal publishes
+    /// to them.
     pub write_optional: bool,
-    /// A consumer's `session.timeout.ms`: 10 seconds if unset, and at most two minutes. The brokers set their own limits.
+    /// A consumer's `session.timeout.ms`: 10 seconds if unset, and at most two minutes.
+    /// The brokers set their own limits.
     pub session_timeout: Option<Duration>,
-    /// The bytes of records that all consumers of the process keep in memory together: 256 MiB if unset. Each running
-    /// consumer uses an equal share, so give all of them the same value.
+    /// The bytes of records that all consumers of the process keep in memory together: 256 MiB if
+    /// unset. Each running consumer uses an equal share, so give all of them the same value.
     pub consumer_memory: Option<usize>,
     /// The minimum retention and replication factor, by topic.
     #[doc(hidden)]
     pub durability: BTreeMap<String, Durability>,
-    /// The partitioner of best-effort records, by topic. The relay's events are assigned when they are appended.
+    /// The partitioner of best-effort records, by topic.
+    /// The relay's events are assigned when they are appended.
     #[doc(hidden)]
     pub partitioners: BTreeMap<String, Partitioner>,
 }

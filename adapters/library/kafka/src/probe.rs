@@ -22,7 +22,8 @@ use std::time::{Duration, Instant};
 /// How long one metadata request waits before the probe checks for a rejected login.
 const ATTEMPT: Duration = Duration::from_secs(2);
 
-/// A client context that remembers rejected logins and quota delays, which requests report only as timeouts.
+/// A client context that remembers rejected logins and quota delays, which requests report only as
+/// timeouts.
 #[derive(Debug, Clone, Default)]
 pub struct Diagnostics {
     rejection: Arc<Mutex<Option<(Instant, Failure)>>>,
@@ -84,7 +85,8 @@ impl Connection {
         self.create(&self.client_config(), diagnostics, FutureProducer::client)
     }
 
-    /// Logs in and checks that the principal has `access` to `topic`. Blocks for up to about twice the timeout.
+    /// Logs in and checks that the principal has `access` to `topic`.
+    /// Blocks for up to about twice the timeout.
     ///
     /// # Errors
     /// The rejected login, the missing topic or ACL, or `BROKER_UNAVAILABLE`.

@@ -1,7 +1,8 @@
 //! Reads a topic from its start to its current end, for comparison with the outbox.
 //!
-//! Invariant: the reader joins no group and commits no offset, so it affects no consumer. The end offsets are fetched
-//! before the first record. Headers are looked up by exact name, so names that are not UTF-8 are ignored.
+//! Invariant: the reader joins no group and commits no offset, so it affects no consumer. The end
+//! offsets are fetched before the first record. Headers are looked up by exact name, so names that
+//! are not UTF-8 are ignored.
 
 use crate::ffi::last_header;
 use rdkafka::TopicPartitionList;
@@ -46,8 +47,8 @@ pub enum ReadBackError {
     Deadline,
 }
 
-/// Calls `each` for every record of a topic, in order within each partition, and returns the partitions' end offsets.
-/// Blocks, and supports only plaintext connections.
+/// Calls `each` for every record of a topic, in order within each partition, and returns the
+/// partitions' end offsets. Blocks, and supports only plaintext connections.
 ///
 /// # Errors
 /// [`ReadBackError`]; `each` may already have received some records.

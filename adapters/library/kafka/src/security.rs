@@ -1,7 +1,7 @@
 //! Transport security and credentials for broker connections.
 //!
-//! Invariant: credentials can be configured only together with TLS. Secrets stay in redacted types, are validated
-//! before connecting, and never appear in errors.
+//! Invariant: credentials can be configured only together with TLS. Secrets stay in redacted types,
+//! are validated before connecting, and never appear in errors.
 
 use crate::tls::{Sasl, Tls};
 use domain_core::instant::DatabaseInstant;
@@ -16,7 +16,8 @@ use x509_cert::der::DecodePem as _;
 pub enum Security {
     /// No encryption or authentication, for local development.
     Plaintext,
-    /// TLS with a verified host name: SCRAM-SHA-512 from [`Credentials::new`], or any login from [`Security::tls`].
+    /// TLS with a verified host name: SCRAM-SHA-512 from [`Credentials::new`], or any login from
+    /// [`Security::tls`].
     Scram(Credentials),
 }
 
@@ -40,8 +41,8 @@ impl Security {
 pub struct Credentials(pub(crate) Tls);
 
 impl Credentials {
-    /// Creates SCRAM-SHA-512 credentials. The username and password must each be 1 to 1,024 bytes without control
-    /// characters.
+    /// Creates SCRAM-SHA-512 credentials.
+    /// The username and password must each be 1 to 1,024 bytes without control characters.
     ///
     /// # Errors
     /// [`MaterialError`].
@@ -104,7 +105,8 @@ impl Authorities {
     /// How far the local clock may lag behind the certificate issuer's.
     pub(crate) const CLOCK_BOUND: Duration = Duration::from_mins(5);
 
-    /// Parses a PEM bundle. At least one certificate must be valid now; others need not be, as during a CA rotation.
+    /// Parses a PEM bundle. At least one certificate must be valid now; others need not be, as
+    /// during a CA rotation.
     ///
     /// # Errors
     /// [`MaterialError`], which counts certificates from 1.
@@ -144,8 +146,8 @@ pub(crate) fn instant(time: &x509_cert::time::Time) -> DatabaseInstant {
     DatabaseInstant::from_epoch_micros(i64::try_from(micros).unwrap_or(i64::MAX))
 }
 
-/// Extracts the certificate blocks and rewraps them to 64 columns, which the parser requires but not every tool writes.
-/// `None` if the text has any other kind of PEM block.
+/// Extracts the certificate blocks and rewraps them to 64 columns, which the parser requires but
+/// not every tool writes. `None` if the text has any other kind of PEM block.
 pub(crate) fn certificates(text: &str) -> Option<Vec<String>> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     const END: &str = "-----END CERTIFICATE-----";

@@ -1,7 +1,8 @@
 //! Blocking requests from async code.
 
-/// Runs a blocking request on a thread that ends with it; `None` if that could not be started, or has panicked. Frequent
-/// short requests would keep every thread of the runtime's blocking pool alive after a burst.
+/// Runs a blocking request on a thread that ends with it; `None` if that could not be started, or
+/// has panicked. Frequent short requests would keep every thread of the runtime's blocking pool
+/// alive after a burst.
 #[doc(hidden)]
 pub async fn on_thread<T: Send + 'static>(
     request: impl FnOnce() -> T + Send + 'static,

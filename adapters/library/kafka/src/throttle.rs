@@ -1,9 +1,10 @@
 //! Distinguishes quota throttling from an outage.
 //!
-//! A broker that enforces a quota announces a delay in one response and then ignores the connection for that long, so
-//! the following requests time out as they would in an outage.
+//! A broker that enforces a quota announces a delay in one response and then ignores the connection
+//! for that long, so the following requests time out as they would in an outage.
 //!
-//! Invariant: a failure counts as throttling only during, or just after, a delay long enough to have caused it.
+//! Invariant: a failure counts as throttling only during, or just after, a delay long enough to
+//! have caused it.
 
 use domain_core::failure::{Failure, FailureClass};
 use rdkafka::Statistics;

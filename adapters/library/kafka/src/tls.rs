@@ -1,6 +1,7 @@
 //! TLS to the brokers, with a SASL login, a client certificate or both.
 //!
-//! Invariant: the broker's certificate and host name are always verified, and SASL exists only inside TLS.
+//! Invariant: the broker's certificate and host name are always verified, and SASL exists only
+//! inside TLS.
 
 use crate::login::{LoginError, credential};
 use crate::security::{Authorities, certificates, instant};
@@ -46,13 +47,14 @@ impl Tls {
         Self { cas, certificate: None, sasl: None }
     }
 
-    /// Trusts the operating system's CAs, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR` when either is set.
+    /// Trusts the operating system's CAs, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR` when
+    /// either is set.
     ///
     /// # Errors
     /// [`LoginError::NoSystemCas`].
     pub fn with_system_cas() -> Result<Self, LoginError> {
-        // The vendored OpenSSL does not know the system's trust store, and librdkafka's own probe ignores both
-        // variables and is silent when it finds nothing.
+        // The vendored OpenSSL does not know the system's trust store, and librdkafka's own probe
+        // ignores both variables and is silent when it finds nothing.
         let mut pem = String::new();
         for certificate in rustls_native_certs::load_native_certs().certs {
             pem.push_str("-----BEGIN CERTIFICATE-----\n");
@@ -125,7 +127,8 @@ impl Tls {
 }
 
 impl ClientCertificate {
-    /// The validity period of the first certificate in a PEM text in Unix seconds, and its end in RFC 3339.
+    /// The validity period of the first certificate in a PEM text in Unix seconds, and its end in
+    /// RFC 3339.
     #[doc(hidden)]
     pub fn validity(pem: &str) -> Option<(std::ops::Range<u64>, String)> {
         let (_, first) = library_input::pem::certificates(pem).next()?;
@@ -136,8 +139,8 @@ impl ClientCertificate {
         Some((start..end, validity.not_after.to_string()))
     }
 
-    /// Parses a PEM chain, the client's certificate first, and takes its PEM key. Whether the two match is checked
-    /// when a client is created.
+    /// Parses a PEM chain, the client's certificate first, and takes its PEM key. Whether the two
+    /// match is checked when a client is created.
     ///
     /// # Errors
     /// [`LoginError::Certificate`], [`LoginError::CertificateValidity`] or [`LoginError::Key`].

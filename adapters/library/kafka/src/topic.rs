@@ -1,7 +1,7 @@
 //! Reads topic metadata and checks that a topic can store events safely.
 //!
-//! Invariant: topics are never created. The class `BROKER_UNAVAILABLE` marks a transient failure, as opposed to one
-//! that an operator must fix.
+//! Invariant: topics are never created. The class `BROKER_UNAVAILABLE` marks a transient failure,
+//! as opposed to one that an operator must fix.
 
 use crate::classify::class;
 use crate::ffi::{describe_settings, describe_topics};
@@ -45,8 +45,9 @@ pub fn inspect<C: ClientContext>(
 }
 
 impl Options {
-    /// Like [`inspect`], and adds the declared settings. It does not ask for the principal's permissions, because Amazon MSK
-    /// logs each missing one as a denial, so `may_write` is always true.
+    /// Like [`inspect`], and adds the declared settings. It does not ask for the principal's
+    /// permissions, because Amazon MSK logs each missing one as a denial, so `may_write` is always
+    /// true.
     ///
     /// # Errors
     /// Those of [`inspect`].

@@ -1,5 +1,5 @@
-//! A client that reads metadata, offsets or records without joining a group. It verifies that answers came from the
-//! expected cluster, because another one can take over a broker's address.
+//! A client that reads metadata, offsets or records without joining a group. It verifies that
+//! answers came from the expected cluster, because another one can take over a broker's address.
 
 use crate::client_watch::ClientWatch;
 use crate::connection::Connection;
@@ -33,7 +33,8 @@ impl WatchedConsumer {
         Ok(Self { consumer, watch })
     }
 
-    /// Passes the queued events to the client's context, and returns the errors among them. It discards fetched records.
+    /// Passes the queued events to the client's context, and returns the errors among them.
+    /// It discards fetched records.
     pub fn serve_events(&self) -> Vec<KafkaError> {
         let mut errors = Vec::new();
         loop {
@@ -46,8 +47,8 @@ impl WatchedConsumer {
         }
     }
 
-    /// Checks that the answers so far, including those of these partitions' leaders, came from the right cluster, and returns
-    /// its id. It blocks, and discards fetched records.
+    /// Checks that the answers so far, including those of these partitions' leaders, came from the
+    /// right cluster, and returns its id. It blocks, and discards fetched records.
     ///
     /// # Errors
     /// Those of [`ClientWatch::verify`].
@@ -67,8 +68,8 @@ impl WatchedConsumer {
         partitions: TopicPartitionList,
         timeout: Duration,
     ) -> KafkaResult<TopicPartitionList> {
-        // A new client logs in to a listed broker, an advertised one and the coordinator in turn. Three slow logins do not fit
-        // into one timeout.
+        // A new client logs in to a listed broker, an advertised one and the coordinator in turn.
+        // Three slow logins do not fit into one timeout.
         self.consumer.fetch_metadata(Some(topic), timeout)?;
         self.consumer.committed_offsets(partitions, timeout)
     }
@@ -97,7 +98,8 @@ impl WatchedConsumer {
         self.watch.is_foreign(self.client())
     }
 
-    /// Whether the client must be replaced. Ask after each failed request. It blocks for a second or two.
+    /// Whether the client must be replaced. Ask after each failed request.
+    /// It blocks for a second or two.
     pub fn is_outdated(&self, topic: &str) -> bool {
         self.serve_events();
         self.watch.is_outdated(self.client(), topic)

@@ -1,7 +1,8 @@
-//! Audit search, and the difference between an approval that an operator gave and a reference that was typed.
+//! Audit search, and the difference between an approval that an operator gave and a reference that
+//! was typed.
 //!
-//! Invariant: audit rows are unchanged, so that exports verify and older clients can read them. Approvals are listed
-//! beside the rows.
+//! Invariant: audit rows are unchanged, so that exports verify and older clients can read them.
+//! Approvals are listed beside the rows.
 
 use crate::audit::AuditPage;
 use crate::extended::extended;

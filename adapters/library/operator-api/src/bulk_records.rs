@@ -122,15 +122,16 @@ impl BulkDetails {
         }
     }
 
-    /// The ids of the listed events or records, without their versions. Empty for a selection by filter.
+    /// The ids of the listed events or records, without their versions.
+    /// Empty for a selection by filter.
     #[doc(hidden)]
     pub fn listed_ids(&self) -> impl Iterator<Item = &str> {
         let targets = self.extra.listed.iter().flatten();
         targets.filter_map(|target| Some(target.rsplit_once('@')?.0))
     }
 
-    /// For a preview of failed events, the parameters of the event list that shows them. The list can have more: those
-    /// outside the requester's roles, and unverified ones.
+    /// For a preview of failed events, the parameters of the event list that shows them. The list
+    /// can have more: those outside the requester's roles, and unverified ones.
     pub fn list_filter(&self) -> Option<Vec<(&'static str, &str)>> {
         fn only(values: Option<&[String]>) -> Option<&String> {
             values.filter(|all| all.len() == 1)?.first()
@@ -156,7 +157,8 @@ impl BulkDetails {
         .then(|| present.collect())
     }
 
-    /// Whether it is about to abandon or replace failed events, so that an export should be offered.
+    /// Whether it is about to abandon or replace failed events, so that an export should be
+    /// offered.
     #[doc(hidden)]
     pub fn offers_export(&self) -> bool {
         let extra = &self.extra;

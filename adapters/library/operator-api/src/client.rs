@@ -77,7 +77,8 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// Whether the action may have been executed despite the error, as after a timeout or a proxy's 502.
+    /// Whether the action may have been executed despite the error, as after a timeout or a
+    /// proxy's 502.
     pub fn is_unknown(&self) -> bool {
         match self {
             Self::Refused(problem) => problem.code == "OUTCOME_UNKNOWN",
@@ -98,7 +99,8 @@ impl dyn Client + '_ {
         serde_json::from_value(body).map_err(|_| CallError::NotUnderstood(200))
     }
 
-    /// Executes an action at most once per `key`, making up to three attempts while its outcome is unknown.
+    /// Executes an action at most once per `key`, making up to three attempts while its outcome is
+    /// unknown.
     ///
     /// # Errors
     /// [`CallError`].

@@ -1,6 +1,7 @@
 //! Adds JSON members to a released type without changing its Rust fields.
 
-/// Declares a type with the members of `$base` and `$extra` in one JSON object, under `$base`'s schema name.
+/// Declares a type with the members of `$base` and `$extra` in one JSON object, under `$base`'s
+/// schema name.
 macro_rules! extended {
     ($(#[$meta:meta])* $name:ident = $base:ident + $extra:ident) => {
         $(#[$meta])*

@@ -390,7 +390,8 @@ impl EventTimeline {
         Self::with_failures(event_id, details, history, approvals, outcomes, notes, records)
     }
 
-    /// Like [`Self::new`], with the event's failures and the attempts of its stored `records`, which are keyed by id.
+    /// Like [`Self::new`], with the event's failures and the attempts of its stored `records`,
+    /// which are keyed by id.
     #[doc(hidden)]
     pub fn with_failures(
         event_id: &EventId,
@@ -427,7 +428,8 @@ impl EventTimeline {
                 None,
             ));
         }
-        // In the order of the entries of `EventDetails::history`, whose approvals are reworded below.
+        // In the order of the entries of `EventDetails::history`, whose approvals are reworded
+        // below.
         history.decisions.sort_by_key(|row| row.acted_at);
         let mut explained = Vec::new();
         for row in &history.decisions {

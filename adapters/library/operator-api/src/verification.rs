@@ -138,7 +138,8 @@ pub struct VerificationItem {
 }
 
 impl Verification {
-    /// The events of a finished report that may have been lost, or deleted by another producer's tombstone.
+    /// The events of a finished report that may have been lost, or deleted by another producer's
+    /// tombstone.
     #[doc(hidden)]
     pub fn unknown(&self) -> u64 {
         if self.state != "DONE" {

@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa::openapi::schema::Schema;
 
-/// The states that a list can filter by. The store keeps no per-event record of the others, or not of their end.
+/// The states that a list can filter by.
+/// The store keeps no per-event record of the others, or not of their end.
 pub const LISTED: [State; 6] = [
     State::Exhausted,
     State::Hold,

@@ -1,6 +1,7 @@
 //! Request bodies, and the error response.
 //!
-//! Invariant: the OpenAPI schemas are derived from these types, and the server validates requests against them.
+//! Invariant: the OpenAPI schemas are derived from these types, and the server validates requests
+//! against them.
 
 use crate::bulk::EventSelection;
 use crate::bulk_records::RecordFilter;

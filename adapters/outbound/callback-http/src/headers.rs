@@ -31,7 +31,8 @@ pub enum HeaderError {
     Authorization,
 }
 
-/// Returns the URL without `user:password@`, and the default headers, which carry those credentials.
+/// Returns the URL without `user:password@`, and the default headers, which carry those
+/// credentials.
 pub(crate) fn defaults(url: Uri) -> Option<(Uri, HeaderMap)> {
     let agent = HeaderValue::from_static(concat!("Countersign/", env!("CARGO_PKG_VERSION")));
     let mut headers = HeaderMap::from_iter([(USER_AGENT, agent)]);

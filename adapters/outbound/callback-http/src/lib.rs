@@ -1,8 +1,9 @@
-//! Delivers events as webhooks. Each is a `POST` of the exact envelope, signed according to [Standard
-//! Webhooks](https://www.standardwebhooks.com), which has libraries for most languages.
+//! Delivers events as webhooks. Each is a `POST` of the exact envelope, signed according to
+//! [Standard Webhooks](https://www.standardwebhooks.com), which has libraries for most languages.
 //!
-//! Invariant: only a 2xx response acknowledges an event. The `webhook-id` is the event id, in every retry and replay.
-//! Errors never contain the secret, the response body, or the URL's path or query, which may hold a token.
+//! Invariant: only a 2xx response acknowledges an event. The `webhook-id` is the event id, in every
+//! retry and replay. Errors never contain the secret, the response body, or the URL's path or
+//! query, which may hold a token.
 #![forbid(unsafe_code)]
 
 mod headers;
@@ -172,7 +173,8 @@ impl Callback {
             ("traceparent", record.headers.traceparent.as_deref()),
             ("tracestate", record.headers.tracestate.as_deref()),
         ] {
-            // Only trace context from a foreign producer can be invalid, and it must not block the event.
+            // Only trace context from a foreign producer can be invalid, and it must not block the
+            // event.
             if let Some(Ok(value)) = value.map(str::parse) {
                 request.headers_mut().insert(name, value);
             }

@@ -15,9 +15,11 @@ const FRAGILE: [char; 2] = ['.', '_'];
 const STANDARD_ATTRIBUTES: [&str; 8] =
     ["id", "source", "specversion", "type", "datacontenttype", "dataschema", "subject", "time"];
 
-/// Adds the event's schema type, its standard attributes, and the `forwarded` headers and extensions.
+/// Adds the event's schema type, its standard attributes, and the `forwarded` headers and
+/// extensions.
 ///
-/// nginx and gunicorn drop names with dots or underscores, so such a header is repeated under an escaped name.
+/// nginx and gunicorn drop names with dots or underscores, so such a header is repeated under an
+/// escaped name.
 pub(crate) fn add(headers: &mut HeaderMap, event: &Received, forwarded: &[String]) {
     let mut room = MAX_BYTES;
     let mut insert = |name: String, value: &str| {
@@ -47,7 +49,8 @@ pub(crate) fn add(headers: &mut HeaderMap, event: &Received, forwarded: &[String
     }
 }
 
-/// Some servers turn dots and underscores into hyphens instead, which would merge the values of two listed names.
+/// Some servers turn dots and underscores into hyphens instead, which would merge the values of two
+/// listed names.
 fn needs_escaping(name: &str, forwarded: &[String]) -> bool {
     let collides = |other: &String| {
         other.contains(FRAGILE) && other.replace(FRAGILE, "-").eq_ignore_ascii_case(name)

@@ -33,7 +33,8 @@ pub(crate) async fn read(
     Response { status, kind, excerpt }
 }
 
-/// `Retry-After` is a number of seconds or an HTTP date (RFC 9110, section 10.2.3); `now` is the Unix time.
+/// `Retry-After` is a number of seconds or an HTTP date (RFC 9110, section 10.2.3); `now` is the
+/// Unix time.
 fn classify(status: u16, retry_after: Option<&str>, now: Duration) -> FailureKind {
     let pause = retry_after.and_then(|text| {
         let until = || httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH + now).ok();

@@ -27,7 +27,8 @@ pub enum HandshakeError {
 }
 
 impl Callback {
-    /// Like [`Self::new`]. `ca` replaces the system's CAs, and `identity` is a client certificate chain with its key. All are PEM.
+    /// Like [`Self::new`]. `ca` replaces the system's CAs, and `identity` is a client certificate
+    /// chain with its key. All are PEM.
     ///
     /// # Errors
     /// Those of [`Self::new`], or a certificate or the key is unusable.

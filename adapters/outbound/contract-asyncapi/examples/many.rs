@@ -1,7 +1,9 @@
-//! Measures reading and checking a large bundle: `cargo run --release -p outbound-contract-asyncapi --example many`.
+//! Measures reading and checking a large bundle: `cargo run --release -p outbound-contract-asyncapi
+//! --example many`.
 //!
-//! It reports CPU time, which other load on the machine hardly affects. Each contract has ten channels, a stream and a
-//! consumer, and sends on five of the channels to the next contract, to which it is linked.
+//! It reports CPU time, which other load on the machine hardly affects. Each contract has ten
+//! channels, a stream and a consumer, and sends on five of the channels to the next contract, to
+//! which it is linked.
 
 use domain_core::hashing::Sha256Digest;
 use outbound_contract_asyncapi::{Bundle, Options};

@@ -1,5 +1,6 @@
-//! Reads, locks and checks a bundle: a directory of AsyncAPI contracts, with a lock file of their SHA-256 digests.
-//! The checks run in phases: READ, LOCK and then `rules`. "Profile" means a contract's `x-nats-contract` extension.
+//! Reads, locks and checks a bundle: a directory of AsyncAPI contracts, with a lock file of their
+//! SHA-256 digests. The checks run in phases: READ, LOCK and then `rules`. "Profile" means a
+//! contract's `x-nats-contract` extension.
 
 use crate::code::{READ_ASYNCAPI, READ_PROFILE};
 use crate::documents::{Documents, is_application};
@@ -175,7 +176,8 @@ impl Bundle {
         self.model(&PHASES, options.runtime_schema_check)
     }
 
-    /// The model of possibly unfinished contracts. Only names, references and token types are checked.
+    /// The model of possibly unfinished contracts.
+    /// Only names, references and token types are checked.
     pub(crate) fn draft(&self) -> Result<Model<'_>, Refused> {
         self.model(&PHASES[..DRAFT], false)
     }
@@ -200,7 +202,8 @@ impl Bundle {
     }
 }
 
-/// Validates one application document against AsyncAPI and then the profile, stopping at the first stage that fails.
+/// Validates one application document against AsyncAPI and then the profile, stopping at the first
+/// stage that fails.
 fn application(documents: &Documents, path: &str, findings: &mut Findings) -> Option<Profile> {
     let document = documents.0.get(path)?;
     let errors = validate::errors_by_member(&validate::ASYNCAPI, document, &ASYNCAPI_MAPS);
@@ -253,7 +256,8 @@ fn application(documents: &Documents, path: &str, findings: &mut Findings) -> Op
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proof {
     counts: Vec<(usize, &'static str)>,
-    /// Pairs of a deployment binding's name and a permission rule that its NATS server must enforce.
+    /// Pairs of a deployment binding's name and a permission rule that its NATS server must
+    /// enforce.
     left: Vec<(String, String)>,
 }
 

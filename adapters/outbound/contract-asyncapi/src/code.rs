@@ -1,7 +1,7 @@
 //! The registry of finding codes.
 //!
-//! Invariant: a code never changes its name or meaning. `docs/reference/nats-codes.md` has the same list, and each code
-//! has a failing and a passing fixture.
+//! Invariant: a code never changes its name or meaning. `docs/reference/nats-codes.md` has the same
+//! list, and each code has a failing and a passing fixture.
 
 use std::fmt;
 

@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 /// An offline subcommand.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Write a working starter bundle, or add a starter profile to the asyncapi.yaml documents in a directory
+    /// Write a working starter bundle, or add a starter profile to the asyncapi.yaml documents in a
+    /// directory
     Init {
         /// Bundle directory; created if it is missing
         bundle: PathBuf,
@@ -24,11 +25,13 @@ pub enum Command {
         /// Previously distributed bundle; fail if a contract changed without a new version
         #[arg(long, value_name = "BUNDLE")]
         previous: Option<PathBuf>,
-        /// First update the digests and versions of imports and artifacts to match the bundle's files
+        /// First update the digests and versions of imports and artifacts to match the bundle's
+        /// files
         #[arg(long)]
         update_imports: bool,
     },
-    /// Verify offline that the contracts are compatible with each other and with their server binding
+    /// Verify offline that the contracts are compatible with each other and with their server
+    /// binding
     Check {
         /// The bundle and its verification options.
         #[command(flatten)]
@@ -78,7 +81,8 @@ pub struct CheckArgs {
     /// Previously distributed bundle; fail if a contract changed without a new version
     #[arg(long, value_name = "BUNDLE")]
     previous: Option<PathBuf>,
-    /// Allow payload schemas that cannot be proved compatible; each message must then be validated at run time
+    /// Allow payload schemas that cannot be proved compatible; each message must then be validated
+    /// at run time
     #[arg(long)]
     runtime_schema_check: bool,
 }
@@ -230,7 +234,8 @@ impl ResourceArgs {
         Ok((resources, warnings))
     }
 
-    /// Like [`resolve`](Self::resolve), with the oldest server version that the binding's contracts allow.
+    /// Like [`resolve`](Self::resolve), with the oldest server version that the binding's contracts
+    /// allow.
     ///
     /// # Errors
     /// See [`ResourcesError`].

@@ -1,8 +1,8 @@
 //! Reads all files of a bundle into memory, once.
 //!
-//! Invariant: no file outside the directory is opened, no symbolic link is followed, and memory is bounded by the
-//! limits here. Digests and documents come from the same bytes, so a concurrently modified file cannot pass as the
-//! locked one.
+//! Invariant: no file outside the directory is opened, no symbolic link is followed, and memory is
+//! bounded by the limits here. Digests and documents come from the same bytes, so a concurrently
+//! modified file cannot pass as the locked one.
 
 use crate::code::{LOCK_PATH, READ_SYNTAX};
 use crate::finding::Findings;
@@ -26,7 +26,8 @@ pub(crate) const LOCK: &str = "bundle.lock.json";
 pub(crate) struct Files(pub(crate) BTreeMap<String, Vec<u8>>);
 
 impl Files {
-    /// Reads a directory. Findings about size belong to the READ phase, and those about paths to LOCK.
+    /// Reads a directory. Findings about size belong to the READ phase, and those about paths to
+    /// LOCK.
     pub(crate) fn open(
         folder: &Path,
         sizes: &mut Findings,

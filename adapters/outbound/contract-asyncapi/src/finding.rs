@@ -1,7 +1,7 @@
 //! Rule violations and their locations.
 //!
-//! Invariant: a finding names a file and a JSON pointer. Its line and column are those of the pointer's deepest prefix
-//! that exists in the file.
+//! Invariant: a finding names a file and a JSON pointer. Its line and column are those of the
+//! pointer's deepest prefix that exists in the file.
 
 use crate::code::Code;
 use crate::strict;

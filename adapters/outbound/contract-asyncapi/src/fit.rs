@@ -1,14 +1,16 @@
-//! Checks whether every value from a source (an input, a literal or the executor's context) satisfies the schema of
-//! the message field that it is bound to.
+//! Checks whether every value from a source (an input, a literal or the executor's context)
+//! satisfies the schema of the message field that it is bound to.
 //!
-//! Invariant: `Yes` means compatible for every possible value. If that cannot be proved, the result is `Unproved`.
+//! Invariant: `Yes` means compatible for every possible value.
+//! If that cannot be proved, the result is `Unproved`.
 
 use crate::documents::Node;
 use crate::model::Model;
 use crate::schema::ANNOTATIONS;
 use serde_json::{Value, json};
 
-/// A literal is not checked against a schema that has more values than this after inlining its references.
+/// A literal is not checked against a schema that has more values than this after inlining its
+/// references.
 const MAX_VALUES: usize = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,5 @@
-//! `bundle lock --update-imports`: makes the digests and versions that contracts pin match the bundle's files.
+//! `bundle lock --update-imports`: makes the digests and versions that contracts pin match the
+//! bundle's files.
 
 use crate::bundle::Refused;
 use crate::code::RESOLVE_IMPORT;
@@ -20,12 +21,15 @@ struct Pin {
     version: Option<Value>,
 }
 
-/// Updates every stale pin in the bundle's contracts, and returns the paths of the files that changed.
+/// Updates every stale pin in the bundle's contracts, and returns the paths of the files that
+/// changed.
 ///
-/// Unreadable documents, missing files and import cycles are left for [`Bundle`](crate::Bundle) to report.
+/// Unreadable documents, missing files and import cycles are left for [`Bundle`](crate::Bundle) to
+/// report.
 ///
 /// # Errors
-/// If the folder cannot be read or written, or a value cannot be edited in place. In the second case nothing is written.
+/// If the folder cannot be read or written, or a value cannot be edited in place.
+/// In the second case nothing is written.
 pub fn update_imports(folder: &Path) -> Result<Vec<String>, Refused> {
     let mut sizes = Findings::default();
     let mut paths = Findings::default();

@@ -1,4 +1,5 @@
-//! `bundle init`: writes a starter bundle, or adds a profile (the `x-nats-contract` extension) to AsyncAPI documents.
+//! `bundle init`: writes a starter bundle, or adds a profile (the `x-nats-contract` extension) to
+//! AsyncAPI documents.
 
 use crate::bundle::{Bundle, Refused};
 use crate::code::{READ_PROFILE, READ_SYNTAX};
@@ -18,11 +19,13 @@ const STARTER: [(&str, &str); 4] = [
     ("shop/asyncapi.yaml", include_str!("../starter/shop.yaml")),
 ];
 
-/// Writes a starter bundle into a missing or empty folder. In any other folder, adds `x-nats-contract` to each
-/// `asyncapi.yaml` that lacks it. Returns the paths of the files written; it does not lock the bundle.
+/// Writes a starter bundle into a missing or empty folder. In any other folder, adds
+/// `x-nats-contract` to each `asyncapi.yaml` that lacks it. Returns the paths of the files written;
+/// it does not lock the bundle.
 ///
 /// # Errors
-/// If the folder cannot be used, or a document cannot be read, extended or locked. In the second case nothing is written.
+/// If the folder cannot be used, or a document cannot be read, extended or locked.
+/// In the second case nothing is written.
 pub fn init(folder: &Path) -> Result<Vec<String>, Refused> {
     let unusable = |error| Refused::Folder(folder.to_owned(), error);
     std::fs::create_dir_all(folder).map_err(unusable)?;

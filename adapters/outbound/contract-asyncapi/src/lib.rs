@@ -1,7 +1,8 @@
-//! Contracts for NATS applications: AsyncAPI 3.1.0 documents with the `x-nats-contract` profile, in a locked directory.
+//! Contracts for NATS applications: AsyncAPI 3.1.0 documents with the `x-nats-contract` profile, in
+//! a locked directory.
 //!
-//! Invariant: this crate opens no connection and no file outside that directory. A property that it reports as proved
-//! holds for every value that the contracts allow.
+//! Invariant: this crate opens no connection and no file outside that directory. A property that it
+//! reports as proved holds for every value that the contracts allow.
 #![forbid(unsafe_code)]
 
 mod bundle;

@@ -1,4 +1,5 @@
-//! The LOCK phase of `bundle check`: the files must match the lock file's digests and contain no credentials.
+//! The LOCK phase of `bundle check`: the files must match the lock file's digests and contain no
+//! credentials.
 
 use crate::bundle::Bundle;
 use crate::code::{

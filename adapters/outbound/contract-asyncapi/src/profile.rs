@@ -1,7 +1,8 @@
-//! The Rust types of the profile: the `x-nats-contract` extension, in which an AsyncAPI document says how it uses NATS.
+//! The Rust types of the profile: the `x-nats-contract` extension, in which an AsyncAPI document
+//! says how it uses NATS.
 //!
-//! Invariant: a document is validated against `schemas/contract.schema.json` before it is deserialized. The rules check
-//! whether an optional field may be absent.
+//! Invariant: a document is validated against `schemas/contract.schema.json` before it is
+//! deserialized. The rules check whether an optional field may be absent.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -50,7 +51,8 @@ pub(crate) struct Import {
     pub(crate) sha256: String,
 }
 
-/// Declares that a sending operation's messages are meant for a receiving one, so that the two must be compatible.
+/// Declares that a sending operation's messages are meant for a receiving one, so that the two must
+/// be compatible.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Link {
     pub(crate) send: Reference,
@@ -148,8 +150,9 @@ pub(crate) struct Adapter {
     pub(crate) output_schema: Option<String>,
 }
 
-/// A request to peers and the collection of their results. `audience` lists the peers, `dispatch` picks those that get
-/// a request, `correlation` matches results to requests, and `completion` decides the outcome.
+/// A request to peers and the collection of their results. `audience` lists the peers, `dispatch`
+/// picks those that get a request, `correlation` matches results to requests, and `completion`
+/// decides the outcome.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Interaction {

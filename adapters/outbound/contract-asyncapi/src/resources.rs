@@ -1,4 +1,5 @@
-//! Lists the JetStream streams and consumers to provision for a binding, the contracts' name for one NATS deployment.
+//! Lists the JetStream streams and consumers to provision for a binding, the contracts' name for
+//! one NATS deployment.
 
 use crate::bundle::{Bundle, Options, Refused};
 use crate::model::{Contract, Model};
@@ -57,8 +58,8 @@ impl Bundle {
         versions.max_by_key(numbers).cloned().unwrap_or_default()
     }
 
-    /// Lists one binding's streams and then its consumers. A consumer that is created per parameter value needs
-    /// `values`, unless the parameter is an enumeration.
+    /// Lists one binding's streams and then its consumers. A consumer that is created per parameter
+    /// value needs `values`, unless the parameter is an enumeration.
     pub fn resources(
         &self,
         binding: Option<&str>,
@@ -77,7 +78,8 @@ impl Bundle {
                 return Err(ResourcesError::Binding(bindings));
             }
         };
-        // Several contracts may describe one resource, all identically. It is owned if any of them owns it.
+        // Several contracts may describe one resource, all identically.
+        // It is owned if any of them owns it.
         let mut resources: BTreeMap<(bool, String, Option<String>), Resource> = BTreeMap::new();
         let here = model.contracts.iter();
         for contract in here.filter(|contract| contract.profile.deployment.binding == binding) {

@@ -1,7 +1,7 @@
 //! Compares payload schemas and looks up their fields.
 //!
-//! Invariant: two schemas are equal only if, after following references, they differ at most in annotations. Each
-//! referenced schema is processed once, however often it is used.
+//! Invariant: two schemas are equal only if, after following references, they differ at most in
+//! annotations. Each referenced schema is processed once, however often it is used.
 
 use crate::code::READ_SCHEMA;
 use crate::documents::{Documents, Node, reference};
@@ -103,7 +103,8 @@ impl Schemas {
         self.digest(schema, Role::Schema, 0)
     }
 
-    /// The first place at which two schemas differ, as a pointer that follows references, and the value of each there.
+    /// The first place at which two schemas differ, as a pointer that follows references, and the
+    /// value of each there.
     pub(crate) fn difference<'a>(
         &self,
         pair: [Option<Node<'a>>; 2],

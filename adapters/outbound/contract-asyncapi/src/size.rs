@@ -1,11 +1,13 @@
-//! Bounds the expanded size of contracts. References let a small file describe many channels and messages.
+//! Bounds the expanded size of contracts.
+//! References let a small file describe many channels and messages.
 
 use crate::code::READ_SYNTAX;
 use crate::documents::{Documents, Node, is_application};
 use crate::finding::Findings;
 use serde_json::Value;
 
-/// The limit on parts in a bundle. Each channel, operation, subject token, parameter and message is a part.
+/// The limit on parts in a bundle.
+/// Each channel, operation, subject token, parameter and message is a part.
 const MAX_PARTS: usize = 400_000;
 
 /// A token type can be expanded to 256 values, which take as much memory as this many parts.
@@ -55,7 +57,8 @@ fn tokens(subject: &Value) -> usize {
     subject.as_str().map_or(0, |text| text.split('.').count())
 }
 
-/// The number of members or items. One with a long JSON pointer counts for more, since each copy holds that pointer.
+/// The number of members or items.
+/// One with a long JSON pointer counts for more, since each copy holds that pointer.
 fn count(node: &Node<'_>, key: &str) -> usize {
     let Some(holder) = node.get(key) else {
         return 0;

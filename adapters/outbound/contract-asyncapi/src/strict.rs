@@ -1,6 +1,7 @@
 //! Parses the unambiguous subset of YAML and JSON.
 //!
-//! Invariant: every JSON or YAML 1.2 parser would produce the same value, and its size is within the caller's budget.
+//! Invariant: every JSON or YAML 1.2 parser would produce the same value, and its size is within
+//! the caller's budget.
 
 use granit_parser::{Event, Parser, ScalarStyle, Span, StrInput};
 use serde_json::{Map, Value};

@@ -28,8 +28,9 @@ const MAX_ERRORS: usize = 100;
 /// The largest [`weight`] whose errors are listed. A unit takes up to about 100 bytes.
 const MAX_WEIGHT: usize = 2_000_000;
 
-/// Estimates the memory that listing a value's errors takes. The validator keeps the errors of every failed
-/// alternative at every level, each with its path, so this grows with the square of the depth.
+/// Estimates the memory that listing a value's errors takes. The validator keeps the errors of
+/// every failed alternative at every level, each with its path, so this grows with the square of
+/// the depth.
 fn weight(value: &Value, depth: usize, pointer: usize) -> usize {
     let below = |step: usize, value| weight(value, depth + 1, pointer + step);
     let inner: usize = match value {
@@ -45,7 +46,8 @@ fn weight(value: &Value, depth: usize, pointer: usize) -> usize {
     inner + (20 + depth * depth) * (1 + pointer / 256)
 }
 
-/// Like [`errors`], but validates the members of `maps` one at a time if the document is too large for that.
+/// Like [`errors`], but validates the members of `maps` one at a time if the document is too large
+/// for that.
 pub(crate) fn errors_by_member(
     validator: &Validator,
     document: &Value,
@@ -102,8 +104,8 @@ pub(crate) fn errors(validator: &Validator, value: &Value) -> Vec<(String, Strin
         .collect()
 }
 
-/// If all alternatives fail, reports the one with the fewest errors, or the one that matched deepest. The `$ref`
-/// alternative is never reported.
+/// If all alternatives fail, reports the one with the fewest errors, or the one that matched
+/// deepest. The `$ref` alternative is never reported.
 fn deepest<'e, 'i>(error: &'e ValidationError<'i>) -> &'e ValidationError<'i> {
     let context = match error.kind() {
         ValidationErrorKind::AnyOf { context } | ValidationErrorKind::OneOfNotValid { context } => {

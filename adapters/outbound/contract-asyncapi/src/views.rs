@@ -1,6 +1,7 @@
 //! Reports on a bundle: compatible operations, changes between versions, and the topology.
 //!
-//! Invariant: a report checks only the parts that it shows, so it also works on unfinished contracts.
+//! Invariant: a report checks only the parts that it shows, so it also works on unfinished
+//! contracts.
 
 use crate::bundle::{Bundle, Refused};
 use crate::code::READ_SYNTAX;
@@ -87,7 +88,8 @@ fn linked<'m>(model: &'m Model<'_>) -> BTreeSet<(End<'m>, End<'m>)> {
 }
 
 impl Bundle {
-    /// Lists the operations of different contracts that share subjects, and whether they are compatible.
+    /// Lists the operations of different contracts that share subjects, and whether they are
+    /// compatible.
     pub fn pairs(&self) -> Result<Vec<Pair>, Refused> {
         let model = self.draft()?;
         let mut receivers = Index::default();

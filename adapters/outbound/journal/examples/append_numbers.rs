@@ -1,6 +1,6 @@
-//! Appends numbers to the journal named on the command line, and prints each sequence once its record is committed.
-//! However the process is stopped, every printed record is in the file. If a write or sync fails, it prints the
-//! outcomes of the in-flight appends and exits.
+//! Appends numbers to the journal named on the command line, and prints each sequence once its
+//! record is committed. However the process is stopped, every printed record is in the file. If a
+//! write or sync fails, it prints the outcomes of the in-flight appends and exits.
 //!
 //! `cargo run -p outbound-journal --example append_numbers -- numbers.journal`
 #![forbid(unsafe_code)]

@@ -2,8 +2,9 @@
 //!
 //! `cargo run -p outbound-journal --example owners -- owners.journal "Ada Lovelace" "Acme Ltd"`
 //!
-//! Registers the named owners and lists all owners in the journal. A consumer rebuilds the list from the file on each
-//! start. It welcomes only the owners registered while it is online, so a replay repeats no side effect.
+//! Registers the named owners and lists all owners in the journal. A consumer rebuilds the list
+//! from the file on each start. It welcomes only the owners registered while it is online, so a
+//! replay repeats no side effect.
 #![forbid(unsafe_code)]
 
 use std::error::Error;

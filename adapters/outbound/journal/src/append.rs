@@ -1,7 +1,8 @@
 //! The outcome of an append, and its delivery to the caller.
 //!
-//! Invariant: every append ends in exactly one [`AppendOutcome`], even if the writer thread dies. `Committed` means
-//! synced. An unknown result is reported as `Uncertain`, never as a failure. Dropping an [`Append`] does not cancel it.
+//! Invariant: every append ends in exactly one [`AppendOutcome`], even if the writer thread dies.
+//! `Committed` means synced. An unknown result is reported as `Uncertain`, never as a failure.
+//! Dropping an [`Append`] does not cancel it.
 
 use std::fmt;
 use std::future::Future;
@@ -39,8 +40,8 @@ pub enum AppendOutcome {
     },
     /// The record was rejected and used no sequence number. The journal remains usable.
     Refused(Refusal),
-    /// Writing or syncing the record's batch failed, and the journal is latched. Whether the record is in the file is
-    /// unknown until another process opens it.
+    /// Writing or syncing the record's batch failed, and the journal is latched. Whether the record
+    /// is in the file is unknown until another process opens it.
     Uncertain(Arc<CommitFailure>),
     /// An earlier failure latched the journal. The record was not written.
     Latched(Arc<CommitFailure>),
@@ -72,7 +73,8 @@ pub enum Refusal {
     Exhausted,
 }
 
-/// The failure that *latched* a journal: after it, this process appends no more records to the file.
+/// The failure that *latched* a journal: after it, this process appends no more records to the
+/// file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommitFailure {
@@ -190,8 +192,8 @@ impl Ticket {
 
     fn deliver(&mut self, outcome: AppendOutcome) {
         if let Some(answer) = self.answer.take() {
-            // A panic in one caller's callback must not prevent the other outcomes from being delivered. The panic hook
-            // has already reported it.
+            // A panic in one caller's callback must not prevent the other outcomes from being
+            // delivered. The panic hook has already reported it.
             _ = catch_unwind(AssertUnwindSafe(move || answer(outcome)));
         }
     }

@@ -1,9 +1,10 @@
-//! Gives one writer exclusive access to a journal file. A failed write or sync *latches* the file: its contents on disk
-//! are unknown, so this process may never write to it again.
+//! Gives one writer exclusive access to a journal file. A failed write or sync *latches* the file:
+//! its contents on disk are unknown, so this process may never write to it again.
 //!
-//! Invariant: a file has at most one writer, enforced by (device, inode) within the process and by an exclusive lock
-//! across processes. A latched file keeps its claim, descriptor and lock until the process exits. The process therefore
-//! cannot reopen it, and no other file can reuse its inode and be mistaken for it.
+//! Invariant: a file has at most one writer, enforced by (device, inode) within the process and by
+//! an exclusive lock across processes. A latched file keeps its claim, descriptor and lock until
+//! the process exits. The process therefore cannot reopen it, and no other file can reuse its inode
+//! and be mistaken for it.
 
 use std::collections::BTreeMap;
 use std::fs::File;

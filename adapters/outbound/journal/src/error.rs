@@ -1,6 +1,7 @@
 //! Errors of opening a journal. Appending has outcomes instead: see [`crate::AppendOutcome`].
 //!
-//! Invariant: messages include paths and system errors but never record content, and do not repeat their source error.
+//! Invariant: messages include paths and system errors but never record content, and do not repeat
+//! their source error.
 
 use std::io;
 use std::path::PathBuf;
@@ -66,8 +67,8 @@ pub enum OpenError {
         #[source]
         source: io::Error,
     },
-    /// The file or its directory could not be synced before reading. [`crate::Journal::open`] latches
-    /// the file then; an offline reader leaves it as it is.
+    /// The file or its directory could not be synced before reading. [`crate::Journal::open`]
+    /// latches the file then; an offline reader leaves it as it is.
     #[error("cannot sync {path} to disk, so its records cannot be verified as durable")]
     Sync {
         /// The path as given.

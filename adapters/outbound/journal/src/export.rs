@@ -1,8 +1,8 @@
 //! Copies the valid prefix of a damaged journal to a new file.
 //!
-//! Invariant: the damaged file is only read, no existing file is overwritten, and the new file gets its name only once
-//! it is complete and synced. A record that fails only schema validation is not damage: it fails the export instead of
-//! ending the prefix.
+//! Invariant: the damaged file is only read, no existing file is overwritten, and the new file gets
+//! its name only once it is complete and synced. A record that fails only schema validation is not
+//! damage: it fails the export instead of ending the prefix.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
@@ -52,9 +52,10 @@ pub enum ExportError {
 
 /// Writes the valid prefix of `from` to the new file `to`, which must not exist.
 ///
-/// The prefix is read through the page cache. It contains every acknowledged record before the damage, and may contain
-/// whole records of an unacknowledged batch, which count as committed in the new file. `from` is locked in shared mode
-/// and not modified. `watch` is called periodically with the bytes copied and the total.
+/// The prefix is read through the page cache. It contains every acknowledged record before the
+/// damage, and may contain whole records of an unacknowledged batch, which count as committed in
+/// the new file. `from` is locked in shared mode and not modified. `watch` is called periodically
+/// with the bytes copied and the total.
 ///
 /// # Errors
 /// [`ExportError`]. A read error in the damaged file only ends the prefix.
@@ -80,8 +81,8 @@ pub fn export_valid(
         Some(parent) if parent != Path::new("") => parent,
         _ => Path::new("."),
     };
-    // The temporary file is deleted on drop unless it is renamed. Its suffix keeps it from being mistaken for a
-    // journal.
+    // The temporary file is deleted on drop unless it is renamed.
+    // Its suffix keeps it from being mistaken for a journal.
     let draft =
         tempfile::Builder::new().suffix(".partial").tempfile_in(folder).map_err(unwritten)?;
     let mut out = BufWriter::new(&draft);

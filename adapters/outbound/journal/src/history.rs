@@ -1,10 +1,12 @@
-//! Verifies that a journal's existing records are synced, valid and on disk before they become visible.
+//! Verifies that a journal's existing records are synced, valid and on disk before they become
+//! visible.
 //!
-//! A record that is only in the page cache could be validated, read and then lost in a power failure, and its sequence
-//! number reused. The file and its directory are therefore synced first. That is not enough after an *earlier* failed
-//! sync: the kernel may have marked unwritten pages clean, so the next sync succeeds without writing them. Only the
-//! file's last batch can be affected, because its writer stopped. So the last [`MAX_BATCH_BYTES`] are read directly
-//! from the disk and compared with the page cache.
+//! A record that is only in the page cache could be validated, read and then lost in a power
+//! failure, and its sequence number reused. The file and its directory are therefore synced first.
+//! That is not enough after an *earlier* failed sync: the kernel may have marked unwritten pages
+//! clean, so the next sync succeeds without writing them. Only the file's last batch can be
+//! affected, because its writer stopped. So the last [`MAX_BATCH_BYTES`] are read directly from the
+//! disk and compared with the page cache.
 //!
 //! Invariant: a head is returned only after all three checks have passed, in this order.
 
@@ -22,8 +24,8 @@ use crate::storage::Storage;
 
 /// Whether the end of the journal was compared with the disk.
 ///
-/// Some file systems accept direct reads but serve them from the page cache (tmpfs, ZFS, and ext4 with `data=journal`).
-/// The comparison then proves nothing.
+/// Some file systems accept direct reads but serve them from the page cache (tmpfs, ZFS, and ext4
+/// with `data=journal`). The comparison then proves nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadBack {
     /// The last bytes were read directly from the disk and match the page cache.
@@ -31,8 +33,8 @@ pub enum ReadBack {
         /// The number of bytes compared.
         bytes: u64,
     },
-    /// The file system does not support direct reads. If an earlier process's sync failed, records of its last batch
-    /// may be visible although a power failure would lose them.
+    /// The file system does not support direct reads. If an earlier process's sync failed, records
+    /// of its last batch may be visible although a power failure would lose them.
     Unavailable,
 }
 
@@ -113,8 +115,8 @@ pub(crate) fn common_prefix(one: &[u8], other: &[u8]) -> usize {
 /// The alignment for direct reads. It suits common disks; one with larger blocks rejects the read.
 const BLOCK: usize = 4_096;
 
-/// Reads `wanted` bytes, or to the end of the source, as direct I/O requires: whole blocks, from a block boundary, into
-/// aligned memory.
+/// Reads `wanted` bytes, or to the end of the source, as direct I/O requires: whole blocks, from a
+/// block boundary, into aligned memory.
 fn read_blocks(source: &(impl Source + ?Sized), offset: u64, wanted: usize) -> io::Result<Vec<u8>> {
     let blocks = wanted.next_multiple_of(BLOCK);
     let mut buffer = vec![0; blocks + BLOCK];

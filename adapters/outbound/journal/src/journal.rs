@@ -1,7 +1,8 @@
-//! Opens a journal file, starts its writer thread and queues appends for it. The *head* is the last synced record.
+//! Opens a journal file, starts its writer thread and queues appends for it.
+//! The *head* is the last synced record.
 //!
-//! Invariant: readers see only records that are on disk. Opening syncs the file and then its directory, validates every
-//! record, and compares the end of the file with the disk.
+//! Invariant: readers see only records that are on disk. Opening syncs the file and then its
+//! directory, validates every record, and compares the end of the file with the disk.
 
 use std::fmt;
 use std::path::Path;
@@ -34,7 +35,8 @@ pub struct Journal {
     pub(crate) registry: Arc<Registry>,
     pub(crate) location: Location,
     read_back: ReadBack,
-    // The writer thread's id. It is outside the mutex below, which `close` holds while it joins that thread.
+    // The writer thread's id. It is outside the mutex below, which `close` holds while it joins
+    // that thread.
     writer: ThreadId,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -99,7 +101,8 @@ impl Journal {
         })
     }
 
-    /// Appends a record. The schema is checked before this returns, and the writer thread does the rest.
+    /// Appends a record. The schema is checked before this returns, and the writer thread does the
+    /// rest.
     ///
     /// Dropping the returned future does not cancel the append.
     pub fn append(&self, record: NewRecord) -> Append {
@@ -108,7 +111,8 @@ impl Journal {
         append
     }
 
-    /// Appends an event in its current version. The event is rejected if the registry has no codec that writes it.
+    /// Appends an event in its current version.
+    /// The event is rejected if the registry has no codec that writes it.
     ///
     /// Dropping the returned future does not cancel the append.
     pub fn append_event(&self, event: &dyn Event) -> Append {
@@ -124,9 +128,10 @@ impl Journal {
 
     /// Appends a record and passes its outcome to a callback.
     ///
-    /// The callback runs on the writer thread and blocks it, or on the calling thread if the record is rejected
-    /// immediately. Keep it short. It must not wait for anything that depends on the writer: another append, a later
-    /// head, or a subscription, whose consumer may itself be waiting for an append.
+    /// The callback runs on the writer thread and blocks it, or on the calling thread if the record
+    /// is rejected immediately. Keep it short. It must not wait for anything that depends on the
+    /// writer: another append, a later head, or a subscription, whose consumer may itself be
+    /// waiting for an append.
     pub fn append_with(
         &self,
         record: NewRecord,
@@ -140,8 +145,8 @@ impl Journal {
         self.published.head()
     }
 
-    /// Blocks until the journal has more than `records` records, the writer ends, or `patience` elapses. Returns the
-    /// head at that moment. Do not call it from async tasks.
+    /// Blocks until the journal has more than `records` records, the writer ends, or `patience`
+    /// elapses. Returns the head at that moment. Do not call it from async tasks.
     pub fn wait_beyond(&self, records: u64, patience: Duration) -> ChainHead {
         self.published.wait_beyond(records, patience)
     }
@@ -151,8 +156,8 @@ impl Journal {
         self.read_back
     }
 
-    /// The failure that *latched* the journal, if any. A latched journal accepts no more records, but the synced ones
-    /// stay readable.
+    /// The failure that *latched* the journal, if any. A latched journal accepts no more records,
+    /// but the synced ones stay readable.
     pub fn failure(&self) -> Option<Arc<CommitFailure>> {
         self.queue.failure()
     }
@@ -167,13 +172,13 @@ impl Journal {
         Ok(Reader::new(file, schemas, Arc::clone(&self.published)))
     }
 
-    /// Stops accepting records, commits the queued ones and releases the file. Returns when that is complete, even if
-    /// another thread is closing the journal too. From an append callback it returns immediately, and closing completes
-    /// later.
+    /// Stops accepting records, commits the queued ones and releases the file. Returns when that is
+    /// complete, even if another thread is closing the journal too. From an append callback it
+    /// returns immediately, and closing completes later.
     ///
-    /// Subscriptions end and their waiters are woken. Closing does not wait for consumers: each may still run one last
-    /// callback. The next process replays the events. A consumer that fails from now on, for example because its append
-    /// is rejected, counts as ended rather than degraded.
+    /// Subscriptions end and their waiters are woken. Closing does not wait for consumers: each may
+    /// still run one last callback. The next process replays the events. A consumer that fails from
+    /// now on, for example because its append is rejected, counts as ended rather than degraded.
     pub fn close(&self) {
         // First, so that a caller whose append is rejected can see that the journal is closing.
         self.published.close();

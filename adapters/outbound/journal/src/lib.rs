@@ -1,38 +1,43 @@
-//! A hash-chained, append-only journal in one file. Appends are synced before they are acknowledged, and the whole file
-//! is validated on open. With the `broker` feature it is the relay's embedded broker.
+//! A hash-chained, append-only journal in one file. Appends are synced before they are
+//! acknowledged, and the whole file is validated on open. With the `broker` feature it is the
+//! relay's embedded broker.
 //!
-//! A journal is a file of records with one writer and any number of readers. Each record has at most
-//! [`MAX_RECORD_BYTES`], uses the binary Polymorph Data Encoding (PDE), and is chained to the previous one by SHA-256:
+//! A journal is a file of records with one writer and any number of readers. Each record has at
+//! most [`MAX_RECORD_BYTES`], uses the binary Polymorph Data Encoding (PDE), and is chained to the
+//! previous one by SHA-256:
 //!
-//! - [`Journal`] locks the file exclusively and appends with group commit. An append ends in exactly one
-//!   [`AppendOutcome`]: committed, refused, uncertain or latched.
-//! - [`Reader`] reads concurrently with the writer, up to the published head. [`OfflineReader`] reads a file that has
-//!   no writer.
-//! - [`Registry`] holds a codec for every stored version of each event. The caller supplies it; [`facts`] is one
-//!   example.
-//! - [`Journal::subscribe`] delivers past events and then new ones to a [`Consumer`], once each and in order. See
-//!   [`subscription`], and `examples/owners.rs` for a complete program.
+//! - [`Journal`] locks the file exclusively and appends with group commit. An append ends in
+//!   exactly one [`AppendOutcome`]: committed, refused, uncertain or latched.
+//! - [`Reader`] reads concurrently with the writer, up to the published head. [`OfflineReader`]
+//!   reads a file that has no writer.
+//! - [`Registry`] holds a codec for every stored version of each event.
+//!   The caller supplies it; [`facts`] is one example.
+//! - [`Journal::subscribe`] delivers past events and then new ones to a [`Consumer`], once each and
+//!   in order. See [`subscription`], and `examples/owners.rs` for a complete program.
 //!
 //! # Guarantees and limits
 //!
-//! `Committed` means that the record's batch was written and `fdatasync` succeeded. A failed or short write, or a
-//! failed sync, *latches* the file: it accepts no more records until the process exits. Nothing is retried, repaired or
-//! truncated, and the batch's fate is unknown until another process opens the file.
+//! `Committed` means that the record's batch was written and `fdatasync` succeeded. A failed or
+//! short write, or a failed sync, *latches* the file: it accepts no more records until the process
+//! exits. Nothing is retried, repaired or truncated, and the batch's fate is unknown until another
+//! process opens the file.
 //!
-//! Opening syncs the file and its directory, validates every record, and reads the last batch directly from the disk.
-//! After an *earlier process's* failed sync, the kernel may have marked unwritten pages clean; such a file is rejected
-//! (layer `durability`). This check needs Linux and a file system with `O_DIRECT`. Without it, a journal may validate
-//! from the page cache and lose its last batch in a power failure. [`ReadBack`] reports whether the check ran.
+//! Opening syncs the file and its directory, validates every record, and reads the last batch
+//! directly from the disk. After an *earlier process's* failed sync, the kernel may have marked
+//! unwritten pages clean; such a file is rejected (layer `durability`). This check needs Linux and
+//! a file system with `O_DIRECT`. Without it, a journal may validate from the page cache and lose
+//! its last batch in a power failure. [`ReadBack`] reports whether the check ran.
 //!
-//! A hash chain cannot detect whole records removed from its end: such a file opens normally. To detect that, save the
-//! head elsewhere. A file that ends *inside* a record is rejected with the layer (`framing`: truncated tail) and the
-//! offset. Nothing is repaired in place; [`export_valid`] writes the valid prefix to a new file.
+//! A hash chain cannot detect whole records removed from its end: such a file opens normally. To
+//! detect that, save the head elsewhere. A file that ends *inside* a record is rejected with the
+//! layer (`framing`: truncated tail) and the offset. Nothing is repaired in place; [`export_valid`]
+//! writes the valid prefix to a new file.
 //!
-//! A subscription's `processed_through` and barriers apply only to the current process. They are not stored, so each
-//! process replays.
+//! A subscription's `processed_through` and barriers apply only to the current process. They are
+//! not stored, so each process replays.
 //!
-//! Invariant: the modules are layered. [`pde`] does not depend on records, records do not depend on files, and files do
-//! not depend on events. The chain's rules are in [`domain_core::journal`].
+//! Invariant: the modules are layered. [`pde`] does not depend on records, records do not depend on
+//! files, and files do not depend on events. The chain's rules are in [`domain_core::journal`].
 #![forbid(unsafe_code)]
 
 pub mod broker;

@@ -1,7 +1,8 @@
 //! Limits on the writer's batches and queue.
 //!
-//! Invariant: a batch can hold at least one record of any size, and no writer exceeds [`MAX_BATCH_BYTES`]. That bounds
-//! how much of a file's end can be uncertain, and so how much is read back on open.
+//! Invariant: a batch can hold at least one record of any size, and no writer exceeds
+//! [`MAX_BATCH_BYTES`]. That bounds how much of a file's end can be uncertain, and so how much is
+//! read back on open.
 
 use crate::record::MAX_RECORD_BYTES;
 
@@ -34,12 +35,12 @@ pub struct InvalidLimit {
 impl Limits {
     /// Validates the limits on records per batch, bytes per batch and queued records.
     ///
-    /// At most `max_batch_bytes` can be uncertain after a failure. A queued record uses at most slightly over 1 KiB of
-    /// memory.
+    /// At most `max_batch_bytes` can be uncertain after a failure. A queued record uses at most
+    /// slightly over 1 KiB of memory.
     ///
     /// # Errors
-    /// [`InvalidLimit`] for a count of 0, and for fewer batch bytes than one record may take or more
-    /// than [`MAX_BATCH_BYTES`].
+    /// [`InvalidLimit`] for a count of 0, and for fewer batch bytes than one record may take or
+    /// more than [`MAX_BATCH_BYTES`].
     pub fn new(
         max_batch_records: usize,
         max_batch_bytes: usize,

@@ -1,7 +1,8 @@
 //! Opens, locks and identifies journal files.
 //!
-//! Invariant: only regular files on local file systems are opened, and a file is identified by (device, inode), never
-//! by name. Symbolic links are followed, and the checks apply to their target.
+//! Invariant: only regular files on local file systems are opened, and a file is identified by
+//! (device, inode), never by name. Symbolic links are followed, and the checks apply to their
+//! target.
 
 use std::fs::{File, FileType, Metadata, OpenOptions, TryLockError};
 use std::io;
@@ -50,8 +51,8 @@ pub(crate) enum Access {
 impl OpenedFile {
     /// Opens `path`, which must lead to a regular file on a local file system.
     pub(crate) fn open(path: &Path, access: Access) -> Result<OpenedFile, OpenError> {
-        // Check the file type before opening, because opening a device can have side effects. Check it again through
-        // the descriptor, because the path can change in between.
+        // Check the file type before opening, because opening a device can have side effects. Check
+        // it again through the descriptor, because the path can change in between.
         let file = match std::fs::metadata(path) {
             Ok(metadata) => {
                 require_regular(path, metadata.file_type())?;
@@ -73,8 +74,8 @@ impl OpenedFile {
 
 /// A file lock: shared for readers, exclusive for a writer.
 ///
-/// Dropping it unlocks explicitly. Closing the file is not enough: a child process that another thread is spawning
-/// holds a copy of the descriptor, and with it the lock, until it calls `exec`.
+/// Dropping it unlocks explicitly. Closing the file is not enough: a child process that another
+/// thread is spawning holds a copy of the descriptor, and with it the lock, until it calls `exec`.
 #[derive(Debug)]
 pub(crate) struct Lock(Arc<File>);
 
@@ -109,7 +110,8 @@ impl Location {
         Ok(file)
     }
 
-    /// Reopens the file for direct reads, which bypass the page cache. `None` if the file system does not support them.
+    /// Reopens the file for direct reads, which bypass the page cache.
+    /// `None` if the file system does not support them.
     #[cfg(target_os = "linux")]
     pub(crate) fn reopen_direct(&self) -> Result<Option<File>, OpenError> {
         let direct = NON_BLOCKING | rustix::fs::OFlags::DIRECT.bits() as i32;
@@ -207,7 +209,8 @@ fn require_local(path: &Path, file: &File) -> Result<(), OpenError> {
     }
 }
 
-/// File system types are detected only on Linux. Elsewhere the operator must ensure that the file is local.
+/// File system types are detected only on Linux.
+/// Elsewhere the operator must ensure that the file is local.
 #[cfg(not(target_os = "linux"))]
 fn require_local(_path: &Path, _file: &File) -> Result<(), OpenError> {
     Ok(())

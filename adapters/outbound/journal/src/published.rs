@@ -1,10 +1,12 @@
-//! Shares the journal's *head*, its last synced record, between the writer and readers, and tracks each subscription's
-//! queue and progress. A *seat* is a subscription's index, and a *barrier* waits until it has processed a given record.
+//! Shares the journal's *head*, its last synced record, between the writer and readers, and tracks
+//! each subscription's queue and progress. A *seat* is a subscription's index, and a *barrier*
+//! waits until it has processed a given record.
 //!
-//! Invariant: the head (sequence, end offset, checksum) is replaced atomically, and only after its bytes are synced.
-//! One lock covers both adding a commit to every subscription's queue and registering a subscription. Each commit is
-//! therefore either before a subscription's first head or in its queue, never both. No I/O, callback or await runs
-//! under that lock. Subscriptions end only when the journal is closed and its writer has ended.
+//! Invariant: the head (sequence, end offset, checksum) is replaced atomically, and only after its
+//! bytes are synced. One lock covers both adding a commit to every subscription's queue and
+//! registering a subscription. Each commit is therefore either before a subscription's first head
+//! or in its queue, never both. No I/O, callback or await runs under that lock. Subscriptions end
+//! only when the journal is closed and its writer has ended.
 
 use std::sync::{Arc, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -41,8 +43,8 @@ struct Subscriber {
     consumer: Weak<dyn Consumer>,
     queue: Queue,
     progress: Progress,
-    // The lowest sequence number that a thread is waiting for. Waking the waiters after every record would cost a
-    // system call and a context switch each time.
+    // The lowest sequence number that a thread is waiting for. Waking the waiters after every
+    // record would cost a system call and a context switch each time.
     awaited: Option<u64>,
 }
 
@@ -86,7 +88,8 @@ impl Published {
         self.changed.notify_all();
     }
 
-    /// Marks the head as final. Subscriptions still receive records up to it, and waits for later ones end.
+    /// Marks the head as final. Subscriptions still receive records up to it, and waits for later
+    /// ones end.
     pub(crate) fn latch(&self) {
         self.update_and_notify(|state| state.latched = true);
     }
@@ -111,8 +114,8 @@ impl Published {
         self.lock().is_closed()
     }
 
-    /// Registers a consumer from `replay_from` on. It must read the file up to the returned head, and receives later
-    /// records through its queue.
+    /// Registers a consumer from `replay_from` on. It must read the file up to the returned head,
+    /// and receives later records through its queue.
     pub(crate) fn join(
         &self,
         consumer: &Arc<dyn Consumer>,
@@ -181,8 +184,8 @@ impl Published {
         Ok(!state.is_closed())
     }
 
-    /// Waits until a subscription's cursor reaches `minimum`, or can no longer reach it. `may_wait` is false on the
-    /// subscription's own thread.
+    /// Waits until a subscription's cursor reaches `minimum`, or can no longer reach it. `may_wait`
+    /// is false on the subscription's own thread.
     pub(crate) fn barrier(
         &self,
         seat: usize,

@@ -1,7 +1,7 @@
 //! Independent readers, each with its own descriptor and a fixed 1,024-byte buffer.
 //!
-//! Invariant: every record is fully validated again when it is read. A [`Reader`] never reads past the published head,
-//! and an [`OfflineReader`] never past the history that it validated.
+//! Invariant: every record is fully validated again when it is read. A [`Reader`] never reads past
+//! the published head, and an [`OfflineReader`] never past the history that it validated.
 
 use std::fmt;
 use std::fs::File;
@@ -47,8 +47,8 @@ impl Reader {
         self.scanner.next(limit)
     }
 
-    /// Blocks until a record is available, the writer ends, or `patience` elapses. Returns whether a record is
-    /// available. Do not call it from async tasks.
+    /// Blocks until a record is available, the writer ends, or `patience` elapses. Returns whether
+    /// a record is available. Do not call it from async tasks.
     pub fn wait_for_next(&self, patience: Duration) -> bool {
         let read = self.position().records();
         self.published.wait_beyond(read, patience).records() > read
@@ -61,11 +61,11 @@ impl Reader {
 }
 
 impl OfflineReader {
-    /// Opens a journal read-only, with the same checks as a writer: it syncs the file, validates every record and
-    /// compares the end with the disk.
+    /// Opens a journal read-only, with the same checks as a writer: it syncs the file, validates
+    /// every record and compares the end with the disk.
     ///
-    /// The lock is shared, so several readers can coexist. Opening fails with [`OpenError::Locked`] while a writer
-    /// holds the file.
+    /// The lock is shared, so several readers can coexist. Opening fails with [`OpenError::Locked`]
+    /// while a writer holds the file.
     ///
     /// # Errors
     /// [`OpenError`], as for [`crate::Journal::open`].
@@ -73,7 +73,8 @@ impl OfflineReader {
         OfflineReader::open_watched(path, schemas, |_, _| {})
     }
 
-    /// Like [`OfflineReader::open`], but calls `watch` periodically with the bytes validated and the total.
+    /// Like [`OfflineReader::open`], but calls `watch` periodically with the bytes validated and
+    /// the total.
     ///
     /// # Errors
     /// As for [`OfflineReader::open`].

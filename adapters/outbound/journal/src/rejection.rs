@@ -1,7 +1,7 @@
 //! Validation errors for stored records.
 //!
-//! Invariant: every error names the layer, the expected sequence number and the byte offset, and never includes
-//! content.
+//! Invariant: every error names the layer, the expected sequence number and the byte offset, and
+//! never includes content.
 
 use std::fmt;
 use std::io;
@@ -126,8 +126,8 @@ impl Rejection {
         self.fault.layer()
     }
 
-    /// File offset of the fault itself: inside the record for the layers PDE and durability, else the
-    /// record's start.
+    /// File offset of the fault itself: inside the record for the layers PDE and durability, else
+    /// the record's start.
     pub const fn position(&self) -> u64 {
         match &self.fault {
             Fault::Pde(error) => self.offset + error.at as u64,

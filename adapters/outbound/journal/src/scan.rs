@@ -1,8 +1,8 @@
 //! Scans a journal sequentially through a fixed 1,024-byte buffer.
 //!
-//! Invariant: a record is returned only after it passes the framing, PDE, integrity (checksum, chain, contiguity) and
-//! schema checks, in that order. No byte at or past the caller's limit is read. After an error the scanner does not
-//! advance, and returns the same error again.
+//! Invariant: a record is returned only after it passes the framing, PDE, integrity (checksum,
+//! chain, contiguity) and schema checks, in that order. No byte at or past the caller's limit is
+//! read. After an error the scanner does not advance, and returns the same error again.
 
 use std::fs::File;
 use std::io;
@@ -174,7 +174,8 @@ impl<S: Source> Scanner<S> {
         }
     }
 
-    /// Moves the unread bytes to the front of the buffer and reads more. Returns `false` if there are no more.
+    /// Moves the unread bytes to the front of the buffer and reads more.
+    /// Returns `false` if there are no more.
     fn refill(&mut self, limit: u64) -> Result<bool, ReadError> {
         self.buffer.copy_within(self.start..self.end, 0);
         self.end -= self.start;

@@ -1,4 +1,5 @@
-//! Corrupts in-memory journals, and checks that the scanner rejects each and names the validation layer that failed.
+//! Corrupts in-memory journals, and checks that the scanner rejects each and names the validation
+//! layer that failed.
 
 use std::cell::Cell;
 
@@ -149,7 +150,8 @@ fn every_byte_changed_to_every_other_value_is_refused() {
             layers[rejection.layer() as usize] += 1;
         }
     }
-    // Every layer before the schema catches some mutations. None reaches the schema, because the checksum fails first.
+    // Every layer before the schema catches some mutations.
+    // None reaches the schema, because the checksum fails first.
     assert_eq!(layers.iter().sum::<usize>(), image.len() * 255);
     assert!(layers[..3].iter().all(|count| *count > 0), "{layers:?}");
     assert_eq!(layers[3], 0, "{layers:?}");

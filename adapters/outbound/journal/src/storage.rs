@@ -1,6 +1,7 @@
 //! The writer's disk interface: one positioned write and one sync per batch.
 //!
-//! Invariant: a failed or short call is never retried, because the disk's contents are unknown afterwards.
+//! Invariant: a failed or short call is never retried, because the disk's contents are unknown
+//! afterwards.
 
 use std::fs::File;
 use std::io;
@@ -9,8 +10,8 @@ use std::sync::Arc;
 
 /// The write side of one journal file. Tests wrap [`FileStorage`] to inject failures.
 pub trait Storage: Send {
-    /// Writes once at a byte offset and returns the number of bytes written. The writer treats a short write as a
-    /// failure, because it is the first sign of a full disk.
+    /// Writes once at a byte offset and returns the number of bytes written. The writer treats a
+    /// short write as a failure, because it is the first sign of a full disk.
     ///
     /// # Errors
     /// MUST report any failure; whether bytes reached the file is then unknown.
@@ -22,7 +23,8 @@ pub trait Storage: Send {
     /// MUST report any failure. The disk's contents are then unknown.
     fn sync_data(&mut self) -> io::Result<()>;
 
-    /// Like [`Storage::sync_data`], but syncs all the file's metadata and then its directory. Called on open.
+    /// Like [`Storage::sync_data`], but syncs all the file's metadata and then its directory.
+    /// Called on open.
     ///
     /// # Errors
     /// As for [`Storage::sync_data`].
@@ -44,7 +46,8 @@ impl FileStorage {
 
 impl Storage for FileStorage {
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-        // An unlinked file would vanish when this process exits, along with its acknowledged records.
+        // An unlinked file would vanish when this process exits, along with its acknowledged
+        // records.
         if self.file.metadata()?.nlink() == 0 {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,

@@ -1,11 +1,13 @@
-//! Under every thread interleaving that Shuttle tries, a journal's subscribers get each committed record once and in order.
-//! `barrier(n)`, which waits until record n is processed, must also return if the journal closes, a sync fails (`Latched`)
-//! or the consumer fails (`Degraded`).
+//! Under every thread interleaving that Shuttle tries, a journal's subscribers get each committed
+//! record once and in order. `barrier(n)`, which waits until record n is processed, must also
+//! return if the journal closes, a sync fails (`Latched`) or the consumer fails (`Degraded`).
 //!
-//! `RUSTFLAGS="--cfg shuttle" cargo test -p outbound-journal --test model --target-dir target/shuttle`
+//! `RUSTFLAGS="--cfg shuttle" cargo test -p outbound-journal --test model --target-dir
+//! target/shuttle`
 //!
-//! The writer, subscriptions, producers and waiters run the production code on a real file with stubbed syncs. Only
-//! locks, condition variables, channels and threads are replaced. A failing schedule is printed and can be replayed.
+//! The writer, subscriptions, producers and waiters run the production code on a real file with
+//! stubbed syncs. Only locks, condition variables, channels and threads are replaced. A failing
+//! schedule is printed and can be replayed.
 #![cfg(shuttle)]
 #![forbid(unsafe_code)]
 
@@ -82,8 +84,8 @@ impl Witness {
         Ok(())
     }
 
-    /// Returns the number of events received. Asserts that they arrived in order, once each, with at most one `online`
-    /// call.
+    /// Returns the number of events received.
+    /// Asserts that they arrived in order, once each, with at most one `online` call.
     fn events(&self) -> u64 {
         let calls = self.calls.lock().expect("unpoisoned").clone();
         let (online, events): (Vec<Call>, Vec<Call>) =

@@ -1,5 +1,6 @@
-//! A blocked subscriber must neither slow down a million journal appends nor make memory grow, and must get every record
-//! once it is released. This is a separate binary so that its memory can be measured.
+//! A blocked subscriber must neither slow down a million journal appends nor make memory grow, and
+//! must get every record once it is released. This is a separate binary so that its memory can be
+//! measured.
 //!
 //! Syncs are left out: they take most of an append's time and would hide what a subscriber costs.
 #![forbid(unsafe_code)]
@@ -75,8 +76,8 @@ fn open(path: &Path) -> Journal {
     Journal::open_with_storage(path, facts::registry(), limits, storage).expect("it opens")
 }
 
-/// Appends one slice, waits for its commit, and returns the CPU time used, which other load on the machine does not
-/// affect. If an append waited for the subscriber, this would never return.
+/// Appends one slice, waits for its commit, and returns the CPU time used, which other load on the
+/// machine does not affect. If an append waited for the subscriber, this would never return.
 fn append(journal: &Journal, record: &NewRecord) -> f64 {
     let begun = processor_time();
     for _ in 1..SLICE {

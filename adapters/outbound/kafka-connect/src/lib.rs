@@ -1,6 +1,7 @@
 //! The [`KafkaConnect`] port over the Kafka Connect REST API, with TLS and Basic authentication.
 //!
-//! Invariant: no error contains the REST credentials, a secret of a connector's configuration or a task's stack trace.
+//! Invariant: no error contains the REST credentials, a secret of a connector's configuration or a
+//! task's stack trace.
 #![forbid(unsafe_code)]
 
 mod wire;

@@ -1,4 +1,5 @@
-//! Limits the total bytes in flight across the producers of healthy lanes. librdkafka limits only each client's own.
+//! Limits the total bytes in flight across the producers of healthy lanes. librdkafka limits only
+//! each client's own.
 
 use application_core::relay::ports::OutboxEvent;
 use application_core::wire::WireRecords;

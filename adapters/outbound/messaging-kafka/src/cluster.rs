@@ -1,8 +1,8 @@
 //! The cached state of the brokers and topics, which decides whether a lane can send.
 //!
-//! Invariant: a query only reads memory. The brokers are probed every minute; every second while a check fails or a
-//! partition is missing; and at once when a batch fails or all brokers disconnect. An outage therefore affects only
-//! the batches that were in flight when it began.
+//! Invariant: a query only reads memory. The brokers are probed every minute; every second while a
+//! check fails or a partition is missing; and at once when a batch fails or all brokers disconnect.
+//! An outage therefore affects only the batches that were in flight when it began.
 
 use crate::configuration::{Configuration, Setup};
 use crate::producer::Producer;
@@ -21,8 +21,8 @@ use tokio::sync::Notify;
 const HEALTHY_INTERVAL: Duration = Duration::from_mins(1);
 /// The probe interval while a check fails.
 const UNHEALTHY_INTERVAL: Duration = Duration::from_secs(1);
-/// A short request timeout detects an outage early. After a failed probe the normal timeout applies, so that slow
-/// brokers stay usable.
+/// A short request timeout detects an outage early. After a failed probe the normal timeout
+/// applies, so that slow brokers stay usable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Whether each partition of a usable topic accepts records, by partition number.
@@ -44,13 +44,16 @@ pub(crate) struct View {
 
 pub(crate) struct ClusterStatus {
     view: RwLock<View>,
-    /// The cluster id and destinations for which the relay leases lanes. The id is kept during an outage.
+    /// The cluster id and destinations for which the relay leases lanes.
+    /// The id is kept during an outage.
     routes: RwLock<Arc<Routes>>,
     probe_now: Notify,
-    /// Ends the long probe interval when a lane needs an unknown partition, or an unscheduled probe has failed.
+    /// Ends the long probe interval when a lane needs an unknown partition, or an unscheduled probe
+    /// has failed.
     probe_soon: Notify,
     last_probe_failed: AtomicBool,
-    /// The recent quota delays. They are kept across producers, because a quota applies to the principal.
+    /// The recent quota delays. They are kept across producers, because a quota applies to the
+    /// principal.
     pub(crate) throttle: Throttle,
 }
 
@@ -121,7 +124,8 @@ impl ClusterStatus {
         view.first_failure().map_or(Ok(()), |failure| Err(failure.clone()))
     }
 
-    /// The first access error in `next`, a probe with new credentials. Topics that are already unusable are ignored.
+    /// The first access error in `next`, a probe with new credentials.
+    /// Topics that are already unusable are ignored.
     pub(crate) fn would_lose(&self, next: &View) -> Option<Failure> {
         let now = self.view();
         let refused = |failure: &&Failure| {
@@ -166,7 +170,8 @@ impl ClusterStatus {
     }
 
     pub(crate) fn update(&self, mut view: View) {
-        // Update the routes before the view, so that no lane is ready on a cluster that the routes do not name.
+        // Update the routes before the view, so that no lane is ready on a cluster that the routes
+        // do not name.
         if let Some(id) = view.cluster_id.take() {
             let mut routes = self.routes.write().unwrap_or_else(PoisonError::into_inner);
             Arc::make_mut(&mut routes).cluster_id = Some(id);
@@ -331,7 +336,8 @@ fn changed(reason: String) -> Failure {
 mod tests {
     use super::*;
 
-    /// An ACL that both lack must not block a rotation, because the old password may be about to be revoked.
+    /// An ACL that both lack must not block a rotation, because the old password may be about to be
+    /// revoked.
     #[test]
     fn new_credentials_need_only_the_access_that_the_old_ones_have() {
         let refused = |reason: &str| {

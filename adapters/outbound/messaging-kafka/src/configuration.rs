@@ -38,7 +38,8 @@ pub(crate) struct Setup {
 pub(crate) enum Role {
     /// Batches the records of a group of healthy lanes. The groups are numbered from 0.
     Shared(usize),
-    /// Sends each record in its own Kafka batch, for lanes that have failed and for best-effort records.
+    /// Sends each record in its own Kafka batch, for lanes that have failed and for best-effort
+    /// records.
     Isolated,
 }
 
@@ -86,7 +87,8 @@ impl Configuration {
         if findings.is_empty() { Ok(()) } else { Err(ConfigurationError(findings)) }
     }
 
-    /// How long a batch may be in flight. This leaves time to replace an unresponsive connection twice.
+    /// How long a batch may be in flight.
+    /// This leaves time to replace an unresponsive connection twice.
     pub(crate) fn deadline(&self) -> Duration {
         self.connection.timeout * 3
     }
@@ -97,7 +99,8 @@ impl Configuration {
         let smallest = limits.clone().min();
         let largest = limits.max();
         let largest = largest.unwrap_or(TopicBinding::MESSAGE_BYTES);
-        // The broker rejects a whole batch that exceeds the topic's limit. 1 KiB is reserved for framing.
+        // The broker rejects a whole batch that exceeds the topic's limit. 1 KiB is reserved for
+        // framing.
         let batch =
             smallest.map_or(Self::BATCH_BYTES, |smallest| Self::BATCH_BYTES.min(smallest - 1_024));
         let (gapless, records, linger) = match role {
@@ -114,12 +117,14 @@ impl Configuration {
             .set("retries", "2147483647")
             .set("retry.backoff.ms", "100")
             .set("retry.backoff.max.ms", "1000")
-            // The batch's deadline must expire first, or single records could time out and leave gaps in it.
+            // The batch's deadline must expire first, or single records could time out and leave
+            // gaps in it.
             .set("delivery.timeout.ms", millis(self.deadline() * 2))
             // Shorter than the socket timeout, so that the broker's timeout response still arrives.
             .set("request.timeout.ms", millis(self.connection.timeout * 4 / 5))
             .set("topic.metadata.propagation.max.ms", millis(self.connection.timeout))
-            // The Java client's partitioner, so that a key keeps its partition when the publisher changes.
+            // The Java client's partitioner, so that a key keeps its partition when the publisher
+            // changes.
             .set("partitioner", "murmur2_random")
             .set("linger.ms", linger)
             .set("batch.num.messages", records)

@@ -1,8 +1,9 @@
-//! Implements the relay's `Broker` port on Kafka. Healthy lanes use *shared* producers. A lane that has failed uses the
-//! *isolated* producer, which sends one record at a time, so that a rejection identifies its record.
+//! Implements the relay's `Broker` port on Kafka. Healthy lanes use *shared* producers. A lane that
+//! has failed uses the *isolated* producer, which sends one record at a time, so that a rejection
+//! identifies its record.
 //!
-//! Invariant: a batch completes within its deadline, even if the caller stops polling its future. A producer on which a
-//! batch ends as [`BatchOutcome::Failed`] receives no further batches.
+//! Invariant: a batch completes within its deadline, even if the caller stops polling its future. A
+//! producer on which a batch ends as [`BatchOutcome::Failed`] receives no further batches.
 
 mod best_effort;
 mod producers;
@@ -43,7 +44,8 @@ pub struct Kafka {
     watch: JoinHandle<()>,
 }
 
-/// The state that the adapter shares with each batch's task and with `watch`, the task that probes the brokers.
+/// The state that the adapter shares with each batch's task and with `watch`, the task that probes
+/// the brokers.
 struct Parts {
     setup: Mutex<Arc<Setup>>,
     producers: Mutex<Producers>,
@@ -54,8 +56,9 @@ struct Parts {
 }
 
 impl Kafka {
-    /// Starts connecting in the background. Await [`Self::look`] before starting the relay, to check the credentials
-    /// and topics. Until the first probe completes, lanes report that no broker has answered yet.
+    /// Starts connecting in the background. Await [`Self::look`] before starting the relay, to
+    /// check the credentials and topics. Until the first probe completes, lanes report that no
+    /// broker has answered yet.
     ///
     /// # Errors
     /// Every problem in the configuration.
@@ -97,8 +100,8 @@ impl Kafka {
 
     /// Probes the brokers and returns the partition count of each destination's topic.
     ///
-    /// A missing topic is retried briefly, because a new one may not have reached every broker yet. Unavailable brokers
-    /// are retried once, with a longer timeout.
+    /// A missing topic is retried briefly, because a new one may not have reached every broker yet.
+    /// Unavailable brokers are retried once, with a longer timeout.
     ///
     /// # Errors
     /// The first failed check.
@@ -124,7 +127,8 @@ impl Kafka {
         self.parts.cluster.partitions()
     }
 
-    /// By destination, the settings of its topic that risk losing delivered records, as of the last probe.
+    /// By destination, the settings of its topic that risk losing delivered records, as of the last
+    /// probe.
     #[doc(hidden)]
     pub fn topic_warnings(&self) -> BTreeMap<LogicalDestinationId, String> {
         self.parts.cluster.warnings()
@@ -186,11 +190,12 @@ impl Kafka {
         self.parts.cluster.throttle.recent(Instant::now())
     }
 
-    /// Switches to new credentials, CAs or topic bindings. Batches in flight finish with the old configuration.
+    /// Switches to new credentials, CAs or topic bindings.
+    /// Batches in flight finish with the old configuration.
     ///
     /// # Errors
-    /// The configuration is invalid, or the brokers deny it access that the current one has. The current configuration
-    /// then stays in use. Unavailable brokers do not count as a denial.
+    /// The configuration is invalid, or the brokers deny it access that the current one has. The
+    /// current configuration then stays in use. Unavailable brokers do not count as a denial.
     pub async fn renew(&self, configuration: Configuration) -> Result<(), Failure> {
         let options = self.parts.setup().options.clone();
         self.renew_with(configuration, options).await
@@ -225,7 +230,8 @@ impl Kafka {
     /// Sends one record without the outbox. Returns its offset, or -1 if the broker reported none.
     ///
     /// # Errors
-    /// The record was not acknowledged. The failure's certainty tells whether the broker may have stored it.
+    /// The record was not acknowledged.
+    /// The failure's certainty tells whether the broker may have stored it.
     pub async fn publish_best_effort(
         &self,
         destination: &LogicalDestinationId,
@@ -274,10 +280,11 @@ impl Broker for Kafka {
         let parts = Arc::clone(&self.parts);
         let (ended, end) = oneshot::channel::<()>();
         let before = lock(&self.last_batches).insert(batch.lane.number, end);
-        // A separate task enforces the deadline even while the caller is too busy to poll the future.
+        // A separate task enforces the deadline even while the caller is too busy to poll the
+        // future.
         let task = tokio::spawn(async move {
-            // Wait for the lane's previous batch here. librdkafka would also hold this batch back until that one is
-            // acknowledged, but it busy-waits while doing so.
+            // Wait for the lane's previous batch here. librdkafka would also hold this batch back
+            // until that one is acknowledged, but it busy-waits while doing so.
             if let Some(before) = before {
                 let _ = before.await;
             }
@@ -391,8 +398,9 @@ impl Parts {
         }
     }
 
-    /// Fails, and retires the producer, if it has reconnected to another cluster at the same address. Callers check
-    /// before and after a send, because that cluster's acknowledgements must not count.
+    /// Fails, and retires the producer, if it has reconnected to another cluster at the same
+    /// address. Callers check before and after a send, because that cluster's acknowledgements must
+    /// not count.
     fn check_cluster(
         &self,
         producer: &Arc<Producer>,
@@ -423,8 +431,8 @@ impl Parts {
         Ok(outcome)
     }
 
-    /// Sends each record only after the previous one is acknowledged. A rejection therefore identifies its record, and
-    /// no later record has been sent.
+    /// Sends each record only after the previous one is acknowledged. A rejection therefore
+    /// identifies its record, and no later record has been sent.
     async fn one_by_one(
         &self,
         producer: &Arc<Producer>,
@@ -451,8 +459,8 @@ impl Parts {
         combined
     }
 
-    /// Attributes a missing acknowledgement to the record, another lane, this lane or the whole cluster. In the last
-    /// two cases it also retires the producer and requests a probe.
+    /// Attributes a missing acknowledgement to the record, another lane, this lane or the whole
+    /// cluster. In the last two cases it also retires the producer and requests a probe.
     fn handle_failure(
         &self,
         producer: &Arc<Producer>,
@@ -468,7 +476,8 @@ impl Parts {
             return BatchOutcome::Short;
         }
         self.retire(producer);
-        // Count only recent acknowledgements: an outage may have begun while this batch was waiting to time out.
+        // Count only recent acknowledgements: an outage may have begun while this batch was waiting
+        // to time out.
         let recently = since.max(since + since.elapsed().saturating_sub(RECENT_ACK));
         let delivers =
             |producer: &Arc<Producer>| producer.reports().other_lane_acknowledged(lane, recently);
@@ -487,15 +496,16 @@ impl Parts {
             Ok(producer) => self.cluster.update(probe(&producer, &setup, timeout).await),
             Err(failure) => self.cluster.request_probe(Some(failure)),
         }
-        // A probe refreshes only the main producer's metadata. The others could miss new partitions or brokers.
+        // A probe refreshes only the main producer's metadata.
+        // The others could miss new partitions or brokers.
         if before.ok() != Some(self.cluster.partitions()) {
             lock(&self.producers).retire(|role, _| matches!(role, Role::Shared(1..)));
         }
     }
 }
 
-/// Whether librdkafka purged this record only because another lane's record was rejected. The rejected record gets its
-/// own error code, so this one can be resent immediately.
+/// Whether librdkafka purged this record only because another lane's record was rejected. The
+/// rejected record gets its own error code, so this one can be resent immediately.
 fn purged_by_other_lane(code: Code, producer: &Producer) -> bool {
     matches!(code, Code::Fatal | Code::PurgeQueue | Code::PurgeInflight)
         && matches!(producer.fatal(), Some(Code::GaplessGuarantee | Code::OutOfOrderSequenceNumber))

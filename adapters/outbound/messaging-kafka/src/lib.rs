@@ -1,14 +1,17 @@
 //! Publishes batches of events to Kafka.
 //!
-//! `kafka` selects a producer for each batch, `producer` enqueues the records in librdkafka, and `reports` collects the
-//! delivery reports into one outcome, which `kafka` classifies for the relay.
+//! `kafka` selects a producer for each batch, `producer` enqueues the records in librdkafka, and
+//! `reports` collects the delivery reports into one outcome, which `kafka` classifies for the
+//! relay.
 //!
-//! Invariant: the acknowledged records of a lane are always a prefix of those sent (rule S3). Two kinds of producer
-//! ensure this. A shared producer fails fatally rather than leave a gap. The isolated producer serves lanes that have
-//! failed, with one record in flight per lane and one record per Kafka batch (S7, T1).
+//! Invariant: the acknowledged records of a lane are always a prefix of those sent (rule S3). Two
+//! kinds of producer ensure this. A shared producer fails fatally rather than leave a gap. The
+//! isolated producer serves lanes that have failed, with one record in flight per lane and one
+//! record per Kafka batch (S7, T1).
 //!
-//! A producer is replaced after a batch timeout, a fatal error, a change of credentials, or when it has lost the
-//! cluster. New batches go to its replacement immediately, and it closes when its last batch has completed.
+//! A producer is replaced after a batch timeout, a fatal error, a change of credentials, or when it
+//! has lost the cluster. New batches go to its replacement immediately, and it closes when its last
+//! batch has completed.
 #![forbid(unsafe_code)]
 
 mod buffer;

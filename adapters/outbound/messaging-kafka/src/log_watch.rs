@@ -1,6 +1,7 @@
 //! Reads both ends of a topic's partitions, for reconciliation.
 //!
-//! Invariant: it fetches no record and joins no group, so it needs only Describe and DescribeConfigs on the topic.
+//! Invariant: it fetches no record and joins no group, so it needs only Describe and
+//! DescribeConfigs on the topic.
 
 use application_core::operator::ports::reconciliation::LogBounds;
 use domain_core::verification::Cleanup;

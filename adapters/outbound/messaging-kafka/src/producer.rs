@@ -1,7 +1,7 @@
 //! One librdkafka producer: enqueues records and awaits their delivery reports.
 //!
-//! Invariant: enqueueing never blocks. Closing the client takes up to a second, so its polling thread does that after
-//! the last batch has completed.
+//! Invariant: enqueueing never blocks. Closing the client takes up to a second, so its polling
+//! thread does that after the last batch has completed.
 
 use crate::cluster::ClusterStatus;
 use crate::configuration::{Role, Setup};
@@ -23,8 +23,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-/// rdkafka spins through the last millisecond of each poll, so the 100 ms of its `ThreadedProducer` cost 1% of a core.
-/// Reports are handled as they arrive, whatever this is.
+/// rdkafka spins through the last millisecond of each poll, so the 100 ms of its `ThreadedProducer`
+/// cost 1% of a core. Reports are handled as they arrive, whatever this is.
 const POLL: Duration = Duration::from_secs(1);
 
 /// A librdkafka client with its delivery reports.
@@ -114,7 +114,8 @@ impl Producer {
         self.reports().watch.is_foreign(self.client())
     }
 
-    /// Asks the partition's leader for its cluster id, so that `is_foreign` also covers its past acknowledgements.
+    /// Asks the partition's leader for its cluster id, so that `is_foreign` also covers its past
+    /// acknowledgements.
     pub(crate) async fn confirm_leader(&self, topic: &str, partition: i32) {
         self.reports()
             .watch
@@ -163,8 +164,8 @@ impl Producer {
         self.enqueue(lane_batch, topic, lane.partition, &batch.events, formatted, allowed)
     }
 
-    /// Enqueues up to `allowed` events, stopping at a full queue or a rejected record. `lane_batch` is the lane number
-    /// and batch id, if the lane's next batch depends on this one.
+    /// Enqueues up to `allowed` events, stopping at a full queue or a rejected record. `lane_batch`
+    /// is the lane number and batch id, if the lane's next batch depends on this one.
     pub(crate) fn enqueue(
         self: &Arc<Self>,
         lane_batch: Option<(i32, [u8; 16])>,
@@ -175,8 +176,8 @@ impl Producer {
         allowed: usize,
     ) -> PendingSend {
         let allowed = allowed.min(events.len());
-        // Build all records first. One that missed `linger.ms` would go into a second Kafka batch, which has to wait
-        // for the first to be acknowledged.
+        // Build all records first. One that missed `linger.ms` would go into a second Kafka batch,
+        // which has to wait for the first to be acknowledged.
         let records: Vec<_> = events[..allowed]
             .iter()
             .map(|event| match formatted.get(&event.position) {
@@ -223,8 +224,8 @@ impl Producer {
         PendingSend { producer: Arc::clone(self), tag, receiver, since: Instant::now() }
     }
 
-    /// A record without a timestamp gets the current time. This keeps the topic's timestamp limits and retention from
-    /// discarding an event that is misdated or has been pending for a long time.
+    /// A record without a timestamp gets the current time. This keeps the topic's timestamp limits
+    /// and retention from discarding an event that is misdated or has been pending for a long time.
     fn send(&self, tag: Tag, record: Record<'_>) -> Result<(), Code> {
         let mut sent = BaseRecord::with_opaque_to(record.topic, tag).headers(record.headers);
         sent.key = record.key;
@@ -260,7 +261,8 @@ fn poll_in_background(client: Arc<BaseProducer<Reports>>) -> KafkaResult<()> {
 }
 
 impl PendingSend {
-    /// Waits until every record has a delivery report, the deadline expires or the producer has lost the cluster.
+    /// Waits until every record has a delivery report, the deadline expires or the producer has
+    /// lost the cluster.
     pub(crate) async fn outcome(self) -> SendOutcome {
         let Self { producer, tag, receiver, since } = self;
         let outcome = tokio::select! {

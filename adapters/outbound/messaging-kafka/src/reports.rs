@@ -1,11 +1,12 @@
 //! Collects librdkafka's per-record delivery reports into one outcome per send.
 //!
-//! A send is a group of records that are enqueued together. The producer registers it with [`Reports::begin`], enqueues
-//! the records and calls [`Reports::enqueued`]. The send completes when every enqueued record has a report, or through
-//! [`Reports::abandon`] at its deadline.
+//! A send is a group of records that are enqueued together. The producer registers it with
+//! [`Reports::begin`], enqueues the records and calls [`Reports::enqueued`]. The send completes
+//! when every enqueued record has a report, or through [`Reports::abandon`] at its deadline.
 //!
-//! Invariant: an outcome counts only the acknowledged prefix of the records, in whatever order the reports arrive.
-//! Callbacks run on the polling thread and only update memory. Reports for an abandoned send are ignored.
+//! Invariant: an outcome counts only the acknowledged prefix of the records, in whatever order the
+//! reports arrive. Callbacks run on the polling thread and only update memory. Reports for an
+//! abandoned send are ignored.
 
 use crate::cluster::ClusterStatus;
 use crate::usage::Told;
@@ -41,8 +42,9 @@ pub(crate) struct RecordError {
 }
 
 impl RecordError {
-    /// Treats a rejected timestamp as an invalid record if one of the unacknowledged `records` set its own. Any other
-    /// timestamp is this host's time, and a wrong clock must stall the lane instead of failing every event.
+    /// Treats a rejected timestamp as an invalid record if one of the unacknowledged `records` set
+    /// its own. Any other timestamp is this host's time, and a wrong clock must stall the lane
+    /// instead of failing every event.
     pub(crate) fn blame_timestamp<'r>(
         self,
         records: impl IntoIterator<Item = &'r WireRecord>,
@@ -61,14 +63,16 @@ impl RecordError {
     }
 }
 
-/// Matches a delivery report to its record: the send's number in the high bits, the record's index in the low bits.
+/// Matches a delivery report to its record: the send's number in the high bits, the record's index
+/// in the low bits.
 pub(crate) type Tag = usize;
 
 const INDEX_BITS: u32 = 32;
 
 struct SendState {
     lane: Option<i32>,
-    /// The number of enqueued records. `None` until enqueueing ends, although reports can arrive before that.
+    /// The number of enqueued records.
+    /// `None` until enqueueing ends, although reports can arrive before that.
     enqueued: Option<usize>,
     reported: usize,
     offsets: Vec<Option<i64>>,
@@ -80,7 +84,8 @@ struct SendState {
 #[derive(Default)]
 struct LaneState {
     last_batch: [u8; 16],
-    /// Whether the last batch was enqueued in full, and no record of the lane has failed since it began.
+    /// Whether the last batch was enqueued in full, and no record of the lane has failed since it
+    /// began.
     complete: bool,
     acknowledged: Option<Instant>,
 }
@@ -103,7 +108,8 @@ pub(crate) struct Reports {
 }
 
 impl Reports {
-    /// After this long without a record, a broker may have expired the producer's sequence numbers for a partition.
+    /// After this long without a record, a broker may have expired the producer's sequence numbers
+    /// for a partition.
     const PRODUCER_STATE_TTL: Duration = Duration::from_hours(1);
 
     pub(crate) fn new(cluster: Arc<ClusterStatus>, watch: Arc<ClientWatch>) -> Self {
@@ -116,10 +122,10 @@ impl Reports {
 
     /// How many records of a lane's next batch may be sent without risking a gap.
     ///
-    /// A broker with no state for this producer accepts any sequence number, so it would store a second Kafka batch
-    /// even if the first was lost. The limit is therefore one record until the lane has a recent acknowledgement. A
-    /// batch that `follows` another sends nothing unless there is such an acknowledgement and this producer enqueued
-    /// that batch in full, without a failure.
+    /// A broker with no state for this producer accepts any sequence number, so it would store a
+    /// second Kafka batch even if the first was lost. The limit is therefore one record until the
+    /// lane has a recent acknowledgement. A batch that `follows` another sends nothing unless there
+    /// is such an acknowledgement and this producer enqueued that batch in full, without a failure.
     pub(crate) fn send_limit(&self, lane: i32, follows: Option<[u8; 16]>) -> usize {
         let tracker = self.tracker();
         let before = tracker.lanes.get(&lane);
@@ -134,8 +140,9 @@ impl Reports {
         }
     }
 
-    /// Registers a send of up to `records` records. `batch` is the lane number and batch id, if the lane is tracked.
-    /// Returns the first record's tag, from which the others count up, and a receiver for the outcome.
+    /// Registers a send of up to `records` records. `batch` is the lane number and batch id, if the
+    /// lane is tracked. Returns the first record's tag, from which the others count up, and a
+    /// receiver for the outcome.
     pub(crate) fn begin(
         &self,
         batch: Option<(i32, [u8; 16])>,
@@ -162,8 +169,8 @@ impl Reports {
         (usize::try_from(number).unwrap_or(0) << INDEX_BITS, receiver)
     }
 
-    /// Marks the end of enqueueing. The client accepted `records` records, which are the whole batch if `complete`.
-    /// `refused` is the error of the next record, if that was rejected.
+    /// Marks the end of enqueueing. The client accepted `records` records, which are the whole
+    /// batch if `complete`. `refused` is the error of the next record, if that was rejected.
     pub(crate) fn enqueued(
         &self,
         tag: Tag,
@@ -190,7 +197,8 @@ impl Reports {
     /// Ends a send that missed its deadline, and returns the prefix acknowledged so far.
     pub(crate) fn abandon(&self, tag: Tag, since: Instant) -> SendOutcome {
         let code = Code::MessageTimedOut;
-        // An authentication, TLS or authorization failure explains the timeout, so report that instead.
+        // An authentication, TLS or authorization failure explains the timeout, so report that
+        // instead.
         let failure = self.refusal(since).unwrap_or_else(|| {
             let reason = format!(
                 "Kafka did not acknowledge the batch within {} seconds; it will be sent again",
@@ -259,7 +267,8 @@ fn split_tag(tag: Tag) -> (u32, usize) {
 }
 
 impl SendState {
-    /// Keeps the error with the lowest record index, since later records fail as a consequence of it.
+    /// Keeps the error with the lowest record index, since later records fail as a consequence of
+    /// it.
     fn keep_first_error(&mut self, index: usize, record_error: RecordError) {
         if self.record_error.as_ref().is_none_or(|(first, _)| index < *first) {
             self.record_error = Some((index, record_error));

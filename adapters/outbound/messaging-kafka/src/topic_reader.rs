@@ -1,7 +1,8 @@
-//! Implements [`TopicReader`] on Kafka: reads a topic up to its current end offsets, without joining a consumer group.
+//! Implements [`TopicReader`] on Kafka: reads a topic up to its current end offsets, without
+//! joining a consumer group.
 //!
-//! Invariant: each read has its own client on a blocking thread, which holds at most two batches and ends when its
-//! cursor is dropped.
+//! Invariant: each read has its own client on a blocking thread, which holds at most two batches
+//! and ends when its cursor is dropped.
 
 use application_core::history::ports::topic_reader::{
     Offsets, ReadFrom, TopicCursor, TopicDescriber, TopicReadError, TopicReader, TopicRecord,
@@ -121,7 +122,8 @@ impl TopicDescriber for KafkaTopicReader {
         let connection = self.connection.clone();
         let name = topic.to_owned();
         let waited = tokio::task::spawn_blocking(move || {
-            // The end offset is the high watermark for this client, and the last stable offset for the other.
+            // The end offset is the high watermark for this client, and the last stable offset for
+            // the other.
             let written = Client::new(&connection, &name, "read_uncommitted")?.ends()?;
             Client::new(&connection, &name, COMMITTED)?.wait_until_stable(&written)
         });
@@ -260,7 +262,8 @@ impl Client {
         Ok((ends, unread))
     }
 
-    /// Resolves a timestamp or a logical offset. Omits a partition that has no record at or after the timestamp.
+    /// Resolves a timestamp or a logical offset.
+    /// Omits a partition that has no record at or after the timestamp.
     fn look_up(&self, partitions: &[i32], position: Offset) -> KafkaResult<Offsets> {
         let mut request = TopicPartitionList::new();
         for partition in partitions {

@@ -1,19 +1,21 @@
 //! Load statistics of the producers.
 //!
-//! Invariant: a query only reads memory. librdkafka's own statistics are refreshed every [`INTERVAL`].
+//! Invariant: a query only reads memory. librdkafka's own statistics are refreshed every
+//! [`INTERVAL`].
 
 use library_kafka::Throttle;
 use rdkafka::Statistics;
 use std::time::Duration;
 
-/// How often the client emits statistics. They are the only source of quota delays, which must be known before a
-/// throttled metadata probe times out after three seconds.
+/// How often the client emits statistics. They are the only source of quota delays, which must be
+/// known before a throttled metadata probe times out after three seconds.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 
 /// The load of the active producers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// The main producer's number within this process, from 1. It is also the suffix of the producer's name.
+    /// The main producer's number within this process, from 1. It is also the suffix of the
+    /// producer's name.
     pub generation: u64,
     /// Enqueued events without a delivery report.
     pub in_flight: u64,

@@ -1,7 +1,9 @@
-//! The time to ask 10, 100 and 1,000 peers and collect every answer: the executor on SQLite against bare JetStream.
+//! The time to ask 10, 100 and 1,000 peers and collect every answer: the executor on SQLite against
+//! bare JetStream.
 //!
-//! `cargo xtask bench fanout` runs it and writes `target/bench/fanout.json`. Both sides use the same server, stream,
-//! consumers, peers and payloads, in alternating turns, with one operation at a time.
+//! `cargo xtask bench fanout` runs it and writes `target/bench/fanout.json`. Both sides use the
+//! same server, stream, consumers, peers and payloads, in alternating turns, with one operation at
+//! a time.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark fails by panicking")]
 
@@ -120,7 +122,8 @@ async fn measure(size: usize, turns: usize, operations: usize) -> [Vec<Duration>
     [bare, ours]
 }
 
-/// Provisions the plant example with one replica, and returns an executor that waits for every peer.
+/// Provisions the plant example with one replica, and returns an executor that waits for every
+/// peer.
 async fn prepare(url: &str, peers: &[String], store: &Path) -> Arc<Executor> {
     let plant = plant::Plant::new();
     for (field, old, new) in [("num_replicas", "3", "1"), ("max_msgs", "100000", "10000000")] {

@@ -1,7 +1,8 @@
 //! Publishes to JetStream, and waits for the acknowledgement of the intended stream.
 //!
-//! Every stream that captures a subject responds, and across leaf nodes two of them can have one name. A plain request
-//! returns only the first response. Once that has been another stream's, the connection gives each publish an inbox.
+//! Every stream that captures a subject responds, and across leaf nodes two of them can have one
+//! name. A plain request returns only the first response. Once that has been another stream's, the
+//! connection gives each publish an inbox.
 
 use crate::Connection;
 use crate::publish::{DUPLICATE_IN_PROGRESS, Failure, TIMEOUT};
@@ -14,15 +15,16 @@ use tokio::time::timeout;
 
 const ABSENT: &str = "no stream captures the subject, or the stream has no leader";
 
-/// The stream that must acknowledge. `None` accepts any, and a server without a domain has the empty one.
+/// The stream that must acknowledge.
+/// `None` accepts any, and a server without a domain has the empty one.
 #[derive(Clone, Copy)]
 pub(crate) struct Target<'a> {
     pub(crate) stream: Option<&'a str>,
     pub(crate) domain: Option<&'a str>,
 }
 
-/// A stream's response to a published message. A rejection has the sequence 0 and no domain, and a response that is
-/// not from JetStream has neither a sequence nor an error.
+/// A stream's response to a published message. A rejection has the sequence 0 and no domain, and a
+/// response that is not from JetStream has neither a sequence nor an error.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct PublishAck {
@@ -73,7 +75,8 @@ impl PublishAck {
 }
 
 impl Connection {
-    /// Publishes to JetStream and waits for the stream's acknowledgement. A duplicate of a stored id is acknowledged.
+    /// Publishes to JetStream and waits for the stream's acknowledgement.
+    /// A duplicate of a stored id is acknowledged.
     pub(crate) async fn store(
         &self,
         subject: &str,
@@ -133,7 +136,8 @@ impl Connection {
         payload: Vec<u8>,
     ) -> Result<PublishAck, Failure> {
         self.require_connected().await?;
-        // A rejection does not say which domain it is from, so it counts only if no acknowledgement follows.
+        // A rejection does not say which domain it is from, so it counts only if no acknowledgement
+        // follows.
         let mut fallback = Err(crate::publish::timed_out());
         let acknowledged = async {
             let inbox = self.client.new_inbox();

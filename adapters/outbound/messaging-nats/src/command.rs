@@ -1,4 +1,5 @@
-//! Runs `countersign bundle provision`: compares a bundle's streams and consumers with NATS, and creates missing ones.
+//! Runs `countersign bundle provision`: compares a bundle's streams and consumers with NATS, and
+//! creates missing ones.
 
 use crate::{Connection, Error, Provisioner, Settings, State, Wanted, connection};
 use clap::Args;
@@ -16,7 +17,8 @@ pub struct ProvisionArgs {
     /// Create missing streams and consumers that the contracts own; never update or delete any
     #[arg(long, group = "mode")]
     apply: bool,
-    /// NATS server, such as nats://127.0.0.1:4222 or tls://nats.example.com:4222; may contain user:password@ or token@
+    /// NATS server, such as nats://127.0.0.1:4222 or tls://nats.example.com:4222; may contain
+    /// user:password@ or token@
     #[arg(long, value_name = "URL")]
     server: SecretString,
     /// NATS credentials file with a user JWT and seed
@@ -58,7 +60,8 @@ pub struct Outcome {
 }
 
 impl ProvisionArgs {
-    /// Compares or creates each resource and prints its state. A failed request does not stop the others.
+    /// Compares or creates each resource and prints its state.
+    /// A failed request does not stop the others.
     ///
     /// # Errors
     /// The first error of `print`.

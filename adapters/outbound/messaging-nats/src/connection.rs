@@ -1,7 +1,7 @@
 //! Connection settings: servers, credentials and TLS.
 //!
-//! Invariant: credentials are removed from a URL before the client sees it, and no error or `Debug` output contains
-//! one.
+//! Invariant: credentials are removed from a URL before the client sees it, and no error or `Debug`
+//! output contains one.
 
 use crate::Error;
 use crate::permissions::ServerErrors;
@@ -22,10 +22,12 @@ use tokio::time::timeout;
 /// The client replaces a connection after three unanswered pings.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How to reach and authenticate to NATS. Use at most one of a credentials file, an NKey and a password.
+/// How to reach and authenticate to NATS. Use at most one of a credentials file, an NKey and a
+/// password.
 #[derive(Clone, Default)]
 pub struct Settings {
-    /// `nats://` or `tls://` URLs of one cluster. A URL may contain a percent-encoded `user:password@` or `token@`.
+    /// `nats://` or `tls://` URLs of one cluster.
+    /// A URL may contain a percent-encoded `user:password@` or `token@`.
     pub servers: Vec<String>,
     /// A credentials file with a user JWT and seed.
     pub credentials_file: Option<PathBuf>,
@@ -68,7 +70,8 @@ impl Connection {
     /// Connects to one of the servers.
     ///
     /// # Errors
-    /// [`Error::Credentials`] for invalid settings, and [`Error::Connect`] if no server accepts the connection.
+    /// [`Error::Credentials`] for invalid settings, and [`Error::Connect`] if no server accepts the
+    /// connection.
     pub async fn open(settings: &Settings) -> Result<Self, Error> {
         Self::connect(settings, ConnectOptions::new()).await
     }
@@ -86,8 +89,8 @@ impl Connection {
         self.client.connection_state() == State::Connected
     }
 
-    /// Waits for the first attempt to connect, and fails during an outage. The client would otherwise queue a message
-    /// and send it long after its deadline.
+    /// Waits for the first attempt to connect, and fails during an outage. The client would
+    /// otherwise queue a message and send it long after its deadline.
     pub(crate) async fn require_connected(&self) -> Result<(), Failure> {
         match self.client.connection_state() {
             State::Connected => return self.check_version().map_err(Failure::Refused),
@@ -207,8 +210,9 @@ impl Settings {
         Ok((servers, self.with_tls(options)?))
     }
 
-    /// The texts of the CA, certificate and key files, if the client's own parser would miss a block in one. A connection
-    /// does not read such files again, so its owner replaces it when they change.
+    /// The texts of the CA, certificate and key files, if the client's own parser would miss a
+    /// block in one. A connection does not read such files again, so its owner replaces it when
+    /// they change.
     #[doc(hidden)]
     pub fn preloaded_tls_files(&self) -> Option<[Option<String>; 3]> {
         let files = [&self.ca_file, &self.certificate_file, &self.key_file];

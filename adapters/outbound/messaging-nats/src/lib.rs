@@ -1,7 +1,7 @@
 //! The NATS adapter: provisioning, the executor's transport, and a [`Worker`] for peers.
 //!
-//! Invariant: provisioning only creates missing resources that a contract owns, and compares the configuration that
-//! the server reports.
+//! Invariant: provisioning only creates missing resources that a contract owns, and compares the
+//! configuration that the server reports.
 #![forbid(unsafe_code)]
 
 mod acknowledgement;
@@ -70,7 +70,8 @@ pub enum Error {
     /// The URL, credentials or TLS files cannot be used.
     #[error("invalid NATS connection settings")]
     Credentials(#[source] std::io::Error),
-    /// No connection. The client's error is not a source, because its text already includes its own causes.
+    /// No connection. The client's error is not a source, because its text already includes its own
+    /// causes.
     #[error("cannot connect to the NATS server: {}", connection::with_remedy(&.0.to_string()))]
     Connect(async_nats::ConnectError),
     /// The server rejected the request.
@@ -81,7 +82,8 @@ pub enum Error {
         /// The server's message and error code.
         reason: String,
     },
-    /// No response arrived, so the resource may or may not have been created. Repeating the request is safe.
+    /// No response arrived, so the resource may or may not have been created.
+    /// Repeating the request is safe.
     #[error(
         "no JetStream response for {what}; check that JetStream is enabled and reachable in this domain, then run \
          the command again"

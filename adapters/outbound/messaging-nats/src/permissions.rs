@@ -1,4 +1,5 @@
-//! Recognizes denied publishes. The server reports one as an error of the connection, and the request times out.
+//! Recognizes denied publishes.
+//! The server reports one as an error of the connection, and the request times out.
 
 use async_nats::{Client, HeaderMap, ServerError};
 use std::collections::HashMap;
@@ -8,7 +9,8 @@ use tokio::time::timeout;
 
 /// An error that recurs after a gap of this length is logged again.
 const QUIET: Duration = Duration::from_secs(60);
-/// The server rejects a publish with this reserved reply subject, but only after it has checked the permission.
+/// The server rejects a publish with this reserved reply subject, but only after it has checked the
+/// permission.
 const RESERVED_REPLY: &str = "_R_.countersign-preflight";
 
 /// The server's recent errors, each with the time of its latest occurrence.
@@ -44,7 +46,8 @@ impl ServerErrors {
         drop(denied.await);
     }
 
-    /// Whether the server denies publishing to a subject. No subscriber or stream receives the probe.
+    /// Whether the server denies publishing to a subject.
+    /// No subscriber or stream receives the probe.
     pub(crate) async fn probe_denial(
         &self,
         client: &Client,
@@ -53,7 +56,8 @@ impl ServerErrors {
     ) -> bool {
         let started = Instant::now();
         let denial = denial(subject);
-        // No stream has a dot in its name, so none would store the message if a server let it through.
+        // No stream has a dot in its name, so none would store the message if a server let it
+        // through.
         let mut headers = HeaderMap::new();
         headers.insert("Nats-Expected-Stream", RESERVED_REPLY);
         let mut errors = self.0.subscribe();

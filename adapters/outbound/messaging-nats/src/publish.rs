@@ -1,7 +1,7 @@
 //! Core NATS publishes and requests.
 //!
-//! Invariant: a message counts as refused only if the server said so or it was never sent. Every other outcome without
-//! an acknowledgement is unknown.
+//! Invariant: a message counts as refused only if the server said so or it was never sent. Every
+//! other outcome without an acknowledgement is unknown.
 
 use crate::Connection;
 use async_nats::{Message, Request, RequestErrorKind};
@@ -37,7 +37,8 @@ impl Connection {
         timeout(TIMEOUT, sent).await.map_err(|_| timed_out())?
     }
 
-    /// Sends a request and returns the first response's payload. `absent` is the reason if nothing subscribes.
+    /// Sends a request and returns the first response's payload.
+    /// `absent` is the reason if nothing subscribes.
     pub(crate) async fn exchange(
         &self,
         subject: &str,

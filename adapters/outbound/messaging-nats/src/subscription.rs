@@ -27,7 +27,8 @@ pub(crate) struct PullSubscription {
     /// The subject for pull requests.
     next: String,
     inbox: String,
-    /// Outlives each pull request, so that late messages go into the next batch instead of waiting for `ack_wait`.
+    /// Outlives each pull request, so that late messages go into the next batch instead of waiting
+    /// for `ack_wait`.
     messages: Subscriber,
     pulls: u64,
     /// The acknowledgement subjects of the last batch.
@@ -78,7 +79,8 @@ impl Subscription for PullSubscription {
         self.receipts.clear();
         self.pulls += 1;
         let reply = format!("{}.{}", self.inbox, self.pulls);
-        // With both options, the server waits for one message and ends the request when it has no more.
+        // With both options, the server waits for one message and ends the request when it has no
+        // more.
         let pull =
             json!({"batch": limit, "no_wait": true, "expires": PULL_EXPIRY.as_nanos()}).to_string();
         let sent = self.connection.client.publish_with_reply(
@@ -142,7 +144,8 @@ fn incoming(message: &Message, stored_ms: Option<u64>) -> Incoming {
     Incoming { subject: message.subject.to_string(), payload: message.payload.to_vec(), stored_ms }
 }
 
-/// Reads the time from `$JS.ACK.[DOMAIN.ACCOUNT.]STREAM.CONSUMER.DELIVERIES.SEQUENCE.SEQUENCE.NANOSECONDS.PENDING`.
+/// Reads the time from
+/// `$JS.ACK.[DOMAIN.ACCOUNT.]STREAM.CONSUMER.DELIVERIES.SEQUENCE.SEQUENCE.NANOSECONDS.PENDING`.
 fn stored_ms(receipt: &str) -> Option<u64> {
     let tokens: Vec<&str> = receipt.strip_prefix("$JS.ACK.")?.split('.').collect();
     let nanoseconds = tokens.get(if tokens.len() == 7 { 5 } else { 7 })?;

@@ -1,5 +1,6 @@
-//! Implements [`Transport`] over Core NATS and JetStream: publishing, request/reply, subscriptions and stream queries.
-//! The executor, which runs NATS operations, sends its requests and receives the workers' results through it.
+//! Implements [`Transport`] over Core NATS and JetStream: publishing, request/reply, subscriptions
+//! and stream queries. The executor, which runs NATS operations, sends its requests and receives
+//! the workers' results through it.
 
 use crate::Connection;
 use crate::acknowledgement::PublishAck;
@@ -246,7 +247,8 @@ impl Connection {
         Ok(self.call(&call, String::new(), &absent).await?.ok())
     }
 
-    /// Calls the JetStream API. An error code in `absent` means "not found", and is returned as `Ok(Err(code))`.
+    /// Calls the JetStream API. An error code in `absent` means "not found", and is returned as
+    /// `Ok(Err(code))`.
     async fn call<T: DeserializeOwned>(
         &self,
         call: &str,
@@ -288,7 +290,8 @@ fn response(subject: &str, message: Message) -> Response {
     }
 }
 
-/// Whether a stream would refuse a message of its average size. A full stream stays below `max_bytes`, and -1 means no limit.
+/// Whether a stream would refuse a message of its average size. A full stream stays below
+/// `max_bytes`, and -1 means no limit.
 fn is_full(info: &Value) -> bool {
     let [messages, bytes] =
         ["messages", "bytes"].map(|name| info["state"][name].as_u64().unwrap_or(0));

@@ -3,7 +3,8 @@
 use crate::Connection;
 
 impl Connection {
-    /// Makes the connection refuse all work while its server is older than `version`, such as `2.11.0`.
+    /// Makes the connection refuse all work while its server is older than `version`, such as
+    /// `2.11.0`.
     #[doc(hidden)]
     #[must_use]
     pub fn with_minimum_version(mut self, version: &str) -> Self {

@@ -1,7 +1,9 @@
-//! Runs a peer of a NATS operation: pulls requests from its JetStream consumer, handles them and publishes the results.
+//! Runs a peer of a NATS operation: pulls requests from its JetStream consumer, handles them and
+//! publishes the results.
 //!
-//! Invariant: a request is acknowledged only after the stream has stored its result, and a pull request is open at all
-//! times. The executor's `pulling.v1` adapter takes that as proof that the peer is alive, and renews its leases.
+//! Invariant: a request is acknowledged only after the stream has stored its result, and a pull
+//! request is open at all times. The executor's `pulling.v1` adapter takes that as proof that the
+//! peer is alive, and renews its leases.
 
 use crate::Connection;
 use async_nats::{Message, StatusCode};
@@ -44,8 +46,9 @@ pub struct Closed;
 impl Worker {
     /// Passes each JSON request to `handler` and publishes its result, until the future is dropped.
     ///
-    /// The result must repeat the request's correlation fields. If the handler fails or panics, the request is redelivered
-    /// after the consumer's `ack_wait`. A request that is not an `R` is logged and not redelivered.
+    /// The result must repeat the request's correlation fields. If the handler fails or panics, the
+    /// request is redelivered after the consumer's `ack_wait`. A request that is not an `R` is
+    /// logged and not redelivered.
     ///
     /// # Errors
     /// [`Closed`]. Outages are retried.
@@ -60,7 +63,8 @@ impl Worker {
         let inbox = client.new_inbox();
         let mut messages = client.subscribe(inbox.clone()).await.map_err(|_| Closed)?;
 
-        // Pulls and results share the client's queue, so neither may wait without the other running.
+        // Pulls and results share the client's queue, so neither may wait without the other
+        // running.
         let mut pulling = pin!(self.keep_pulling(inbox));
         let mut in_flight = FuturesUnordered::new();
         let mut missing = false;

@@ -1,7 +1,8 @@
 //! Decodes query results.
 //!
-//! A query's own result is a scalar, a tuple or a [`from_row`] struct. A port's type is built from [`Columns`], by name,
-//! like the decoders in [`application_core::operator::ports::rows`] that are shared with SQLite.
+//! A query's own result is a scalar, a tuple or a [`from_row`] struct. A port's type is built from
+//! [`Columns`], by name, like the decoders in [`application_core::operator::ports::rows`] that are
+//! shared with SQLite.
 
 use crate::errors::{Fault, Result, describe};
 use application_core::operator::ports::InvalidData;
@@ -111,7 +112,8 @@ pub(crate) fn parse_json(text: Option<&str>) -> Result<Value> {
         .map_err(|error| Fault::Refused(format!("stored JSON is invalid: {error}")))
 }
 
-/// Implements `FromRow` for a struct whose fields are named after columns. A field after `;` is another such struct.
+/// Implements `FromRow` for a struct whose fields are named after columns.
+/// A field after `;` is another such struct.
 ///
 /// sqlx's derive macro would compile sqlx, tokio and SQLite a second time, for the host.
 macro_rules! from_row {

@@ -1,7 +1,9 @@
-//! Marks a database for use by `countersign dev`, which may then replace published contract versions. Because `dev`
-//! delivers to a local journal, it must not take over events that are meant for Kafka.
+//! Marks a database for use by `countersign dev`, which may then replace published contract
+//! versions. Because `dev` delivers to a local journal, it must not take over events that are meant
+//! for Kafka.
 //!
-//! Invariant: a database is marked only while it has no events, no append is in flight and no relay is running.
+//! Invariant: a database is marked only while it has no events, no append is in flight and no relay
+//! is running.
 
 use crate::PostgresStore;
 use crate::errors::Fault;
@@ -13,7 +15,8 @@ use application_core::wire::Formats;
 use sqlx::AssertSqlSafe;
 
 impl PostgresStore {
-    /// Whether the database is marked as a development database. Works on any version of the schema.
+    /// Whether the database is marked as a development database.
+    /// Works on any version of the schema.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -29,7 +32,8 @@ impl PostgresStore {
     /// Migrates the database and marks it as a development database. Requires the schema's owner.
     ///
     /// # Errors
-    /// [`StoreError::Refused`], before anything is migrated, if the database is unmarked and in use.
+    /// [`StoreError::Refused`], before anything is migrated, if the database is unmarked and in
+    /// use.
     pub async fn migrate_for_development(
         &self,
         mut report: impl FnMut(String) + Send,
@@ -63,7 +67,8 @@ impl PostgresStore {
         Ok(())
     }
 
-    /// The number to add to a journal's record numbers. An empty journal starts after every stored record.
+    /// The number to add to a journal's record numbers.
+    /// An empty journal starts after every stored record.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -76,7 +81,8 @@ impl PostgresStore {
         Ok(self.run_query(base).await?.scalar()?)
     }
 
-    /// Records that the events up to a position go to the journal, so that a later `serve` does not miss them in a topic.
+    /// Records that the events up to a position go to the journal, so that a later `serve` does not
+    /// miss them in a topic.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -86,7 +92,8 @@ impl PostgresStore {
         self.run_query(|| sqlx::query(mark).bind(position)).await.map(drop)
     }
 
-    /// Publishes contracts in one transaction, replacing published versions that differ. Requires the schema's owner.
+    /// Publishes contracts in one transaction, replacing published versions that differ.
+    /// Requires the schema's owner.
     ///
     /// # Errors
     /// [`StoreError::Refused`] unless the database is marked as a development database.

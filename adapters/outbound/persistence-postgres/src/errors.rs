@@ -1,7 +1,7 @@
 //! Maps driver errors to store errors.
 //!
-//! Invariant: errors are classified by SQLSTATE or kind, never by message text. A message is kept only if it cannot
-//! quote a value.
+//! Invariant: errors are classified by SQLSTATE or kind, never by message text. A message is kept
+//! only if it cannot quote a value.
 
 use application_core::Cause;
 use application_core::debezium::cutover::Conflict;
@@ -32,7 +32,8 @@ pub(crate) enum Fault {
     Refused(String),
     /// The schema is missing or out of date, or the user lacks a privilege.
     Unready(String),
-    /// The database user lacks a privilege. The text has no remedy yet, because that depends on the command.
+    /// The database user lacks a privilege.
+    /// The text has no remedy yet, because that depends on the command.
     Denied(String),
     /// The change would corrupt a cutover or bypass one.
     Cutover(String),
@@ -54,8 +55,8 @@ impl Fault {
         }
     }
 
-    /// Classifies an error from `COMMIT`. Only a non-fatal error from the server proves a rollback. SQLSTATE class 08
-    /// does not, because a pooler sends it on the server's behalf.
+    /// Classifies an error from `COMMIT`. Only a non-fatal error from the server proves a rollback.
+    /// SQLSTATE class 08 does not, because a pooler sends it on the server's behalf.
     pub(crate) fn of_commit(error: sqlx::Error) -> Self {
         let answered = database_error(&error).is_some_and(|error| {
             let alive = !matches!(error.severity(), PgSeverity::Fatal | PgSeverity::Panic);
@@ -64,8 +65,8 @@ impl Fault {
         if answered { Self::from(error) } else { Self::Unknown(advise(&error)) }
     }
 
-    /// Classifies an error from before any work was done. A dead connection causes a retry on a new one, unless it was
-    /// detected by a timeout, which has used up the deadline.
+    /// Classifies an error from before any work was done. A dead connection causes a retry on a new
+    /// one, unless it was detected by a timeout, which has used up the deadline.
     pub(crate) fn of_begin(error: sqlx::Error) -> Self {
         let dead = match &error {
             sqlx::Error::Io(error) => error.kind() != std::io::ErrorKind::TimedOut,
@@ -110,7 +111,8 @@ impl From<sqlx::Error> for Fault {
         };
         match (answer.code(), &answer.code()[..2]) {
             ("40001" | "40P01", _) => Self::Again(what),
-            // A migration changed the result type of a prepared statement. A new connection prepares it again.
+            // A migration changed the result type of a prepared statement.
+            // A new connection prepares it again.
             ("0A000", _) => Self::Again(what),
             // A concurrent duplicate of the command committed first. The retry will find it.
             ("23505", _) if answer.schema() == Some("countersign") => Self::Again(what),
@@ -120,12 +122,14 @@ impl From<sqlx::Error> for Fault {
             {
                 Self::Again(what)
             }
-            // The prepared statement is missing, already exists, or is another client's with different parameters.
+            // The prepared statement is missing, already exists, or is another client's with
+            // different parameters.
             ("26000" | "42P05" | "08P01" | "22P03", _) => Self::Pooled(what),
             ("3F000" | "42P01" | "42703" | "42883" | "CS004", _) => Self::Unready(what),
             ("42501", _) => Self::Denied(describe(&error)),
             ("CS010", _) => Self::Cutover(answer.message().to_owned()),
-            // The server rejected a setting of the login, such as a time zone that it lacks. No request is at fault.
+            // The server rejected a setting of the login, such as a time zone that it lacks.
+            // No request is at fault.
             (_, "22") if answer.severity() == PgSeverity::Fatal => Self::Unavailable(format!(
                 "{what}; the server rejected a connection setting, so check `options` in the database URL and the server log"
             )),
@@ -161,8 +165,8 @@ fn database_error(error: &sqlx::Error) -> Option<&PgDatabaseError> {
     error.as_database_error()?.try_downcast_ref()
 }
 
-/// Describes an error with object names but no values. Omits the messages of classes 22, 23 and XX, which may quote
-/// values.
+/// Describes an error with object names but no values.
+/// Omits the messages of classes 22, 23 and XX, which may quote values.
 pub(crate) fn describe(error: &sqlx::Error) -> String {
     let Some(answer) = database_error(error) else {
         return match error {
@@ -207,7 +211,8 @@ pub(crate) fn describe_answer(answer: &PgDatabaseError) -> String {
     {
         what = format!("{what}: {detail}");
     }
-    // Full disks, exceeded limits and missing prerequisites such as a replica identity: the server knows the remedy.
+    // Full disks, exceeded limits and missing prerequisites such as a replica identity: the server
+    // knows the remedy.
     if let ("53" | "54" | "55", Some(hint)) = (&answer.code()[..2], answer.hint()) {
         what = format!("{what} ({hint})");
     }

@@ -1,7 +1,8 @@
 //! Detects a handler that ends the transaction that it was given.
 //!
-//! Invariant: nothing is acknowledged unless [`Guard::release`] has found the original transaction open or committed.
-//! The guard needs no privilege, survives savepoints and works through a pooler in transaction mode.
+//! Invariant: nothing is acknowledged unless [`Guard::release`] has found the original transaction
+//! open or committed. The guard needs no privilege, survives savepoints and works through a pooler
+//! in transaction mode.
 
 use crate::PostgresStore;
 use crate::columns::scalar;
@@ -45,7 +46,8 @@ pub enum Ended {
          Its later writes may have committed, and a retry would repeat them"
     )]
     ByHandler,
-    /// Any handler since the guard was last checked may have done it, and the connection is in another transaction.
+    /// Any handler since the guard was last checked may have done it, and the connection is in
+    /// another transaction.
     #[error("a handler replaced its transaction; return the one that it was given")]
     Replaced,
     /// The same, and the connection is in autocommit mode.
@@ -124,7 +126,8 @@ impl Guard {
     }
 }
 
-/// Replaces the error of a handler that only borrowed its transaction with [`Ended`], if that is what happened.
+/// Replaces the error of a handler that only borrowed its transaction with [`Ended`], if that is
+/// what happened.
 pub async fn explain_failure(tx: &mut PgConnection, error: Cause) -> Cause {
     let is_rejection = |error: &dyn DatabaseError| {
         error.code().as_deref() == Some(NO_SUCH_SETTING) && error.message().contains(REJECTION)
@@ -138,7 +141,8 @@ pub async fn explain_failure(tx: &mut PgConnection, error: Cause) -> Cause {
     }
 }
 
-/// The server's error among an error's causes. `anyhow` hides the driver's error, but not its source.
+/// The server's error among an error's causes.
+/// `anyhow` hides the driver's error, but not its source.
 pub fn database_error<'e>(
     error: &'e (dyn std::error::Error + 'static),
 ) -> Option<&'e dyn DatabaseError> {
@@ -146,7 +150,8 @@ pub fn database_error<'e>(
     found.map(|error| &**error)
 }
 
-/// Needs no round trip, but misses a COMMIT or ROLLBACK that was sent as SQL, and a replaced transaction.
+/// Needs no round trip, but misses a COMMIT or ROLLBACK that was sent as SQL, and a replaced
+/// transaction.
 pub(crate) fn require_open(tx: &PgConnection) -> Result<(), Ended> {
     tx.is_in_transaction().then_some(()).ok_or(Ended::ByHandler)
 }
@@ -176,13 +181,14 @@ struct TransactionStatus {
 impl OwnedTransaction for TransactionStatus {
     async fn was_committed(&self) -> Result<bool, StoreError> {
         let status = async |mut tx: crate::store::Tx| {
-            // An id from the future fails the function. It belongs to a server that a standby has replaced.
+            // An id from the future fails the function.
+            // It belongs to a server that a standby has replaced.
             let status = "SELECT CASE WHEN $1::text::xid8 < pg_current_xact_id() THEN pg_xact_status($1::text::xid8) END";
             let status: Option<String> = tx.scalar(sqlx::query(status).bind(self.id)).await?;
             tx.rollback().await.map(|()| status)
         };
-        // The driver rolls a dropped transaction back in the background. One that outlasts the polls is waiting for
-        // an abandoned statement, and will be rolled back too.
+        // The driver rolls a dropped transaction back in the background. One that outlasts the
+        // polls is waiting for an abandoned statement, and will be rolled back too.
         let mut poll = tokio::time::interval(STATUS_POLLS.0);
         for _ in 0..STATUS_POLLS.1 {
             poll.tick().await;

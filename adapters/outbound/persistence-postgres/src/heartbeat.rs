@@ -1,7 +1,9 @@
-//! Lets idle consumers skip their polls for retries, released records and replays. One shared query a second, the
-//! *heartbeat*, returns a version for each partition. A partition that had no work is read again when that changes.
+//! Lets idle consumers skip their polls for retries, released records and replays. One shared query
+//! a second, the *heartbeat*, returns a version for each partition. A partition that had no work is
+//! read again when that changes.
 //!
-//! Invariant: only polls that would find nothing are skipped. Without a recent heartbeat, every poll runs.
+//! Invariant: only polls that would find nothing are skipped.
+//! Without a recent heartbeat, every poll runs.
 
 use crate::columns::from_row;
 use std::collections::BTreeMap;
@@ -14,8 +16,8 @@ use tokio::task::JoinHandle;
 const MAX_AGE: Duration = Duration::from_secs(3);
 /// A consumer that has not called `digest` for this long is dropped from the query.
 const INTEREST: Duration = Duration::from_secs(5);
-/// How many partitions of one consumer read at once. All of them read when the result is late, and without a limit they
-/// would fill the pool's queue and keep every further result late.
+/// How many partitions of one consumer read at once. All of them read when the result is late, and
+/// without a limit they would fill the pool's queue and keep every further result late.
 const CONCURRENT_READS: usize = 2;
 
 /// A row of `inbox_heartbeat()`.
@@ -118,7 +120,8 @@ impl Heartbeat {
         read: impl Future<Output = Result<Vec<T>, E>>,
     ) -> Result<Vec<T>, E> {
         let reads = self.with(consumer, |entry| Arc::clone(&entry.reads));
-        // The version is read after the wait, because a result that arrives meanwhile can make the read unnecessary.
+        // The version is read after the wait, because a result that arrives meanwhile can make the
+        // read unnecessary.
         let _permit = reads.acquire().await;
         let (version, drained) = self
             .with(consumer, |entry| (entry.version(&partition), entry.drained.remove(&partition)));

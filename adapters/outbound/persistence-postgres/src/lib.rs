@@ -1,8 +1,8 @@
 //! The outbox on PostgreSQL: its schema, the relay's side and the operators' side.
 //!
-//! Invariant: every transaction sets its own isolation level and timeouts, so the store does not depend on session
-//! settings and works through a pooler. Applications add events through the SQL function `countersign.append`, in their
-//! own transactions.
+//! Invariant: every transaction sets its own isolation level and timeouts, so the store does not
+//! depend on session settings and works through a pooler. Applications add events through the SQL
+//! function `countersign.append`, in their own transactions.
 #![forbid(unsafe_code)]
 
 mod columns;

@@ -1,6 +1,7 @@
 //! Adds the `GRANT` statement that the database user needs to a "permission denied" error.
 //!
-//! Invariant: the server names the user, because a pooler or the setting `role` can make it differ from the URL's.
+//! Invariant: the server names the user, because a pooler or the setting `role` can make it differ
+//! from the URL's.
 
 use crate::PostgresStore;
 use crate::columns::Rows;

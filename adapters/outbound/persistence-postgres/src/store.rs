@@ -1,7 +1,7 @@
 //! The store and its transactions: deadlines, planner settings and retries.
 //!
-//! Invariant: every statement has a client-side deadline as well as the server's timeout, because a firewall can drop a
-//! connection silently. A connection is closed after any failure.
+//! Invariant: every statement has a client-side deadline as well as the server's timeout, because a
+//! firewall can drop a connection silently. A connection is closed after any failure.
 
 use crate::columns::{Rows, Scalar};
 use crate::connection::{Application, Checkout, Hosts, Pool, RecentFirst, Turn};
@@ -20,15 +20,18 @@ use tokio::time::{Instant, timeout_at};
 
 pub(crate) type Statement<'q> = Query<'q, Postgres, PgArguments>;
 
-/// Boxing keeps the compiler from generating the retry loop again for each of several hundred transactions.
+/// Boxing keeps the compiler from generating the retry loop again for each of several hundred
+/// transactions.
 type Boxed<'a, T, E = StoreError> = Pin<Box<dyn Future<Output = Result<T, E>> + Send + 'a>>;
 type Work<'a, T> = Box<dyn Fn(Tx, Vec<PgRow>) -> Boxed<'a, T, Fault> + Send + 'a>;
 
-/// The maximum number of retries after a transient conflict, such as a deadlock or serialization failure.
+/// The maximum number of retries after a transient conflict, such as a deadlock or serialization
+/// failure.
 pub(crate) const REPEATS: u32 = 10;
 
-/// Forces index lookups and nested loops. Table sizes change within seconds, so the planner's statistics are
-/// unreliable. Parallel scans are off because one worker would find the row while the others read to the end.
+/// Forces index lookups and nested loops. Table sizes change within seconds, so the planner's
+/// statistics are unreliable. Parallel scans are off because one worker would find the row while
+/// the others read to the end.
 const PLANS: &str = "SET LOCAL enable_seqscan = off; SET LOCAL enable_hashjoin = off; \
                      SET LOCAL enable_mergejoin = off; SET LOCAL enable_bitmapscan = off; \
                      SET LOCAL enable_memoize = off; SET LOCAL enable_material = off; \
@@ -37,8 +40,8 @@ const PLANS: &str = "SET LOCAL enable_seqscan = off; SET LOCAL enable_hashjoin =
 
 /// The outbox in one database. Clones share its connections.
 ///
-/// Poolers in transaction mode are supported. If one does not track prepared statements, the store detects that and
-/// stops reusing them, which makes each statement more expensive.
+/// Poolers in transaction mode are supported. If one does not track prepared statements, the store
+/// detects that and stops reusing them, which makes each statement more expensive.
 #[derive(Clone)]
 pub struct PostgresStore {
     pub(crate) pool: Arc<Pool>,
@@ -64,8 +67,9 @@ impl PostgresStore {
         Self::with_hosts(options.into(), connections, deadline)
     }
 
-    /// Creates a store beside an application's pool. With `run_handlers`, handlers use that pool, and the store follows
-    /// its options. Without it, the store copies the options, and warns if they give handlers another session.
+    /// Creates a store beside an application's pool. With `run_handlers`, handlers use that pool,
+    /// and the store follows its options. Without it, the store copies the options, and warns if
+    /// they give handlers another session.
     #[doc(hidden)]
     pub fn beside(pool: &PgPool, connections: u32, run_handlers: bool) -> Self {
         let application = Application::new(pool, run_handlers);
@@ -89,15 +93,16 @@ impl PostgresStore {
         }
     }
 
-    /// Replaces the list of all roles that follows a "permission denied" error with advice for one command.
+    /// Replaces the list of all roles that follows a "permission denied" error with advice for one
+    /// command.
     #[must_use]
     pub fn with_privilege_advice(mut self, advice: &'static str) -> Self {
         self.privilege_advice = PrivilegeAdvice::Text(advice);
         self
     }
 
-    /// Makes the transactions share this many connections while there are few of them, so that the others close. Call it
-    /// before the store is used or cloned.
+    /// Makes the transactions share this many connections while there are few of them, so that the
+    /// others close. Call it before the store is used or cloned.
     #[doc(hidden)]
     #[must_use]
     pub fn with_idle_connections(mut self, connections: usize) -> Self {
@@ -123,8 +128,9 @@ impl PostgresStore {
         Ok(connection)
     }
 
-    /// Runs `work` in a transaction, which `work` must commit. After [`Fault::Again`] or [`Fault::Pooled`] it runs
-    /// again in a new transaction, up to [`REPEATS`] times. A commit with an unknown outcome is never retried here.
+    /// Runs `work` in a transaction, which `work` must commit. After [`Fault::Again`] or
+    /// [`Fault::Pooled`] it runs again in a new transaction, up to [`REPEATS`] times. A commit with
+    /// an unknown outcome is never retried here.
     pub(crate) fn run<'a, T: Send + 'a, F>(
         &'a self,
         work: impl Fn(Tx) -> F + Send + 'a,
@@ -147,7 +153,8 @@ impl PostgresStore {
         self.retry(deadline, "", Box::new(move |tx, _| Box::pin(work(tx))))
     }
 
-    /// Like [`Self::run`], but sends the statement `first` with `BEGIN`, to save a round trip, and passes its rows to `work`.
+    /// Like [`Self::run`], but sends the statement `first` with `BEGIN`, to save a round trip, and
+    /// passes its rows to `work`.
     pub(crate) fn run_after<'a, T: Send + 'a, F>(
         &'a self,
         first: &'a str,
@@ -213,8 +220,8 @@ impl PostgresStore {
         })
     }
 
-    /// Runs `statements` as a transaction of one round trip. They must be safe to repeat, and return rows only if they find
-    /// work. The rows are in text format.
+    /// Runs `statements` as a transaction of one round trip. They must be safe to repeat, and
+    /// return rows only if they find work. The rows are in text format.
     pub(crate) async fn poll(&self, statements: &str) -> Result<Vec<PgRow>, StoreError> {
         let settings = settings(self.deadline);
         let mut retries = 0;
@@ -227,8 +234,8 @@ impl PostgresStore {
         }
     }
 
-    /// Whether an event may be pending. This is cheaper than an empty fetch. The timeouts are in the same message, so
-    /// that a pooler cannot separate them from the query.
+    /// Whether an event may be pending. This is cheaper than an empty fetch. The timeouts are in
+    /// the same message, so that a pooler cannot separate them from the query.
     pub(crate) async fn any_pending(&self) -> Result<bool, StoreError> {
         let limits = limits(self.deadline);
         let probe = format!("{limits}; SELECT WHERE countersign.any_pending()");
@@ -249,7 +256,8 @@ impl PostgresStore {
     }
 }
 
-/// An open transaction. Dropping it without a commit or rollback closes its connection, which aborts it.
+/// An open transaction. Dropping it without a commit or rollback closes its connection, which
+/// aborts it.
 pub(crate) struct Tx {
     /// Taken only by methods that consume the transaction.
     connection: Option<Checkout>,
@@ -292,8 +300,8 @@ impl Tx {
         }
     }
 
-    /// Runs the statement `first`, and continues as the sqlx transaction that handlers take. The caller applies a
-    /// deadline from here on.
+    /// Runs the statement `first`, and continues as the sqlx transaction that handlers take. The
+    /// caller applies a deadline from here on.
     pub(crate) async fn into_transaction(
         mut self,
         first: &'static str,
@@ -362,7 +370,8 @@ impl Tx {
         Ok(done.rows_affected())
     }
 
-    /// Commits and releases the connection. Fails with [`Fault::Unknown`] if the commit may have taken effect.
+    /// Commits and releases the connection.
+    /// Fails with [`Fault::Unknown`] if the commit may have taken effect.
     pub(crate) async fn commit(mut self) -> Result<(), Fault> {
         self.simple("COMMIT").await.map_err(Fault::of_commit)?;
         self.release();
@@ -383,7 +392,8 @@ impl Tx {
         Ok(())
     }
 
-    /// Resets the server's timeouts to the transaction's remaining time, after a statement that set its own.
+    /// Resets the server's timeouts to the transaction's remaining time, after a statement that set
+    /// its own.
     pub(crate) async fn limit(&mut self) -> Result<(), sqlx::Error> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         self.simple(AssertSqlSafe(limits(left))).await

@@ -1,4 +1,5 @@
-//! Stores idempotent commands as *updates*: the numbered entries of a session, from acceptance to outcome.
+//! Stores idempotent commands as *updates*: the numbered entries of a session, from acceptance to
+//! outcome.
 //!
 //! Invariant: SQLite has one writer at a time, so a later transaction sees every earlier admission.
 

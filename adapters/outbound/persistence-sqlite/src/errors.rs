@@ -1,7 +1,7 @@
 //! Converts the driver's errors to [`StoreError`].
 //!
-//! Invariant: errors are classified by result code, never by message. SQLite's messages name tables, columns and
-//! constraints, but quote no values.
+//! Invariant: errors are classified by result code, never by message. SQLite's messages name
+//! tables, columns and constraints, but quote no values.
 
 use application_core::operator::ports::InvalidData;
 use application_core::store::StoreError;
@@ -24,8 +24,8 @@ impl Fault {
         Self(StoreError::Refused { what: what.into(), unready: false })
     }
 
-    /// Classifies an error from COMMIT. After a failed sync the transaction may still be in the WAL, so its outcome is
-    /// unknown.
+    /// Classifies an error from COMMIT. After a failed sync the transaction may still be in the
+    /// WAL, so its outcome is unknown.
     pub(crate) fn of_commit(error: sqlx::Error) -> Self {
         match code(&error) {
             None | Some(INPUT_OUTPUT) => Self(StoreError::OutcomeUnknown(error.into())),

@@ -40,7 +40,8 @@ pub struct SqliteInbox {
 }
 
 impl SqliteStore {
-    /// Creates a consumer's inbox, which stores at most `max_stored` held or blocked records per partition.
+    /// Creates a consumer's inbox, which stores at most `max_stored` held or blocked records per
+    /// partition.
     pub fn inbox(&self, consumer: Consumer, handler: Handler<Tx>, max_stored: u32) -> SqliteInbox {
         SqliteInbox {
             store: self.clone(),
@@ -76,8 +77,8 @@ impl SqliteInbox {
             .bind(record.offset)
     }
 
-    /// Calls the handler. Returns `None` if it rolled the transaction back, and its event is to be held. A commit is
-    /// harmless, because no later event has an inbox row yet.
+    /// Calls the handler. Returns `None` if it rolled the transaction back, and its event is to be
+    /// held. A commit is harmless, because no later event has an inbox row yet.
     async fn handle(&self, mut tx: Tx, event: &Arc<Received>) -> Result<Option<Tx>, ApplyError> {
         let failed = |reason| ApplyError::Failed(Trouble::new(TroubleClass::HandlerFailed, reason));
         tx.execute("SAVEPOINT countersign_guard").await.map_err(store_error)?;
@@ -92,8 +93,8 @@ impl SqliteInbox {
             return Ok(Some(tx));
         }
         if tx.is_in_transaction() {
-            // This fails if the handler has begun a new transaction. Otherwise it makes sqlx's transaction depth
-            // correct again.
+            // This fails if the handler has begun a new transaction. Otherwise it makes sqlx's
+            // transaction depth correct again.
             drop(tx.execute("BEGIN").await);
             if self.applied_hash(&mut tx, event).await?.is_some() {
                 self.commit_warning.call_once(|| {
@@ -133,8 +134,8 @@ impl SqliteInbox {
             .map_err(store_error)
     }
 
-    /// Applies an event, skips it as a duplicate, or stores it behind a held record of its key. Returns `None` if the
-    /// handler rolled the transaction back.
+    /// Applies an event, skips it as a duplicate, or stores it behind a held record of its key.
+    /// Returns `None` if the handler rolled the transaction back.
     async fn apply_one(
         &self,
         mut tx: Tx,
@@ -198,8 +199,8 @@ impl SqliteInbox {
         Ok(Some((tx, answer)))
     }
 
-    /// Moves a different stored record away from this record's offset, which a recreated topic may have reused. It gets
-    /// a negative offset and keeps its order.
+    /// Moves a different stored record away from this record's offset, which a recreated topic may
+    /// have reused. It gets a negative offset and keeps its order.
     async fn vacate_offset(&self, tx: &mut Tx, record: &Record) -> sqlx::Result<()> {
         let rekey = format!(
             "UPDATE inbox_hold SET record_offset = -rowid WHERE {THIS_RECORD} AND record_value <> $6"

@@ -1,4 +1,5 @@
-//! Stores each NATS operation as a summary row and a log of entries, in a SQLite file that local processes can share.
+//! Stores each NATS operation as a summary row and a log of entries, in a SQLite file that local
+//! processes can share.
 
 use crate::errors::{Fault, Result};
 use crate::store::{SqliteStore, commit};

@@ -1,7 +1,8 @@
-//! The outbox store for SQLite, in the same file as the application's tables. It serves the relay and operators.
+//! The outbox store for SQLite, in the same file as the application's tables.
+//! It serves the relay and operators.
 //!
-//! Invariant: every write is one `BEGIN IMMEDIATE` transaction, and there is a single lane. Events are appended only by
-//! the `countersign` client, in the application's transaction.
+//! Invariant: every write is one `BEGIN IMMEDIATE` transaction, and there is a single lane. Events
+//! are appended only by the `countersign` client, in the application's transaction.
 #![forbid(unsafe_code)]
 
 mod columns;

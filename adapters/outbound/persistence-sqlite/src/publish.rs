@@ -29,7 +29,8 @@ impl Catalog for SqliteStore {
 }
 
 impl SqliteStore {
-    /// Publishes contracts and their destinations, with an envelope size limit and a tenant mode. It is idempotent.
+    /// Publishes contracts and their destinations, with an envelope size limit and a tenant mode.
+    /// It is idempotent.
     ///
     /// # Errors
     /// [`StoreError::Refused`] if a published contract would change. Nothing is published then.

@@ -1,8 +1,9 @@
-//! Implements the relay's store on SQLite's single lane: leases it, fetches pending events and records batches.
-//! Operator actions increment the lane's *revision* (`Revision::acts`), which invalidates earlier fetches.
+//! Implements the relay's store on SQLite's single lane: leases it, fetches pending events and
+//! records batches. Operator actions increment the lane's *revision* (`Revision::acts`), which
+//! invalidates earlier fetches.
 //!
-//! Invariant: repeating a stored write succeeds. Any other write needs the lease, and a write that is based on a fetch
-//! needs that fetch's revision (L2, L6).
+//! Invariant: repeating a stored write succeeds. Any other write needs the lease, and a write that
+//! is based on a fetch needs that fetch's revision (L2, L6).
 
 use crate::SqliteStore;
 use crate::errors::Fault;
@@ -81,7 +82,8 @@ async fn read(store: &SqliteStore, request: &FetchRequest) -> Result<Vec<Fetched
         lane: request.lane,
         revision: Revision {
             acts: first.try_get("revision")?,
-            // An open file cannot be replaced by a restored copy, so there is no rollback to detect.
+            // An open file cannot be replaced by a restored copy, so there is no rollback to
+            // detect.
             last: (0, 0),
         },
         events: rows.iter().map(pending_event).collect::<Result<_, _>>()?,
@@ -136,8 +138,8 @@ async fn write_entry(
 ) -> Result<WriteOutcome, Fault> {
     match entry {
         LaneWrite::Settle { window, positions, offsets, producer, failure, .. } => {
-            // A batch that is not recorded as opened predates a restore, and its positions may now belong to other
-            // events.
+            // A batch that is not recorded as opened predates a restore, and its positions may now
+            // belong to other events.
             let settles = held && is_opened(tx, *window).await?;
             let phase = if settles { "SETTLED" } else { "LATE" };
             let result = Some((offsets.as_slice(), &**producer, failure.as_ref()));

@@ -15,7 +15,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// A separate history table, because the application may also use sqlx to migrate its tables in this file.
+/// A separate history table, because the application may also use sqlx to migrate its tables in
+/// this file.
 const TABLE: &str = "outbox_migration";
 
 const MIGRATIONS: [(&str, &str); 4] = [
@@ -61,8 +62,9 @@ impl SqliteStore {
         migrations: &[(&'static str, &'static str)],
         report: impl FnMut(String) + Send,
     ) -> Result<Self, StoreError> {
-        // Create the file readable only by its owner, because it holds payloads. SQLite reports any problem with the
-        // path. An existing file is not opened here: closing it would release this process's POSIX locks on it.
+        // Create the file readable only by its owner, because it holds payloads. SQLite reports any
+        // problem with the path. An existing file is not opened here: closing it would release this
+        // process's POSIX locks on it.
         let mut file = OpenOptions::new();
         drop(file.write(true).create_new(true).mode(0o600).open(path));
         let options = SqliteConnectOptions::new()
@@ -85,7 +87,8 @@ impl SqliteStore {
         first.close().await.map_err(Fault::from)?;
         let pool = SqlitePoolOptions::new()
             .max_connections(4)
-            // sqlx still counts a transaction that a handler has ended with SQL, and could begin no other.
+            // sqlx still counts a transaction that a handler has ended with SQL, and could begin no
+            // other.
             .after_release(|connection, _| {
                 Box::pin(async {
                     Ok(connection.ping().await.is_ok() && !connection.is_in_transaction())

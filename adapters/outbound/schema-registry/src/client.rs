@@ -1,6 +1,8 @@
-//! Looks up, registers and fetches schemas and their references through Confluent's schema registry REST API.
+//! Looks up, registers and fetches schemas and their references through Confluent's schema registry
+//! REST API.
 //!
-//! Invariant: only a registry's own answer means that a schema is absent. A 404 from a wrong URL is an outage.
+//! Invariant: only a registry's own answer means that a schema is absent.
+//! A 404 from a wrong URL is an outage.
 
 use crate::codec::{MAX_SCHEMA_BYTES, admit};
 use crate::rules::RuleSet;
@@ -103,8 +105,9 @@ impl Registry {
         })
     }
 
-    /// Presents a client certificate. `load` returns the PEM certificate chain and its unencrypted PEM private key. It is
-    /// called again every minute, so that a renewed certificate needs no restart.
+    /// Presents a client certificate. `load` returns the PEM certificate chain and its unencrypted
+    /// PEM private key. It is called again every minute, so that a renewed certificate needs no
+    /// restart.
     ///
     /// # Errors
     /// `load` fails, or its result is invalid.
@@ -118,7 +121,8 @@ impl Registry {
         Ok(self)
     }
 
-    /// Authenticates each request with the result of `login`, so that a rotated secret needs no restart.
+    /// Authenticates each request with the result of `login`, so that a rotated secret needs no
+    /// restart.
     #[must_use]
     pub fn with_login(
         mut self,
@@ -128,7 +132,8 @@ impl Registry {
         self
     }
 
-    /// The id and rules of a schema under a subject. With `register`, an absent schema and its references are registered.
+    /// The id and rules of a schema under a subject.
+    /// With `register`, an absent schema and its references are registered.
     ///
     /// # Errors
     /// [`RegistryError`].
@@ -198,8 +203,8 @@ impl Registry {
         Ok((schema, rules))
     }
 
-    /// The schema that an id names, with its references and rules. A number is unique only within a context, which the
-    /// registry finds from `subject`.
+    /// The schema that an id names, with its references and rules. A number is unique only within a
+    /// context, which the registry finds from `subject`.
     ///
     /// # Errors
     /// [`RegistryError`].
@@ -253,7 +258,8 @@ impl Registry {
         Ok(self.by_id_with_rules(id, None).await?.0)
     }
 
-    /// Whether `version` of `subject` has this reference's content. The number may have come from another registry.
+    /// Whether `version` of `subject` has this reference's content.
+    /// The number may have come from another registry.
     async fn is_version(
         &self,
         subject: &str,
@@ -285,7 +291,8 @@ impl Registry {
         let path = subject_path(subject);
         match self.call(&path, Some(body)).await {
             Err(RegistryError::NotFound) if register => {
-                // The answer has the rules that the registry added. A replica might not find the schema yet.
+                // The answer has the rules that the registry added.
+                // A replica might not find the schema yet.
                 self.call(&format!("{path}/versions"), Some(body)).await
             }
             found => found,
@@ -400,7 +407,8 @@ impl RegistryLogin {
     }
 }
 
-/// Repeats a lookup of something new that is not found, because a replica of the registry may not have it yet.
+/// Repeats a lookup of something new that is not found, because a replica of the registry may not
+/// have it yet.
 pub(crate) async fn despite_lag<T, F: Future<Output = Result<T, RegistryError>>>(
     look_up: impl Fn() -> F,
 ) -> Result<T, RegistryError> {
@@ -419,7 +427,8 @@ fn subject_path(subject: &str) -> String {
     format!("/subjects/{}", utf8_percent_encode(subject, ESCAPED))
 }
 
-/// A reference's subject belongs to its parent's context, as in `:.payments:orders-value`, unless it names its own.
+/// A reference's subject belongs to its parent's context, as in `:.payments:orders-value`, unless
+/// it names its own.
 fn in_context_of(parent: &str, subject: &str) -> String {
     match parent.strip_prefix(":.").and_then(|rest| rest.split_once(':')) {
         Some((context, _)) if !subject.starts_with(":.") => format!(":.{context}:{subject}"),

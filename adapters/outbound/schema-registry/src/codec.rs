@@ -1,4 +1,5 @@
-//! Compiles an Avro, Protobuf or JSON schema into a codec that converts between JSON payloads and record bodies.
+//! Compiles an Avro, Protobuf or JSON schema into a codec that converts between JSON payloads and
+//! record bodies.
 
 use crate::error::{BodyError, SchemaError};
 use crate::integers::with_plain_integers;
@@ -25,7 +26,8 @@ pub fn encoder(schema: &RegistrySchema) -> Result<Box<dyn Encoder>, String> {
     Ok(Box::new(Codec::compile(schema)?))
 }
 
-/// Lists the reasons why the format's own libraries would fail on, or misread, the `writer`'s records with the `reader`.
+/// Lists the reasons why the format's own libraries would fail on, or misread, the `writer`'s
+/// records with the `reader`.
 pub fn incompatibilities(writer: &RegistrySchema, reader: &RegistrySchema) -> Vec<String> {
     let compare = || match (Codec::compile(writer)?, Codec::compile(reader)?) {
         (Codec::Avro(writer), Codec::Avro(reader)) => avro::incompatibilities(&writer, &reader),

@@ -1,6 +1,7 @@
 //! Decodes records with their writers' schemas, which are fetched in the background.
 //!
-//! Invariant: decoding never blocks, and at most one request per schema id and subject is in flight.
+//! Invariant: decoding never blocks, and at most one request per schema id and subject is in
+//! flight.
 
 use crate::client::despite_lag;
 use crate::codec::Codec;

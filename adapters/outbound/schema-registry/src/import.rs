@@ -114,8 +114,8 @@ fn add_import(
     admit(schema)
 }
 
-/// The JSON Schema and an example of the payloads that an Avro or Protobuf schema can encode; `None` for a JSON Schema.
-/// Sets the schema's `message` to its full name.
+/// The JSON Schema and an example of the payloads that an Avro or Protobuf schema can encode;
+/// `None` for a JSON Schema. Sets the schema's `message` to its full name.
 ///
 /// # Errors
 /// The schema is invalid, exceeds a limit or cannot be an event.
@@ -130,7 +130,8 @@ pub fn contract_of(schema: &mut RegistrySchema) -> Result<Option<(Value, Value)>
     Ok(Some((contract, example)))
 }
 
-/// One warning for each logical type of an Avro schema that is unknown or invalid, and is therefore ignored.
+/// One warning for each logical type of an Avro schema that is unknown or invalid, and is therefore
+/// ignored.
 #[doc(hidden)]
 pub fn ignored_logical_types(schema: &RegistrySchema) -> Vec<String> {
     let Ok(Codec::Avro(avro)) = Codec::compile(schema) else {

@@ -1,6 +1,7 @@
 //! Rewrites a payload's large integers as plain digits.
 //!
-//! JSON Schema counts `1e18` and `9007199254740993.0` as integers, but a parser reads them as doubles, which round.
+//! JSON Schema counts `1e18` and `9007199254740993.0` as integers, but a parser reads them as
+//! doubles, which round.
 
 use std::borrow::Cow;
 

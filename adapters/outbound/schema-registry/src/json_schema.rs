@@ -1,4 +1,5 @@
-//! Builds the parts of a JSON Schema that is derived from Avro or Protobuf, and generates an example payload for it.
+//! Builds the parts of a JSON Schema that is derived from Avro or Protobuf, and generates an
+//! example payload for it.
 //!
 //! Invariant: patterns use only syntax that the validators of all client libraries share.
 

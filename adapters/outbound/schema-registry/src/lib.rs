@@ -1,7 +1,8 @@
-//! A client for Confluent's schema registry API, and conversions between JSON and the registry's formats.
+//! A client for Confluent's schema registry API, and conversions between JSON and the registry's
+//! formats.
 //!
-//! Invariant: a payload and a schema always give the same bytes, in every release, because verification encodes events
-//! again. No error quotes a value or a credential.
+//! Invariant: a payload and a schema always give the same bytes, in every release, because
+//! verification encodes events again. No error quotes a value or a credential.
 #![forbid(unsafe_code)]
 
 mod avro;

@@ -1,4 +1,5 @@
-//! The rules that a registry attaches to a schema, such as field encryption. None of them is executed here.
+//! The rules that a registry attaches to a schema, such as field encryption.
+//! None of them is executed here.
 //!
 //! Invariant: a rule of an unknown kind or mode counts as one that changes data.
 

@@ -1,4 +1,5 @@
-//! Consumer spans. Each lasts from passing an event to the inbox until its transaction commits or fails.
+//! Consumer spans. Each lasts from passing an event to the inbox until its transaction commits or
+//! fails.
 
 use crate::spans::Spans;
 use application_core::inbox::ports::{

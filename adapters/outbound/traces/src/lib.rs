@@ -1,8 +1,8 @@
 //! OpenTelemetry spans for sending and consuming events.
 //!
-//! Invariant: an event has spans only if the trace that appended it is sampled. The record's trace context is never
-//! changed, so the send and process spans are siblings under the application's span. Names and attributes follow
-//! OpenTelemetry's messaging conventions.
+//! Invariant: an event has spans only if the trace that appended it is sampled. The record's trace
+//! context is never changed, so the send and process spans are siblings under the application's
+//! span. Names and attributes follow OpenTelemetry's messaging conventions.
 #![forbid(unsafe_code)]
 
 mod applying;
@@ -30,8 +30,8 @@ use std::sync::Arc;
 pub struct Traces(Option<Spans>);
 
 impl Traces {
-    /// Configures the export from the standard `OTEL_*` variables. Without an endpoint, tracing is disabled. Call it
-    /// inside a Tokio runtime.
+    /// Configures the export from the standard `OTEL_*` variables. Without an endpoint, tracing is
+    /// disabled. Call it inside a Tokio runtime.
     ///
     /// # Errors
     /// The exporter or its HTTP client cannot be built from the environment.
@@ -47,7 +47,8 @@ impl Traces {
         }
         let exporter =
             SpanExporter::builder().with_http().with_http_client(Collector::new()?).build()?;
-        // The SDK's default detectors let OTEL_RESOURCE_ATTRIBUTES override OTEL_SERVICE_NAME, which must win.
+        // The SDK's default detectors let OTEL_RESOURCE_ATTRIBUTES override OTEL_SERVICE_NAME,
+        // which must win.
         let attribute = EnvResourceDetector::new().detect().get(&"service.name".into());
         let service = [Some(variable("OTEL_SERVICE_NAME")), attribute.map(|name| name.to_string())]
             .into_iter()
@@ -62,7 +63,8 @@ impl Traces {
         Ok(Self(Some(Spans::new(provider))))
     }
 
-    /// Wraps a broker so that each sampled event gets a `send` span, named after its destination's topic.
+    /// Wraps a broker so that each sampled event gets a `send` span, named after its destination's
+    /// topic.
     pub fn sending(
         &self,
         broker: Arc<dyn Broker>,

@@ -1,4 +1,5 @@
-//! Producer spans. Each lasts from passing an event to the broker client until its batch has a result.
+//! Producer spans. Each lasts from passing an event to the broker client until its batch has a
+//! result.
 
 use crate::spans::Spans;
 use application_core::relay::ports::{

@@ -1,7 +1,8 @@
-//! Measures the latency and cost of Countersign and Debezium under live load, with default settings for Countersign.
+//! Measures the latency and cost of Countersign and Debezium under live load, with default settings
+//! for Countersign.
 //!
-//! The systems take turns, with the same writers and consumer, so that a slow minute of the machine affects both. Only
-//! one publisher runs at a time.
+//! The systems take turns, with the same writers and consumer, so that a slow minute of the machine
+//! affects both. Only one publisher runs at a time.
 
 mod subject;
 mod traffic;
@@ -187,7 +188,8 @@ impl Comparison<'_> {
     }
 }
 
-/// Compares a build with its baseline in five alternating turns: idle, at the steady rate and saturated.
+/// Compares a build with its baseline in five alternating turns: idle, at the steady rate and
+/// saturated.
 pub(crate) async fn compare(binaries: [&str; 2], topology: Topology, report: &mut Report) {
     let (mut outboxes, mut subjects) = (Vec::new(), Vec::new());
     for binary in binaries {
@@ -214,7 +216,8 @@ pub(crate) async fn compare(binaries: [&str; 2], topology: Topology, report: &mu
     }
 }
 
-/// Countersign alone at one rate, for a profiler. A rate of 0 compares saturated writers with and without a relay.
+/// Countersign alone at one rate, for a profiler.
+/// A rate of 0 compares saturated writers with and without a relay.
 pub(crate) async fn measure_rate(
     rate: u32,
     topology: Topology,
@@ -241,7 +244,8 @@ pub(crate) async fn measure_rate(
 /// Warms a subject up, for longer if the JVMs are `cold`.
 async fn warm_up(subject: &mut Subject<'_>, cold: bool) {
     subject.start().await;
-    // Saturation makes the JVMs compile their per-event code, and a steady rate their per-request code.
+    // Saturation makes the JVMs compile their per-event code, and a steady rate their per-request
+    // code.
     if cold {
         subject.phase(Rate::Saturated, 0, 12).await;
     }
@@ -250,7 +254,8 @@ async fn warm_up(subject: &mut Subject<'_>, cold: bool) {
     subject.stop().await;
 }
 
-/// Each subject's figures at these rates, as medians of its turns. Compared figures also have their range.
+/// Each subject's figures at these rates, as medians of its turns.
+/// Compared figures also have their range.
 async fn take_turns(
     subjects: &mut [Subject<'_>],
     rates: &[(&str, Rate)],

@@ -1,5 +1,5 @@
-//! One system under load, and the measurements of it. Each waits until all of its events have arrived, so a lost event
-//! fails the run.
+//! One system under load, and the measurements of it. Each waits until all of its events have
+//! arrived, so a lost event fails the run.
 
 use super::traffic::{INSERT, Ledger, Rate, Traffic};
 use super::usage::{GROUPS, Processes, Usage};
@@ -32,7 +32,8 @@ pub(super) struct Subject<'s> {
 }
 
 impl<'s> Subject<'s> {
-    /// Countersign with this many relay processes, none of them running yet. Writers use `statement`.
+    /// Countersign with this many relay processes, none of them running yet.
+    /// Writers use `statement`.
     pub(super) async fn countersign(
         bench: &'s BenchOutbox,
         statement: &'static str,
@@ -175,7 +176,8 @@ impl<'s> Subject<'s> {
 
     /// The cost of an idle publisher, and the latency of the event that ends the silence.
     pub(super) async fn idle(&mut self) -> Figures {
-        // A relay polls quickly for a minute after an event. An idle backend may report its transactions ten seconds late.
+        // A relay polls quickly for a minute after an event. An idle backend may report its
+        // transactions ten seconds late.
         let lead_in = if self.relays.is_empty() { 12 } else { 72 };
         let mut figures = self.phase(Rate::Idle, lead_in, 30).await;
         self.traffic.write_one().await;
@@ -184,7 +186,8 @@ impl<'s> Subject<'s> {
         figures
     }
 
-    /// Saturated writers with and without a relay. Alternating turns cancel out changes in the machine's speed.
+    /// Saturated writers with and without a relay.
+    /// Alternating turns cancel out changes in the machine's speed.
     pub(super) async fn saturation(&mut self, turns: u32) -> Figures {
         let (mut alone, mut delivered) = (0.0, 0.0);
         for _ in 0..turns {
@@ -210,7 +213,8 @@ impl<'s> Subject<'s> {
         rate
     }
 
-    /// Ages every delivered event past the retention period, and times its removal beside saturated writers.
+    /// Ages every delivered event past the retention period, and times its removal beside saturated
+    /// writers.
     pub(super) async fn retention(&mut self) -> Figures {
         let mut connection = self.database.connect().await;
         let stored = "SELECT count(*)::float8, max(position), pg_total_relation_size('countersign.outbox_event')::float8, \

@@ -1,4 +1,5 @@
-//! The writers and the consumer. Each event carries a serial number, which pairs its commit with its arrival.
+//! The writers and the consumer.
+//! Each event carries a serial number, which pairs its commit with its arrival.
 
 use crate::setup::{BenchDatabase, PAYLOAD, Topic, bootstrap, pause, until};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -31,7 +32,8 @@ const TABLES: &str = "
     INSERT INTO teller SELECT generate_series(0, 999);
     INSERT INTO branch SELECT generate_series(0, 99);
     ANALYZE account, teller, branch";
-/// With the business row as its history, this resembles pgbench's default transaction. `$1` is a random number.
+/// With the business row as its history, this resembles pgbench's default transaction.
+/// `$1` is a random number.
 const TPC_B: [&str; 4] = [
     "UPDATE account SET balance = balance + 1 WHERE id = $1 % 100000",
     "SELECT balance FROM account WHERE id = $1 % 100000",
@@ -52,7 +54,8 @@ pub(super) enum Rate {
     TpcB,
 }
 
-/// When each event was inserted, committed and handed to the Kafka client, and when it first reached the consumer.
+/// When each event was inserted, committed and handed to the Kafka client, and when it first
+/// reached the consumer.
 #[derive(Default)]
 pub(super) struct Ledger {
     pub(super) inserted: HashMap<u64, Instant>,

@@ -25,7 +25,8 @@ pub(super) struct Usage {
     pub(super) groups: BTreeMap<&'static str, f64>,
     pub(super) transactions: f64,
     pub(super) wal_bytes: f64,
-    /// The seconds that PostgreSQL spent in reconciliation. They are elapsed time, and so a bound on its CPU time.
+    /// The seconds that PostgreSQL spent in reconciliation.
+    /// They are elapsed time, and so a bound on its CPU time.
     pub(super) reconciliation: f64,
 }
 
@@ -81,8 +82,8 @@ impl Processes {
     }
 }
 
-/// Prefers the scheduler's exact count. `/proc/stat` is sampled at timer ticks, which misjudges short, periodic work: on an
-/// idle machine, its total can be less than the sum of the processes.
+/// Prefers the scheduler's exact count. `/proc/stat` is sampled at timer ticks, which misjudges
+/// short, periodic work: on an idle machine, its total can be less than the sum of the processes.
 fn machine_cpu() -> f64 {
     if let Ok(nanoseconds) = std::fs::read_to_string("/sys/fs/cgroup/cpuacct/cpuacct.usage") {
         return nanoseconds.trim().parse::<f64>().expect("a CPU time") / 1e9;

@@ -1,8 +1,9 @@
 //! Tests new broker addresses before a running relay switches to them.
 //!
-//! Invariant: a relay that can still reach a destination's cluster does not leave it. It records the other cluster as
-//! refused, so that a later outage does not complete a mistaken move. Otherwise the switch proceeds, and the next
-//! lease renewal checks the cluster id, as it does at startup.
+//! Invariant: a relay that can still reach a destination's cluster does not leave it. It records
+//! the other cluster as refused, so that a later outage does not complete a mistaken move.
+//! Otherwise the switch proceeds, and the next lease renewal checks the cluster id, as it does at
+//! startup.
 
 use crate::config::Profile;
 use crate::runtime::process::worker_name;
@@ -11,7 +12,8 @@ use application_core::relay::ports::Broker as _;
 use outbound_messaging_kafka::{Configuration, Kafka};
 use outbound_persistence_postgres::PostgresStore;
 
-/// Fails if the brokers of `configuration` do not answer, or belong to a cluster that an operator must accept first.
+/// Fails if the brokers of `configuration` do not answer, or belong to a cluster that an operator
+/// must accept first.
 pub(super) async fn check(
     profile: &Profile,
     configuration: Configuration,

@@ -28,8 +28,8 @@ pub(crate) fn open(profile: &Profile, store: Arc<PostgresStore>) -> anyhow::Resu
     })
 }
 
-/// Each destination's partition count while a connector is active, when the relay's principal may lack the Write ACL
-/// that the producer's own probe requires. `None` under any other authority.
+/// Each destination's partition count while a connector is active, when the relay's principal may
+/// lack the Write ACL that the producer's own probe requires. `None` under any other authority.
 pub(crate) async fn partitions(
     profile: &Profile,
     store: &PostgresStore,

@@ -1,9 +1,9 @@
-//! Checks that the database is not a copy of one that is in service, and reports subscriptions that no process serves.
-//! A copy, such as a staging clone, would publish events again. It is *refused* if its consumer groups have members of
-//! the original database.
+//! Checks that the database is not a copy of one that is in service, and reports subscriptions that
+//! no process serves. A copy, such as a staging clone, would publish events again. It is *refused*
+//! if its consumer groups have members of the original database.
 //!
-//! Invariant: the relay starts only after the consumer groups were inspected. From then on, the database itself closes
-//! the lanes while it is refused.
+//! Invariant: the relay starts only after the consumer groups were inspected. From then on, the
+//! database itself closes the lanes while it is refused.
 
 use crate::brokers::kafka::login::connection;
 use crate::brokers::kafka::producer::configuration;
@@ -37,7 +37,8 @@ struct Watch {
     survey: GroupSurvey,
 }
 
-/// Starts the checks. The returned channel receives its value when the relay may start; until then the process is not ready.
+/// Starts the checks. The returned channel receives its value when the relay may start; until then
+/// the process is not ready.
 pub(crate) fn spawn(
     runtime: &mut Runtime,
     live: &LiveProfile,
@@ -92,7 +93,8 @@ impl Watch {
 
     /// Updates the finding, and returns whether the database is refused.
     async fn check(&mut self, job: &Liveness, inspect: bool) -> Result<bool, SurveyError> {
-        // JetStream has no consumer groups, so a copy is known only from a Kafka relay on the same database.
+        // JetStream has no consumer groups, so a copy is known only from a Kafka relay on the same
+        // database.
         let has_groups = !self.profile.get().uses_jetstream();
         if has_groups && (inspect || job.call(self.store.has_unjoined_group()).await?) {
             // Its time grows with the number of groups.

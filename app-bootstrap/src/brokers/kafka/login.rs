@@ -32,8 +32,8 @@ impl SubscriptionLogins {
         Self(digests.collect())
     }
 
-    /// Tests the logins that changed and returns the new digests. An unchanged login is not tested, so a broken
-    /// subscription cannot block the rotation of another secret.
+    /// Tests the logins that changed and returns the new digests. An unchanged login is not tested,
+    /// so a broken subscription cannot block the rotation of another secret.
     pub(super) async fn verify_changes(&self, profile: &Profile) -> anyhow::Result<Self> {
         use FailureClass::{AuthenticationFailed, TlsFailed, Unauthorized, Unknown};
         let current = Self::read(profile);
@@ -54,7 +54,8 @@ impl SubscriptionLogins {
     }
 }
 
-/// The subscription and dead-letter logins that differ from the relay's, with the access that each needs.
+/// The subscription and dead-letter logins that differ from the relay's, with the access that each
+/// needs.
 fn own_logins(profile: &Profile) -> impl Iterator<Item = (Login, &str, Access)> {
     let mut logins = Vec::new();
     for subscription in &profile.subscriptions {

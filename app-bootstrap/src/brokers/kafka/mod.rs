@@ -17,7 +17,8 @@ use crate::runtime::database::Stores;
 use crate::runtime::{LiveProfile, Runtime};
 use outbound_traces::Traces;
 
-/// Starts the tasks of `serve` that have their own Kafka clients. A profile for JetStream configures none.
+/// Starts the tasks of `serve` that have their own Kafka clients.
+/// A profile for JetStream configures none.
 pub(crate) fn spawn_readers(
     runtime: &mut Runtime,
     profile: &LiveProfile,

@@ -1,6 +1,8 @@
-//! Stands in for the producer of a profile without destinations, whose principal may be unable to write.
+//! Stands in for the producer of a profile without destinations, whose principal may be unable to
+//! write.
 //!
-//! Invariant: it serves no destination, so the process leases no lane. Its lease only carries its status reports.
+//! Invariant: it serves no destination, so the process leases no lane.
+//! Its lease only carries its status reports.
 
 use super::login;
 use crate::config::Profile;

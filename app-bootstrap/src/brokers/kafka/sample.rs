@@ -1,4 +1,5 @@
-//! Before a destination first writes to a topic, samples its records and warns of another format, key or partitioner.
+//! Before a destination first writes to a topic, samples its records and warns of another format,
+//! key or partitioner.
 
 use super::login;
 use crate::config::Profile;

@@ -1,7 +1,7 @@
 //! Runs each webhook subscription as its own Kafka consumer.
 //!
-//! Invariant: a consumer that returns an error is restarted, and reports the error meanwhile. A stalled subscription
-//! delays neither the relay nor another subscription.
+//! Invariant: a consumer that returns an error is restarted, and reports the error meanwhile. A
+//! stalled subscription delays neither the relay nor another subscription.
 
 use crate::brokers::kafka::login::connection;
 use crate::config::{Part, Profile};
@@ -162,7 +162,8 @@ async fn run_with_restarts(
                 let status = consumer.status();
                 let consumer = consumer.observed_by(Arc::clone(&counts) as _);
                 let mut run = std::pin::pin!(consumer.run(stop));
-                // The previous error may recur, so it is reported until this consumer has run for a while.
+                // The previous error may recur, so it is reported until this consumer has run for a
+                // while.
                 let delay = if has_failed { STABLE_AFTER } else { Duration::ZERO };
                 let ended = tokio::select! {
                     ended = &mut run => ended,

@@ -1,5 +1,6 @@
-//! Names the subscriptions' consumer groups, and gives the *topic watch* its Kafka clients. That job detects recreated
-//! topics and completes *handovers*: added partitions are used only once the groups have read the earlier events.
+//! Names the subscriptions' consumer groups, and gives the *topic watch* its Kafka clients. That
+//! job detects recreated topics and completes *handovers*: added partitions are used only once the
+//! groups have read the earlier events.
 
 use crate::brokers::kafka::login::connection;
 use crate::brokers::kafka::producer::{KafkaBroker, configuration};
@@ -47,7 +48,8 @@ pub(crate) async fn group(
     ))
 }
 
-/// The group that a subscription joins. After a change of `group-prefix`, its position moves to that group first.
+/// The group that a subscription joins.
+/// After a change of `group-prefix`, its position moves to that group first.
 ///
 /// # Errors
 /// Also while the former group is in use, because both groups would deliver every record.
@@ -94,7 +96,8 @@ pub(crate) async fn handover_groups(
     Ok(all)
 }
 
-/// By topic and group. A client that fails is replaced, which also picks up new secrets and addresses.
+/// By topic and group. A client that fails is replaced, which also picks up new secrets and
+/// addresses.
 type Clients = BTreeMap<(String, String), Inspector>;
 
 struct KafkaInspector {
@@ -102,7 +105,8 @@ struct KafkaInspector {
     store: Arc<PostgresStore>,
     producer: Arc<Kafka>,
     clients: Mutex<Clients>,
-    /// With the generation of the producer when it was created. It is replaced with the producer, and after a failure.
+    /// With the generation of the producer when it was created.
+    /// It is replaced with the producer, and after a failure.
     log_watch: tokio::sync::Mutex<Option<(u64, LogWatch)>>,
 }
 
@@ -153,7 +157,8 @@ impl TopicInspector for KafkaInspector {
     }
 
     async fn log_bounds(&self, topic: &str) -> Option<LogBounds> {
-        // During an outage this fails at once, whereas the watch would wait for its timeout and keep connecting.
+        // During an outage this fails at once, whereas the watch would wait for its timeout and
+        // keep connecting.
         if self.identify(topic).await.is_none() {
             if self.producer.reachable().is_err() {
                 let open = self.log_watch.lock().await.take();

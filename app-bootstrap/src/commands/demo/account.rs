@@ -1,4 +1,5 @@
-//! The demo's report, which reconciles the committed events with the outbox, the broker and the consumer.
+//! The demo's report, which reconciles the committed events with the outbox, the broker and the
+//! consumer.
 
 use anyhow::Context as _;
 use application_core::operator::ports::OperatorView;
@@ -40,7 +41,8 @@ pub(super) struct Account {
 }
 
 impl Account {
-    /// Looks up each committed event in the outbox. `broker` has the number of records with each event id.
+    /// Looks up each committed event in the outbox.
+    /// `broker` has the number of records with each event id.
     pub(super) async fn of(
         business: &Business,
         store: &dyn OperatorView,

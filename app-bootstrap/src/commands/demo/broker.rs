@@ -1,6 +1,7 @@
 //! A broker wrapper that drops the last acknowledgement of the first batch.
 //!
-//! The broker has stored the event, so the relay's retry creates a real duplicate, which the consumer's inbox drops.
+//! The broker has stored the event, so the relay's retry creates a real duplicate, which the
+//! consumer's inbox drops.
 
 use application_core::relay::ports::{
     Batch, BatchOutcome, Broker, PublishResult, SendFailure, TopicCheck,

@@ -1,4 +1,5 @@
-//! The demo without servers: SQLite holds the business tables and the outbox, and a journal is the broker.
+//! The demo without servers: SQLite holds the business tables and the outbox, and a journal is the
+//! broker.
 
 use super::account::Account;
 use super::{Demo, commit, failure, relay};

@@ -18,7 +18,8 @@ use std::sync::Arc;
 /// The first of the built-in samples, so it is also the first of its batch.
 const REJECTED: &str = "portfolio-0001";
 
-/// Describes the outbox after a relay through [`Rejecting`], and requeues the failed event. Returns the lines to print.
+/// Describes the outbox after a relay through [`Rejecting`], and requeues the failed event.
+/// Returns the lines to print.
 pub(super) async fn requeue(
     business: &Business,
     store: &Arc<SqliteStore>,

@@ -1,7 +1,8 @@
-//! `countersign demo`: sends the sample application's events through the real relay, and reports their outcomes.
+//! `countersign demo`: sends the sample application's events through the real relay, and reports
+//! their outcomes.
 //!
-//! Invariant: the report is counted from the database, the broker and the read model, never from the demo's
-//! own state. An interrupted demo resumes when it is run again with the same directory.
+//! Invariant: the report is counted from the database, the broker and the read model, never from
+//! the demo's own state. An interrupted demo resumes when it is run again with the same directory.
 
 mod account;
 mod broker;
@@ -38,7 +39,8 @@ pub(crate) struct Demo {
     /// Business commands to run, as JSON Lines [default: 12 built-in samples]
     #[arg(long, value_name = "FILE")]
     input: Option<PathBuf>,
-    /// Keep the SQLite database and the journal in this directory, and resume from them on the next run
+    /// Keep the SQLite database and the journal in this directory, and resume from them on the next
+    /// run
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Let one event fail and block its aggregate, then requeue it in an audited action
@@ -46,8 +48,8 @@ pub(crate) struct Demo {
     failure: bool,
 }
 
-/// Runs the demo on the profile's PostgreSQL and Kafka, or else on SQLite and a journal. It succeeds if every committed
-/// event is accounted for.
+/// Runs the demo on the profile's PostgreSQL and Kafka, or else on SQLite and a journal. It
+/// succeeds if every committed event is accounted for.
 pub(crate) async fn run(
     demo: Demo,
     profile: Option<Profile>,

@@ -71,7 +71,8 @@ pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Accoun
     Account::of(&business, &*store, &copies, applied, refusals).await
 }
 
-/// Consumes the topic until `published` events are applied or the time is up. Returns the number applied.
+/// Consumes the topic until `published` events are applied or the time is up.
+/// Returns the number applied.
 async fn consume(
     profile: &Profile,
     store: &PostgresStore,

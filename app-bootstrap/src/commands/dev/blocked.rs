@@ -1,4 +1,5 @@
-//! Prints each failed event and each event that is parked behind one, with the commands that free them.
+//! Prints each failed event and each event that is parked behind one, with the commands that free
+//! them.
 
 use super::printable;
 use crate::config::DEFAULT_FILE;

@@ -1,6 +1,8 @@
-//! `countersign dev`: the relay, the webhook subscriptions and the console on PostgreSQL alone, without Kafka.
+//! `countersign dev`: the relay, the webhook subscriptions and the console on PostgreSQL alone,
+//! without Kafka.
 //!
-//! Invariant: it relays only from a database that is marked for development, and never writes to the contract folder.
+//! Invariant: it relays only from a database that is marked for development, and never writes to
+//! the contract folder.
 
 mod blocked;
 mod reload;
@@ -32,7 +34,8 @@ const LONGEST_BACKOFF: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Dev {
-    /// Port of the console on 127.0.0.1; 0 picks a free one [default: that of operators.listen, or 7480]
+    /// Port of the console on 127.0.0.1; 0 picks a free one [default: that of operators.listen, or
+    /// 7480]
     #[arg(long)]
     port: Option<u16>,
 }
@@ -120,7 +123,8 @@ fn print_event(envelope: &[u8], console: SocketAddr, json: bool) {
     drop(print_line(line));
 }
 
-/// Equivalent JSON text on one line, without characters that control a terminal or reorder its text.
+/// Equivalent JSON text on one line, without characters that control a terminal or reorder its
+/// text.
 fn printable(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
     for character in json.chars() {
@@ -137,7 +141,8 @@ fn printable(json: &str) -> String {
     text
 }
 
-/// Migrates, with one line for all the routine steps. Waits and repairs are still printed as they happen.
+/// Migrates, with one line for all the routine steps.
+/// Waits and repairs are still printed as they happen.
 async fn migrate(store: &PostgresStore) -> anyhow::Result<()> {
     const ROUTINE: [&str; 3] =
         ["applied migration", "recorded existing migration", "installed functions"];

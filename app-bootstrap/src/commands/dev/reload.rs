@@ -1,7 +1,7 @@
 //! Publishes the destinations and contracts whenever their files change.
 //!
-//! Invariant: the relay validates with an edited schema before the database accepts appends under it. Invalid files
-//! leave the published contracts in place.
+//! Invariant: the relay validates with an edited schema before the database accepts appends under
+//! it. Invalid files leave the published contracts in place.
 
 use crate::commands::publish;
 use crate::config;
@@ -128,7 +128,8 @@ impl Reloader {
     }
 }
 
-/// The files' contracts, and the published ones that have no file. `Published` keeps the first of each version.
+/// The files' contracts, and the published ones that have no file.
+/// `Published` keeps the first of each version.
 fn overlay(files: Vec<PublishedContract>, store: Arc<PostgresStore>) -> Published {
     Published::new(Box::new(move || {
         let files = files.clone();

@@ -1,6 +1,8 @@
-//! Delivers the journal's events to a webhook subscription, with the scheduler and the inbox that `serve` uses.
+//! Delivers the journal's events to a webhook subscription, with the scheduler and the inbox that
+//! `serve` uses.
 //!
-//! Invariant: no offset is stored. Every start reads the whole journal, and the inbox discards what was delivered.
+//! Invariant: no offset is stored.
+//! Every start reads the whole journal, and the inbox discards what was delivered.
 
 use crate::brokers::journal::{DevJournal, EnvelopeReader};
 use crate::config::{Profile, Subscription};

@@ -1,4 +1,5 @@
-//! Checks the outbox tables that `countersign adopt` took over. Only a problem that loses rows fails the preflight.
+//! Checks the outbox tables that `countersign adopt` took over.
+//! Only a problem that loses rows fails the preflight.
 
 use super::Findings;
 use application_core::debezium::adopt::AdoptionQueue as _;

@@ -56,7 +56,8 @@ pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &m
     }
 }
 
-/// Whether a managed connector is the publication authority. The database checks report a store that cannot tell.
+/// Whether a managed connector is the publication authority.
+/// The database checks report a store that cannot tell.
 async fn is_under_cdc(profile: &Profile) -> bool {
     let Ok(store) = database::open(profile, DATABASE, &profile.database) else {
         return false;
@@ -146,7 +147,8 @@ async fn destinations(
     }
 }
 
-/// Warns if the relay cannot read the topic. Verification needs the Read ACL, but delivery does not.
+/// Warns if the relay cannot read the topic.
+/// Verification needs the Read ACL, but delivery does not.
 async fn verifiable(profile: &Profile, topic: &str, findings: &mut Findings) {
     let read = login::probe(profile, &profile.relay_login(), topic, Access::Read).await;
     if matches!(read, Ok(Err(failure)) if failure.class == FailureClass::Unauthorized) {
@@ -156,7 +158,8 @@ async fn verifiable(profile: &Profile, topic: &str, findings: &mut Findings) {
     }
 }
 
-/// Checks that each declared group's offsets are readable. Only adding partitions needs them, so a failure only warns.
+/// Checks that each declared group's offsets are readable.
+/// Only adding partitions needs them, so a failure only warns.
 async fn consumer_groups(
     profile: &Profile,
     destination: &config::Destination,
@@ -184,7 +187,8 @@ async fn consumer_groups(
     }
 }
 
-/// Checks that a dead-letter topic is writable and keeps its records. The outer error is an unusable secret or name.
+/// Checks that a dead-letter topic is writable and keeps its records.
+/// The outer error is an unusable secret or name.
 async fn dead_letters(
     profile: &Profile,
     login: &Login,

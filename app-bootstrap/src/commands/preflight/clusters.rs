@@ -1,5 +1,5 @@
-//! Compares the profile's Kafka cluster id with the one that the database has recorded for each destination, so that
-//! two relays do not split a destination's events between clusters.
+//! Compares the profile's Kafka cluster id with the one that the database has recorded for each
+//! destination, so that two relays do not split a destination's events between clusters.
 
 use super::Findings;
 use crate::config::Profile;

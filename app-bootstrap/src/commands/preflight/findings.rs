@@ -1,4 +1,5 @@
-//! Collects the results of the preflight checks, which `countersign prepare` runs at three stages of a rollout.
+//! Collects the results of the preflight checks, which `countersign prepare` runs at three stages
+//! of a rollout.
 
 /// How far a rollout has come. A check that a later step will satisfy does not fail yet.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -32,7 +32,8 @@ pub(super) fn check(profile: &Profile, findings: &mut Findings) {
     }
 }
 
-/// Reads the limits of the process's control groups and their parents, in both versions of the interface.
+/// Reads the limits of the process's control groups and their parents, in both versions of the
+/// interface.
 fn container_warning(budget: u64, root: &Path, groups: &str) -> Option<String> {
     let own = groups
         .lines()

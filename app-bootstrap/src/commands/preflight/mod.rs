@@ -1,6 +1,7 @@
 //! `countersign preflight`: checks a profile against its database, brokers and receivers.
 //!
-//! Invariant: the checks change nothing. All problems are reported in one run, each with its remedy.
+//! Invariant: the checks change nothing.
+//! All problems are reported in one run, each with its remedy.
 
 mod adoption;
 mod appends;
@@ -280,7 +281,8 @@ async fn schema(
     Ok(())
 }
 
-/// Checks that the schema exists, and compares the contracts of the profile with the published ones.
+/// Checks that the schema exists, and compares the contracts of the profile with the published
+/// ones.
 async fn published(
     profile: &Profile,
     store: &PostgresStore,
@@ -333,7 +335,8 @@ async fn published(
         Ok(differences) => findings.unpublished("formats", differences.join("; ")),
         Err(error) => findings.fail("formats", crate::chain(&error)),
     }
-    // The contract files are optional: `serve` does not need them, and they may live with the appending service.
+    // The contract files are optional: `serve` does not need them, and they may live with the
+    // appending service.
     let files = profile.contracts.exists().then(|| load(&profile.contracts));
     let local = match files.unwrap_or(Ok(Vec::new())) {
         Ok(local) => local,

@@ -1,5 +1,6 @@
-//! Checks that each *pinned* schema id, which `contracts publish` stored for a contract version, still names its schema
-//! in the registry. The relay sends the stored id without calling the registry, so an outage only warns.
+//! Checks that each *pinned* schema id, which `contracts publish` stored for a contract version,
+//! still names its schema in the registry. The relay sends the stored id without calling the
+//! registry, so an outage only warns.
 
 use super::Findings;
 use crate::commands::registry::{pinned_rules, registrations};
@@ -46,7 +47,8 @@ async fn run(
     let Some(registry) = registry else {
         return Ok(());
     };
-    // Removing a version's files ends the check of its schema. A relay without any files checks all.
+    // Removing a version's files ends the check of its schema.
+    // A relay without any files checks all.
     if !local.is_empty() {
         pins = registrations
             .iter()

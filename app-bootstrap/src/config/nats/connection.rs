@@ -1,4 +1,5 @@
-//! The keys of `[nats]` that describe the connection, which operations and JetStream destinations share.
+//! The keys of `[nats]` that describe the connection, which operations and JetStream destinations
+//! share.
 
 use crate::config::values::Values;
 use crate::config::{Secret, keys};

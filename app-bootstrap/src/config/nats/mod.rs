@@ -1,4 +1,5 @@
-//! Loads a profile's `[nats]` table for the NATS executor. A profile without an outbox needs no database or Kafka.
+//! Loads a profile's `[nats]` table for the NATS executor.
+//! A profile without an outbox needs no database or Kafka.
 
 pub(super) mod connection;
 pub(super) mod rules;
@@ -23,7 +24,8 @@ pub(crate) struct Nats {
 }
 
 impl Nats {
-    /// Reads a profile. `None` if it has no `[nats]` keys or cannot be read; [`super::load()`] reports the latter.
+    /// Reads a profile. `None` if it has no `[nats]` keys or cannot be read; [`super::load()`]
+    /// reports the latter.
     pub(crate) fn load(file: &Path) -> Result<Option<Self>, ProfileError> {
         let mut nats = Self::read(file)?;
         if let Some(nats) = nats.as_mut().filter(|nats| nats.has_outbox) {

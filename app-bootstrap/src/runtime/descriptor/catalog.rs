@@ -1,4 +1,5 @@
-//! Reads the part of `countersign describe` that comes from the database: contract hashes, bindings and the authority.
+//! Reads the part of `countersign describe` that comes from the database: contract hashes, bindings
+//! and the authority.
 
 use crate::release::evidence::digest;
 use application_core::operator::ports::OperatorView as _;

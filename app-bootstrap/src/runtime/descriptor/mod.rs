@@ -23,7 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often the catalog is read. Requests get the last copy, so `describe` works during a database outage.
+/// How often the catalog is read.
+/// Requests get the last copy, so `describe` works during a database outage.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The build, profile and catalog of a process. Clones share the values that change.
@@ -45,7 +46,8 @@ pub(crate) struct Descriptor {
     /// Whether this process serves the operator API. Its card is selected either way.
     operator_endpoint: bool,
     explicit_non_guarantees: BTreeSet<String>,
-    /// Equal for processes with the same settings. It covers the references to secrets, not their values.
+    /// Equal for processes with the same settings.
+    /// It covers the references to secrets, not their values.
     settings_digest: String,
     /// The topic of each destination.
     destinations: BTreeMap<String, String>,

@@ -1,6 +1,7 @@
-//! A NATS pipeline must finish, and store each message once, if its executor is killed just before or after any database
-//! commit, or loses the commit's reply. The pipeline `approveSite` runs `inspect`, which asks three peers, and then
-//! publishes a notice. A proxy in front of PostgreSQL injects the fault.
+//! A NATS pipeline must finish, and store each message once, if its executor is killed just before
+//! or after any database commit, or loses the commit's reply. The pipeline `approveSite` runs
+//! `inspect`, which asks three peers, and then publishes a notice. A proxy in front of PostgreSQL
+//! injects the fault.
 
 use super::harness::{INPUT, PlantHarness, Process, on_version};
 use super::proxy::{contains, proxy};
@@ -9,7 +10,8 @@ use rustix::process::Signal;
 use serde_json::json;
 use std::sync::{Arc, Mutex};
 
-/// Announces each write to an operation that is not listed in `earlier` to the proxy, inside its transaction.
+/// Announces each write to an operation that is not listed in `earlier` to the proxy, inside its
+/// transaction.
 const ANNOUNCE: &str = "
     CREATE TABLE public.earlier (id text COLLATE \"C\");
     CREATE FUNCTION public.announce() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -52,7 +54,8 @@ impl Trap {
     }
 }
 
-/// Starts one pipeline for each commit, with the fault at that commit, and then has `serve` finish them all.
+/// Starts one pipeline for each commit, with the fault at that commit, and then has `serve` finish
+/// them all.
 fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
     let url = harness.database.clone().unwrap();
     harness.execute(&url, ANNOUNCE).unwrap();

@@ -1,6 +1,6 @@
-//! A NATS operation must not lose a result or repeat a request when its executor (`serve` or `operation start`) is stopped,
-//! reloaded or replaced by another version. `serve` is not ready while a stream or consumer is missing. The operation
-//! `inspect` asks three peers for approval.
+//! A NATS operation must not lose a result or repeat a request when its executor (`serve` or
+//! `operation start`) is stopped, reloaded or replaced by another version. `serve` is not ready
+//! while a stream or consumer is missing. The operation `inspect` asks three peers for approval.
 //!
 //! An edit `["P", old, new]` changes the planner's contract in a copy of `examples/plant`.
 
@@ -98,8 +98,9 @@ fn wait_until_consumed(harness: &PlantHarness, count: u64) {
     });
 }
 
-/// Two `operation start` commands share a store with eight pipelines, and exit when their own operations end. If they
-/// sent a pipeline's request, its reply would be lost with them, so `serve` must send all eight.
+/// Two `operation start` commands share a store with eight pipelines, and exit when their own
+/// operations end. If they sent a pipeline's request, its reply would be lost with them, so `serve`
+/// must send all eight.
 #[test]
 fn commands_leave_the_requests_of_other_pipelines_to_serve() {
     on_each_version(|deployment| {
@@ -189,8 +190,8 @@ fn a_second_signal_abandons_the_request_in_flight() {
     });
 }
 
-/// In a rolling deploy, an executor can receive the results of another bundle version's operations. They must reach
-/// those operations without depending on redelivery, which `max_deliver: 3` limits.
+/// In a rolling deploy, an executor can receive the results of another bundle version's operations.
+/// They must reach those operations without depending on redelivery, which `max_deliver: 3` limits.
 #[test]
 fn two_bundle_versions_share_a_result_consumer() {
     on_each_version(|deployment| {
@@ -214,8 +215,8 @@ fn two_bundle_versions_share_a_result_consumer() {
     });
 }
 
-/// Another executor acknowledges the three results, so the JetStream consumer never delivers them again. At the
-/// deadline, the right executor reads them from the stream before it decides.
+/// Another executor acknowledges the three results, so the JetStream consumer never delivers them
+/// again. At the deadline, the right executor reads them from the stream before it decides.
 #[test]
 fn results_that_the_consumer_lost_count_at_the_deadline() {
     on_each_version(|deployment| {

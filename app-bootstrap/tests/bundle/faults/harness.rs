@@ -1,8 +1,9 @@
-//! Runs `examples/plant` on its own NATS servers and store, with the real binary as the executor of its operations. There,
-//! a planner asks three peers to approve a site (`crew.PEER.ask`), and their workers answer (`crew.PEER.answer`).
+//! Runs `examples/plant` on its own NATS servers and store, with the real binary as the executor of
+//! its operations. There, a planner asks three peers to approve a site (`crew.PEER.ask`), and their
+//! workers answer (`crew.PEER.answer`).
 //!
-//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and worker's contracts, `C`
-//! their shared schemas and `S` its stream configuration.
+//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and
+//! worker's contracts, `C` their shared schemas and `S` its stream configuration.
 
 use crate::capture;
 use crate::plant::Plant;
@@ -25,7 +26,8 @@ use tokio::sync::watch;
 pub(super) const PEERS: [&str; 3] = ["east", "north", "south"];
 pub(super) const INPUT: &str = r#"{"crew":"day","site":"hall 7"}"#;
 
-/// Every peer must approve, and the notice goes to the stream, so that the message counts are exact.
+/// Every peer must approve, and the notice goes to the stream, so that the message counts are
+/// exact.
 const EDITS: [[&str; 3]; 5] = [
     ["P", "numerator: 2", "numerator: 3"],
     ["P", "address: sites.inspected", "address: crew.all.notice"],
@@ -52,7 +54,8 @@ pub(super) struct PlantHarness {
     pub(super) database: Option<String>,
     /// Workers answer only while this is true.
     pub(super) answering: watch::Sender<bool>,
-    /// Admits and reads operations, which is faster than starting a process each time. It advances none.
+    /// Admits and reads operations, which is faster than starting a process each time.
+    /// It advances none.
     client: OnceCell<Operations>,
     runtime: tokio::runtime::Runtime,
 }
@@ -60,7 +63,8 @@ pub(super) struct PlantHarness {
 /// A process that is killed when dropped.
 pub(super) struct Process(pub(super) Child);
 
-/// Runs a test on each selected server version at once: on single servers, or on clusters if `COUNTERSIGN_NATS_CLUSTER` is set.
+/// Runs a test on each selected server version at once: on single servers, or on clusters if
+/// `COUNTERSIGN_NATS_CLUSTER` is set.
 pub(super) fn on_each_version(test: fn(Deployment)) {
     with_nodes(if is_cluster_run() { 3 } else { 1 }, test);
 }
@@ -270,7 +274,8 @@ impl PlantHarness {
         operation
     }
 
-    /// Runs a worker that approves everything, until the handle is aborted or the harness is dropped.
+    /// Runs a worker that approves everything, until the handle is aborted or the harness is
+    /// dropped.
     pub(super) fn worker(&self, peer: &str) -> tokio::task::AbortHandle {
         let worker = Worker {
             connection: self.connect(),
@@ -335,7 +340,8 @@ impl PlantHarness {
         }
     }
 
-    /// Like [`Self::lose_leader`], and waits for the elections, for tests whose deadlines or leases are short.
+    /// Like [`Self::lose_leader`], and waits for the elections, for tests whose deadlines or leases
+    /// are short.
     pub(super) fn replace_leader(&mut self) {
         self.lose_leader();
         let consumers = ["planner", "worker-east", "worker-north", "worker-south"];

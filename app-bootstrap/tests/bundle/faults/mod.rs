@@ -1,6 +1,7 @@
-//! A NATS operation must reach one correct decision despite lost acknowledgements, full or emptied streams, bad results and
-//! killed executors. Here the real binary runs `inspect`, which asks three peers for their votes. Each request is a branch,
-//! and its fence is a number that rises with each attempt, so that a replaced worker's result is ignored.
+//! A NATS operation must reach one correct decision despite lost acknowledgements, full or emptied
+//! streams, bad results and killed executors. Here the real binary runs `inspect`, which asks three
+//! peers for their votes. Each request is a branch, and its fence is a number that rises with each
+//! attempt, so that a replaced worker's result is ignored.
 //!
 //! `cargo xtask faults` repeats each test on three-node clusters that lose their leader.
 //!
@@ -62,7 +63,8 @@ fn republishes_after_a_lost_acknowledgement_without_a_duplicate() {
         let mut harness = PlantHarness::on_sqlite(deployment, &[]);
         let lost = AtomicBool::new(false);
         let port = proxy::proxy(format!("127.0.0.1:{}", harness.nats.port()), move |history| {
-            // The proxy stays down from the first acknowledgement on, or the command might confirm its own retry.
+            // The proxy stays down from the first acknowledgement on, or the command might confirm
+            // its own retry.
             let acknowledged = proxy::contains(history, "{\"stream\":\"CREW\"");
             lost.fetch_or(acknowledged, Ordering::SeqCst) || acknowledged
         });
@@ -134,8 +136,8 @@ fn reports_a_full_stream_and_resumes_when_it_has_room() {
     });
 }
 
-/// Each bad case has the reason under which it is ignored, the peer on whose subject it is published, and the result.
-/// None of them counts as a vote or keeps the real result from counting.
+/// Each bad case has the reason under which it is ignored, the peer on whose subject it is
+/// published, and the result. None of them counts as a vote or keeps the real result from counting.
 #[test]
 fn ignores_forged_repeated_stale_and_invalid_results() {
     on_each_version(|deployment| {
@@ -178,8 +180,8 @@ fn ignores_forged_repeated_stale_and_invalid_results() {
     });
 }
 
-/// While no executor runs, `north` answers before the deadline and `south` after it. The next executor reads both late,
-/// but goes by the stream's timestamps, so only `south` is ignored.
+/// While no executor runs, `north` answers before the deadline and `south` after it. The next
+/// executor reads both late, but goes by the stream's timestamps, so only `south` is ignored.
 #[test]
 fn judges_results_by_when_they_were_stored_after_sigkill() {
     on_each_version(|deployment| {
@@ -209,9 +211,9 @@ fn judges_results_by_when_they_were_stored_after_sigkill() {
     });
 }
 
-/// A peer keeps its branch for as long as its worker pulls. When `east` stops, the second executor gives the branch to
-/// `north` with fence 2, and ignores the result of `east`. The suspended first executor must not change the decision
-/// when it resumes.
+/// A peer keeps its branch for as long as its worker pulls. When `east` stops, the second executor
+/// gives the branch to `north` with fence 2, and ignores the result of `east`. The suspended first
+/// executor must not change the decision when it resumes.
 #[test]
 fn fences_a_silent_peer_while_an_executor_is_stopped_past_the_lease() {
     on_each_version(|deployment| {

@@ -4,9 +4,9 @@ use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
 
-/// Forwards connections to `upstream` and returns the proxy's port. Before each chunk of a response, `cut` is called
-/// with the connection's history, including that chunk; it may clear the history. If it returns true, the chunk is
-/// dropped and the connection is closed.
+/// Forwards connections to `upstream` and returns the proxy's port. Before each chunk of a
+/// response, `cut` is called with the connection's history, including that chunk; it may clear the
+/// history. If it returns true, the chunk is dropped and the connection is closed.
 pub(crate) fn proxy(
     upstream: String,
     cut: impl Fn(&mut Vec<u8>) -> bool + Send + Sync + 'static,

@@ -1,6 +1,6 @@
-//! A NATS operation that cannot succeed is rejected before any request is sent, and `status` or `bundle check` explains
-//! why. The interaction `inspect` sends one request (a branch) to each of three peers, and the pipeline `approveSite`
-//! starts with it.
+//! A NATS operation that cannot succeed is rejected before any request is sent, and `status` or
+//! `bundle check` explains why. The interaction `inspect` sends one request (a branch) to each of
+//! three peers, and the pipeline `approveSite` starts with it.
 //!
 //! An edit `["P", old, new]` changes the planner's contract in a copy of `examples/plant`.
 
@@ -50,9 +50,9 @@ fn a_full_stream_rejects_new_operations_and_is_named_by_status() {
     assert_eq!(site.stored()["messages"], 6);
 }
 
-/// The executor may not read the stream's state, so it cannot reject an operation for a full stream. A branch whose
-/// request the stream refused ends as `EXHAUSTED`, and one whose request was stored but not answered as
-/// `INDETERMINATE`.
+/// The executor may not read the stream's state, so it cannot reject an operation for a full
+/// stream. A branch whose request the stream refused ends as `EXHAUSTED`, and one whose request was
+/// stored but not answered as `INDETERMINATE`.
 #[test]
 fn without_stream_info_a_refused_request_is_admitted_and_ends_exhausted() {
     let mut site = Site::new(&[
@@ -97,8 +97,9 @@ fn a_revoked_principal_starts_nothing() {
     assert_eq!(site.operation(0, &["list"]).out, "");
 }
 
-/// The aggregation combines the peers' results into the output's `approvals`. Either edit alone makes its type differ
-/// from the schema's, while both together agree. `sendNotice` has no aggregation, so it still runs.
+/// The aggregation combines the peers' results into the output's `approvals`. Either edit alone
+/// makes its type differ from the schema's, while both together agree. `sendNotice` has no
+/// aggregation, so it still runs.
 #[test]
 fn an_aggregation_that_cannot_fit_its_schema_is_rejected_before_any_request() {
     let array = ["P", "approvals: {type: integer}", "approvals: {type: array}"];
@@ -137,8 +138,8 @@ fn check_warns_of_a_result_consumer_per_peer() {
     assert!(checked.code == Some(0) && checked.err.contains(remedy), "{}", checked.err);
 }
 
-/// Production needs evidence: a signed document with the NATS permissions, which shows that only a peer can publish its
-/// answers.
+/// Production needs evidence: a signed document with the NATS permissions, which shows that only a
+/// peer can publish its answers.
 #[test]
 fn status_reports_missing_expired_and_expiring_evidence() {
     let mut site = Site::new(&[]);

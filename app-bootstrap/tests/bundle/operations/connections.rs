@@ -1,5 +1,6 @@
-//! While it runs NATS operations, `serve` must pick up new credentials and server addresses without a restart, even after
-//! the old ones have stopped working. Its readiness shows whether it is connected, and it logs rejected credentials once.
+//! While it runs NATS operations, `serve` must pick up new credentials and server addresses without
+//! a restart, even after the old ones have stopped working. Its readiness shows whether it is
+//! connected, and it logs rejected credentials once.
 
 use super::{INPUT, Serve, Site, get};
 use crate::bundle;

@@ -1,6 +1,6 @@
-//! The outcome of a running NATS operation when a service fails or hangs, NATS goes down, or the caller (its principal) is
-//! revoked. `getPlan` is a single request, `inspect` collects results from several peers, and the pipeline `approveSite`
-//! runs `inspect` and then publishes a notice.
+//! The outcome of a running NATS operation when a service fails or hangs, NATS goes down, or the
+//! caller (its principal) is revoked. `getPlan` is a single request, `inspect` collects results
+//! from several peers, and the pipeline `approveSite` runs `inspect` and then publishes a notice.
 //!
 //! An edit `["P", old, new]` changes the planner's contract in a copy of `examples/plant`.
 
@@ -41,7 +41,8 @@ fn request(site: &Site, key: &str, peer: &str) -> String {
     started["id"].as_str().unwrap().to_owned()
 }
 
-/// The error headers of the NATS services API fail a single request. A peer's result is judged only by its payload.
+/// The error headers of the NATS services API fail a single request.
+/// A peer's result is judged only by its payload.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_error_fails_a_request_but_not_a_result() {
     let site = Site::new(&REQUEST);
@@ -129,8 +130,9 @@ async fn work(site: &Site) -> tokio::task::AbortHandle {
     tokio::spawn(async move { worker.run(job).await }).abort_handle()
 }
 
-/// A peer keeps its job by pulling, which it cannot do while NATS is down. Its lease therefore starts again when the
-/// executor reconnects, and `ada`, which returns two seconds later, keeps its first attempt.
+/// A peer keeps its job by pulling, which it cannot do while NATS is down. Its lease therefore
+/// starts again when the executor reconnects, and `ada`, which returns two seconds later, keeps its
+/// first attempt.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_has_a_whole_lease_to_return_after_an_outage() {
     let mut site = Site::new(&[
@@ -152,7 +154,8 @@ async fn a_peer_has_a_whole_lease_to_return_after_an_outage() {
     let mut worker = work(&site).await;
     let mut serve = Some(site.spawn(&["serve"]));
     let id = site.admit("inspect", "a");
-    // NATS is down for 8 s, longer than the lease of 6 s. The second time, `serve` restarts too, with a new log.
+    // NATS is down for 8 s, longer than the lease of 6 s.
+    // The second time, `serve` restarts too, with a new log.
     for (restarts, connections) in [(false, 2), (true, 1)] {
         site.wait_for_log("connected to NATS");
         serve.take_if(|_| restarts);

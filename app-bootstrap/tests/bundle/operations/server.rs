@@ -1,5 +1,6 @@
-//! A NATS operation is rejected if its request exceeds the server's `max_payload`, or the server is older than its contract
-//! allows. Readiness and `status` fail while the JetStream consumer for its results is missing.
+//! A NATS operation is rejected if its request exceeds the server's `max_payload`, or the server is
+//! older than its contract allows. Readiness and `status` fail while the JetStream consumer for its
+//! results is missing.
 //!
 //! An edit `["P", old, new]` changes the planner's contract in a copy of `examples/plant`.
 

@@ -1,7 +1,9 @@
-//! Reads the rustdoc JSON of a release's crates, and finds the public path of each item that it mentions. `program.rs` uses
-//! the paths in a program that must still compile against the current crates.
+//! Reads the rustdoc JSON of a release's crates, and finds the public path of each item that it
+//! mentions. `program.rs` uses the paths in a program that must still compile against the current
+//! crates.
 //!
-//! Invariant: where an item is defined only identifies it here. The generated program sees public paths alone.
+//! Invariant: where an item is defined only identifies it here.
+//! The generated program sees public paths alone.
 
 use crate::libraries::{Libraries, Package};
 use crate::release::{read, run};
@@ -23,7 +25,8 @@ pub(super) type Export<'a> = (String, Option<Definition<'a>>);
 pub(super) struct Names(BTreeMap<String, String>);
 
 impl Crate {
-    /// The JSON format is unstable, so rustdoc alone runs with `RUSTC_BOOTSTRAP`. Hidden items are left out.
+    /// The JSON format is unstable, so rustdoc alone runs with `RUSTC_BOOTSTRAP`.
+    /// Hidden items are left out.
     pub(super) fn document(libraries: &Libraries, package: &Package) -> Self {
         run(libraries.library("rustdoc", package).env("RUSTC_BOOTSTRAP", "1").args([
             "-Zunstable-options",
@@ -119,7 +122,8 @@ impl Names {
             }
         }
 
-        // For a dependency's item, rustdoc gives the definition, which is often private. The compiler finds the path.
+        // For a dependency's item, rustdoc gives the definition, which is often private.
+        // The compiler finds the path.
         let mut mentioned = BTreeSet::new();
         for home in crates {
             for item in home.own_items() {
@@ -152,7 +156,8 @@ pub(super) fn mentions(home: &Crate, value: &Value, keys: &mut BTreeSet<String>)
     }
 }
 
-/// The paths under which a definition may be exported: in its module or a parent, and preferably in a facade crate.
+/// The paths under which a definition may be exported: in its module or a parent, and preferably in
+/// a facade crate.
 fn candidates(key: &str) -> Vec<String> {
     let segments: Vec<_> = key.split_once(' ').unwrap().1.split("::").collect();
     let [home, modules @ .., name] = &segments[..] else {

@@ -1,6 +1,8 @@
-//! Every public Rust item of every release, as a generated program that must compile against the current crates.
+//! Every public Rust item of every release, as a generated program that must compile against the
+//! current crates.
 //!
-//! Invariant: a release's program is generated once, from that release's sources alone, and compiles against them.
+//! Invariant: a release's program is generated once, from that release's sources alone, and
+//! compiles against them.
 
 mod docs;
 mod nameable;

@@ -1,4 +1,5 @@
-//! A user of a client crate can name every type that its signatures mention, without an internal crate.
+//! A user of a client crate can name every type that its signatures mention, without an internal
+//! crate.
 
 use super::docs::{Crate, Definition, exports, mentions, variant};
 use crate::libraries::{Libraries, Package};

@@ -1,5 +1,6 @@
-//! Tests the API compatibility check itself. The program that it generates from a small sample crate must stop compiling
-//! after each breaking change to that crate, and still compile after compatible ones.
+//! Tests the API compatibility check itself. The program that it generates from a small sample
+//! crate must stop compiling after each breaking change to that crate, and still compile after
+//! compatible ones.
 
 use crate::libraries::{Libraries, Package};
 use std::fs;

@@ -1,7 +1,7 @@
 //! Generates a program that uses every public item of a release, one check per line.
 //!
-//! Invariant: a line states what a user can write, not how the item is defined. It still compiles when its path
-//! becomes a re-export or a type alias, and when other items are added.
+//! Invariant: a line states what a user can write, not how the item is defined. It still compiles
+//! when its path becomes a re-export or a type alias, and when other items are added.
 
 use super::docs::{Crate, Names, exports, identifier, list, text, variant};
 use super::syntax::{Generics, Syntax, join, prefixed};
@@ -25,8 +25,8 @@ const AUTO_TRAITS: [&str; 3] = ["Send", "Sync", "Unpin"];
 #[derive(Default)]
 struct Program {
     lines: BTreeSet<String>,
-    /// Lines that are kept if they compile. Rustdoc does not say whether a future is `Send`, or whether a trait
-    /// object must name the associated types of a supertrait.
+    /// Lines that are kept if they compile. Rustdoc does not say whether a future is `Send`, or
+    /// whether a trait object must name the associated types of a supertrait.
     candidates: BTreeSet<String>,
     /// The traits of each type that has no generic parameters.
     traits: BTreeMap<String, BTreeSet<String>>,
@@ -294,8 +294,8 @@ impl Program {
     }
 }
 
-/// The pattern of a struct or variant, and the statements that check the types of its fields. Only the braced form
-/// works through a type alias of a struct.
+/// The pattern of a struct or variant, and the statements that check the types of its fields. Only
+/// the braced form works through a type alias of a struct.
 fn fields(syntax: Syntax<'_>, kind: &Value, mut open: bool, braced: bool) -> (String, String) {
     let (shape, it) = variant(kind);
     open |= it["has_stripped_fields"] == true;

@@ -1,8 +1,8 @@
-//! Stores each release's API program: generated Rust that uses all its public items, and must still compile. The programs
-//! share most of their lines.
+//! Stores each release's API program: generated Rust that uses all its public items, and must still
+//! compile. The programs share most of their lines.
 //!
-//! `fixtures/api-lines.txt` has each distinct line once, and only grows. A release's `api.index` has the SHA-256 of its
-//! program, and then the ranges of line numbers that make up the program.
+//! `fixtures/api-lines.txt` has each distinct line once, and only grows. A release's `api.index`
+//! has the SHA-256 of its program, and then the ranges of line numbers that make up the program.
 
 use crate::release::{Release, read, releases};
 use ring::digest::{SHA256, digest};

@@ -1,8 +1,9 @@
-//! Renders rustdoc's JSON types and generics as Rust source. `program.rs` uses it to write out each released signature in a
-//! program that must still compile against the current crates. For example, `{"slice": {"primitive": "u8"}}` becomes
-//! `[u8]`.
+//! Renders rustdoc's JSON types and generics as Rust source. `program.rs` uses it to write out each
+//! released signature in a program that must still compile against the current crates. For example,
+//! `{"slice": {"primitive": "u8"}}` becomes `[u8]`.
 //!
-//! Invariant: every path is public. A rendering is `None` if it would need an item that users cannot name.
+//! Invariant: every path is public.
+//! A rendering is `None` if it would need an item that users cannot name.
 
 use super::docs::{Crate, Names, list, text, variant};
 use serde_json::Value;

@@ -1,5 +1,6 @@
-//! `countersign config convert` turns the profile and contract manifests of layout 1 (the format of commit 13cdc63) into
-//! current ones. It overwrites nothing, rejects a schema whose hash differs, and quotes no secret in its errors.
+//! `countersign config convert` turns the profile and contract manifests of layout 1 (the format of
+//! commit 13cdc63) into current ones. It overwrites nothing, rejects a schema whose hash differs,
+//! and quotes no secret in its errors.
 
 use super::{SCHEMA_HASH, fixture};
 use crate::release::{copy_directory, read, run};

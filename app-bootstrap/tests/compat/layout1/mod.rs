@@ -1,7 +1,8 @@
 //! Layout 1, the tables and configuration of commit 13cdc63, is imported whole.
 //!
-//! `13cdc63/` holds that commit's migrations, statements, profiles, manifests and golden envelopes, without their
-//! comments. The tests write their data with those statements, so the old schema's own constraints validate it.
+//! `13cdc63/` holds that commit's migrations, statements, profiles, manifests and golden envelopes,
+//! without their comments. The tests write their data with those statements, so the old schema's
+//! own constraints validate it.
 
 mod config;
 mod postgres;
@@ -20,7 +21,8 @@ fn fixture(path: &str) -> PathBuf {
     root().join("app-bootstrap/tests/compat/layout1/13cdc63").join(path)
 }
 
-/// One of the old release's statements, with SQL expressions in place of its parameters. They are separated by ` | `.
+/// One of the old release's statements, with SQL expressions in place of its parameters.
+/// They are separated by ` | `.
 fn statement(path: &str, arguments: &str) -> String {
     let marker = if path.starts_with("sqlite") { '?' } else { '$' };
     let arguments: Vec<_> = arguments.split(" | ").collect();

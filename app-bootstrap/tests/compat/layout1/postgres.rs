@@ -1,6 +1,7 @@
-//! `countersign migrate` imports a database with layout 1 (the tables of commit 13cdc63). Every event keeps its bytes, and
-//! delivery resumes in order. The tests write the old rows with that commit's own statements, whose arguments are separated
-//! by ` | `. An event's id is its aggregate, named after its intended state, and its sequence.
+//! `countersign migrate` imports a database with layout 1 (the tables of commit 13cdc63). Every
+//! event keeps its bytes, and delivery resumes in order. The tests write the old rows with that
+//! commit's own statements, whose arguments are separated by ` | `. An event's id is its aggregate,
+//! named after its intended state, and its sequence.
 
 use super::{Event, PAYLOAD, SCHEMA_HASH, fixture, statement};
 use crate::app::{TestApp, eventually};

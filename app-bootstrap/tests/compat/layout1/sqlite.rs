@@ -1,6 +1,7 @@
-//! Opening a SQLite file with layout 1 (the tables of commit 13cdc63) imports every event with its bytes and state, or
-//! fails and changes nothing. The tests write the old rows with that commit's own statements, whose arguments are separated
-//! by ` | `. An event's id is its aggregate, named after its intended state, and its sequence.
+//! Opening a SQLite file with layout 1 (the tables of commit 13cdc63) imports every event with its
+//! bytes and state, or fails and changes nothing. The tests write the old rows with that commit's
+//! own statements, whose arguments are separated by ` | `. An event's id is its aggregate, named
+//! after its intended state, and its sequence.
 
 use super::{Event, SCHEMA_HASH, fixture, statement};
 use crate::release::{read, run};

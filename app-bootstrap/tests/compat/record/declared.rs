@@ -1,5 +1,6 @@
-//! Lists the interface that this build declares: command line, profile keys, metrics, codes, packages and OpenAPI. Each
-//! item becomes a fact in an [`Interface`], and the test in `mod.rs` fails if a fact of any release is missing.
+//! Lists the interface that this build declares: command line, profile keys, metrics, codes,
+//! packages and OpenAPI. Each item becomes a fact in an [`Interface`], and the test in `mod.rs`
+//! fails if a fact of any release is missing.
 
 use crate::interface::Interface;
 use crate::release::{current_files, read, root};
@@ -18,7 +19,8 @@ pub(super) fn record(interface: &mut Interface) {
     }
 }
 
-/// In a fact, `--flag=` takes a value, `#1` is a positional argument and `$NAME` an environment variable.
+/// In a fact, `--flag=` takes a value, `#1` is a positional argument and `$NAME` an environment
+/// variable.
 fn command_line(parent: &str, command: &clap::Command, interface: &mut Interface) {
     for name in command.get_all_aliases().chain([command.get_name()]) {
         let subject = format!("{parent} {name}");

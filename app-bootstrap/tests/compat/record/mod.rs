@@ -1,8 +1,10 @@
-//! Every command, flag, JSON field, route and SQL object of a release must still exist. The test runs a fixed scenario on
-//! the current build, and compares the interface that it captures with each release's. With `COUNTERSIGN_RECORD_RELEASE`,
-//! it also saves that interface and the data as a new release's fixtures.
+//! Every command, flag, JSON field, route and SQL object of a release must still exist. The test
+//! runs a fixed scenario on the current build, and compares the interface that it captures with
+//! each release's. With `COUNTERSIGN_RECORD_RELEASE`, it also saves that interface and the data as
+//! a new release's fixtures.
 //!
-//! Invariant: the same code records a release and inspects later builds, so every test run exercises it.
+//! Invariant: the same code records a release and inspects later builds, so every test run
+//! exercises it.
 
 mod declared;
 mod postgres;

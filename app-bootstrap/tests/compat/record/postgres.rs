@@ -1,8 +1,8 @@
-//! Records a release's PostgreSQL fixture, which later builds must migrate and resume. It leaves events in every state, and
-//! captures the output fields of the commands and routes on the way.
+//! Records a release's PostgreSQL fixture, which later builds must migrate and resume. It leaves
+//! events in every state, and captures the output fields of the commands and routes on the way.
 //!
-//! An event's ID is its aggregate, named after the intended state, and a sequence number: `failed-2` is parked
-//! behind `failed-1`.
+//! An event's ID is its aggregate, named after the intended state, and a sequence number:
+//! `failed-2` is parked behind `failed-1`.
 
 use crate::app::{PARTITIONS, Serving, TestApp, consumer, eventually};
 use crate::interface::Interface;
@@ -63,7 +63,8 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
                       FROM countersign.inbox_consumption)";
         let counts: (i64, i64, i64) =
             sqlx::query_as(counts).fetch_one(&mut database).await.unwrap();
-        // The queue is empty, the subscription has stored both `rejected` events, and it has applied `delivered-1`.
+        // The queue is empty, the subscription has stored both `rejected` events, and it has
+        // applied `delivered-1`.
         (counts == (0, 2, 1)).then_some(())
     })
     .await;

@@ -1,5 +1,6 @@
-//! Records a release's SQLite fixture, which later builds must migrate and resume. It leaves delivered, failed, held,
-//! parked and pending events, two session commands and a held inbox record.
+//! Records a release's SQLite fixture, which later builds must migrate and resume. It leaves
+//! delivered, failed, held, parked and pending events, two session commands and a held inbox
+//! record.
 
 use crate::interface::Interface;
 use crate::service::{dispose, documents, export_audit};

@@ -1,7 +1,8 @@
-//! `#[derive(FromRow)]` as far as releases 0.1.2 to 0.1.4 use it: named columns, the lifetime `'r` and `#[sqlx(flatten)]`.
+//! `#[derive(FromRow)]` as far as releases 0.1.2 to 0.1.4 use it: named columns, the lifetime `'r`
+//! and `#[sqlx(flatten)]`.
 //!
-//! The compatibility suite compiles old releases against the test build's sqlx, which has no macros.
-//! `Libraries::with_sqlx_derive` supplies this substitute.
+//! The compatibility suite compiles old releases against the test build's sqlx, which has no
+//! macros. `Libraries::with_sqlx_derive` supplies this substitute.
 
 extern crate proc_macro;
 

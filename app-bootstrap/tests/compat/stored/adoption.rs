@@ -1,6 +1,7 @@
-//! After an upgrade, adopted tables (applications' own outbox tables that the relay publishes) must keep their plans and
-//! queued rows. `routed` has the columns of Debezium's event router, and `polled` is mapped by a view. A row for an
-//! unplanned topic is quarantined, and blocks the next row of its key until the plan has that topic.
+//! After an upgrade, adopted tables (applications' own outbox tables that the relay publishes) must
+//! keep their plans and queued rows. `routed` has the columns of Debezium's event router, and
+//! `polled` is mapped by a view. A row for an unplanned topic is quarantined, and blocks the next
+//! row of its key until the plan has that topic.
 
 use super::snapshot::{records, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
@@ -81,7 +82,8 @@ async fn resume_after_upgrade(fixture: &Path) {
     wait_for_sql_value(&app, DELIVERED, "8").await;
     run_command(&app, "adopt status");
     assert_eq!(relay.stop().await, Some(0));
-    // Up to 0.1.2 a row blocked its key on every topic, so those fixtures have the blocked row on the first topic.
+    // Up to 0.1.2 a row blocked its key on every topic, so those fixtures have the blocked row on
+    // the first topic.
     assert_eq!(
         [by_key(&app, NEW).await, by_key(&app, ROWS).await].concat(),
         [

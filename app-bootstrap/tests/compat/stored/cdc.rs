@@ -1,7 +1,9 @@
-//! After an upgrade, an outbox that Debezium published (CDC) must return to the relay with every event sent once. The
-//! release leaves an event that was confirmed in the topic, a published but unconfirmed one, and two unpublished ones.
+//! After an upgrade, an outbox that Debezium published (CDC) must return to the relay with every
+//! event sent once. The release leaves an event that was confirmed in the topic, a published but
+//! unconfirmed one, and two unpublished ones.
 //!
-//! A dump has no replication slot, so the outbox continues as after a restore: with a gap and a recovery cutover.
+//! A dump has no replication slot, so the outbox continues as after a restore: with a gap and a
+//! recovery cutover.
 
 use super::snapshot::{records, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};

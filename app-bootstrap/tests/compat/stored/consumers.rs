@@ -1,7 +1,8 @@
-//! After an upgrade, a webhook subscription and a Rust consumer that delivers by key must continue from their stored
-//! retries and committed offsets.
+//! After an upgrade, a webhook subscription and a Rust consumer that delivers by key must continue
+//! from their stored retries and committed offsets.
 //!
-//! `retried-1` and `exhausted-1` have failed once, which leaves them one more attempt. `retried-2` waits behind the first.
+//! `retried-1` and `exhausted-1` have failed once, which leaves them one more attempt.
+//! `retried-2` waits behind the first.
 
 use super::snapshot::{commits, committed, identity, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};

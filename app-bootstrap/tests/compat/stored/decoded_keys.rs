@@ -1,5 +1,5 @@
-//! After an upgrade, a held record must keep its receiver's responses and its key as decoded from Avro, by which an erasure
-//! finds it.
+//! After an upgrade, a held record must keep its receiver's responses and its key as decoded from
+//! Avro, by which an erasure finds it.
 //!
 //! The receiver rejected one record of `retried` and one of `erased`. Those are the decoded keys.
 
@@ -92,7 +92,8 @@ async fn resume_after_upgrade(fixture: &Path) {
     assert_eq!(serving.stop().await, Some(0));
 }
 
-/// A record whose key is an Avro string with schema id 1. Avro writes a short string's length doubled.
+/// A record whose key is an Avro string with schema id 1. Avro writes a short string's length
+/// doubled.
 fn message(key: &str, number: u32) -> Value {
     let length = char::from(u8::try_from(2 * key.len()).unwrap());
     let value = json!({ "messageId": format!("{key}-{number}") }).to_string();

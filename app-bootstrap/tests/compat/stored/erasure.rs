@@ -1,6 +1,6 @@
-//! An erasure deletes an aggregate's events: it is previewed, approved by a second operator and then applied. After an
-//! upgrade, an unfinished one must continue, and a finished one must still list its Kafka offsets. Each aggregate is named
-//! after its erasure's state.
+//! An erasure deletes an aggregate's events: it is previewed, approved by a second operator and
+//! then applied. After an upgrade, an unfinished one must continue, and a finished one must still
+//! list its Kafka offsets. Each aggregate is named after its erasure's state.
 
 use super::snapshot::{restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};

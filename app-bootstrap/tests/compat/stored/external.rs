@@ -1,8 +1,9 @@
-//! After an upgrade, a subscription to a topic that another producer writes must keep its start offsets and held records,
-//! and derive the same event ids, so that it delivers nothing twice.
+//! After an upgrade, a subscription to a topic that another producer writes must keep its start
+//! offsets and held records, and derive the same event ids, so that it delivers nothing twice.
 //!
-//! `early-1` precedes the start. `applied-1` and a CloudEvent were delivered. The receiver rejected `rejected-1`, which has a
-//! binary key, so `rejected-2` and a tombstone wait behind it. One more record is held because it has no id.
+//! `early-1` precedes the start. `applied-1` and a CloudEvent were delivered. The receiver rejected
+//! `rejected-1`, which has a binary key, so `rejected-2` and a tombstone wait behind it. One more
+//! record is held because it has no id.
 
 use super::snapshot::{committed, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
@@ -70,7 +71,8 @@ retry-schedule = ["10ms"]
 async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
-    // Everything is read again from the stored start, so each record must get the id that the release gave it.
+    // Everything is read again from the stored start, so each record must get the id that the
+    // release gave it.
     let group = "SELECT group_id FROM countersign.inbox_subscription";
     let group = column(&app, group).await.remove(0);
     let (admin, options) = (app.admin(), AdminOptions::new());

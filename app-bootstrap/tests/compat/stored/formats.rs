@@ -1,8 +1,9 @@
-//! After an upgrade, the relay must encode a payload to the same Avro, Protobuf or JSON Schema bytes, from the stored
-//! (pinned) schema and without the registry. An event keeps the headers that its destination declared when it was appended.
+//! After an upgrade, the relay must encode a payload to the same Avro, Protobuf or JSON Schema
+//! bytes, from the stored (pinned) schema and without the registry. An event keeps the headers that
+//! its destination declared when it was appended.
 //!
-//! Each format has a destination, a delivered event and a pending one with the same payload. The pending Avro event was
-//! appended before the headers changed.
+//! Each format has a destination, a delivered event and a pending one with the same payload. The
+//! pending Avro event was appended before the headers changed.
 
 use super::adoption::DELIVERED;
 use super::scenario;

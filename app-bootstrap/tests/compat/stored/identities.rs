@@ -1,5 +1,6 @@
-//! After an upgrade, the requester of an erasure must still be unable to approve it. Entra ID gives a person another `sub`
-//! for each client application, so only the identity that the release stored can recognize them.
+//! After an upgrade, the requester of an erasure must still be unable to approve it. Entra ID gives
+//! a person another `sub` for each client application, so only the identity that the release stored
+//! can recognize them.
 
 use super::scenario;
 use super::snapshot::{restore, save};

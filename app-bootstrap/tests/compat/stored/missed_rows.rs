@@ -1,6 +1,6 @@
-//! A trigger queues the rows of an adopted table (an application's own outbox table) for the relay. If it was disabled for
-//! a while, `adopt status` must still report the missed rows after an upgrade (exit code 7), until they are acknowledged.
-//! Queued rows are still published.
+//! A trigger queues the rows of an adopted table (an application's own outbox table) for the relay.
+//! If it was disabled for a while, `adopt status` must still report the missed rows after an
+//! upgrade (exit code 7), until they are acknowledged. Queued rows are still published.
 
 use super::adoption::{DELIVERED, QUEUE, ROWS, TABLES, by_key, row};
 use super::scenario;

@@ -1,6 +1,8 @@
-//! Work that a release left unfinished, one scenario per feature. The current code must open and continue it.
+//! Work that a release left unfinished, one scenario per feature.
+//! The current code must open and continue it.
 //!
-//! Invariant: a scenario's `record` runs only on the release's commit, and its `resume` sees only the fixture.
+//! Invariant: a scenario's `record` runs only on the release's commit, and its `resume` sees only
+//! the fixture.
 
 mod adoption;
 mod cdc;

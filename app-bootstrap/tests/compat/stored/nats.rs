@@ -1,8 +1,10 @@
-//! A NATS operation asks several peers, and is decided by their votes. After an upgrade, both stores must keep a succeeded
-//! and a cancelled one, and finish a pipeline that needs one more vote.
+//! A NATS operation asks several peers, and is decided by their votes. After an upgrade, both
+//! stores must keep a succeeded and a cancelled one, and finish a pipeline that needs one more
+//! vote.
 //!
-//! They continue on an empty NATS server, so the first vote can only come from the store. The executor is embedded,
-//! because every command checks the bundle again, which is slow in a debug build.
+//! They continue on an empty NATS server, so the first vote can only come from the store. The
+//! executor is embedded, because every command checks the bundle again, which is slow in a debug
+//! build.
 
 use super::snapshot::{restore, save};
 use super::{assert_fields_remain, save_fields, scenario};
@@ -176,7 +178,8 @@ impl Executor {
     }
 }
 
-/// Copies the example bundle with one replica per stream. Each edit changes a hash in the next file.
+/// Copies the example bundle with one replica per stream.
+/// Each edit changes a hash in the next file.
 fn single_node_bundle(app: &TestApp) {
     let bundle = app.path().join("plant");
     copy_directory(&root().join("examples/plant"), &bundle);
@@ -192,7 +195,8 @@ fn single_node_bundle(app: &TestApp) {
     run_command(app, "bundle lock plant");
 }
 
-/// Statements that move all times forward by the age of the first admission, so that no deadline has passed.
+/// Statements that move all times forward by the age of the first admission, so that no deadline
+/// has passed.
 fn redate(entries: &[String], now: u64) -> String {
     // Times are Unix milliseconds, and the only numbers of 13 digits.
     let values = entries.iter().flat_map(|entry| entry.split([':', ',', '}']));

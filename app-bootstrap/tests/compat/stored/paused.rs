@@ -1,5 +1,5 @@
-//! After an upgrade, a paused subscription must stay paused. Once unpaused, it delivers its unread record, and a retry of
-//! its held record still has the forwarded headers.
+//! After an upgrade, a paused subscription must stay paused. Once unpaused, it delivers its unread
+//! record, and a retry of its held record still has the forwarded headers.
 
 use super::snapshot::{restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};

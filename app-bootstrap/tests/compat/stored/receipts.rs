@@ -1,5 +1,6 @@
-//! A receipt records that a webhook receiver has seen an event, and `migrate --only receipts` installs only their tables. A
-//! release's receipt must still deduplicate after that command and a full migration, in either order.
+//! A receipt records that a webhook receiver has seen an event, and `migrate --only receipts`
+//! installs only their tables. A release's receipt must still deduplicate after that command and a
+//! full migration, in either order.
 
 use super::scenario;
 use crate::app::TestApp;

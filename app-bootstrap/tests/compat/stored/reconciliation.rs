@@ -1,5 +1,5 @@
-//! After an upgrade, a subscription must continue from its checkpoint (the offset saved in the database), and a missing
-//! event that reconciliation found must still be listed and repairable.
+//! After an upgrade, a subscription must continue from its checkpoint (the offset saved in the
+//! database), and a missing event that reconciliation found must still be listed and repairable.
 //!
 //! `applied-1` was consumed. `lost-1` was never published, because its queue row was deleted.
 
@@ -12,7 +12,8 @@ use rdkafka::admin::AdminOptions;
 use std::path::Path;
 
 const DISCREPANCIES: &str = "SELECT coalesce(string_agg(kind || ' ' || event_id, ', '), '') FROM countersign.outbox_discrepancy";
-/// Counts the accounts in which reconciliation has checked both events. The outbox and the subscription have one each.
+/// Counts the accounts in which reconciliation has checked both events.
+/// The outbox and the subscription have one each.
 const CHECKED_ACCOUNTS: &str = "
     SELECT count(*)::text FROM countersign.outbox_account
      WHERE checked_below > (SELECT max(position) FROM countersign.outbox_event)
@@ -53,7 +54,8 @@ async fn resume_after_upgrade(fixture: &Path) {
     // Exit code 7: a problem was found.
     assert_eq!(status.code(), Some(7));
 
-    // Without the inbox rows and the group's offsets, only the checkpoint prevents a second `applied-1`.
+    // Without the inbox rows and the group's offsets, only the checkpoint prevents a second
+    // `applied-1`.
     execute(&app, "DELETE FROM countersign.inbox_consumption").await;
     let group = "SELECT group_id FROM countersign.inbox_subscription";
     let group = column(&app, group).await.remove(0);

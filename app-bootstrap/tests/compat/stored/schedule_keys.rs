@@ -1,5 +1,6 @@
-//! After an upgrade, an event that was scheduled under a key must still be replaced or cancelled by that key, or sent when
-//! it is due. Each key is named after its event's expected outcome, and the payload's `total` identifies the event.
+//! After an upgrade, an event that was scheduled under a key must still be replaced or cancelled by
+//! that key, or sent when it is due. Each key is named after its event's expected outcome, and the
+//! payload's `total` identifies the event.
 
 use super::adoption::DELIVERED;
 use super::scenario;

@@ -1,7 +1,8 @@
-//! After an upgrade, scheduled events must be sent with their stored bytes when they are due, unless they are cancelled. A
-//! retired contract version must still reject appends.
+//! After an upgrade, scheduled events must be sent with their stored bytes when they are due,
+//! unless they are cancelled. A retired contract version must still reject appends.
 //!
-//! `fired-1` has been sent. `due-1`, `due-2` and `cancelled-1` are due in a day, in that order, and `later-1` in a year.
+//! `fired-1` has been sent. `due-1`, `due-2` and `cancelled-1` are due in a day, in that order, and
+//! `later-1` in a year.
 
 use super::adoption::DELIVERED;
 use super::snapshot::{records, restore, save};

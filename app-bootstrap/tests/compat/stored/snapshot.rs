@@ -1,8 +1,8 @@
-//! Saves an app as a release's fixture, and restores it for an upgrade test: project files, database, topics and committed
-//! offsets.
+//! Saves an app as a release's fixture, and restores it for an upgrade test: project files,
+//! database, topics and committed offsets.
 //!
-//! Invariant: a restored app differs from the saved one only in its age, its addresses, and the names and IDs that
-//! the servers gave it.
+//! Invariant: a restored app differs from the saved one only in its age, its addresses, and the
+//! names and IDs that the servers gave it.
 
 use crate::app::{LIMIT, PARTITIONS, TestApp, eventually};
 use crate::postgres::{column, load, migrate_whole, produce};

@@ -1,5 +1,6 @@
-//! Two contracts can share one registry subject, as branches of an Avro union. After an upgrade, each must still be encoded
-//! as its own branch, without the registry. The release leaves a delivered and a pending event of each.
+//! Two contracts can share one registry subject, as branches of an Avro union. After an upgrade,
+//! each must still be encoded as its own branch, without the registry. The release leaves a
+//! delivered and a pending event of each.
 
 use super::adoption::DELIVERED;
 use super::scenario;

@@ -1,6 +1,6 @@
-//! A Kafka client must notice when another cluster answers at a partition leader's address, even if none of its metadata
-//! requests goes there. Proxies in front of three brokers redirect one leader's address, and `WatchedConsumer::verify` must
-//! then fail.
+//! A Kafka client must notice when another cluster answers at a partition leader's address, even if
+//! none of its metadata requests goes there. Proxies in front of three brokers redirect one
+//! leader's address, and `WatchedConsumer::verify` must then fail.
 
 use super::network::{Fault, Network};
 use crate::app::{LIMIT, eventually};

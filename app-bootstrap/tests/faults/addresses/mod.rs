@@ -1,9 +1,11 @@
-//! `serve` must resume relaying and webhook delivery by itself after the brokers' addresses refuse connections, go silent,
-//! move or lead to another cluster. Proxies inject these faults, chosen by a seed, while events are appended.
+//! `serve` must resume relaying and webhook delivery by itself after the brokers' addresses refuse
+//! connections, go silent, move or lead to another cluster. Proxies inject these faults, chosen by
+//! a seed, while events are appended.
 //!
-//! Invariant: the oracles are the receiver's log and a plain consumer that bypasses the faults. Every event reaches the
-//! right cluster, and then the receiver in key order or the dead-letter topic. Only if another cluster takes every address
-//! may an event go there instead, and the product must then name it.
+//! Invariant: the oracles are the receiver's log and a plain consumer that bypasses the faults.
+//! Every event reaches the right cluster, and then the receiver in key order or the dead-letter
+//! topic. Only if another cluster takes every address may an event go there instead, and the
+//! product must then name it.
 
 mod confirmation;
 mod network;
@@ -51,8 +53,8 @@ fn draw(seed: u64, faults: usize, longest: u64) -> Vec<Step> {
     (0..faults).map(step).collect()
 }
 
-/// This seed moves the coordinator, from which only a new client recovers. It runs beside other tests, so it does not limit
-/// the time to resume.
+/// This seed moves the coordinator, from which only a new client recovers. It runs beside other
+/// tests, so it does not limit the time to resume.
 #[tokio::test(flavor = "multi_thread")]
 async fn recovers_in_a_short_seed() {
     let steps = draw(35, 1, 3);
@@ -294,7 +296,8 @@ impl AddressFaultRun {
         }
     }
 
-    /// The threads of librdkafka and of the Kafka adapters. The runtime's pool grows and shrinks by itself.
+    /// The threads of librdkafka and of the Kafka adapters.
+    /// The runtime's pool grows and shrinks by itself.
     fn threads(&self) -> usize {
         let threads = std::fs::read_dir(format!("/proc/{}/task", self.serving.id())).unwrap();
         let names = threads.filter_map(|it| std::fs::read(it.ok()?.path().join("comm")).ok());

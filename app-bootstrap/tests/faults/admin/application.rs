@@ -1,7 +1,7 @@
 //! The application around the outbox: two writers, and a Rust consumer named `ledger`.
 //!
-//! Invariant: an event commits with its row in `written`, and its effect with its row in `effect`. A restore rewinds
-//! both tables, so they always show which commits have survived.
+//! Invariant: an event commits with its row in `written`, and its effect with its row in `effect`.
+//! A restore rewinds both tables, so they always show which commits have survived.
 
 use super::database::Sql;
 use crate::Random;
@@ -42,9 +42,11 @@ pub(super) fn aggregate(number: usize) -> String {
     format!("order-{}", number % AGGREGATES)
 }
 
-/// Two writers with separate aggregates. One keeps its transactions open, so that events commit out of order.
+/// Two writers with separate aggregates.
+/// One keeps its transactions open, so that events commit out of order.
 ///
-/// They write fastest when an action starts and slow down while it waits, so that a busy machine can catch up.
+/// They write fastest when an action starts and slow down while it waits, so that a busy machine
+/// can catch up.
 #[derive(Default)]
 pub(super) struct Writers {
     stop: watch::Sender<bool>,
@@ -117,7 +119,8 @@ impl Writer {
         while !*stop.borrow() {
             let delay = 30 * self.unawaited.fetch_add(1, Ordering::Relaxed).min(30);
             self.random.pause(100 + delay, 200 + delay).await;
-            // Restores and freezes fail transactions. A lasting failure ends the test in `Writers::commit`.
+            // Restores and freezes fail transactions.
+            // A lasting failure ends the test in `Writers::commit`.
             if let Err(error) = self.transaction().await
                 && error.to_string() != last_error
             {

@@ -1,7 +1,9 @@
-//! Every committed event must end up in its JetStream stream, in order, after the relay is killed, the stream is purged,
-//! recreated or restored, and the database is restored. A seed shuffles these actions.
+//! Every committed event must end up in its JetStream stream, in order, after the relay is killed,
+//! the stream is purged, recreated or restored, and the database is restored. A seed shuffles these
+//! actions.
 //!
-//! Invariant: the operator repairs only what reconciliation reports, and a loss that was not caused must not be reported.
+//! Invariant: the operator repairs only what reconciliation reports, and a loss that was not caused
+//! must not be reported.
 
 use crate::Random;
 use crate::app::{Serving, eventually};
@@ -101,7 +103,8 @@ impl JetStreamSystem {
         self.shop.run_audited("reconciliation repair");
     }
 
-    /// The stream loses a burst, and gets `bursts` more before reconciliation can see that it has become shorter.
+    /// The stream loses a burst, and gets `bursts` more before reconciliation can see that it has
+    /// become shorter.
     async fn restore_stream(&mut self, bursts: u32) {
         let created = self.shop.stream().info()["created"].take();
         self.shop.nats.back_up();

@@ -1,7 +1,9 @@
-//! The administration test: restores, clones, topic changes and operator actions in a random order, under writers.
+//! The administration test: restores, clones, topic changes and operator actions in a random order,
+//! under writers.
 //!
-//! A seeded generator picks among the [`actions`] that the state allows, after Materialize's Zippy. The [`oracle`]
-//! judges the result. A failed run prints its actions, and the same list can be run again or shortened.
+//! A seeded generator picks among the [`actions`] that the state allows, after Materialize's Zippy.
+//! The [`oracle`] judges the result. A failed run prints its actions, and the same list can be run
+//! again or shortened.
 
 mod actions;
 mod application;
@@ -19,8 +21,8 @@ use actions::{ACTIONS, Action};
 use std::time::Instant;
 use system::SystemUnderTest;
 
-/// The seed yields a failing receiver, a killed process, added partitions, a restore and a recreated topic. Choose
-/// another one with these if a change to [`ACTIONS`] alters that.
+/// The seed yields a failing receiver, a killed process, added partitions, a restore and a
+/// recreated topic. Choose another one with these if a change to [`ACTIONS`] alters that.
 #[tokio::test(flavor = "multi_thread")]
 async fn accounts_for_every_event_after_a_short_seed() {
     run_seed(277_026, 7).await;

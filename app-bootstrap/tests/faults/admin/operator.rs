@@ -1,7 +1,7 @@
 //! An operator who reads the product's status and runs the commands that the runbooks give for it.
 //!
-//! Invariant: the operator acts only on what the product reports. A loss that the product does not report is never
-//! repaired, and so fails the run.
+//! Invariant: the operator acts only on what the product reports. A loss that the product does not
+//! report is never repaired, and so fails the run.
 
 use super::application::Ids;
 use super::system::SystemUnderTest;
@@ -139,7 +139,8 @@ pub(super) async fn respond(system: &mut SystemUnderTest, status: &Status) {
     }
 }
 
-/// Retires a former subscription, and transfers its records if it was renamed. Returns whether that was accepted.
+/// Retires a former subscription, and transfers its records if it was renamed.
+/// Returns whether that was accepted.
 pub(super) async fn retire(system: &SystemUnderTest, name: &str) -> bool {
     // Stands in for the minute that has to pass since its last report.
     let age = format!(

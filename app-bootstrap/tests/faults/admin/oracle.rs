@@ -1,8 +1,9 @@
 //! Judges the product by the application's tables, the topic and the receivers' logs.
 //!
-//! Invariant checked: every event whose commit survives reaches every consumer in its aggregate's order, unless it was
-//! skipped or erased. After a loss it may arrive late, but only through commands that the product's status calls for.
-//! Records of lost commits are listed, and once everything has arrived no alarm remains.
+//! Invariant checked: every event whose commit survives reaches every consumer in its aggregate's
+//! order, unless it was skipped or erased. After a loss it may arrive late, but only through
+//! commands that the product's status calls for. Records of lost commits are listed, and once
+//! everything has arrived no alarm remains.
 
 use super::application::{Ids, LEDGER, PAID, PLACED};
 use super::operator::{Status, dead_letter_topic, respond};
@@ -34,7 +35,8 @@ struct Account {
     before_removal: Ids,
 }
 
-/// Ends the test's own faults, follows the product's advice, and checks everything that was committed before the call.
+/// Ends the test's own faults, follows the product's advice, and checks everything that was
+/// committed before the call.
 pub(super) async fn settle(system: &mut SystemUnderTest) {
     for webhook in &mut system.webhooks {
         webhook.behave(Behaviour::Accept);
@@ -85,7 +87,8 @@ pub(super) async fn settle(system: &mut SystemUnderTest) {
     check_receptions(system, &due).await;
 }
 
-/// Waits until reconciliation lists every event that is missing, with no operator's help. There must be one.
+/// Waits until reconciliation lists every event that is missing, with no operator's help.
+/// There must be one.
 pub(super) async fn await_report(system: &mut SystemUnderTest) {
     let due = events(system).await;
     poll(system, async |system, status| {
@@ -103,7 +106,8 @@ pub(super) async fn await_report(system: &mut SystemUnderTest) {
     }
 }
 
-/// Fails if a process reports a code that pages. The caller knows that nothing is missing or stalled.
+/// Fails if a process reports a code that pages.
+/// The caller knows that nothing is missing or stalled.
 pub(super) fn assert_no_page(system: &SystemUnderTest) {
     for readiness in system.processes.iter().filter_map(|process| system.readiness(process)) {
         for reason in readiness["reasons"].as_array().unwrap() {
@@ -215,7 +219,8 @@ impl Account {
         &(&owed - &self.excused) - &Ids::from_iter(self.received.clone())
     }
 
-    /// Events that were not subscribed to, or that first arrived after a later event of their aggregate.
+    /// Events that were not subscribed to, or that first arrived after a later event of their
+    /// aggregate.
     fn misplaced(&self, due: &[Event]) -> Vec<String> {
         let mut unseen: BTreeMap<_, _> = due.iter().map(|event| (&event.id, event)).collect();
         let (mut latest, mut misplaced) = (BTreeMap::new(), Vec::new());

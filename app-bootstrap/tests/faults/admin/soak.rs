@@ -1,7 +1,7 @@
-//! Every committed event must reach every consumer after a series of administration actions, such as restores and topic
-//! changes. One test runs the series that `cargo xtask faults --admin` asks for, and the others run fixed lists that once
-//! lost events. A step is `NAME` or `NAME:PICK`: a function in `actions/`, and the number that selects its variant or
-//! target.
+//! Every committed event must reach every consumer after a series of administration actions, such
+//! as restores and topic changes. One test runs the series that `cargo xtask faults --admin` asks
+//! for, and the others run fixed lists that once lost events. A step is `NAME` or `NAME:PICK`: a
+//! function in `actions/`, and the number that selects its variant or target.
 
 use super::{run_list, run_seed};
 
@@ -49,7 +49,8 @@ mod survives {
     }
 }
 
-/// With one safeguard disabled, reconciliation alone must list the lost events, and its repair must deliver them.
+/// With one safeguard disabled, reconciliation alone must list the lost events, and its repair must
+/// deliver them.
 mod reports_loss {
     scenarios! {
         in_a_restore: "restore_without_checkpoints, await_report";

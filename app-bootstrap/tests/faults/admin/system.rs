@@ -1,6 +1,7 @@
 //! The deployment under test, and the model of its state that decides which actions are allowed.
 //!
-//! Invariant: the model changes only through actions, never through timing, so a seed always yields the same actions.
+//! Invariant: the model changes only through actions, never through timing, so a seed always yields
+//! the same actions.
 
 use super::application::{Ids, LEDGER, Ledger, PAID, PLACED, TABLES, Writers};
 use super::database::{Backup, RestorableServer, Sql};
@@ -22,7 +23,8 @@ use testkit::service::receiver::Receiver;
 pub(super) const PROFILE: &str = "countersign.toml";
 const RELAY_ONLY: &str = "relay.toml";
 
-/// The product runs with its documented roles. One SCRAM iteration makes its many connections cheap.
+/// The product runs with its documented roles.
+/// One SCRAM iteration makes its many connections cheap.
 const USERS: &str = "
     SET scram_iterations = 1;
     CREATE ROLE relay LOGIN PASSWORD 'test' IN ROLE countersign_relay, countersign_consumer;
@@ -68,7 +70,8 @@ pub(super) struct Losses {
 /// The state that the oracle keeps between checks.
 #[derive(Default)]
 pub(super) struct OracleState {
-    /// Events that were committed before the latest loss. The product may report only these as missing.
+    /// Events that were committed before the latest loss.
+    /// The product may report only these as missing.
     pub(super) exposed: Ids,
     pub(super) erased: Ids,
     /// Events that the Rust consumer may apply after later ones of their aggregate.
@@ -78,7 +81,8 @@ pub(super) struct OracleState {
     pub(super) repaired_at: Option<Instant>,
     /// The size of the dead-letter topic at its last replay.
     pub(super) replayed_dead_letters: i64,
-    /// Whether a reader that starts now may miss events or find them out of order, after a change of the topic.
+    /// Whether a reader that starts now may miss events or find them out of order, after a change
+    /// of the topic.
     pub(super) topic_has_changed: bool,
 }
 
@@ -299,7 +303,8 @@ consumer-groups = ["{}.{LEDGER}"]
         self.sql.texts("SELECT event_id FROM written").await
     }
 
-    /// Notes that events which a consumer has not received by now may need a repair, and then arrive late.
+    /// Notes that events which a consumer has not received by now may need a repair, and then
+    /// arrive late.
     pub(super) async fn expect_loss(&mut self) {
         // This includes an event whose commit is in flight.
         let exposed = self.writers.submitted();

@@ -1,5 +1,6 @@
-//! A webhook subscription of the administration test: its profile table, a receiver that actions can make fail, and the
-//! exceptions that the final check allows when it compares the received events with the committed ones.
+//! A webhook subscription of the administration test: its profile table, a receiver that actions
+//! can make fail, and the exceptions that the final check allows when it compares the received
+//! events with the committed ones.
 
 use super::application::Ids;
 use std::path::Path;

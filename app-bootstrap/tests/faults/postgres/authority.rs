@@ -1,5 +1,6 @@
-//! Events that are appended while the authority is CDC (Debezium), but no connector exists, are never published. Retention
-//! must keep them, and an operator can requeue them once the relay (`POLLING_V2`) is the authority again.
+//! Events that are appended while the authority is CDC (Debezium), but no connector exists, are
+//! never published. Retention must keep them, and an operator can requeue them once the relay
+//! (`POLLING_V2`) is the authority again.
 
 use super::{
     NOTHING_PENDING, append_numbered, assert_fails, assert_numbered_in_order, execute, value,

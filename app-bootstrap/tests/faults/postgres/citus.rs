@@ -1,6 +1,6 @@
-//! On Citus, a write to a worker can commit although the coordinator's transaction, which has the event, fails at commit.
-//! `migrate` installs a guard that makes the two atomic, and `status` reports CITUS_UNGUARDED without it. Only `cargo xtask
-//! matrix --postgres citus` runs these tests.
+//! On Citus, a write to a worker can commit although the coordinator's transaction, which has the
+//! event, fails at commit. `migrate` installs a guard that makes the two atomic, and `status`
+//! reports CITUS_UNGUARDED without it. Only `cargo xtask matrix --postgres citus` runs these tests.
 
 use super::{app_on, assert_fails, assert_numbered_in_order, create_user, execute, value};
 use crate::app::{TestApp, eventually};
@@ -45,7 +45,8 @@ impl Cluster {
         }
     }
 
-    /// Whether an order on the worker rolls back with `write`, if the coordinator's commit has a serialization failure.
+    /// Whether an order on the worker rolls back with `write`, if the coordinator's commit has a
+    /// serialization failure.
     async fn is_atomic(&self, write: &str) -> bool {
         let (url, mut session) = (&self.app.url, self.app.connect().await);
         let conflict =

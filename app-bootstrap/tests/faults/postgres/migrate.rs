@@ -1,4 +1,5 @@
-//! `migrate` converges from restored and partial states, under different database users and however often it runs.
+//! `migrate` converges from restored and partial states, under different database users and however
+//! often it runs.
 
 use super::{
     app_on, append_numbered, assert_fails, assert_numbered_in_order, create_database, create_user,
@@ -78,8 +79,9 @@ async fn completes_a_schema_only_restore() {
     assert_numbered_in_order(&app, 5).await;
 }
 
-/// Each database has the first `count` migration files applied (99 means all), but no record of them in
-/// `countersign.migration`. `migrate` must bring each to the same schema as a new installation.
+/// Each database has the first `count` migration files applied (99 means all), but no record of
+/// them in `countersign.migration`. `migrate` must bring each to the same schema as a new
+/// installation.
 #[tokio::test(flavor = "multi_thread")]
 async fn converges_from_partial_schemas_without_history() {
     let mut app = TestApp::ready().await;
@@ -118,7 +120,8 @@ async fn upgrade_by_another_administrator_survives_a_kill_and_an_open_transactio
     let owner = create_user(&app.url, name, "CREATEROLE").await;
     execute(&app.url, &format!("ALTER DATABASE {name} OWNER TO {name}")).await;
     apply_files(&owner, 9).await;
-    // `contracts publish` needs the current schema, so the first release's functions are called directly.
+    // `contracts publish` needs the current schema, so the first release's functions are called
+    // directly.
     let publish = format!(
         "SELECT countersign.publish_destination('shop-events', '{name}', {}, 100000); \
          SELECT countersign.publish_contract('shop.order.placed', 1, 'shop-events', 'order', true, '7 days', \

@@ -1,5 +1,6 @@
-//! `preflight` and `migrate` reject an unsupported PostgreSQL version or encoding before they change anything. `preflight`
-//! also fails if commits can be lost, and warns of risky settings in lines marked `?`.
+//! `preflight` and `migrate` reject an unsupported PostgreSQL version or encoding before they
+//! change anything. `preflight` also fails if commits can be lost, and warns of risky settings in
+//! lines marked `?`.
 
 use super::{app_on, assert_fails, create_database, execute, value};
 use crate::app::TestApp;
@@ -29,8 +30,8 @@ async fn rejects_other_encodings_before_any_change() {
     }
 }
 
-/// `postgres.storage = "durable"` declares that the storage keeps writes without `fsync`. It does not excuse
-/// `synchronous_commit = off`, which acknowledges a commit before it is written.
+/// `postgres.storage = "durable"` declares that the storage keeps writes without `fsync`. It does
+/// not excuse `synchronous_commit = off`, which acknowledges a commit before it is written.
 #[tokio::test(flavor = "multi_thread")]
 async fn accepts_fsync_off_on_storage_declared_durable() {
     let mut server = Server::start("postgres", &["-c", "fsync=off", "-c", "full_page_writes=off"]);

@@ -1,6 +1,6 @@
-//! `migrate --only receipts` installs only the tables with which a webhook receiver deduplicates events:
-//! `countersign.receive` stores a receipt, and returns true the first time that it sees an event. A later full migration
-//! must keep the receipts and give the usual schema.
+//! `migrate --only receipts` installs only the tables with which a webhook receiver deduplicates
+//! events: `countersign.receive` stores a receipt, and returns true the first time that it sees an
+//! event. A later full migration must keep the receipts and give the usual schema.
 
 use super::migrate::apply_files;
 use super::{app_on, assert_fails, create_database, create_user, dump_and_restore, execute, value};
@@ -12,7 +12,8 @@ const INSTALL: [&str; 3] = ["migrate", "--only", "receipts"];
 const RECEIVE: &str = "countersign.receive('billing', 'e-1', 'body')";
 const TABLES: &str = "SELECT string_agg(tablename, ' ' ORDER BY tablename) FROM pg_tables WHERE schemaname = 'countersign'";
 
-/// Migration 10 sets a TOAST option on all tables that exist by then, and so on receipts that were installed first.
+/// Migration 10 sets a TOAST option on all tables that exist by then, and so on receipts that were
+/// installed first.
 fn schema(url: &str) -> Vec<String> {
     let mut lines = super::migrate::schema(url);
     for line in &mut lines {
@@ -52,8 +53,9 @@ async fn a_full_migration_keeps_the_receipts_and_gives_the_usual_schema() {
     }
 }
 
-/// A release that does not know these receipts must refuse a full migration, which it does because the recorded
-/// checksum differs. Conversely, a database with an old outbox needs a full migration instead of `--only receipts`.
+/// A release that does not know these receipts must refuse a full migration, which it does because
+/// the recorded checksum differs. Conversely, a database with an old outbox needs a full migration
+/// instead of `--only receipts`.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_earlier_release_refuses_the_schema_and_an_old_outbox_is_not_mixed_with_it() {
     let mut app = TestApp::new().await;
@@ -78,8 +80,9 @@ async fn an_earlier_release_refuses_the_schema_and_an_old_outbox_is_not_mixed_wi
     );
 }
 
-/// An owner who cannot create roles can install the receipts for its own use. After a restore, an administrator's run
-/// creates only the consumer role, and all tables still belong to the schema's owner.
+/// An owner who cannot create roles can install the receipts for its own use. After a restore, an
+/// administrator's run creates only the consumer role, and all tables still belong to the schema's
+/// owner.
 #[tokio::test(flavor = "multi_thread")]
 async fn works_without_roles_after_a_restore_and_under_another_administrator() {
     let mut server = Server::start("postgres", &[]);
@@ -103,7 +106,8 @@ async fn works_without_roles_after_a_restore_and_under_another_administrator() {
     assert_eq!(value(&app.url, owners).await, "billing");
 }
 
-/// An event can be sent again for up to 30 days, so a receipt that is purged sooner could let a duplicate through.
+/// An event can be sent again for up to 30 days, so a receipt that is purged sooner could let a
+/// duplicate through.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_purge_warns_of_a_retention_below_31_days() {
     let app = TestApp::new().await;

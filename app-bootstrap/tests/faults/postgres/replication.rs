@@ -1,6 +1,6 @@
-//! The outbox must work with PostgreSQL's replication. Logical replication copies rows but not sequences, so `preflight`
-//! and the relay must detect a lagging sequence, and `migrate` must repair it. Queue maintenance must not stall a standby
-//! that is being dumped.
+//! The outbox must work with PostgreSQL's replication. Logical replication copies rows but not
+//! sequences, so `preflight` and the relay must detect a lagging sequence, and `migrate` must
+//! repair it. Queue maintenance must not stall a standby that is being dumped.
 
 use super::{
     NOTHING_PENDING, app_on, append_numbered, assert_fails, assert_numbered_in_order, create_user,
@@ -25,7 +25,8 @@ async fn sends_everything_under_a_publication_for_all_tables() {
                                AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary))";
     assert_eq!(value(&app.url, without_identity).await, "{}");
 
-    // If the server does reject a statement, the log gives its reason and delivery resumes once it is fixed.
+    // If the server does reject a statement, the log gives its reason and delivery resumes once it
+    // is fixed.
     execute(&app.url, "ALTER TABLE countersign.outbox_waiting_0 REPLICA IDENTITY NOTHING").await;
     append_numbered(&app.url, 51, 51).await;
     relay.logged("does not have a replica identity").await;
@@ -36,16 +37,16 @@ async fn sends_everything_under_a_publication_for_all_tables() {
     assert_numbered_in_order(&app, 51).await;
 }
 
-/// On the new server, three events get the positions 1 to 3, below five older pending events. The relay must send none
-/// of the eight until `migrate` has moved the three behind the others.
+/// On the new server, three events get the positions 1 to 3, below five older pending events. The
+/// relay must send none of the eight until `migrate` has moved the three behind the others.
 #[tokio::test(flavor = "multi_thread")]
 async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     let (mut old, mut new) = (Server::start("postgres", &[]), Server::start("postgres", &[]));
     let mut app = app_on(&mut old).await;
     app.prepare();
     let (source, target) = (app.url.clone(), new.url().await);
-    // Advance the sequences, as after long use. The new server's relay advances `logical_clock` every second, so a
-    // small lag would disappear before `migrate` could find it.
+    // Advance the sequences, as after long use. The new server's relay advances `logical_clock`
+    // every second, so a small lag would disappear before `migrate` could find it.
     execute(
         &source,
         "SELECT setval('countersign.outbox_position', 70000), \
@@ -112,8 +113,9 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     .await;
 }
 
-/// The query for lagging sequences must cover every sequence in the schema, and every column that takes its default
-/// from the sequence `logical_clock`. This fails if a migration adds one that the query omits.
+/// The query for lagging sequences must cover every sequence in the schema, and every column that
+/// takes its default from the sequence `logical_clock`. This fails if a migration adds one that the
+/// query omits.
 #[tokio::test(flavor = "multi_thread")]
 async fn checks_every_sequence_and_tick_column_for_lag() {
     let app = TestApp::migrated().await;
@@ -144,8 +146,9 @@ async fn detects_a_lagging_sequence_after_retention_emptied_the_outbox() {
     assert_fails(&app, &["preflight"], "outbox_position is at 1, behind the stored position 20");
 }
 
-/// Truncating a queue table takes an exclusive lock, which a standby cannot replay while a dump reads that table. Queue
-/// maintenance (`tidy`) must therefore not truncate while a standby is connected.
+/// Truncating a queue table takes an exclusive lock, which a standby cannot replay while a dump
+/// reads that table. Queue maintenance (`tidy`) must therefore not truncate while a standby is
+/// connected.
 #[tokio::test(flavor = "multi_thread")]
 async fn dump_on_a_standby_neither_stalls_replay_nor_is_cancelled() {
     let mut primary = Server::start("postgres", &[]);

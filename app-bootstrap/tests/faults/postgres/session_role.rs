@@ -1,5 +1,6 @@
-//! The roles `countersign_session` and `countersign_executor` are optional. An owner who cannot create roles can migrate
-//! without them, and the next `migrate` grants their privileges once an administrator has created them.
+//! The roles `countersign_session` and `countersign_executor` are optional. An owner who cannot
+//! create roles can migrate without them, and the next `migrate` grants their privileges once an
+//! administrator has created them.
 
 use super::{app_on, create_user, execute, value};
 use crate::server::Server;

@@ -1,5 +1,6 @@
-//! A database owner who cannot create the `countersign_*` roles can still install, upgrade, serve and operate the outbox,
-//! as a single-user installation. It gets the usual migrations and functions, and other users get no access.
+//! A database owner who cannot create the `countersign_*` roles can still install, upgrade, serve
+//! and operate the outbox, as a single-user installation. It gets the usual migrations and
+//! functions, and other users get no access.
 
 use super::migrate::apply_files;
 use super::{
@@ -31,7 +32,8 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     let owner = create_user(&admin, "plain", "").await;
     execute(&admin, &format!("ALTER DATABASE {} OWNER TO plain", app.topic)).await;
 
-    // A script, and an upgrade of the first release's schema that was moved here without its privileges.
+    // A script, and an upgrade of the first release's schema that was moved here without its
+    // privileges.
     create_database(&admin, "script", "OWNER plain").await;
     let scripted = format!("{owner}_script");
     execute(&scripted, &app.run(&["migrate", "--sql"])).await;

@@ -1,5 +1,6 @@
-//! In a blue/green switchover, the old server (blue) becomes read-only and keeps its connections, while its address moves
-//! to the new one (green). The relay must reconnect and deliver from green without a restart.
+//! In a blue/green switchover, the old server (blue) becomes read-only and keeps its connections,
+//! while its address moves to the new one (green). The relay must reconnect and deliver from green
+//! without a restart.
 
 use super::{
     NOTHING_PENDING, app_on, append_numbered, assert_numbered_in_order, execute, wait_until,

@@ -1,5 +1,6 @@
-//! The kinds of Kafka record that the subscription fault test writes, as another team's producer might. For each, this
-//! gives the value and headers to produce, and the aggregate and headers that its webhook request must have.
+//! The kinds of Kafka record that the subscription fault test writes, as another team's producer
+//! might. For each, this gives the value and headers to produce, and the aggregate and headers that
+//! its webhook request must have.
 
 use domain_core::hashing::Sha256Digest;
 use serde_json::{Value, json};
@@ -13,7 +14,8 @@ pub(super) enum Shape {
     Plain,
     /// The value has `\u0000`.
     Nul,
-    /// A binary CloudEvent with a quoted type, and a `type` header and a `contractid` attribute of its producer's own.
+    /// A binary CloudEvent with a quoted type, and a `type` header and a `contractid` attribute of
+    /// its producer's own.
     CloudEvent,
     StructuredCloudEvent,
     Tombstone,
@@ -86,7 +88,8 @@ impl Written {
             Shape::NotJson | Shape::Unlisted | Shape::Apicurio => return Some(b"<a/>".to_vec()),
             Shape::AvroUnion => return Some(bank_value(u8::from(n % 2 == 1), &id, n)),
             Shape::ProtobufAny => {
-                // Confluent's framing (magic byte, schema id 2, first message), and then the tag and length of field `id`.
+                // Confluent's framing (magic byte, schema id 2, first message), and then the tag
+                // and length of field `id`.
                 let start = [0, 0, 0, 0, 2, 0, 0x0a, id.len().try_into().unwrap()];
                 let n = u32::try_from(n).unwrap().to_le_bytes();
                 return Some(

@@ -1,5 +1,5 @@
-//! A subscription's offsets are valid only in the Kafka cluster that they came from. If the profile names another cluster,
-//! the subscription stops with CLUSTER_CHANGED until an operator resets it.
+//! A subscription's offsets are valid only in the Kafka cluster that they came from. If the profile
+//! names another cluster, the subscription stops with CLUSTER_CHANGED until an operator resets it.
 
 mod soak;
 

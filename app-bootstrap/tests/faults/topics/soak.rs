@@ -1,8 +1,8 @@
-//! Adds partitions, recreates the topic and kills `serve` in a seeded order, while writers append and the receiver fails at
-//! intervals.
+//! Adds partitions, recreates the topic and kills `serve` in a seeded order, while writers append
+//! and the receiver fails at intervals.
 //!
-//! Invariant checked: every committed event reaches the webhook receiver in its aggregate's order, or was deleted with
-//! its topic and is listed as missed. The runbook's resend delivers the rest.
+//! Invariant checked: every committed event reaches the webhook receiver in its aggregate's order,
+//! or was deleted with its topic and is listed as missed. The runbook's resend delivers the rest.
 
 use crate::app::{TestApp, within};
 use crate::writers::{Writers, prepare};

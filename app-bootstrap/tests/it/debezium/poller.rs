@@ -1,6 +1,6 @@
-//! `countersign adopt` takes over an outbox table from a team's own poller without losing a row or failing an insert.
-//! It imports the rows, fences the table so that the poller cannot update it, and switches to the relay. A later row
-//! that cannot become an event is quarantined.
+//! `countersign adopt` takes over an outbox table from a team's own poller without losing a row or
+//! failing an insert. It imports the rows, fences the table so that the poller cannot update it,
+//! and switches to the relay. A later row that cannot become an event is quarantined.
 
 use crate::app::{LIMIT, PARTITIONS, Serving, TestApp, consumer, eventually};
 use rdkafka::Message as _;
@@ -144,7 +144,8 @@ fn by_key(lines: &[String]) -> BTreeMap<&str, Vec<&str>> {
     keys
 }
 
-/// Inserts as the application does, at every isolation level, until the flag is cleared. No insert may fail.
+/// Inserts as the application does, at every isolation level, until the flag is cleared.
+/// No insert may fail.
 async fn insert_continually(mut connection: PgConnection, role: String, running: Arc<AtomicBool>) {
     connection.execute(AssertSqlSafe(format!("SET ROLE {role}"))).await.unwrap();
     for number in (0..).take_while(|_| running.load(Ordering::Relaxed)) {
@@ -159,9 +160,9 @@ async fn insert_continually(mut connection: PgConnection, role: String, running:
     }
 }
 
-/// `adopt apply` is killed at several steps while the application inserts, and each run continues the previous one.
-/// Rows that the poller sent are not sent again. Its `DEAD` and `SENDING` rows become failed events, which block their
-/// aggregates until they are requeued.
+/// `adopt apply` is killed at several steps while the application inserts, and each run continues
+/// the previous one. Rows that the poller sent are not sent again. Its `DEAD` and `SENDING` rows
+/// become failed events, which block their aggregates until they are requeued.
 #[tokio::test(flavor = "multi_thread")]
 async fn adopts_under_load_despite_sigkill_and_hands_back() {
     let mut polled = Polled::new(
@@ -191,7 +192,8 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
         apply.wait().unwrap();
         blocker.execute("ROLLBACK").await.unwrap();
         if row == 1200 {
-            // The poller still runs: it sends a row, a person queues one again, and cleanup deletes another.
+            // The poller still runs: it sends a row, a person queues one again, and cleanup deletes
+            // another.
             let poller = "UPDATE outbox SET state = 'SENT' WHERE id = 1501; UPDATE outbox SET state = 'NEW' WHERE id = 5; \
                           DELETE FROM outbox WHERE id = 6";
             polled.sql(poller).await;
@@ -235,7 +237,8 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
     assert!(polled.is_fenced("UPDATE outbox SET state = 'SENT' WHERE id = 2000").await);
     polled.sql("DELETE FROM outbox WHERE id = 1").await;
 
-    // Revert the adoption with the guide's SQL. The poller then finds only the row that the relay never had.
+    // Revert the adoption with the guide's SQL. The poller then finds only the row that the relay
+    // never had.
     polled.assert_succeeds("adopt revert outbox");
     polled.sql("INSERT INTO outbox (aggregate, body) VALUES ('key-0', 'for the poller')").await;
     let (_, sql) = GUIDE.rsplit_once("```sql\n").unwrap();
@@ -296,9 +299,9 @@ async fn refuses_rows_that_it_cannot_import_and_an_abort_restores_the_poller() {
     polled.assert_delivered("state <> 'SENT'").await;
 }
 
-/// A row is published as it is at commit, so a draft that its transaction updates or deletes is never sent. Three rows
-/// are quarantined instead of failing their inserts: one that is already `SENT`, one for an unplanned topic, and one
-/// that is inserted while the view is missing.
+/// A row is published as it is at commit, so a draft that its transaction updates or deletes is
+/// never sent. Three rows are quarantined instead of failing their inserts: one that is already
+/// `SENT`, one for an unplanned topic, and one that is inserted while the view is missing.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_insert_fails_after_the_adoption() {
     let mut polled = Polled::new("VALUES ('a', '1', 'NEW')").await;

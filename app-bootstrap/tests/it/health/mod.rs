@@ -1,4 +1,5 @@
-//! A running relay serves metrics and probes, copies an event's trace context to its record, and exports sampled spans.
+//! A running relay serves metrics and probes, copies an event's trace context to its record, and
+//! exports sampled spans.
 
 mod appends;
 mod durability;

@@ -1,6 +1,6 @@
-//! An erasure deletes an aggregate's or a tenant's data from every table, except events under a legal hold, and needs a
-//! second operator's approval. The file also covers the other ways in which events are deleted: a contract's own
-//! retention period, and a manual `DELETE`.
+//! An erasure deletes an aggregate's or a tenant's data from every table, except events under a
+//! legal hold, and needs a second operator's approval. The file also covers the other ways in which
+//! events are deleted: a contract's own retention period, and a manual `DELETE`.
 
 use crate::app::TestApp;
 use crate::history::verify::use_least_privilege;
@@ -19,7 +19,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::Command;
 
-/// Runs an audited command with `--json`. Returns its exit code, and its last line of output or else its message.
+/// Runs an audited command with `--json`.
+/// Returns its exit code, and its last line of output or else its message.
 fn run_json(app: &TestApp, environment: &[(String, String)], command: &str) -> (i32, Value) {
     let arguments: Vec<_> =
         ["--json"].into_iter().chain(command.split(' ')).chain(REASON).collect();
@@ -77,7 +78,8 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     });
     let relay = app.serve();
     let server = operator_api(&relay).await;
-    // Two events are delivered and held by the subscription, one has failed and one is parked behind it.
+    // Two events are delivered and held by the subscription, one has failed and one is parked
+    // behind it.
     append_order(&app, "held", "person-4711", "Secret Name").await;
     append_order(&app, "behind", "person-4711", "Secret Name").await;
     append_order(&app, "kept", "other", "Public Name").await;
@@ -166,7 +168,8 @@ async fn a_lagging_subscription_does_not_store_an_erased_event() {
 async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight() {
     let app = TestApp::ready().await;
     use_least_privilege(&app).await;
-    // More than one step's events. Another tenant's payloads look like the header that is searched for.
+    // More than one step's events.
+    // Another tenant's payloads look like the header that is searched for.
     let events = "SELECT countersign.append('shop.order.placed', 'order-' || n % 7, \
                          CASE n % 2 WHEN 0 THEN '{\"customer\":\"Secret Name\"}' ELSE '{\"tenantId\":\"acme\"}' END, \
                          event_id => 'e-' || n, tenant_id => CASE n % 2 WHEN 0 THEN 'acme' ELSE 'acme-2' END) \
@@ -204,7 +207,8 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
     apply.kill().unwrap();
     apply.wait().unwrap();
     await_row_count(&app, "outbox_erased_event", 700).await;
-    // Expire the lease, so that e-1000 is no longer in flight. Of acme's 1,200 events, only e-2 then remains.
+    // Expire the lease, so that e-1000 is no longer in flight.
+    // Of acme's 1,200 events, only e-2 then remains.
     sql(&app, "UPDATE countersign.outbox_worker SET lease_until = now()").await;
     let output = app.output(&["--json", "erasures", "follow", &id]);
     let result: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -291,8 +295,9 @@ async fn an_event_deleted_by_hand_leaves_the_backlog_and_is_audited() {
     assert_eq!((&status["unresolved"], &status["held"]), (&json!(0), &json!(0)), "{status}");
 }
 
-/// The operators' user at first lacks privileges on the adopted table (SQLSTATE 42501), so the erasure deletes the two
-/// events and reports that their rows remain. After a grant, another erasure deletes those rows.
+/// The operators' user at first lacks privileges on the adopted table (SQLSTATE 42501), so the
+/// erasure deletes the two events and reports that their rows remain. After a grant, another
+/// erasure deletes those rows.
 #[tokio::test(flavor = "multi_thread")]
 async fn erases_rows_of_an_adopted_table_or_reports_that_it_could_not() {
     let app = TestApp::ready().await;

@@ -1,5 +1,5 @@
-//! One bulk action resolves a whole incident: a republish restores a lost topic, and a skip resolves a bad deploy's
-//! events. A canary is a first part of the action, after which it pauses.
+//! One bulk action resolves a whole incident: a republish restores a lost topic, and a skip
+//! resolves a bad deploy's events. A canary is a first part of the action, after which it pauses.
 
 use crate::app::{PARTITIONS, TestApp, eventually, within};
 use crate::inbox::topics::fixture::{REASON, await_row_count, query_column, recreate, run_audited};
@@ -114,7 +114,8 @@ async fn assert_one_republish_restores<const EVENTS: u32>() {
     assert!(done["state"] == "DONE" && done["applied"] == EVENTS, "{done}");
 
     consume_until(&app, EVENTS).await;
-    // The inbox stores each envelope's hash, so the last count shows that ids and bytes are unchanged.
+    // The inbox stores each envelope's hash, so the last count shows that ids and bytes are
+    // unchanged.
     let effects = "
         SELECT format('%s effects of %s events, %s out of order, %s unchanged', count(*), count(DISTINCT position),
                       count(*) FILTER (WHERE position < previous),
@@ -127,9 +128,9 @@ async fn assert_one_republish_restores<const EVENTS: u32>() {
     );
 }
 
-/// Inboxes may have forgotten events that are past their requeue horizon, so sending them again needs an approval. A
-/// republish always finishes an aggregate that it has begun, so a canary of one sends both events of the first
-/// aggregate.
+/// Inboxes may have forgotten events that are past their requeue horizon, so sending them again
+/// needs an approval. A republish always finishes an aggregate that it has begun, so a canary of
+/// one sends both events of the first aggregate.
 #[tokio::test(flavor = "multi_thread")]
 async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_canary() {
     let app = app().await;
@@ -249,8 +250,8 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
     .await;
 }
 
-/// Without a terminal to confirm on, the command only saves and prints its preview. That preview names the aggregate,
-/// so a later erasure lists it among the data that remains.
+/// Without a terminal to confirm on, the command only saves and prints its preview. That preview
+/// names the aggregate, so a later erasure lists it among the data that remains.
 #[tokio::test(flavor = "multi_thread")]
 async fn shows_the_preview_without_a_terminal_and_notes_its_aggregate_after_an_erasure() {
     let app = TestApp::ready().await;

@@ -1,6 +1,6 @@
-//! An operator can find out what happened to an aggregate: search, timelines and `events tail` miss no event, even if
-//! it commits late, and the audit log shows who approved an action. The search index covers complete ranges of 960
-//! positions.
+//! An operator can find out what happened to an aggregate: search, timelines and `events tail` miss
+//! no event, even if it commits late, and the audit log shows who approved an action. The search
+//! index covers complete ranges of 960 positions.
 
 use crate::app::{TestApp, eventually};
 use crate::operator::actions::operator_api;
@@ -55,7 +55,8 @@ async fn query_number(database: &mut PgConnection, query: &'static str) -> i64 {
     sqlx::query_scalar(query).fetch_one(database).await.unwrap()
 }
 
-/// Runs the index job's step until nothing is due, and returns the position below which all events are indexed.
+/// Runs the index job's step until nothing is due, and returns the position below which all events
+/// are indexed.
 async fn run_index_job(database: &mut PgConnection) -> i64 {
     while query_number(database, "SELECT countersign.index_history(2)::int::bigint").await == 1 {}
     let progress = "SELECT indexed_below FROM countersign.outbox_history_progress";
@@ -300,8 +301,9 @@ async fn tail_prints_events_that_commit_out_of_order() {
     printed(&expected).await;
 }
 
-/// `--approval developer` is only text that the acting operator typed, whereas `bulk approve` is an action by
-/// `developer`. Both skips have the same `approval`, but only the bulk one has `approvedBy`.
+/// `--approval developer` is only text that the acting operator typed, whereas `bulk approve` is an
+/// action by `developer`. Both skips have the same `approval`, but only the bulk one has
+/// `approvedBy`.
 #[tokio::test(flavor = "multi_thread")]
 async fn audit_distinguishes_an_approval_reference_from_a_second_operators_approval() {
     let app = crate::operator::actions::app().await;

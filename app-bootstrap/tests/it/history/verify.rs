@@ -1,5 +1,5 @@
-//! `outbox verify` compares the delivered events with the topic's records, in every wire format. It tells lost and
-//! changed records from those that retention or compaction deleted.
+//! `outbox verify` compares the delivered events with the topic's records, in every wire format. It
+//! tells lost and changed records from those that retention or compaction deleted.
 
 use crate::app::{PARTITIONS, TestApp, eventually};
 use crate::inbox::topics::fixture::{audit_details, query_column, recreate};
@@ -17,7 +17,8 @@ use std::time::Duration;
 
 const VERIFY: [&str; 5] = ["--json", "outbox", "verify", "--destination", "shop-events"];
 
-/// Gives the relay and the operators users with only their own roles, and turns on the operator API.
+/// Gives the relay and the operators users with only their own roles, and turns on the operator
+/// API.
 pub(crate) async fn use_least_privilege(app: &TestApp) {
     let (name, (_, server)) = (&app.topic, app.url.split_once('@').unwrap());
     let users = format!(
@@ -142,7 +143,8 @@ async fn verifies_every_wire_format() {
     wait_until_delivered(&app).await;
     assert_eq!(verify(&app, &[], &[]).0, json!({ "found": 8 }));
 
-    // The `record` format needs a topic of its own. Its records have no id, and two of them are identical.
+    // The `record` format needs a topic of its own.
+    // Its records have no id, and two of them are identical.
     assert_eq!(relay.stop().await, Some(0));
     let mut app = app;
     let topic = format!("{}-records", app.topic);
@@ -175,7 +177,8 @@ async fn allows_for_compaction() {
     app.kafka().configure(&compact).await;
     app.prepare();
     let _relay = app.serve();
-    // Each event starts a segment. The cleaner ignores the active one, so it keeps e-4 as the key's latest record.
+    // Each event starts a segment.
+    // The cleaner ignores the active one, so it keeps e-4 as the key's latest record.
     for number in 1..=5 {
         append(&app, "clinic.booked", &format!("e-{number}"), "a", "{}").await;
         wait_until_delivered(&app).await;

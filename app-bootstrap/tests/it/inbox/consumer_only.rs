@@ -1,5 +1,5 @@
-//! A service that only consumes can install and inspect its inbox with just a database URL. It needs no relay, brokers
-//! or destinations in a profile.
+//! A service that only consumes can install and inspect its inbox with just a database URL. It
+//! needs no relay, brokers or destinations in a profile.
 
 use super::rust_consumer::{Revenue, configuration};
 use crate::app::{TestApp, eventually};

@@ -1,6 +1,7 @@
-//! A copy of the database must not publish or consume beside its original. A database takes a rank, a timestamp, when
-//! it first joins a consumer group, and is refused while the group has a rival: a member whose database has an earlier
-//! rank. `outbox claim` gives a database precedence, and `outbox detach` makes a copy independent.
+//! A copy of the database must not publish or consume beside its original. A database takes a rank,
+//! a timestamp, when it first joins a consumer group, and is refused while the group has a rival: a
+//! member whose database has an earlier rank. `outbox claim` gives a database precedence, and
+//! `outbox detach` makes a copy independent.
 
 use super::rust_consumer::{Revenue, configuration};
 use super::topics::fixture::{
@@ -21,7 +22,8 @@ use testkit::server::Server;
 
 const ORDER: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
 
-/// Restores a dump of the original into a new database. The copy has a topic of its own, which is not published yet.
+/// Restores a dump of the original into a new database.
+/// The copy has a topic of its own, which is not published yet.
 async fn logical_copy(original: &TestApp) -> TestApp {
     let copy = TestApp::new().await;
     let fetch = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/services/fetch.sh");
@@ -82,7 +84,8 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
 
     // This also restarts the original's server under its running process.
     let mut clone = Server::start_on(server.copy().await, "postgres", &[]);
-    // Its consumer then leaves the group and rejoins. A copy is detected only while that consumer is a member.
+    // Its consumer then leaves the group and rejoins.
+    // A copy is detected only while that consumer is a member.
     original.append(1..2).await;
     production.receives(2).await;
     await_row_count(&original, "inbox_consumption", 2).await;
@@ -106,22 +109,24 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
     assert!(!sent(&copy).await.contains(&"test".to_owned()));
     assert!(!serving.log().contains("DATABASE_COPY"));
 
-    // Stop the original, so that the copy takes over as a restored database would. The update shortens the delay.
+    // Stop the original, so that the copy takes over as a restored database would.
+    // The update shortens the delay.
     assert_eq!(serving.stop().await, Some(0));
     let shorten = "UPDATE countersign.inbox_group SET refused_since = rival_seen_at";
     sql(&copy, shorten).await;
     eventually("the restore continues", async || staging.ids().contains("test").then_some(()))
         .await;
-    // The copy lacks the 60 events that the original committed after the copying, so it reports their records.
+    // The copy lacks the 60 events that the original committed after the copying, so it reports
+    // their records.
     await_row_count(&copy, "outbox_discrepancy WHERE kind = 'UNEXPLAINED'", 60).await;
     await_finding(&copy, "UNEXPLAINED_RECORDS").await;
     run_audited(&copy, "reconciliation acknowledge --kind UNEXPLAINED");
     await_ready(&copy).await;
 }
 
-/// Detaching gives the copy a new store id, and with it a consumer group of its own. It holds the inherited event
-/// `pending`, which the original sends, until an operator requeues it. Detaching a database that is in service is
-/// rejected unless `--confirm` has its store id.
+/// Detaching gives the copy a new store id, and with it a consumer group of its own. It holds the
+/// inherited event `pending`, which the original sends, until an operator requeues it. Detaching a
+/// database that is in service is rejected unless `--confirm` has its store id.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
     let original = TestApp::ready().await;
@@ -215,8 +220,9 @@ async fn a_returning_original_displaces_its_copy_unless_the_copy_is_claimed() {
     assert_eq!(audit[0]["groups"][0], original.topic);
 }
 
-/// The copy runs a relay but no consumer, so it never joins the group. It may publish while the group is empty, but its
-/// relay keeps inspecting the group and stops when the original's consumer returns.
+/// The copy runs a relay but no consumer, so it never joins the group. It may publish while the
+/// group is empty, but its relay keeps inspecting the group and stops when the original's consumer
+/// returns.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_returning_original_stops_a_copy_that_has_not_joined_its_group() {
     let original = TestApp::ready().await;
@@ -236,8 +242,8 @@ async fn a_returning_original_stops_a_copy_that_has_not_joined_its_group() {
     production.await_all_partitions().await;
 }
 
-/// A killed consumer stays in its group until its session expires. Its replacement must not mistake it, or a member of
-/// an earlier release, for a consumer of another database.
+/// A killed consumer stays in its group until its session expires. Its replacement must not mistake
+/// it, or a member of an earlier release, for a consumer of another database.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_without_a_rank_and_crashed_members_are_not_copies() {
     let app = TestApp::ready().await;
@@ -273,15 +279,15 @@ async fn members_without_a_rank_and_crashed_members_are_not_copies() {
     }
 }
 
-/// A refused database may join the group once its rival has been absent for long enough. That takes 10 seconds if the
-/// rival was seen only briefly, as a crashed member is until its Kafka session expires, and up to 30 seconds if it
-/// stayed longer. The database then gets a new, later rank.
+/// A refused database may join the group once its rival has been absent for long enough. That takes
+/// 10 seconds if the rival was seen only briefly, as a crashed member is until its Kafka session
+/// expires, and up to 30 seconds if it stayed longer. The database then gets a new, later rank.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refusal_outlasts_its_rival_only_if_the_rival_outlived_a_session() {
     let app = TestApp::migrated().await;
     let store = PostgresStore::new(app.url.parse().unwrap(), 1);
-    // Reports the ranks of the group's members, or `None` if it was not inspected. Returns this database's rank, or
-    // `None` if it is refused.
+    // Reports the ranks of the group's members, or `None` if it was not inspected. Returns this
+    // database's rank, or `None` if it is refused.
     let check = async |ranks: Option<&[i64]>, role| {
         let member = |&rank| RankedMember { rank, host: "/10.0.0.7".to_owned() };
         let members: Option<Vec<_>> = ranks.map(|ranks| ranks.iter().map(member).collect());
@@ -311,7 +317,8 @@ async fn a_refusal_outlasts_its_rival_only_if_the_rival_outlived_a_session() {
     let second = check(Some(&[]), candidate).await.unwrap();
     assert!(second > first);
 
-    // A rival that was seen for an hour was alive and may only be restarting, so the longer delay applies.
+    // A rival that was seen for an hour was alive and may only be restarting, so the longer delay
+    // applies.
     assert_eq!(check(Some(&[first]), candidate).await, None);
     update("refused_since = refused_since - interval '1 hour'").await;
     assert_eq!(check(Some(&[]), candidate).await, None);

@@ -1,5 +1,6 @@
-//! In a rolling deploy, the replicas of a subscription can accept different contracts. A replica must not skip an event
-//! that a running peer accepts. Each replica records its contracts as a filter in `inbox_filter`.
+//! In a rolling deploy, the replicas of a subscription can accept different contracts. A replica
+//! must not skip an event that a running peer accepts. Each replica records its contracts as a
+//! filter in `inbox_filter`.
 
 use super::rust_consumer::{Revenue, configuration};
 use super::topics::fixture::{
@@ -50,8 +51,9 @@ async fn await_healthy(app: &TestApp) {
     .await;
 }
 
-/// The old replica does not accept `shop.order.paid`, so it waits at the first such event instead of skipping it. Once
-/// it stops, the new replica takes over its partitions, and all 60 events arrive.
+/// The old replica does not accept `shop.order.paid`, so it waits at the first such event instead
+/// of skipping it. Once it stops, the new replica takes over its partitions, and all 60 events
+/// arrive.
 #[tokio::test(flavor = "multi_thread")]
 async fn adding_a_contract_loses_no_event() {
     let app = app(2).await;
@@ -74,8 +76,9 @@ async fn adding_a_contract_loses_no_event() {
     await_healthy(&app).await;
 }
 
-/// The consumer has no handler for `paid`, but a simulated peer accepts it, so that event and the next stay unread.
-/// Once the peer's filter expires, the consumer skips `paid` and applies the next event.
+/// The consumer has no handler for `paid`, but a simulated peer accepts it, so that event and the
+/// next stay unread. Once the peer's filter expires, the consumer skips `paid` and applies the next
+/// event.
 #[tokio::test(flavor = "multi_thread")]
 async fn rust_consumer_waits_for_a_peer_until_it_has_stopped() {
     let app = app(1).await;
@@ -98,7 +101,8 @@ async fn rust_consumer_waits_for_a_peer_until_it_has_stopped() {
     await_healthy(&app).await;
 }
 
-/// Lets a replica skip `paid` beside a peer that accepts it, as one of 0.1.2 does, and waits for the discrepancy.
+/// Lets a replica skip `paid` beside a peer that accepts it, as one of 0.1.2 does, and waits for
+/// the discrepancy.
 async fn skip_beside_a_peer() -> (TestApp, Billing) {
     let app = app(1).await;
     let billing = Billing::subscribe(&app, "").await;
@@ -135,9 +139,9 @@ async fn repairs_events_that_a_replica_skipped_without_waiting() {
     await_healthy(&app).await;
 }
 
-/// If both filters are stale, all replicas were down, so the wide filter stays open and `paid` is still missing. If
-/// only the wide filter is stale, the deploy was rolled back, so that filter is closed and `paid` is no longer
-/// expected.
+/// If both filters are stale, all replicas were down, so the wide filter stays open and `paid` is
+/// still missing. If only the wide filter is stale, the deploy was rolled back, so that filter is
+/// closed and `paid` is no longer expected.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rollback_ends_the_discrepancies_but_an_outage_does_not() {
     let (app, _billing) = skip_beside_a_peer().await;
@@ -150,8 +154,8 @@ async fn a_rollback_ends_the_discrepancies_but_an_outage_does_not() {
     }
 }
 
-/// The new replica stores two events for a retry. The old replica delivers the one whose contract it accepts, and must
-/// neither drop nor fail `paid`.
+/// The new replica stores two events for a retry. The old replica delivers the one whose contract
+/// it accepts, and must neither drop nor fail `paid`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_leaves_a_peers_stored_record_in_backoff() {
     let app = app(1).await;

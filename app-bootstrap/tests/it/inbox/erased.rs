@@ -45,8 +45,9 @@ async fn a_replay_skips_an_erased_dead_letter() {
     assert_eq!(billing.ids(), ["kept".to_owned()].into());
 }
 
-/// The handler rejects the events whose ids start with `bad`. An erasure does not change the topic, so the consumer
-/// still applies `good-erased`. It drops `bad-erased`, because a dead letter would be a new copy of erased data.
+/// The handler rejects the events whose ids start with `bad`. An erasure does not change the topic,
+/// so the consumer still applies `good-erased`. It drops `bad-erased`, because a dead letter would
+/// be a new copy of erased data.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lagging_batched_consumer_applies_an_erased_event_but_does_not_dead_letter_one() {
     let app = TestApp::ready().await;

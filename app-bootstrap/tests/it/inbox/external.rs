@@ -1,6 +1,6 @@
-//! A subscription can read a topic that another team writes, and delivers each record once. The `id` rule says where a
-//! record without an id gets one: `json:/n` is the value's field `n`, and `offset` is its place in the topic. `Reader`
-//! is the fixture for such tests.
+//! A subscription can read a topic that another team writes, and delivers each record once. The
+//! `id` rule says where a record without an id gets one: `json:/n` is the value's field `n`, and
+//! `offset` is its place in the topic. `Reader` is the fixture for such tests.
 
 use crate::app::{LIMIT, TestApp, eventually};
 use crate::inbox::topics::fixture::{Billing, await_row_count, query_column, recreate};
@@ -16,7 +16,8 @@ use serde_json::{Value, json};
 
 const OWN_SOURCE: &str = "destination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]";
 
-/// A service whose profile has only a database, brokers and a subscription, with the other team's producer.
+/// A service whose profile has only a database, brokers and a subscription, with the other team's
+/// producer.
 pub(crate) struct Reader {
     pub(crate) app: TestApp,
     pub(crate) billing: Billing,
@@ -69,9 +70,10 @@ impl Reader {
     }
 }
 
-/// Five records are sent twice and a tombstone once, so eleven records give six deliveries. An `id` header takes
-/// precedence over the `id` rule, and CloudEvents with one id but different sources are different events. A record is
-/// held if it has no id, is not a JSON object or exceeds `record-bytes`.
+/// Five records are sent twice and a tombstone once, so eleven records give six deliveries. An `id`
+/// header takes precedence over the `id` rule, and CloudEvents with one id but different sources
+/// are different events. A record is held if it has no id, is not a JSON object or exceeds
+/// `record-bytes`.
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_plain_json_cloud_events_and_tombstones_once() {
     let reader = Reader::new("id = 'json:/n'\nrecord-bytes = 8192").await;
@@ -148,8 +150,9 @@ async fn a_corrected_id_rule_delivers_a_held_record_and_then_cannot_change() {
     app.serve().logged("`id` cannot change from").await;
 }
 
-/// An `offset` id is made of the topic id, partition and offset. A replayed dead letter keeps the id of its original
-/// record. A record at the same offset of a recreated topic gets another id, so it is not dropped as a duplicate.
+/// An `offset` id is made of the topic id, partition and offset. A replayed dead letter keeps the
+/// id of its original record. A record at the same offset of a recreated topic gets another id, so
+/// it is not dropped as a duplicate.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offset_id_survives_a_dead_letter_but_not_a_recreated_topic() {
     let reader =
@@ -175,8 +178,9 @@ async fn an_offset_id_survives_a_dead_letter_but_not_a_recreated_topic() {
     reader.billing.receives(2).await;
 }
 
-/// Reconciliation expects a subscription without `contracts` to apply every event after its `start`. It therefore
-/// reports the one event whose inbox row is lost, but not the three from before the start.
+/// Reconciliation expects a subscription without `contracts` to apply every event after its
+/// `start`. It therefore reports the one event whose inbox row is lost, but not the three from
+/// before the start.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_subscription_without_contracts_owes_all_events_from_its_start() {
     let app = TestApp::ready().await;
@@ -201,14 +205,15 @@ async fn a_subscription_without_contracts_owes_all_events_from_its_start() {
     assert_eq!(bodies.lock().unwrap()[0]["contractId"], "shop.order.placed");
 }
 
-/// All 78 records have the value `{}`, but their offsets give them different ids. Skipping the first must not skip the
-/// two equal records behind it, so the other 77 are delivered.
+/// All 78 records have the value `{}`, but their offsets give them different ids. Skipping the
+/// first must not skip the two equal records behind it, so the other 77 are delivered.
 #[tokio::test(flavor = "multi_thread")]
 async fn records_with_equal_values_are_delivered_and_skipped_separately() {
     let reader = Reader::new("id = 'offset'").await;
     let app = &reader.app;
     reader.billing.respond(|body| if body["aggregate"]["sequence"] == 0 { 422 } else { 200 });
-    // Three records for each of 26 keys. The first is rejected, and its key's other two wait behind it.
+    // Three records for each of 26 keys.
+    // The first is rejected, and its key's other two wait behind it.
     for key in (b'a'..=b'z').cycle().take(78) {
         reader.send(&[key], Some(b"{}"), &[]).await;
     }

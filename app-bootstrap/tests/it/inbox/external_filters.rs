@@ -1,5 +1,6 @@
-//! On another team's topic, a subscription skips a record of an unlisted type even if it is unreadable. It holds an
-//! unreadable record that it may need, and one that has Countersign's own fields or headers but is not a valid event.
+//! On another team's topic, a subscription skips a record of an unlisted type even if it is
+//! unreadable. It holds an unreadable record that it may need, and one that has Countersign's own
+//! fields or headers but is not a valid event.
 
 use super::external::Reader;
 use crate::inbox::topics::fixture::query_column;
@@ -38,8 +39,9 @@ async fn assert_outcomes(settings: &str, cases: &[Case<'_>]) {
     }
 }
 
-/// `types` lists `Sent` but not `Lost`. An unreadable record is held if its type is `Sent` or cannot be determined, as
-/// in a truncated structured CloudEvent. A truncated Countersign envelope is held whatever its type header says.
+/// `types` lists `Sent` but not `Lost`. An unreadable record is held if its type is `Sent` or
+/// cannot be determined, as in a truncated structured CloudEvent. A truncated Countersign envelope
+/// is held whatever its type header says.
 #[tokio::test(flavor = "multi_thread")]
 async fn skips_an_unlisted_type_whatever_its_content() {
     let (lost, sent, large) = (("type", "Lost"), ("type", "Sent"), "x".repeat(9_000));
@@ -76,9 +78,10 @@ async fn reads_a_quoted_or_wrapped_cloud_event_type() {
     assert_outcomes(SENT, cases).await;
 }
 
-/// A record counts as a Countersign event only if its markers have Countersign's syntax, such as an integer
-/// `envelopeVersion`, or a contract name with an integer version. The first six records do not, so they are delivered
-/// as another team's. The rest look like Countersign events but are invalid, so they are held.
+/// A record counts as a Countersign event only if its markers have Countersign's syntax, such as an
+/// integer `envelopeVersion`, or a contract name with an integer version. The first six records do
+/// not, so they are delivered as another team's. The rest look like Countersign events but are
+/// invalid, so they are held.
 #[tokio::test(flavor = "multi_thread")]
 async fn countersign_field_names_with_foreign_values_do_not_mark_an_outbox_record() {
     let (own, other) = (("contract-id", "shop.paid"), ("contract-id", "C-7"));

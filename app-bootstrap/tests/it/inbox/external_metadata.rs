@@ -1,5 +1,5 @@
-//! A receiver always gets a record's standard CloudEvents attributes and valid trace context. It gets other headers
-//! only if `forward-headers` lists them and they fit the size limit.
+//! A receiver always gets a record's standard CloudEvents attributes and valid trace context. It
+//! gets other headers only if `forward-headers` lists them and they fit the size limit.
 
 use super::external::Reader;
 use crate::app::TestApp;
@@ -12,7 +12,8 @@ use std::sync::{Arc, Mutex};
 
 const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
-/// Makes the receiver accept everything. The function returns one field of each body, with the request's metadata.
+/// Makes the receiver accept everything.
+/// The function returns one field of each body, with the request's metadata.
 pub(crate) fn record_requests(billing: &Billing) -> impl Fn(&str) -> (Value, Value) + use<> {
     let requests = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&requests);
@@ -58,8 +59,8 @@ fn standard_metadata(id: &str) -> Value {
     })
 }
 
-/// The third record arrives without metadata. Its `tracestate` is dropped with its invalid `traceparent`, and a
-/// producer cannot set `countersign-schema-type`.
+/// The third record arrives without metadata. Its `tracestate` is dropped with its invalid
+/// `traceparent`, and a producer cannot set `countersign-schema-type`.
 #[tokio::test(flavor = "multi_thread")]
 async fn always_passes_standard_attributes_and_a_valid_trace() {
     let reader = Reader::new("id = 'offset'").await;
@@ -76,8 +77,8 @@ async fn always_passes_standard_attributes_and_a_valid_trace() {
     );
 }
 
-/// Records keep their headers while they wait behind a held record. Values are percent-encoded, so 1,400 spaces exceed
-/// the limit of 4,096 bytes, and that header is omitted and counted.
+/// Records keep their headers while they wait behind a held record. Values are percent-encoded, so
+/// 1,400 spaces exceed the limit of 4,096 bytes, and that header is omitted and counted.
 #[tokio::test(flavor = "multi_thread")]
 async fn forwards_listed_headers_of_stored_records_within_the_limit() {
     let reader =
@@ -162,8 +163,9 @@ async fn rejects_wildcards_credentials_and_conflicting_settings() {
     }
 }
 
-/// Proxies drop or merge names with `_` and `.`, so such headers are also sent under an escaped name. The plain headers
-/// use over 3,000 of the 4,096 bytes, so the escaped copy of `big_one` is omitted and counted.
+/// Proxies drop or merge names with `_` and `.`, so such headers are also sent under an escaped
+/// name. The plain headers use over 3,000 of the 4,096 bytes, so the escaped copy of `big_one` is
+/// omitted and counted.
 #[tokio::test(flavor = "multi_thread")]
 async fn escaped_names_use_only_the_room_that_the_plain_ones_leave() {
     let reader =

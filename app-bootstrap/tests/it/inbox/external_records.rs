@@ -1,5 +1,6 @@
-//! Another team's record has no envelope, so a subscription derives its contract from its type, its aggregate from its
-//! key, and its event id from a header or the `id` rule. Two different records with one id are an `IDENTITY_COLLISION`.
+//! Another team's record has no envelope, so a subscription derives its contract from its type, its
+//! aggregate from its key, and its event id from a header or the `id` rule. Two different records
+//! with one id are an `IDENTITY_COLLISION`.
 
 use super::external::Reader;
 use crate::history::erasure::{dump_contains, erase};
@@ -22,9 +23,10 @@ fn fields(bodies: &Mutex<Vec<Value>>, name: &str) -> Value {
     bodies.iter().map(|body| body[name].clone()).collect()
 }
 
-/// A `type` or `eventType` header chooses the contract only if `types` lists its value (record 4). Otherwise the
-/// CloudEvent's own type does (1 and 2), even if the record has an `id` header (3 and 6). Record 5 repeats `ce_type`
-/// with an unlisted type, and the last value counts, so it is filtered out.
+/// A `type` or `eventType` header chooses the contract only if `types` lists its value (record 4).
+/// Otherwise the CloudEvent's own type does (1 and 2), even if the record has an `id` header (3 and
+/// 6). Record 5 repeats `ce_type` with an unlisted type, and the last value counts, so it is
+/// filtered out.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cloud_events_type_decides_unless_a_header_is_mapped() {
     let reader = Reader::new(PAID).await;
@@ -50,8 +52,8 @@ async fn a_cloud_events_type_decides_unless_a_header_is_mapped() {
     assert!(app.run(&["subscriptions", "list"]).contains("filtered out: 1"));
 }
 
-/// The two records of each pair have the same id but different keys, so they could be delivered in parallel. The
-/// receiver must still get only one record of each of the ten pairs.
+/// The two records of each pair have the same id but different keys, so they could be delivered in
+/// parallel. The receiver must still get only one record of each of the ten pairs.
 #[tokio::test(flavor = "multi_thread")]
 async fn holds_the_second_of_two_records_that_arrive_together_with_one_id() {
     let reader = Reader::new("id = 'json:/id'").await;
@@ -68,9 +70,9 @@ async fn holds_the_second_of_two_records_that_arrive_together_with_one_id() {
     await_row_count(app, "inbox_hold WHERE trouble = 'IDENTITY_COLLISION'", 10).await;
 }
 
-/// An operator can erase a held record by the aggregate id that its receiver saw, whether the key was binary, wrapped
-/// by Kafka Connect or plain text. Such records have the aggregate type `external`, so an erasure for the type `order`
-/// deletes none.
+/// An operator can erase a held record by the aggregate id that its receiver saw, whether the key
+/// was binary, wrapped by Kafka Connect or plain text. Such records have the aggregate type
+/// `external`, so an erasure for the type `order` deletes none.
 #[tokio::test(flavor = "multi_thread")]
 async fn erases_held_records_by_the_aggregate_that_the_webhook_showed() {
     let reader = Reader::new("id = 'offset'\nretry-schedule = ['10ms']").await;
@@ -104,9 +106,10 @@ async fn erases_held_records_by_the_aggregate_that_the_webhook_showed() {
     }
 }
 
-/// An `id` header takes precedence over the `id` rule, so the second update with the header `customer-7` is held as a
-/// collision. With `id-header = 'ignore'`, records get their id from `n` and tombstones from their offset, so all five
-/// arrive. The setting cannot be removed afterwards, because records would get new ids and be applied again.
+/// An `id` header takes precedence over the `id` rule, so the second update with the header
+/// `customer-7` is held as a collision. With `id-header = 'ignore'`, records get their id from `n`
+/// and tombstones from their offset, so all five arrive. The setting cannot be removed afterwards,
+/// because records would get new ids and be applied again.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_id_rule_outranks_an_id_header_only_after_an_opt_in_that_is_kept() {
     let reader = Reader::new("id = 'json:/n'").await;
@@ -135,9 +138,9 @@ async fn the_id_rule_outranks_an_id_header_only_after_an_opt_in_that_is_kept() {
     app.serve().logged("`id-header` cannot change").await;
 }
 
-/// Another team's payload is delivered unchanged even if it contains `\u0000`. Countersign's own CloudEvents have a
-/// `contractid` attribute, but `C-7` is not a contract name, so these two are delivered as ordinary records instead of
-/// being held as damaged events.
+/// Another team's payload is delivered unchanged even if it contains `\u0000`. Countersign's own
+/// CloudEvents have a `contractid` attribute, but `C-7` is not a contract name, so these two are
+/// delivered as ordinary records instead of being held as damaged events.
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_a_nul_and_a_cloud_event_with_its_own_contract_id() {
     let reader = Reader::new("id = 'offset'\ncontracts = ['external.record']").await;
@@ -156,9 +159,9 @@ async fn delivers_a_nul_and_a_cloud_event_with_its_own_contract_id() {
     await_row_count(app, "inbox_hold", 0).await;
 }
 
-/// The `id` rule is locked only once it has given an id to a record. The tombstone gets its id from its offset, the
-/// second record from its header, and the third is held because it has no field `typo`. The rule can therefore still be
-/// corrected, and a retry delivers the third record.
+/// The `id` rule is locked only once it has given an id to a record. The tombstone gets its id from
+/// its offset, the second record from its header, and the third is held because it has no field
+/// `typo`. The rule can therefore still be corrected, and a retry delivers the third record.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_misspelled_rule_can_be_corrected_after_records_that_did_not_need_it() {
     let reader = Reader::new("id = 'json:/typo'").await;
@@ -175,7 +178,8 @@ async fn a_misspelled_rule_can_be_corrected_after_records_that_did_not_need_it()
     reader.billing.receives(3).await;
 }
 
-/// Each pair is a `start` time as the profile has it and as `config show` prints it. A time without a zone is rejected.
+/// Each pair is a `start` time as the profile has it and as `config show` prints it.
+/// A time without a zone is rejected.
 #[tokio::test(flavor = "multi_thread")]
 async fn start_takes_a_toml_time_and_a_time_as_psql_prints_it() {
     let reader = Reader::new("start = 'earliest'").await;

@@ -1,6 +1,7 @@
-//! A subscription to another team's topic never skips or repeats records silently when the topic appears late or loses
-//! records, its process dies, or its inbox is cleaned up. `start = 'latest'` skips only the records that exist when it
-//! first runs. The `id` setting takes each event id from the field `n` or from the record's offset.
+//! A subscription to another team's topic never skips or repeats records silently when the topic
+//! appears late or loses records, its process dies, or its inbox is cleaned up. `start = 'latest'`
+//! skips only the records that exist when it first runs. The `id` setting takes each event id from
+//! the field `n` or from the record's offset.
 
 use super::external::Reader;
 use crate::inbox::topics::fixture::{await_row_count, await_subscription, run_audited};
@@ -14,7 +15,8 @@ async fn status_reports_unknown_lag_after_the_consumer_is_killed() {
     let reader = Reader::new("id = 'json:/n'").await;
     let app = &reader.app;
     let mut serving = app.serve();
-    // Wait until the consumer has reported all six partitions as empty, so that its last known lag is zero.
+    // Wait until the consumer has reported all six partitions as empty, so that its last known lag
+    // is zero.
     await_row_count(app, "inbox_partition WHERE end_offset = 0", 6).await;
     await_status_problems(app, &[]).await;
     serving.kill();
@@ -67,7 +69,8 @@ async fn reports_records_that_an_added_partition_lost_unread() {
     for number in 0..5 {
         reader.produce_numbered(6, number).await;
     }
-    // Delete four of the new partition's five records. The subscription must stop until an operator accepts the loss.
+    // Delete four of the new partition's five records.
+    // The subscription must stop until an operator accepts the loss.
     app.kafka().delete_before(6, 4).await;
     let _serving = app.serve();
     await_subscription(app, json!({ "state": "LOG_TRUNCATED" })).await;
@@ -75,9 +78,9 @@ async fn reports_records_that_an_added_partition_lost_unread() {
     reader.billing.receives(1).await;
 }
 
-/// Cleanup deletes old inbox rows and stores its cutoff time in `inbox_forgotten`. An older record may then be an
-/// undetectable duplicate, and is held as `FORGOTTEN`. With `id = 'offset'`, an offset that was never read cannot be
-/// one.
+/// Cleanup deletes old inbox rows and stores its cutoff time in `inbox_forgotten`. An older record
+/// may then be an undetectable duplicate, and is held as `FORGOTTEN`. With `id = 'offset'`, an
+/// offset that was never read cannot be one.
 #[tokio::test(flavor = "multi_thread")]
 async fn after_inbox_cleanup_an_old_record_is_held_only_if_its_offset_was_read_before() {
     let reader = Reader::new("id = 'offset'").await;
@@ -91,7 +94,8 @@ async fn after_inbox_cleanup_an_old_record_is_held_only_if_its_offset_was_read_b
     sql(app, age).await;
     let serving = app.serve();
     await_row_count(app, "inbox_forgotten", 1).await;
-    // Move the cutoff into the future. The second record is then older than it, but its offset is new, so it is delivered.
+    // Move the cutoff into the future.
+    // The second record is then older than it, but its offset is new, so it is delivered.
     let limit = "UPDATE countersign.inbox_forgotten SET before = now() + interval '1 day'";
     sql(app, limit).await;
     reader.produce_numbered(0, 2).await;

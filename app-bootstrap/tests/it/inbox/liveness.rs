@@ -1,5 +1,6 @@
-//! A subscription eventually delivers every event that its receiver would accept, and its status stays accurate. Five
-//! failing keys open the circuit breaker, which treats the failures as an outage and sends only probe requests.
+//! A subscription eventually delivers every event that its receiver would accept, and its status
+//! stays accurate. Five failing keys open the circuit breaker, which treats the failures as an
+//! outage and sends only probe requests.
 
 use super::topics::fixture::{await_row_count, await_subscription, query_column, run_audited};
 use crate::app::{TestApp, eventually};
@@ -43,8 +44,9 @@ async fn five_rejections(app: &TestApp, receiver: &Receiver) {
     append(app, "order", 50, 5).await;
 }
 
-/// Every aggregate starts with a rejected event, so no probe of the open circuit breaker can succeed. The subscription
-/// must eventually dead-letter one of them and probe with the event behind it.
+/// Every aggregate starts with a rejected event, so no probe of the open circuit breaker can
+/// succeed. The subscription must eventually dead-letter one of them and probe with the event
+/// behind it.
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_letters_five_poison_messages_to_reach_the_events_behind_them() {
     let (app, receiver) = subscribed("dead-letter-topic = 'DEAD'").await;
@@ -60,8 +62,8 @@ async fn dead_letters_five_poison_messages_to_reach_the_events_behind_them() {
     await_status_problems(&app, &["DEAD_LETTER"]).await;
 }
 
-/// Without a dead-letter topic, an operator must skip one poison message. The ten events behind it then succeed and
-/// close the circuit breaker, and the other four poison messages are held.
+/// Without a dead-letter topic, an operator must skip one poison message. The ten events behind it
+/// then succeed and close the circuit breaker, and the other four poison messages are held.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_alert_for_five_poison_messages_names_the_skip_command() {
     let (app, receiver) = subscribed("").await;
@@ -73,8 +75,9 @@ async fn the_alert_for_five_poison_messages_names_the_skip_command() {
     await_subscription(&app, json!({"state": "ACTIVE", "held": 4})).await;
 }
 
-/// One partition has 1,500 records of one key, followed by 20 records of other keys. Those 20 must be sent before the
-/// busy key, whose records go one at a time, has had much more than 200 requests.
+/// One partition has 1,500 records of one key, followed by 20 records of other keys. Those 20 must
+/// be sent before the busy key, whose records go one at a time, has had much more than 200
+/// requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn other_keys_pass_the_backlog_of_a_busy_key() {
     let receiver = Receiver::start(Duration::from_millis(200));
@@ -138,8 +141,9 @@ async fn the_alert_for_a_dropped_connection_ends_with_its_record() {
     await_status_problems(&app, &[]).await;
 }
 
-/// An operator retries a held record while its receiver is still broken, so it goes into a ten-hour backoff. It must
-/// still count as held. A bulk skip does not select it, but a bulk retry ends its backoff.
+/// An operator retries a held record while its receiver is still broken, so it goes into a ten-hour
+/// backoff. It must still count as held. A bulk skip does not select it, but a bulk retry ends its
+/// backoff.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_that_was_retried_too_early_is_counted_and_retried_again() {
     let (app, receiver) = subscribed("retry-schedule = ['10h']").await;
@@ -165,8 +169,9 @@ async fn a_record_that_was_retried_too_early_is_counted_and_retried_again() {
     await_status_problems(&app, &[]).await;
 }
 
-/// The receiver recovers, but never answers the next probe. The circuit breaker starts another probe after 10 seconds
-/// instead of waiting for the 15-minute timeout, so the other seven events are delivered.
+/// The receiver recovers, but never answers the next probe. The circuit breaker starts another
+/// probe after 10 seconds instead of waiting for the 15-minute timeout, so the other seven events
+/// are delivered.
 #[tokio::test(flavor = "multi_thread")]
 async fn delivery_resumes_beside_a_probe_that_hangs() {
     let (app, receiver) = subscribed("timeout = '15m'\nconcurrency = 90").await;

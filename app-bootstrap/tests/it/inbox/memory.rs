@@ -1,5 +1,5 @@
-//! A subscription delivers a backlog that is much larger than its `consumer-memory` budget, in order and without false
-//! alerts. Idle subscriptions cost few transactions and Kafka clients.
+//! A subscription delivers a backlog that is much larger than its `consumer-memory` budget, in
+//! order and without false alerts. Idle subscriptions cost few transactions and Kafka clients.
 
 use crate::app::TestApp;
 use crate::receiver::Receiver;
@@ -17,8 +17,8 @@ fn rejecting_bad_keys() -> std::sync::Arc<Receiver> {
     receiver
 }
 
-/// While the receiver hangs, the consumer frees memory by dropping a partition's buffered records and rewinding to
-/// fetch them later. That must not lose or repeat any of the 600 records.
+/// While the receiver hangs, the consumer frees memory by dropping a partition's buffered records
+/// and rewinding to fetch them later. That must not lose or repeat any of the 600 records.
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_each_record_once_after_stuck_partitions_were_rewound() {
     let receiver = Receiver::start(Duration::ZERO);
@@ -63,8 +63,8 @@ async fn passes_a_run_of_poison_messages_that_exceeds_the_budget() {
     receiver.accepts(30).await;
 }
 
-/// The budget has room for only a few partitions' records, so the others wait for longer than the stall limit of eight
-/// seconds. That is not a stall while requests succeed.
+/// The budget has room for only a few partitions' records, so the others wait for longer than the
+/// stall limit of eight seconds. That is not a stall while requests succeed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_receiver_with_sixty_partitions_raises_no_alert() {
     let receiver = Receiver::start(Duration::ZERO);
@@ -95,15 +95,17 @@ async fn raises_the_soft_limit_of_open_files() {
     assert_eq!(files.split_whitespace().next().unwrap().parse().ok(), limit.maximum);
 }
 
-/// Ten idle subscriptions with 30 partitions each must not query the database once per partition. They need eleven
-/// Kafka clients: one consumer each, and one shared client that inspects the cluster.
+/// Ten idle subscriptions with 30 partitions each must not query the database once per partition.
+/// They need eleven Kafka clients: one consumer each, and one shared client that inspects the
+/// cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_subscriptions_share_one_query_and_one_inspector() {
     let receiver = Receiver::start(Duration::ZERO);
     let app = app(30, &[receiver.address; 10], "", "").await;
     let serving = app.serve();
     await_row_count(&app, "inbox_partition WHERE end_offset = 0", 300).await;
-    // The partitions share one heartbeat query. Without it, each of the 300 would add its own transactions.
+    // The partitions share one heartbeat query.
+    // Without it, each of the 300 would add its own transactions.
     crate::app::eventually("few transactions once the start is over", async || {
         let [transactions, _] = database_load(&app, Duration::from_secs(10)).await;
         (transactions < 30.0).then_some(())

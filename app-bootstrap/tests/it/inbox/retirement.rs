@@ -1,5 +1,5 @@
-//! A subscription that was removed or renamed leaves its stored records behind, and is reported as unserved.
-//! `subscriptions retire` discards them, or transfers them to the new name in order.
+//! A subscription that was removed or renamed leaves its stored records behind, and is reported as
+//! unserved. `subscriptions retire` discards them, or transfers them to the new name in order.
 
 use super::copies::{assert_rejected, await_finding};
 use super::topics::fixture::{
@@ -55,7 +55,8 @@ async fn reports_a_removed_subscription_and_discards_its_records() {
     assert_eq!(app.run(&["subscriptions", "list"]), "");
     eventually("the finding clears", async || (!reported()).then_some(())).await;
 
-    // Its inbox stays for the retention period. A consumer that has no subscription and was never retired keeps its own.
+    // Its inbox stays for the retention period.
+    // A consumer that has no subscription and was never retired keeps its own.
     let other =
         "INSERT INTO countersign.inbox_consumption VALUES ('other', 0, 'system', 'e-1', '')";
     crate::wire::sql(&app, other).await;

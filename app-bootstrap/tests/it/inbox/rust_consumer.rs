@@ -1,4 +1,5 @@
-//! A Rust consumer named `revenue` that runs in the test's process and applies its partitions in batches.
+//! A Rust consumer named `revenue` that runs in the test's process and applies its partitions in
+//! batches.
 
 use crate::app::{TestApp, eventually};
 use countersign::{Contract, Event};

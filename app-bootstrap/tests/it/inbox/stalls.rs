@@ -13,7 +13,8 @@ async fn a_database_outage_after_a_dead_letter_leaves_no_stall() {
     let dead_letters = format!("{}.dead", app.topic);
     app.create_topic(&dead_letters, 1).await;
     app.edit("record-bytes", &format!("dead-letter-topic = '{dead_letters}'\nrecord-bytes"));
-    // Fail the cleanup of `inbox_hold` that follows a dead letter. The oversized record below causes one.
+    // Fail the cleanup of `inbox_hold` that follows a dead letter.
+    // The oversized record below causes one.
     let outage = "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
                   CREATE TRIGGER fail BEFORE DELETE ON countersign.inbox_hold EXECUTE FUNCTION fail()";
     sql(&app, outage).await;

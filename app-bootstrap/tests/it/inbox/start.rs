@@ -1,6 +1,6 @@
-//! A new subscription resolves its `start` setting to offsets once, and stores them in `inbox_subscription`. Crashes
-//! and other replicas do not move that start. Each record's id is its number, and a row in `inbox_filter` shows that
-//! the consumer has started.
+//! A new subscription resolves its `start` setting to offsets once, and stores them in
+//! `inbox_subscription`. Crashes and other replicas do not move that start. Each record's id is its
+//! number, and a row in `inbox_filter` shows that the consumer has started.
 
 use super::external::Reader;
 use crate::app::{TestApp, eventually};

@@ -1,5 +1,5 @@
-//! A webhook subscription posts each event with a signature and retries after a 503. It holds an event that gets a 422,
-//! and skipping that event needs an approval.
+//! A webhook subscription posts each event with a signature and retries after a 503. It holds an
+//! event that gets a 422, and skipping that event needs an approval.
 
 mod brokers;
 mod certificates;
@@ -16,8 +16,8 @@ use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Answers one request: 503 if `busy`, 422 for the aggregate `order-2`, and otherwise success. Records the accepted
-/// events.
+/// Answers one request: 503 if `busy`, 422 for the aggregate `order-2`, and otherwise success.
+/// Records the accepted events.
 async fn answer(mut stream: TcpStream, accepted: Arc<Mutex<Vec<String>>>, busy: bool) {
     let (mut request, mut part) = (Vec::new(), [0; 4096]);
     while !request.ends_with(b"}}") {

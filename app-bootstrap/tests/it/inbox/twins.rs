@@ -1,5 +1,6 @@
-//! Two records are twins if they have the same value and get the same id from the subscription's `id` rule, but differ
-//! in type or key. The later twin is held as an `IDENTITY_COLLISION`, while a true duplicate is dropped.
+//! Two records are twins if they have the same value and get the same id from the subscription's
+//! `id` rule, but differ in type or key. The later twin is held as an `IDENTITY_COLLISION`, while a
+//! true duplicate is dropped.
 
 use super::external::Reader;
 use crate::inbox::topics::fixture::{await_row_count, query_column};
@@ -22,8 +23,8 @@ async fn send_types(reader: &Reader, header: &str, types: &[&str]) {
     }
 }
 
-/// Record 1 is a duplicate of record 0, because JSON quotes around a type are ignored. Record 2 has another type and
-/// record 3 another key, so both are held.
+/// Record 1 is a duplicate of record 0, because JSON quotes around a type are ignored. Record 2 has
+/// another type and record 3 another key, so both are held.
 #[tokio::test(flavor = "multi_thread")]
 async fn holds_a_twin_and_drops_a_duplicate() {
     let reader = Reader::new(RULE).await;
@@ -35,7 +36,8 @@ async fn holds_a_twin_and_drops_a_duplicate() {
     wait_for_offset(app, 4).await;
     assert_eq!(collision_offsets(&reader).await, ["2", "3"]);
 
-    // An earlier release stored no hash of the key and type. Without it, a twin is dropped as a duplicate.
+    // An earlier release stored no hash of the key and type.
+    // Without it, a twin is dropped as a duplicate.
     sql(app, "UPDATE countersign.inbox_consumption SET twin_hash = NULL").await;
     reader.send(b"third", VALUE, &[]).await;
     wait_for_offset(app, 5).await;
@@ -43,8 +45,9 @@ async fn holds_a_twin_and_drops_a_duplicate() {
     assert_eq!(bodies.lock().unwrap().len(), 1);
 }
 
-/// Types that were read under different `type-header` settings cannot be compared. After the change, a copy of the
-/// first record has no type, but must be dropped as a duplicate instead of being held.
+/// Types that were read under different `type-header` settings cannot be compared. After the
+/// change, a copy of the first record has no type, but must be dropped as a duplicate instead of
+/// being held.
 #[tokio::test(flavor = "multi_thread")]
 async fn compares_the_configured_type_header_until_the_setting_changes() {
     let reader = Reader::new(&format!("{RULE}\ntype-header = 'kind'")).await;
@@ -63,8 +66,8 @@ async fn compares_the_configured_type_header_until_the_setting_changes() {
     assert_eq!(collision_offsets(&reader).await, [""; 0]);
 }
 
-/// Skipping the rejected record 0 also discards its duplicate, record 1. Record 2 has another type, so it stays and is
-/// held as a collision.
+/// Skipping the rejected record 0 also discards its duplicate, record 1. Record 2 has another type,
+/// so it stays and is held as a collision.
 #[tokio::test(flavor = "multi_thread")]
 async fn skipping_a_record_keeps_its_twin() {
     let reader = Reader::new(&format!("{RULE}\nretry-schedule = ['10ms']")).await;

@@ -1,5 +1,6 @@
-//! Webhook delivery keeps each key's order and respects its limits when a receiver is slow, throttles or fails. Failing
-//! keys do not block the others, and delivery resumes automatically after an outage.
+//! Webhook delivery keeps each key's order and respects its limits when a receiver is slow,
+//! throttles or fails. Failing keys do not block the others, and delivery resumes automatically
+//! after an outage.
 
 use crate::app::{TestApp, consumer, eventually, within};
 use crate::receiver::{Receiver, append};
@@ -60,7 +61,8 @@ async fn slow_subscriptions_run_in_parallel_within_the_connection_limit_and_drai
     assert_eq!(receiver.requests().len(), 400);
 }
 
-/// The database user may open 12 connections, so `preflight` warns (`?`) of the default pool of 16, but not of 6.
+/// The database user may open 12 connections, so `preflight` warns (`?`) of the default pool of 16,
+/// but not of 6.
 #[tokio::test(flavor = "multi_thread")]
 async fn preflight_checks_the_connection_limit() {
     let mut app = TestApp::ready().await;
@@ -103,7 +105,8 @@ async fn a_throttled_customer_does_not_starve_the_others() {
     receiver.answer(|aggregate, _| {
         if aggregate.starts_with("limited") { "429 Too Many Requests" } else { "200 OK" }
     });
-    // The control subscription gets the same events under the same load, and its receiver throttles none.
+    // The control subscription gets the same events under the same load, and its receiver throttles
+    // none.
     let control = Receiver::start(Duration::ZERO);
     control.subscribe(&app, "control", "");
     let _relay = app.serve();
@@ -121,7 +124,8 @@ async fn a_throttled_customer_does_not_starve_the_others() {
             requests.iter().rfind(|request| request.accepted).unwrap().at - started
         }));
     }
-    // The first burst includes the startup. From the second on, more aggregates are throttled than requests can be in flight.
+    // The first burst includes the startup.
+    // From the second on, more aggregates are throttled than requests can be in flight.
     let [throttled, unthrottled] = [0, 1].map(|side| times[1][side] + times[2][side]);
     println!("{throttled:?} beside the throttled customer, and {unthrottled:?} without");
     assert!(throttled < 3 * unthrottled + Duration::from_secs(2));
@@ -175,8 +179,8 @@ async fn retry_after_pauses_every_key() {
     assert!(requests[1].at - requests[0].at >= Duration::from_secs(4));
 }
 
-/// Two delays allow three attempts. The first event fails twice before the restart and once after it, and is then
-/// dead-lettered, which releases the second event.
+/// Two delays allow three attempts. The first event fails twice before the restart and once after
+/// it, and is then dead-lettered, which releases the second event.
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_schedule_survives_a_restart_and_ends_in_a_dead_letter() {
     let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));

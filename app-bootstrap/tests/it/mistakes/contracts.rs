@@ -1,5 +1,5 @@
-//! `contracts add` names a user's mistake, and a corrected command updates the version until it is locked. In the shell
-//! lines, `cs` is the binary. No command connects to a server.
+//! `contracts add` names a user's mistake, and a corrected command updates the version until it is
+//! locked. In the shell lines, `cs` is the binary. No command connects to a server.
 
 use super::assert_mentions;
 use crate::limits::{assert_fails, project, run};
@@ -79,8 +79,9 @@ fn an_invalid_name_writes_nothing_and_an_undefined_destination_warns() {
     assert!(folder.join(SETTINGS).exists());
 }
 
-/// A sample that is passed as a schema gets a hint, whether it happens to be a valid schema (exit code 0) or not (1). A
-/// real schema gets suggestions for its misspelled keywords, but not for `example`.
+/// A sample that is passed as a schema gets a hint, whether it happens to be a valid schema (exit
+/// code 0) or not (1). A real schema gets suggestions for its misspelled keywords, but not for
+/// `example`.
 #[test]
 fn a_sample_or_a_misspelled_keyword_in_a_schema_is_named() {
     let project = project();
@@ -132,8 +133,9 @@ fn list_shows_each_version_with_its_destination_and_lock() {
     );
 }
 
-/// Deep nesting, a long chain of types and a type that flattens itself all fail at the limit. A type with 120 levels is
-/// accepted, and the `<<` and `-` operators in an unrelated constant do not count as nesting.
+/// Deep nesting, a long chain of types and a type that flattens itself all fail at the limit. A
+/// type with 120 levels is accepted, and the `<<` and `-` operators in an unrelated constant do not
+/// count as nesting.
 #[test]
 fn rust_types_have_a_nesting_limit() {
     let project = project();

@@ -1,4 +1,5 @@
-//! Each common mistake on the way to a first event gets a message that names its cause or the next command.
+//! Each common mistake on the way to a first event gets a message that names its cause or the next
+//! command.
 
 use super::assert_mentions;
 use crate::app::{PARTITIONS, TestApp};

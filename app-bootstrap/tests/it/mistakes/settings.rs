@@ -1,5 +1,5 @@
-//! The error for a wrong profile setting or an unusable secret says how to correct it. In the shell lines, `cs` is the
-//! binary. No command connects to a server.
+//! The error for a wrong profile setting or an unusable secret says how to correct it. In the shell
+//! lines, `cs` is the binary. No command connects to a server.
 
 use crate::limits::{assert_fails, project};
 use std::fs;

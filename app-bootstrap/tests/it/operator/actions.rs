@@ -1,5 +1,6 @@
-//! An operator can diagnose and resolve failed events through the local CLI, the remote CLI or the HTTP API, and each
-//! writes the same audit row. `developer` is the operator whose token a development relay prints.
+//! An operator can diagnose and resolve failed events through the local CLI, the remote CLI or the
+//! HTTP API, and each writes the same audit row. `developer` is the operator whose token a
+//! development relay prints.
 
 use crate::EXIT_REJECTED;
 use crate::app::{PARTITIONS, Serving, TestApp, eventually};
@@ -55,7 +56,8 @@ async fn append(app: &TestApp, aggregate: &str, long: bool) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn diagnoses_and_resolves_oversized_events() {
     let app = app().await;
-    // A second destination raises the client's size limit, so that the rejection comes from the broker.
+    // A second destination raises the client's size limit, so that the rejection comes from the
+    // broker.
     app.create_topic(&format!("{}-large", app.topic), PARTITIONS).await;
     let limited = format!("topic = \"{}\"", app.topic);
     let large = format!(
@@ -143,7 +145,8 @@ async fn diagnoses_and_resolves_oversized_events() {
     assert!(app.run(&["events", "list"]).is_empty());
 }
 
-/// A paused aggregate is listed as paused, and its events are delivered in order once it is resumed.
+/// A paused aggregate is listed as paused, and its events are delivered in order once it is
+/// resumed.
 #[tokio::test(flavor = "multi_thread")]
 async fn pauses_and_resumes_an_aggregate() {
     let app = app().await;
@@ -211,7 +214,8 @@ async fn every_interface_writes_the_same_audit_row() {
     });
     assert!(post(&api, &events[2], &body).starts_with("HTTP/1.1 200"));
 
-    // One operator cannot skip several events. The last is skipped by a bulk action that a second operator approves.
+    // One operator cannot skip several events.
+    // The last is skipped by a bulk action that a second operator approves.
     let several = ["events", "skip", &events[2], &events[3]];
     let several = app.output(&[&several[..], &audit_flags].concat());
     assert_eq!(several.status.code(), Some(EXIT_REJECTED), "{several:?}");
@@ -249,7 +253,8 @@ async fn every_interface_writes_the_same_audit_row() {
     assert!(rows.iter().all(|row| *row == rows[0]), "{rows:#?}");
 }
 
-/// One bulk requeue releases all events with the same cause. Comparing two audit exports detects a deleted row.
+/// One bulk requeue releases all events with the same cause.
+/// Comparing two audit exports detects a deleted row.
 #[tokio::test(flavor = "multi_thread")]
 async fn bulk_requeue_is_audited_and_tampering_is_detected() {
     let app = app().await;

@@ -1,5 +1,5 @@
-//! The log and the audit log describe a failed event fully enough to identify it after its row is deleted. The audit
-//! log has the hash of its ordering key, but not the aggregate's id.
+//! The log and the audit log describe a failed event fully enough to identify it after its row is
+//! deleted. The audit log has the hash of its ordering key, but not the aggregate's id.
 
 use crate::app::TestApp;
 use crate::inbox::topics::fixture::{audit_details, await_row_count, query_column, run_audited};

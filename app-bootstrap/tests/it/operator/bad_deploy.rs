@@ -1,5 +1,6 @@
-//! An operator can resolve a deploy that appended invalid payloads with only `countersign status` and its runbook. The
-//! tests run the runbook's own commands, which compensate or skip the failed events in bulk.
+//! An operator can resolve a deploy that appended invalid payloads with only `countersign status`
+//! and its runbook. The tests run the runbook's own commands, which compensate or skip the failed
+//! events in bulk.
 
 use super::actions::operator_api;
 use crate::EXIT_REJECTED;
@@ -40,7 +41,8 @@ impl Shell<'_> {
         shell.output().unwrap()
     }
 
-    /// Runs the commands of a section, approves and applies its bulk action, and returns their output.
+    /// Runs the commands of a section, approves and applies its bulk action, and returns their
+    /// output.
     fn follow(&mut self, heading: &str) -> String {
         let mut printed = String::new();
         for line in [heading, "Approve and apply"].map(commands).concat() {
@@ -164,8 +166,9 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     shell.verify_recovery().await;
 }
 
-/// Events past their requeue horizon are replaced by new events with the same sequence and the next event index. A
-/// replacement has a new id, which inboxes cannot deduplicate, so `sent` is left out because it may have reached Kafka.
+/// Events past their requeue horizon are replaced by new events with the same sequence and the next
+/// event index. A replacement has a new id, which inboxes cannot deduplicate, so `sent` is left out
+/// because it may have reached Kafka.
 #[tokio::test(flavor = "multi_thread")]
 async fn re_appends_expired_events_unless_a_relay_began_to_send_them() {
     let app = TestApp::ready().await;

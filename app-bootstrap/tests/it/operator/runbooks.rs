@@ -1,4 +1,5 @@
-//! Every `countersign` command in `runbooks/` and the manual is valid, and a runbook's block is safe to paste whole.
+//! Every `countersign` command in `runbooks/` and the manual is valid, and a runbook's block is
+//! safe to paste whole.
 
 use crate::app::{TestApp, eventually};
 use app_bootstrap::cli::Cli;
@@ -65,7 +66,8 @@ fn every_documented_command_parses() {
     }
 }
 
-/// A sentence may just name a command. One that has flags, or that the reader is told to run, must be complete.
+/// A sentence may just name a command.
+/// One that has flags, or that the reader is told to run, must be complete.
 #[test]
 fn commands_in_sentences_are_complete() {
     let (mut checked, mut errors) = (0, Vec::new());
@@ -92,7 +94,8 @@ fn commands_in_sentences_are_complete() {
     assert!(checked > 100 && errors.is_empty(), "{}", errors.join("\n"));
 }
 
-/// A pasted block continues after a failure, and a confirmation prompt would take its next line as the answer.
+/// A pasted block continues after a failure, and a confirmation prompt would take its next line as
+/// the answer.
 #[test]
 fn no_block_continues_after_a_failed_change() {
     let changes = [

@@ -1,6 +1,7 @@
-//! Once published, `sequence = "required"` rejects an append without a sequence, and `unvalidated-payloads = "refuse"`
-//! rejects one without `schema_sha256`, by which a writer declares that it validated the payload. `request-ids =
-//! "normalize"` rewrites an invalid correlation or causation id instead of rejecting it with SQLSTATE `CS001`.
+//! Once published, `sequence = "required"` rejects an append without a sequence, and
+//! `unvalidated-payloads = "refuse"` rejects one without `schema_sha256`, by which a writer
+//! declares that it validated the payload. `request-ids = "normalize"` rewrites an invalid
+//! correlation or causation id instead of rejecting it with SQLSTATE `CS001`.
 
 use crate::app::TestApp;
 use crate::wire::{PAYLOAD, add_contract, configure, sql};
@@ -98,8 +99,9 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
     assert_eq!(audited.unwrap(), ["require_validation require_sequence"; 2].join(" "));
 }
 
-/// `init` writes `request-ids = "normalize"`. Each case is an invalid id and the sanitized prefix of its replacement,
-/// which ends with 16 hex digits of the original's SHA-256. A valid id is unchanged.
+/// `init` writes `request-ids = "normalize"`. Each case is an invalid id and the sanitized prefix
+/// of its replacement, which ends with 16 hex digits of the original's SHA-256. A valid id is
+/// unchanged.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_project_accepts_any_request_id() {
     let app = TestApp::ready().await;

@@ -1,5 +1,5 @@
-//! `kafka.evidence` names a signed file that states how the cluster was provisioned. The relay delivers only if the
-//! cluster matches it.
+//! `kafka.evidence` names a signed file that states how the cluster was provisioned. The relay
+//! delivers only if the cluster matches it.
 
 use crate::app::{LIMIT, PARTITIONS, TestApp, eventually};
 use base64::Engine as _;

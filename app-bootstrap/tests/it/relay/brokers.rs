@@ -1,5 +1,5 @@
-//! Brokers that disappear, move or respond like Kafka-compatible services. A relay and a subscription recover
-//! automatically.
+//! Brokers that disappear, move or respond like Kafka-compatible services. A relay and a
+//! subscription recover automatically.
 
 use crate::app::{PARTITIONS, Serving, TestApp, eventually, seen_by};
 use crate::receiver::Receiver;
@@ -101,8 +101,9 @@ async fn rejoins_the_group_after_the_broker_restarts_at_a_new_address() {
     cluster.assert_delivers().await;
 }
 
-/// A broker of another cluster, with a topic of the same name, takes over the leader's address. The relay must not
-/// switch to it, so the 20 events from that period still arrive once the real cluster returns.
+/// A broker of another cluster, with a topic of the same name, takes over the leader's address. The
+/// relay must not switch to it, so the 20 events from that period still arrive once the real
+/// cluster returns.
 #[tokio::test(flavor = "multi_thread")]
 async fn ignores_another_cluster_at_the_advertised_address() {
     let mut other = Server::other_kafka();
@@ -164,7 +165,8 @@ async fn backs_off_from_brokers_that_close_every_connection() {
     let names = threads.filter_map(|it| std::fs::read(it.ok()?.path().join("comm")).ok());
     let clients = names.filter(|name| name == b"rdk:main\n").count();
     println!("{rate:.1} connections a second from {clients} clients");
-    // A client has two addresses, and makes its first few attempts at each in quick succession. Without backoff, it makes 20.
+    // A client has two addresses, and makes its first few attempts at each in quick succession.
+    // Without backoff, it makes 20.
     assert!(rate > 0.0 && rate < 6.0 * clients as f64, "{rate}, {clients}");
 
     for proxy in [&cluster.listed, &cluster.leader] {
@@ -186,8 +188,9 @@ async fn start_closing_server() -> (SocketAddr, Arc<AtomicUsize>) {
     (address, count)
 }
 
-/// The gateway answers every produce request with `POLICY_VIOLATION`. While the topic's settings are correct, the relay
-/// reports throttling by a quota. It names the topic's settings only once one of them is wrong.
+/// The gateway answers every produce request with `POLICY_VIOLATION`. While the topic's settings
+/// are correct, the relay reports throttling by a quota. It names the topic's settings only once
+/// one of them is wrong.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_policy_violation_blames_the_topic_only_if_it_differs() {
     const POLICY_VIOLATION: i16 = 44;

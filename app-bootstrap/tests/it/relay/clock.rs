@@ -1,5 +1,5 @@
-//! When the database's clock is set back, leases and other deadlines must not last longer by that step. The tests move
-//! the stored times forward, which has the same effect.
+//! When the database's clock is set back, leases and other deadlines must not last longer by that
+//! step. The tests move the stored times forward, which has the same effect.
 
 use super::workers::{Worker, execute, use_documented_roles};
 use crate::app::TestApp;
@@ -38,7 +38,8 @@ async fn moves_other_deadlines_back_once_by_the_same_step() {
         VALUES ('report', 'shop-events', 'shop', 0, 'ada', now() + interval '11 minutes')";
     execute(&app, set_before_the_step).await;
     execute(&app, LEASES_FROM_A_FAST_CLOCK).await;
-    // The first renewal corrects the deadlines, and the second must leave them alone. The worker keeps its six lanes.
+    // The first renewal corrects the deadlines, and the second must leave them alone.
+    // The worker keeps its six lanes.
     for _ in 0..2 {
         assert_eq!(worker.renew().await, (6, vec![]));
     }

@@ -1,6 +1,6 @@
-//! A destination is served on one Kafka cluster at a time. A relay on another cluster is refused while the first is in
-//! use, until an operator accepts it. `Worker::renew` returns how many of the six lanes the worker owns, and its
-//! problems.
+//! A destination is served on one Kafka cluster at a time. A relay on another cluster is refused
+//! while the first is in use, until an operator accepts it. `Worker::renew` returns how many of the
+//! six lanes the worker owns, and its problems.
 
 use super::workers::{Worker, await_readiness, copy_with, execute, use_documented_roles};
 use crate::app::{TestApp, eventually};
@@ -138,9 +138,9 @@ async fn accepting_a_cluster_takes_the_lanes_from_the_previous_one() {
     assert_eq!(new.renew().await, (6, vec![]));
 }
 
-/// A relay of an earlier release does not register its cluster, so it is assumed to use the recorded one, `a`. A worker
-/// on `b` is refused, and one on `a` gets half of the lanes. If the older relay then observes cluster `c`, the worker
-/// reports a split.
+/// A relay of an earlier release does not register its cluster, so it is assumed to use the
+/// recorded one, `a`. A worker on `b` is refused, and one on `a` gets half of the lanes. If the
+/// older relay then observes cluster `c`, the worker reports a split.
 #[tokio::test(flavor = "multi_thread")]
 async fn counts_a_released_relay_as_serving_the_recorded_cluster() {
     let app = TestApp::ready().await;

@@ -1,4 +1,5 @@
-//! An idle relay shrinks its pool to a few connections, so that one server can hold many databases with a relay each.
+//! An idle relay shrinks its pool to a few connections, so that one server can hold many databases
+//! with a relay each.
 
 mod release_tier {
     use crate::app::TestApp;
@@ -7,7 +8,8 @@ mod release_tier {
     use std::time::Duration;
     use testkit::wait::pass;
 
-    /// sqlx closes a connection 10 to 20 seconds after its last use. Single events keep the relay polling quickly meanwhile.
+    /// sqlx closes a connection 10 to 20 seconds after its last use.
+    /// Single events keep the relay polling quickly meanwhile.
     async fn assert_shrinks_to(app: &TestApp, most: u32) {
         let _serving = app.serve();
         app.append(0..50).await;

@@ -1,5 +1,5 @@
-//! The relay delivers to a NATS JetStream stream in key order, without Kafka. Verification, republishing and failed
-//! events work as they do for a topic.
+//! The relay delivers to a NATS JetStream stream in key order, without Kafka. Verification,
+//! republishing and failed events work as they do for a topic.
 
 use crate::EXIT_UNHEALTHY;
 use crate::app::eventually;
@@ -31,8 +31,8 @@ async fn delivers_verifies_and_republishes() {
     let history = shop.query("events show e-1").to_string();
     assert!(history.contains("\"offset\":1"), "{history}");
 
-    // Purge the first 100 messages. The stream remembers their ids, but must not drop the republished ones as
-    // duplicates.
+    // Purge the first 100 messages. The stream remembers their ids, but must not drop the
+    // republished ones as duplicates.
     shop.stream().call("PURGE", json!({"seq": 101}));
     let report = shop.query(VERIFY);
     assert_eq!([&report["found"], &report["missing"]], [200, 100], "{report}");
@@ -43,8 +43,8 @@ async fn delivers_verifies_and_republishes() {
     assert_eq!(relay.stop().await, Some(0));
 }
 
-/// The stream keeps 40 of the 50 messages, so ten count as expired. A purge leaves it far below its limits, so the
-/// other 40 count as missing.
+/// The stream keeps 40 of the 50 messages, so ten count as expired. A purge leaves it far below its
+/// limits, so the other 40 count as missing.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_size_limit_explains_lost_messages_only_in_a_full_stream() {
     let shop = JetStreamApp::ready(1).await;
@@ -175,7 +175,8 @@ async fn expired_events_are_not_missing_after_the_creation_time_changes() {
     assert!(!shop.query("status").to_string().contains("EVENTS_MISSING"));
 }
 
-/// The `nats` CLI is not installed, so its two commands are replaced by API requests for the same stream and subject.
+/// The `nats` CLI is not installed, so its two commands are replaced by API requests for the same
+/// stream and subject.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_guides_five_commands_deliver_an_event() {
     let (shop, commands) = (JetStreamApp::new(1).await, guide_block("sh"));

@@ -1,5 +1,5 @@
-//! One profile can prepare, relay and monitor a database per tenant. The test runs the deployment guide's three shell
-//! loops on two databases.
+//! One profile can prepare, relay and monitor a database per tenant. The test runs the deployment
+//! guide's three shell loops on two databases.
 
 use crate::app::{TestApp, eventually};
 use std::process::{Command, Output};

@@ -162,7 +162,8 @@ async fn reports_an_unavailable_broker_and_recovers() {
     assert!(metadata.topics().iter().all(|topic| topic.name() != app.topic));
 }
 
-/// A lowered size limit or a deleted topic must make the relay not ready, and must not fail any event.
+/// A lowered size limit or a deleted topic must make the relay not ready, and must not fail any
+/// event.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_a_changed_or_deleted_topic_and_recovers() {
     let app = TestApp::ready().await;
@@ -188,7 +189,8 @@ async fn reports_a_changed_or_deleted_topic_and_recovers() {
     topic.delete().await;
     assert!(!publishes());
     app.append(60..80).await;
-    // The producer waits for the topic about as long as the relay may be silent, so SILENT can come first.
+    // The producer waits for the topic about as long as the relay may be silent, so SILENT can come
+    // first.
     let described = eventually("a cause other than silence", async || {
         let described = await_state(&app, "ACTIVE_NOT_READY").await;
         (described["reasons"][0]["code"] != "SILENT").then_some(described)
@@ -208,7 +210,8 @@ async fn reports_a_changed_or_deleted_topic_and_recovers() {
     assert!(!failed.contains("shop.order.placed"), "{failed}");
 }
 
-/// Records carry their send time. With `occurredAt` as the timestamp, the broker could reject them or delete them early.
+/// Records carry their send time.
+/// With `occurredAt` as the timestamp, the broker could reject them or delete them early.
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_old_and_future_events_despite_timestamp_limits() {
     let app = TestApp::ready().await;

@@ -1,4 +1,5 @@
-//! A relay keeps working on the schema of a later release, which rolling upgrades and downgrades need.
+//! A relay keeps working on the schema of a later release, which rolling upgrades and downgrades
+//! need.
 
 use crate::EXIT_UNHEALTHY;
 use crate::app::TestApp;

@@ -1,5 +1,5 @@
-//! A contract version can be retired once it is unused, and then rejects appends. A destination whose contracts are all
-//! retired leaves `status` once its subscribers have finished.
+//! A contract version can be retired once it is unused, and then rejects appends. A destination
+//! whose contracts are all retired leaves `status` once its subscribers have finished.
 
 use super::append_rules::run_as;
 use super::scheduled::assert_rejected;
@@ -20,8 +20,9 @@ fn assert_prints(app: &TestApp, command: &str, expected: &str) {
     assert!(output.contains(expected), "{output}");
 }
 
-/// Retiring is refused while the version has scheduled or unresolved events, or was used recently. Once it is retired,
-/// neither publishing it again nor freezing and unfreezing the outbox makes it accept appends.
+/// Retiring is refused while the version has scheduled or unresolved events, or was used recently.
+/// Once it is retired, neither publishing it again nor freezing and unfreezing the outbox makes it
+/// accept appends.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretired() {
     let app = TestApp::ready().await;

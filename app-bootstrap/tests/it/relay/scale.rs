@@ -1,5 +1,5 @@
-//! The relay keeps delivering in order with a busy aggregate, many or added partitions, and thousands of failed events.
-//! The operator's pages stay fast too.
+//! The relay keeps delivering in order with a busy aggregate, many or added partitions, and
+//! thousands of failed events. The operator's pages stay fast too.
 
 use crate::app::{LIMIT, PARTITIONS, TestApp, consumer, eventually, within};
 use crate::operator::actions::{app, operator_api};
@@ -44,7 +44,8 @@ async fn batches_a_busy_aggregate_like_many_and_serves_other_partitions() {
     let app = TestApp::ready().await;
     let _relay = app.serve();
     let mut connection = app.connect().await;
-    // Appends in one transaction, the busy aggregate first. Returns the number of batches that delivered the events.
+    // Appends in one transaction, the busy aggregate first.
+    // Returns the number of batches that delivered the events.
     let mut deliver = async |busy: i32, others: i32| {
         let append = "
             SELECT countersign.append('shop.order.placed', CASE WHEN n <= $1 THEN 'busy' ELSE $1 || '-' || n END,
@@ -67,7 +68,8 @@ async fn batches_a_busy_aggregate_like_many_and_serves_other_partitions() {
     assert!((1..=3 * many).contains(&busy), "{busy} batches against {many}");
     assert!(busy <= i64::from(EVENTS / 100), "{busy} batches");
 
-    // The other partitions' events were appended last, and do not wait for the busy aggregate's backlog.
+    // The other partitions' events were appended last, and do not wait for the busy aggregate's
+    // backlog.
     let served = "
         WITH batch AS (
             SELECT * FROM countersign.outbox_window
@@ -114,7 +116,8 @@ async fn one_relay_carries_six_hundred_partitions() {
     assert_eq!(held, usize::try_from(PARTITIONS).ok());
 }
 
-/// Adding partitions stops neither writers nor the relay. Each aggregate is sent in order, even if it changes partition.
+/// Adding partitions stops neither writers nor the relay.
+/// Each aggregate is sent in order, even if it changes partition.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_grows_under_load() {
     const EVENTS: u32 = 3_000;
@@ -207,8 +210,8 @@ async fn thousands_of_failed_events_do_not_block_other_aggregates() {
     assert!((1..most).contains(&errors), "{errors} lines");
 }
 
-/// Copies the only event: `RECORDED` delivered events with batches over the last hour, then `TROUBLED` failed events, and
-/// then one parked event behind every tenth failed one.
+/// Copies the only event: `RECORDED` delivered events with batches over the last hour, then
+/// `TROUBLED` failed events, and then one parked event behind every tenth failed one.
 const COPIES: &str = "
     SET search_path = countersign, pg_temp;
     SET synchronous_commit = off;
@@ -232,8 +235,8 @@ const COPIES: &str = "
       FROM (SELECT position, contract_id, aggregate_sequence AS n FROM outbox_event
              WHERE aggregate_sequence > RECORDED AND aggregate_sequence <= RECORDED + TROUBLED) AS troubled";
 
-/// With `COUNTERSIGN_TEST_LARGE` set, there are a million failed and ten million delivered events, and each page's median
-/// response time must be within 300 ms.
+/// With `COUNTERSIGN_TEST_LARGE` set, there are a million failed and ten million delivered events,
+/// and each page's median response time must be within 300 ms.
 #[tokio::test(flavor = "multi_thread")]
 async fn operator_pages_stay_fast_with_many_failed_events() {
     let large = std::env::var_os("COUNTERSIGN_TEST_LARGE").is_some();

@@ -1,5 +1,5 @@
-//! A scheduled event waits in `outbox_scheduled` until it is due, and a background job then moves it to the outbox. It
-//! is either cancelled or sent, and never early.
+//! A scheduled event waits in `outbox_scheduled` until it is due, and a background job then moves
+//! it to the outbox. It is either cancelled or sent, and never early.
 
 use super::append_rules::run_as;
 use crate::app::TestApp;
@@ -48,7 +48,8 @@ async fn each_event_is_cancelled_or_sent_and_never_early_with_two_relays_and_a_k
            FROM generate_series(1, 600) AS n;
          SELECT countersign.schedule(due, 'shop.order.placed', 'a' || n % 7, '{PAYLOAD}', event_id => event_id) FROM plan;
          UPDATE plan SET cancelled = countersign.cancel_scheduled(event_id) WHERE n = 1")).await;
-    // Cancellations follow the due time closely and keep their locks, and every other one is rolled back.
+    // Cancellations follow the due time closely and keep their locks, and every other one is rolled
+    // back.
     let cancel = sql(&app, "DO $$ BEGIN FOR step IN 1..60 LOOP
         PERFORM pg_sleep_until(due + interval '200 ms') FROM plan WHERE n = 10 * step;
         UPDATE plan SET cancelled = countersign.cancel_scheduled(event_id) WHERE n BETWEEN 10 * step - 4 AND 10 * step;
@@ -96,8 +97,8 @@ async fn rejects_a_time_without_a_zone_a_duplicate_and_a_required_sequence() {
     assert_eq!(outbox_event_ids(&app).await, ["a2", "a3"]);
 }
 
-/// The scheduled `a1` cannot enter the outbox, because an appended event has taken its id. `a2` waits behind it, while
-/// `b1` of another aggregate is sent.
+/// The scheduled `a1` cannot enter the outbox, because an appended event has taken its id. `a2`
+/// waits behind it, while `b1` of another aggregate is sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_event_is_reported_and_blocks_only_its_aggregate_until_it_is_cancelled() {
     let app = TestApp::ready().await;
@@ -131,9 +132,9 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate_until_it_is_ca
     await_status_problems(&app, &[]).await;
 }
 
-/// No relay runs, so `DOWN` is always reported. An event that is scheduled in the past is overdue only from the time of
-/// that call. Detaching a database copy suspends its scheduled `a2` and holds its pending `a1`, which `status` reports
-/// as `TROUBLE`.
+/// No relay runs, so `DOWN` is always reported. An event that is scheduled in the past is overdue
+/// only from the time of that call. Detaching a database copy suspends its scheduled `a2` and holds
+/// its pending `a1`, which `status` reports as `TROUBLE`.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overdue_event_is_a_stall_unless_the_outbox_is_frozen_or_detached() {
     let app = TestApp::ready().await;

@@ -1,5 +1,5 @@
-//! `countersign serve` delivers appended events with only the relay's role, takes over a killed relay's lanes, and
-//! reports its state in its descriptor, the output of `describe`.
+//! `countersign serve` delivers appended events with only the relay's role, takes over a killed
+//! relay's lanes, and reports its state in its descriptor, the output of `describe`.
 
 use crate::app::{PARTITIONS, TestApp, eventually};
 use sqlx::{AssertSqlSafe, PgConnection, Row as _};
@@ -66,7 +66,8 @@ async fn a_disabled_profile_opens_nothing() {
     let open = files.filter_map(|file| std::fs::read_link(file.unwrap().path()).ok());
     let network: Vec<_> = open
         .filter(|target| {
-            // The runtime has a pair of unnamed sockets for signals; no table of the network lists them.
+            // The runtime has a pair of unnamed sockets for signals; no table of the network lists
+            // them.
             let name = target.to_string_lossy();
             let inode = name.strip_prefix("socket:[").and_then(|name| name.strip_suffix(']'));
             inode.is_some_and(|inode| {

@@ -1,5 +1,5 @@
-//! Two services can share a database, each with its own profile, contracts and destination. A relay delivers and
-//! verifies only its own profile's destinations.
+//! Two services can share a database, each with its own profile, contracts and destination. A relay
+//! delivers and verifies only its own profile's destinations.
 
 use super::workers::{await_readiness, copy_with, execute, use_documented_roles};
 use crate::app::TestApp;

@@ -71,7 +71,8 @@ pub(super) fn copy_with(app: &TestApp, from: &str, to: &str, replacements: &[(&s
     testkit::replace_file(app.path().join(to), text);
 }
 
-/// Waits until `describe` shows a profile's relay with this readiness and exactly these codes, and returns the reasons.
+/// Waits until `describe` shows a profile's relay with this readiness and exactly these codes, and
+/// returns the reasons.
 pub(super) async fn await_readiness(
     app: &TestApp,
     profile: &str,

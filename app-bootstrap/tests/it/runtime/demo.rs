@@ -1,5 +1,5 @@
-//! `countersign demo` delivers and applies every event, even after a kill. It runs a writer, a relay and a consumer in
-//! one process, by default on SQLite with a journal file as the broker.
+//! `countersign demo` delivers and applies every event, even after a kill. It runs a writer, a
+//! relay and a consumer in one process, by default on SQLite with a journal file as the broker.
 
 use crate::app::{LIMIT, TestApp};
 use serde_json::{Value, json};
@@ -8,7 +8,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-/// The [`counts`] of the built-in input: twelve events are delivered and applied, one is sent again, and none fails.
+/// The [`counts`] of the built-in input: twelve events are delivered and applied, one is sent
+/// again, and none fails.
 const DEFAULT_COUNTS: [u32; 7] = [12, 12, 1, 0, 0, 12, 0];
 
 fn demo(folder: &Path, input: Option<&Path>) -> Command {
@@ -26,8 +27,8 @@ fn run_for_summary(command: &mut Command) -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// The events that were committed, recorded as delivered, sent more than once, exhausted, held and applied, and then
-/// the rejected input lines.
+/// The events that were committed, recorded as delivered, sent more than once, exhausted, held and
+/// applied, and then the rejected input lines.
 fn counts(summary: &Value) -> Value {
     let names = ["committed", "recorded", "retried", "exhausted", "held", "applied", "refused"];
     json!(names.map(|name| &summary[name]))
@@ -61,7 +62,8 @@ fn resumes_in_the_same_folder_after_a_kill() {
             .unwrap();
     }
     std::fs::write(&input, lines).unwrap();
-    // Kill it twice: while the writer commits and SQLite's log grows, and once the relay has begun the journal.
+    // Kill it twice: while the writer commits and SQLite's log grows, and once the relay has begun
+    // the journal.
     for (file, bytes) in [("countersign.db-wal", 500_000), ("events.journal", 1)] {
         let mut killed = demo(folder.path(), Some(&input)).stdout(Stdio::null()).spawn().unwrap();
         let since = Instant::now();
@@ -98,16 +100,16 @@ fn recovers_from_a_torn_last_record() {
     }
 }
 
-/// The last record is complete but has a wrong length, so it resembles a torn write. The demo must report it as corrupt
-/// instead of discarding a committed record.
+/// The last record is complete but has a wrong length, so it resembles a torn write. The demo must
+/// report it as corrupt instead of discarding a committed record.
 #[test]
 fn leaves_a_journal_with_a_corrupt_last_record_untouched() {
     let folder = tempfile::tempdir().unwrap();
     run_for_summary(&mut demo(folder.path(), None));
     let journal = folder.path().join("events.journal");
     let mut bytes = std::fs::read(&journal).unwrap();
-    // A record has a 3-byte header: a tag byte, and the length of the rest in two bytes. Follow them to the last
-    // record.
+    // A record has a 3-byte header: a tag byte, and the length of the rest in two bytes.
+    // Follow them to the last record.
     let length = |bytes: &[u8], at: usize| u16::from_le_bytes([bytes[at + 1], bytes[at + 2]]);
     let next = |at: &usize| {
         Some(at + 3 + usize::from(length(&bytes, *at))).filter(|next| *next < bytes.len())

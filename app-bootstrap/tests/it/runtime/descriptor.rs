@@ -1,5 +1,5 @@
-//! `describe` and the metrics show whether a process serves the operator API, when its client certificates expire, and
-//! how often its consumers rebalance.
+//! `describe` and the metrics show whether a process serves the operator API, when its client
+//! certificates expire, and how often its consumers rebalance.
 
 use crate::app::{TestApp, eventually, get};
 use crate::receiver::Receiver;
@@ -15,7 +15,8 @@ async fn await_descriptor(app: &TestApp) -> Value {
     .await
 }
 
-/// Adds a subscription and a metrics endpoint. Returns the receiver's URL and the endpoint's address.
+/// Adds a subscription and a metrics endpoint.
+/// Returns the receiver's URL and the endpoint's address.
 fn subscribe(app: &TestApp, settings: &str) -> (String, String) {
     let (receiver, [port]) = (Receiver::start(Duration::ZERO), testkit::ports::reserve());
     receiver.subscribe(app, "billing", settings);

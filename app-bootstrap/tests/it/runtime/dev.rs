@@ -1,6 +1,6 @@
-//! A developer can work without Kafka. `countersign dev` relays to a local journal and reloads edited contracts, and
-//! `contracts publish --offline` and `migrate --sql` need no broker. `dev` marks its database with a row in
-//! `outbox_development`, which production refuses.
+//! A developer can work without Kafka. `countersign dev` relays to a local journal and reloads
+//! edited contracts, and `contracts publish --offline` and `migrate --sql` need no broker. `dev`
+//! marks its database with a row in `outbox_development`, which production refuses.
 
 use crate::app::{PARTITIONS, TestApp, eventually, signal};
 use crate::receiver::{self, Receiver};
@@ -49,7 +49,8 @@ impl Dev {
         eventually(text, async || output()).await
     }
 
-    /// Follows the first printed event's link as a signed-in browser, until the page shows the delivery.
+    /// Follows the first printed event's link as a signed-in browser, until the page shows the
+    /// delivery.
     pub(crate) async fn console_page(&self) -> String {
         let (output, log) = (self.await_output("/console/events/").await, self.read("dev.err"));
         let link = output.lines().find_map(|line| line.strip_prefix("  http://"));
@@ -141,8 +142,8 @@ async fn a_copied_binary_shows_an_event_without_kafka_or_the_checkout() {
     let app = TestApp::new().await;
     let directory = tempfile::tempdir().unwrap();
     let (binary, project) = (directory.path().join("countersign"), directory.path().join("shop"));
-    // Copy with `cp`, because a file cannot be executed while it is open for writing. If this process wrote it, another
-    // test's child process could inherit the open descriptor.
+    // Copy with `cp`, because a file cannot be executed while it is open for writing. If this
+    // process wrote it, another test's child process could inherit the open descriptor.
     let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_countersign")).arg(&binary).status();
     assert!(copied.unwrap().success());
     fs::create_dir(&project).unwrap();
@@ -161,8 +162,9 @@ async fn a_copied_binary_shows_an_event_without_kafka_or_the_checkout() {
     dev.stop().await;
 }
 
-/// `dev` applies an edited schema to the same contract version, so a payload without the new required field is no
-/// longer delivered. If the file becomes invalid, the last valid schema stays in use.
+/// `dev` applies an edited schema to the same contract version, so a payload without the new
+/// required field is no longer delivered. If the file becomes invalid, the last valid schema stays
+/// in use.
 #[tokio::test(flavor = "multi_thread")]
 async fn reloads_an_edited_version_and_locks_nothing() {
     let app = TestApp::new().await;
@@ -202,7 +204,8 @@ async fn reloads_an_edited_version_and_locks_nothing() {
 
     assert!(!app.path().join("messaging/contracts/contracts.lock").exists());
     assert!(kafka.accept().is_err());
-    // Published contracts are still protected from deletion. SQLSTATE 23001 is a restrict violation.
+    // Published contracts are still protected from deletion.
+    // SQLSTATE 23001 is a restrict violation.
     let immutable = execute(&app, "DELETE FROM countersign.outbox_contract").await;
     let error = immutable.unwrap_err().into_database_error().unwrap();
     assert_eq!(error.code().unwrap(), "23001");
@@ -286,7 +289,8 @@ async fn delivers_webhooks_of_any_size_across_restarts() {
     receiver.assert_each_once_in_order();
 }
 
-/// A new journal reuses the offsets of the deleted one, so the second held record must not replace the first.
+/// A new journal reuses the offsets of the deleted one, so the second held record must not replace
+/// the first.
 #[tokio::test(flavor = "multi_thread")]
 async fn keeps_held_records_apart_after_the_journal_is_deleted() {
     let app = TestApp::new().await;
@@ -303,8 +307,9 @@ async fn keeps_held_records_apart_after_the_journal_is_deleted() {
     }
 }
 
-/// `dev` would deliver a real outbox's events to its journal instead of Kafka. It therefore refuses a database that has
-/// a running relay or events but no development mark, and does so before it migrates anything.
+/// `dev` would deliver a real outbox's events to its journal instead of Kafka. It therefore refuses
+/// a database that has a running relay or events but no development mark, and does so before it
+/// migrates anything.
 #[tokio::test(flavor = "multi_thread")]
 async fn leaves_an_unmarked_outbox_in_use_alone() {
     let app = TestApp::ready().await;
@@ -350,8 +355,8 @@ async fn production_rejects_the_mark_until_it_is_removed() {
     app.run(&publish);
 }
 
-/// An offline publish assumes one partition. A later publish with Kafka reassigns the pending events to the real
-/// partitions, and another offline publish keeps that count.
+/// An offline publish assumes one partition. A later publish with Kafka reassigns the pending
+/// events to the real partitions, and another offline publish keeps that count.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_appended_after_an_offline_publish_reach_their_kafka_partitions() {
     let app = TestApp::new().await;
@@ -370,7 +375,8 @@ async fn events_appended_after_an_offline_publish_reach_their_kafka_partitions()
     }
     receiver::append(&app, "order", 60, 20).await;
     let _relay = app.serve();
-    // Only the order within a partition is defined, so this fails if an aggregate is spread over two.
+    // Only the order within a partition is defined, so this fails if an aggregate is spread over
+    // two.
     let mut last = std::collections::BTreeMap::new();
     for record in app.records(120).await {
         let (id, sequence) = (&record["aggregate"]["id"], record["aggregate"]["sequence"].as_u64());
@@ -397,8 +403,8 @@ async fn serve_delivers_after_only_an_offline_publish() {
     receiver.assert_each_once_in_order();
 }
 
-/// The script applies only the missing migrations, so it can run repeatedly. It leaves a later release's installation
-/// alone, and fails if an applied migration has another checksum.
+/// The script applies only the missing migrations, so it can run repeatedly. It leaves a later
+/// release's installation alone, and fails if an applied migration has another checksum.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_migration_script_installs_upgrades_and_repeats() {
     let app = TestApp::new().await;
@@ -426,8 +432,8 @@ async fn the_migration_script_installs_upgrades_and_repeats() {
     assert!(class.contains("class V2_1_1__Countersign "), "{class}");
 }
 
-/// The event that `dev` sent to its journal counts as `otherTopic`, so neither verification nor reconciliation reports
-/// it as missing from Kafka.
+/// The event that `dev` sent to its journal counts as `otherTopic`, so neither verification nor
+/// reconciliation reports it as missing from Kafka.
 #[tokio::test(flavor = "multi_thread")]
 async fn kafka_does_not_owe_the_events_that_dev_delivered() {
     let app = TestApp::migrated().await;

@@ -1,4 +1,5 @@
-//! Runs the output of `migrate --sql` in the real tools, and docs/guides/development.md in real projects.
+//! Runs the output of `migrate --sql` in the real tools, and docs/guides/development.md in real
+//! projects.
 
 use crate::app::TestApp;
 use crate::runtime::dev::{Dev, assert_migrate_changes_nothing, count};
@@ -30,7 +31,8 @@ fn run(command: &mut Command) {
     assert!(output.status.success(), "{printed}");
 }
 
-/// A shell in the app's `project` directory, with the binary, the Python tools and the database at hand.
+/// A shell in the app's `project` directory, with the binary, the Python tools and the database at
+/// hand.
 fn shell(app: &TestApp, script: &str) -> Command {
     let project = app.path().join("project");
     fs::create_dir_all(&project).unwrap();
@@ -55,7 +57,8 @@ async fn assert_migrates(tool: &str) {
     let app = TestApp::new().await;
     run(&mut shell(&app, &format!("'{TOOLS}/migrate.sh' {tool}")));
     assert_migrate_changes_nothing(&app);
-    // A later migration of the application sees the default `lock_timeout`, so the script's setting did not leak.
+    // A later migration of the application sees the default `lock_timeout`, so the script's setting
+    // did not leak.
     assert_eq!(count(&app, "public.after_countersign WHERE lock_timeout = '0'").await, 1);
 }
 
@@ -123,7 +126,8 @@ async fn assert_guide_shows_an_event(section: &str, existing: &str) {
     run(&mut shell(&app, existing));
     let mut dev = None;
     for command in commands {
-        // The binary is the one under test, and the project has its own virtual environment, if any.
+        // The binary is the one under test, and the project has its own virtual environment, if
+        // any.
         let script = |command: &str| {
             let mut shell = shell(&app, &format!("PATH=$PWD/.venv/bin:$PATH\n{command}"));
             shell.env("COUNTERSIGN_SOURCE", checkout());

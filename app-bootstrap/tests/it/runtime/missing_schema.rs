@@ -1,5 +1,5 @@
-//! If the outbox's schema is renamed, dropped or recreated, a running relay reports `SCHEMA_MISSING` with the cause. It
-//! becomes ready again only if the same outbox returns.
+//! If the outbox's schema is renamed, dropped or recreated, a running relay reports
+//! `SCHEMA_MISSING` with the cause. It becomes ready again only if the same outbox returns.
 
 use crate::app::{TestApp, eventually};
 use crate::runtime::dev::execute;

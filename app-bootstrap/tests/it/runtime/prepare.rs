@@ -1,6 +1,6 @@
-//! `countersign prepare` migrates as the schema's owner, grants the roles and publishes the contracts. It changes
-//! nothing if the owner's URL names another database than the profile. `config check` finds profile mistakes before
-//! that.
+//! `countersign prepare` migrates as the schema's owner, grants the roles and publishes the
+//! contracts. It changes nothing if the owner's URL names another database than the profile.
+//! `config check` finds profile mistakes before that.
 
 use crate::EXIT_UNHEALTHY;
 use crate::app::TestApp;
@@ -49,7 +49,8 @@ async fn config_check_rejects_token_keys_at_a_plain_http_url() {
     let output = app.output(&["config", "check"]);
     let message = String::from_utf8(output.stderr).unwrap();
     assert!(!output.status.success() && message.contains("operators.keys: must be"), "{message}");
-    // Only `config check` rejects the URL. The profile still loads, so an existing relay still starts after an upgrade.
+    // Only `config check` rejects the URL. The profile still loads, so an existing relay still
+    // starts after an upgrade.
     app.run(&["config", "show"]);
     app.edit("http://id.invalid", "https://id.invalid");
     app.run(&["config", "check"]);

@@ -14,7 +14,8 @@ pub(super) fn write_secret(app: &TestApp, name: &str, value: &str) -> String {
     format!("secret://file{}", file.display())
 }
 
-/// Creates a database user, makes it the profile's `database` through the file `url`, and returns its URL.
+/// Creates a database user, makes it the profile's `database` through the file `url`, and returns
+/// its URL.
 async fn create_user(app: &TestApp) -> Url {
     let mut url = Url::parse(&app.url).unwrap();
     let user = format!("reloading_{}", app.topic);

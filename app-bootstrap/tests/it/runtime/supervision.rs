@@ -1,6 +1,6 @@
-//! If a supervised task panics, returns early or hangs, `serve` and `dev` release their lanes, log the cause and exit with 1.
-//! A panic in an HTTP request ends only that request. A test injects a fault by writing `FAULT:TASK` to a file that
-//! `src/runtime/fault.rs` watches.
+//! If a supervised task panics, returns early or hangs, `serve` and `dev` release their lanes, log
+//! the cause and exit with 1. A panic in an HTTP request ends only that request. A test injects a
+//! fault by writing `FAULT:TASK` to a file that `src/runtime/fault.rs` watches.
 
 use crate::app::{TestApp, eventually, get, signal};
 use crate::health::enable_metrics;
@@ -56,7 +56,8 @@ impl Process {
         process
     }
 
-    /// Injects the fault, asserts that the process exits with 1 and names the task and cause, and returns its log.
+    /// Injects the fault, asserts that the process exits with 1 and names the task and cause, and
+    /// returns its log.
     async fn inject_and_assert_exit(mut self, fault: &str, task: &str, cause: &str) -> String {
         testkit::replace_file(&self.fault, fault);
         assert_eq!(self.await_exit_code().await, Some(1));
@@ -94,8 +95,8 @@ async fn assert_exits_for_each_fault(arguments: &[&str]) {
     let receiver = Receiver::start(Duration::ZERO);
     receiver.subscribe(&app, "billing", "");
     let panicked = "panicked at app-bootstrap/src/runtime/fault.rs:";
-    // A task panics, a thread that a task spawned panics, and a task returns. Each case has the task and cause that the
-    // log must name.
+    // A task panics, a thread that a task spawned panics, and a task returns. Each case has the
+    // task and cause that the log must name.
     for (fault, task, cause) in [
         ("panic:background jobs", "background jobs", panicked),
         ("thread:relay", "thread detached", panicked),
@@ -103,7 +104,8 @@ async fn assert_exits_for_each_fault(arguments: &[&str]) {
     ] {
         let process = Process::start(&app, arguments).await;
         let log = process.inject_and_assert_exit(fault, task, cause).await;
-        // The panic's message contains the fault's text. A real one could contain a payload, so it must not be logged.
+        // The panic's message contains the fault's text.
+        // A real one could contain a payload, so it must not be logged.
         assert!(!log.contains(fault), "a panic's data was logged: {log}");
         assert_eq!(count(&app, OWNED_LANES).await, 0, "{log}");
     }

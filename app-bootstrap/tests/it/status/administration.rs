@@ -1,5 +1,5 @@
-//! `status` shows a starting relay as a notice and not as a problem. It also counts thousands of failed events when the
-//! planner's statistics are stale.
+//! `status` shows a starting relay as a notice and not as a problem. It also counts thousands of
+//! failed events when the planner's statistics are stale.
 
 use super::{await_status_problems, codes, status};
 use crate::app::TestApp;

@@ -1,5 +1,6 @@
-//! `countersign status` and the console name each problem of a deployment with its next step, and `status` succeeds
-//! only if there is none. `DOWN` means that no relay runs. The last test checks the top-level help.
+//! `countersign status` and the console name each problem of a deployment with its next step, and
+//! `status` succeeds only if there is none. `DOWN` means that no relay runs. The last test checks
+//! the top-level help.
 
 mod administration;
 mod progress;
@@ -151,8 +152,8 @@ async fn shows_a_relay_that_cannot_start_without_its_brokers() {
     assert_eq!(status["problems"][0]["relays"][0], status["relays"][0]["name"]);
 }
 
-/// With the relay's database user, `status` lacks the operator's privileges, and reports that as `STORE_REFUSED`. If
-/// the database does not exist, it fails without printing a status.
+/// With the relay's database user, `status` lacks the operator's privileges, and reports that as
+/// `STORE_REFUSED`. If the database does not exist, it fails without printing a status.
 #[tokio::test(flavor = "multi_thread")]
 async fn is_not_healthy_about_parts_that_it_cannot_read() {
     let app = TestApp::ready().await;

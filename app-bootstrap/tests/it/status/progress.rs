@@ -1,4 +1,5 @@
-//! The status names any job, lane or subscription that has work but makes no progress, even without an outage.
+//! The status names any job, lane or subscription that has work but makes no progress, even without
+//! an outage.
 
 use super::{await_status_problems, status};
 use crate::app::{LIMIT, Serving, TestApp, environment, eventually, get};
@@ -72,7 +73,8 @@ async fn assert_stall_is_reported(app: &TestApp, job: &str, privilege: &str) {
     grant(app, privilege).await;
 }
 
-/// Waits for each job separately, because on a busy machine some job is always late for a short limit.
+/// Waits for each job separately, because on a busy machine some job is always late for a short
+/// limit.
 async fn await_recovery(app: &TestApp, mut jobs: Vec<&str>) {
     eventually("each job has recovered", async || {
         let status = status(app);
@@ -107,7 +109,8 @@ async fn names_each_stalled_job_until_it_recovers() {
     await_recovery(&app, stalled).await;
     assert_eq!(serving.stop().await, Some(0));
 
-    // The CDC monitor always waits two seconds, so it needs a longer limit. Without a connector it never calls Connect.
+    // The CDC monitor always waits two seconds, so it needs a longer limit.
+    // Without a connector it never calls Connect.
     let connect = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = connect.local_addr().unwrap();
     let cdc = format!("[cdc]\nconnect-url = 'http://{address}'\n\n[kafka]");
@@ -133,8 +136,8 @@ async fn names_each_stalled_job_until_it_recovers() {
     await_status_problems(&app, &[]).await;
 }
 
-/// While every retention step times out, the job is reported as stalled, but the relay stays ready. Once steps of up to
-/// 100 events succeed, the job recovers by reducing its step size.
+/// While every retention step times out, the job is reported as stalled, but the relay stays ready.
+/// Once steps of up to 100 events succeed, the job recovers by reducing its step size.
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_a_retention_timeout_once_and_takes_smaller_steps() {
     let app = TestApp::ready().await;
@@ -186,8 +189,8 @@ async fn names_a_lane_whose_owner_sends_nothing_unless_it_is_paused() {
     await_status_problems(&app, &[]).await;
 }
 
-/// A subscription cannot read past another producer's open transaction. That raises a ticket with the offset, but
-/// neither pages nor makes the process unready.
+/// A subscription cannot read past another producer's open transaction. That raises a ticket with
+/// the offset, but neither pages nor makes the process unready.
 #[tokio::test(flavor = "multi_thread")]
 async fn names_a_subscription_behind_an_open_kafka_transaction() {
     let app = TestApp::migrated().await;
@@ -217,8 +220,8 @@ async fn names_a_subscription_behind_an_open_kafka_transaction() {
     await_status_problems(&app, &[]).await;
 }
 
-/// The lock keeps the subscription from recording its delivery. It pages after 1.1 seconds, which is the stall limit
-/// plus its request timeout.
+/// The lock keeps the subscription from recording its delivery. It pages after 1.1 seconds, which
+/// is the stall limit plus its request timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_for_a_subscription_that_hangs_beyond_its_timeout() {
     let app = TestApp::ready().await;

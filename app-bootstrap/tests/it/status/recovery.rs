@@ -1,4 +1,5 @@
-//! Incidents that an operator resolves with nothing but the commands that `countersign status` prints.
+//! Incidents that an operator resolves with nothing but the commands that `countersign status`
+//! prints.
 
 use super::await_status_problems;
 use crate::app::{Serving, TestApp, eventually};
@@ -25,8 +26,8 @@ impl<'a> OnCall<'a> {
         Self { app, relay: None, output: String::new() }
     }
 
-    /// Runs the steps of the first problem that `status` prints, until it exits with 0. Keeps polling instead if the
-    /// steps only display progress, or are the ones that it has just run.
+    /// Runs the steps of the first problem that `status` prints, until it exits with 0. Keeps
+    /// polling instead if the steps only display progress, or are the ones that it has just run.
     async fn resolve(&mut self) {
         let (app, mut done) = (self.app, Vec::<String>::new());
         loop {
@@ -70,7 +71,8 @@ impl<'a> OnCall<'a> {
             ["countersign", "serve"] => self.relay = Some(self.app.serve_fast()),
             ["countersign", ref arguments @ ..] => {
                 let output = self.app.output(arguments);
-                // A verification exits with 7 for a loss, and a repair with 10 if its events have arrived meanwhile.
+                // A verification exits with 7 for a loss, and a repair with 10 if its events have
+                // arrived meanwhile.
                 let allowed = match arguments {
                     ["outbox", "verify", ..] => 7,
                     ["reconciliation", "repair", ..] => 10,
@@ -92,7 +94,8 @@ fn command(line: &str) -> Option<String> {
     Some(step.split_once("  # ")?.0.to_owned())
 }
 
-/// A destination with one partition and a webhook subscription. The product runs with its documented roles.
+/// A destination with one partition and a webhook subscription.
+/// The product runs with its documented roles.
 async fn app() -> (TestApp, Billing) {
     let app = TestApp::migrated().await;
     recreate(&app, 1).await;
@@ -134,7 +137,8 @@ async fn a_deleted_topic_is_restored_with_the_printed_commands() {
     let broken = await_status_problems(&app, &["DESTINATION_MISSING", "CONSUMER_WAITS"]).await;
     assert_eq!(broken["destinations"][0]["state"], "STALLED");
     await_subscription(&app, json!({"state": "STALLED"})).await;
-    // The stall's reason must be in the database too, since a Rust consumer can report it nowhere else.
+    // The stall's reason must be in the database too, since a Rust consumer can report it nowhere
+    // else.
     await_row_count(&app, "inbox_partition WHERE reason IS NOT NULL", 1).await;
 
     OnCall::new(&app).resolve().await;
@@ -159,8 +163,9 @@ async fn a_restored_database_is_resolved_with_the_printed_commands() {
     append_all(&app, 3..=4).await;
     let (server, backup) = (testkit::postgres::server(), format!("{}_backup", app.topic));
     testkit::postgres::create(&server, &backup, &app.topic).await;
-    // The receiver is down, so the subscription reads e-3 to e-6 and saves them in `inbox_hold` for a retry. The
-    // backup lacks those four inbox rows, and its outbox lacks e-5 and e-6, whose records become `UNEXPLAINED`.
+    // The receiver is down, so the subscription reads e-3 to e-6 and saves them in `inbox_hold` for
+    // a retry. The backup lacks those four inbox rows, and its outbox lacks e-5 and e-6, whose
+    // records become `UNEXPLAINED`.
     billing.respond(|_| 503);
     append_all(&app, 5..=6).await;
     let serving = app.serve_fast();

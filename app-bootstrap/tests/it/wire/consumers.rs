@@ -1,5 +1,6 @@
-//! A webhook gets the same envelope whatever the topic's wire format, so deduplication, holds, dead letters and replays
-//! work in all of them. A record without a contract gets one from the subscription's mapping.
+//! A webhook gets the same envelope whatever the topic's wire format, so deduplication, holds, dead
+//! letters and replays work in all of them. A record without a contract gets one from the
+//! subscription's mapping.
 
 use crate::app::{LIMIT, TestApp};
 use crate::inbox::topics::fixture::{Billing, await_row_count, query_column, run_audited};
@@ -53,7 +54,8 @@ async fn stored_envelopes(app: &TestApp) -> Vec<Value> {
     envelopes.map(|text| serde_json::from_str(&text).unwrap()).collect()
 }
 
-/// Waits until the consumers' checkpoints, summed over all partitions, have passed this many records.
+/// Waits until the consumers' checkpoints, summed over all partitions, have passed this many
+/// records.
 pub(crate) async fn wait_for_offset(app: &TestApp, records: usize) {
     wait_for(
         app,
@@ -152,9 +154,10 @@ async fn dead_letters_keep_the_original_record_and_can_be_replayed() {
     assert_eq!((&bodies[4]["eventId"], &bodies[4]["payload"]), (&json!("foreign"), &json!({})));
 }
 
-/// Three of the seven records are delivered: the first once its type is mapped, the one whose invalid id is replaced by
-/// its hash, and the tombstone. A copy that differs only in its trace is a duplicate, and an unmapped type is skipped.
-/// The two that reuse id `1` with another value or key are collisions.
+/// Three of the seven records are delivered: the first once its type is mapped, the one whose
+/// invalid id is replaced by its hash, and the tombstone. A copy that differs only in its trace is
+/// a duplicate, and an unmapped type is skipped. The two that reuse id `1` with another value or
+/// key are collisions.
 #[tokio::test(flavor = "multi_thread")]
 async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract() {
     let (app, billing) = subscribed_app("").await;

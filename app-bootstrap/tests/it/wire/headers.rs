@@ -1,6 +1,6 @@
-//! A destination can declare extra record headers, as constants or as templates such as `{/to/region}` for a payload
-//! field. An event keeps the headers that were declared at its append. Releases that do not know them cannot serve the
-//! destination.
+//! A destination can declare extra record headers, as constants or as templates such as
+//! `{/to/region}` for a payload field. An event keeps the headers that were declared at its append.
+//! Releases that do not know them cannot serve the destination.
 
 use super::{
     add_contract, append, assert_fails, configure, read, resend, sql, wait_for_state,
@@ -14,9 +14,9 @@ use testkit::service::jetstream::JetStreamApp;
 const PUBLISH: [&str; 2] = ["contracts", "publish"];
 const VERIFY: [&str; 4] = ["outbox", "verify", "--destination", "shop-events"];
 
-/// The event `old` is appended before `app.source` changes, so it has `shop: one` both when it is sent and when it is
-/// resent. A header without a value is omitted, as `cause` is for every event and `region` is for `new`. The event
-/// `bad` is held, because an array cannot be a header's value.
+/// The event `old` is appended before `app.source` changes, so it has `shop: one` both when it is
+/// sent and when it is resent. A header without a value is omitted, as `cause` is for every event
+/// and `region` is for `new`. The event `bad` is held, because an array cannot be a header's value.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_keeps_the_headers_that_it_was_appended_under() {
     let app = TestApp::migrated().await;
@@ -56,16 +56,16 @@ async fn an_event_keeps_the_headers_that_it_was_appended_under() {
     assert_eq!(records[2].headers, records[0].headers);
 }
 
-/// NATS headers are lines of text, so the relay replaces line breaks in a value with spaces. All four events must be
-/// stored, although their `note` values look like instructions to the server.
+/// NATS headers are lines of text, so the relay replaces line breaks in a value with spaces. All
+/// four events must be stored, although their `note` values look like instructions to the server.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payload_cannot_start_another_nats_header() {
     let shop = JetStreamApp::ready(1).await;
     configure(&shop.app, "headers.note = \"{/note}\"");
     add_contract(&shop.app, "clinic.booked", "");
     shop.app.run(&PUBLISH);
-    // The NATS server finds its control headers by searching the text of all headers. If it took these values for
-    // headers, it would drop the third event as a duplicate and reject the fourth.
+    // The NATS server finds its control headers by searching the text of all headers. If it took
+    // these values for headers, it would drop the third event as a duplicate and reject the fourth.
     let notes = [
         r"a\r\nNats-Rollup: all",
         "Nats-Msg-Id: same",
@@ -90,14 +90,15 @@ async fn a_payload_cannot_start_another_nats_header() {
     assert!(shop.app.run(&VERIFY).contains(" 4  found"));
 }
 
-/// A relay of an earlier release would send events without their declared headers, so headers cannot be published while
-/// one runs. If it starts later, it gets only the destination `other`, or is rejected if it registers with a plain
-/// `INSERT`. The earlier release's publishing function, `publish_binding`, is rejected too.
+/// A relay of an earlier release would send events without their declared headers, so headers
+/// cannot be published while one runs. If it starts later, it gets only the destination `other`, or
+/// is rejected if it registers with a plain `INSERT`. The earlier release's publishing function,
+/// `publish_binding`, is rejected too.
 #[tokio::test(flavor = "multi_thread")]
 async fn older_releases_can_neither_serve_nor_change_the_destination() {
     let app = TestApp::ready().await;
-    // Registers the worker `old` with a one-hour lease, as an earlier release does. `destinations` lists the
-    // destinations that it asks to serve, and NULL means all of them.
+    // Registers the worker `old` with a one-hour lease, as an earlier release does. `destinations`
+    // lists the destinations that it asks to serve, and NULL means all of them.
     let renew = |destinations| {
         format!(
             "SELECT countersign.renew_worker('old', 'old', 1::smallint, '1 hour', false, {destinations}, NULL)"
@@ -110,7 +111,8 @@ async fn older_releases_can_neither_serve_nor_change_the_destination() {
     sql(&app, "DELETE FROM countersign.outbox_worker").await;
     app.run(&PUBLISH);
     append(&app, "shop.order.placed", "e-1", "a", super::PAYLOAD).await;
-    // Removing the header from the profile does not admit older relays, because the stored event still needs it.
+    // Removing the header from the profile does not admit older relays, because the stored event
+    // still needs it.
     app.edit("headers.source = \"shop\"", "");
     app.run(&PUBLISH);
 

@@ -1,13 +1,14 @@
-//! With `key = "aggregate-id"`, the record key decides an event's partition and order, even across aggregate types.
-//! That still holds when `rebind` reassigns pending events to added partitions.
+//! With `key = "aggregate-id"`, the record key decides an event's partition and order, even across
+//! aggregate types. That still holds when `rebind` reassigns pending events to added partitions.
 
 use super::{REASON, add_contract, configure, read, sql, wait_for, wait_until_delivered};
 use crate::app::{PARTITIONS, TestApp};
 use crate::inbox::topics::fixture::grow;
 use sqlx::Executor as _;
 
-/// An order and an appointment both have the id `7`, and therefore the same record key. Each may use sequence 1 once,
-/// but the appointment's event is parked until the order's failed event is skipped.
+/// An order and an appointment both have the id `7`, and therefore the same record key. Each may
+/// use sequence 1 once, but the appointment's event is parked until the order's failed event is
+/// skipped.
 #[tokio::test(flavor = "multi_thread")]
 async fn aggregates_that_share_a_key_share_its_order_but_not_their_sequences() {
     let app = TestApp::migrated().await;
@@ -36,7 +37,8 @@ async fn rebind_and_resend_follow_the_sent_key_to_added_partitions() {
     configure(&app, "format = \"payload\"\nkey = \"aggregate-id\"");
     add_contract(&app, "clinic.booked", "");
     app.prepare();
-    // The partitioner, murmur2, hashes four bytes at a time, so the keys have every length modulo four.
+    // The partitioner, murmur2, hashes four bytes at a time, so the keys have every length modulo
+    // four.
     let appends = "SELECT countersign.append('clinic.booked', repeat('é', n / 2) || repeat('k', n % 2), '{}', event_id => 'e-' || n) \
                      FROM generate_series(1, 40) AS n";
     sql(&app, appends).await;

@@ -1,5 +1,5 @@
-//! When the relay takes over another producer's topic, each key must stay in its partition. `preflight` detects that
-//! producer's partitioner and names the matching setting.
+//! When the relay takes over another producer's topic, each key must stay in its partition.
+//! `preflight` detects that producer's partitioner and names the matching setting.
 
 use super::{
     PAYLOAD, REASON, add_contract, assert_fails, configure, read, sql, wait_until_delivered,

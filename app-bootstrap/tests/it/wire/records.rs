@@ -1,5 +1,5 @@
-//! The relay sends exactly these keys, values and headers in each wire format, and resends an event in its original
-//! format. In the `record` format, the payload itself describes the Kafka record.
+//! The relay sends exactly these keys, values and headers in each wire format, and resends an event
+//! in its original format. In the `record` format, the payload itself describes the Kafka record.
 
 use super::{
     PAYLOAD, REASON, Sent, TRACEPARENT, add_contract, append, append_full, assert_fails, configure,
@@ -76,8 +76,9 @@ async fn writes_each_format_and_resends_in_the_original_one() {
     );
 }
 
-/// Null and empty keys, values and headers stay distinct, and a record without a key is partitioned by its aggregate
-/// id. A key that is not a string is rejected at the append, while such a value makes the relay fail the event.
+/// Null and empty keys, values and headers stay distinct, and a record without a key is partitioned
+/// by its aggregate id. A key that is not a string is rejected at the append, while such a value
+/// makes the relay fail the event.
 #[tokio::test(flavor = "multi_thread")]
 async fn record_format_sends_exactly_the_payloads_record() {
     let app = TestApp::migrated().await;
@@ -130,8 +131,8 @@ async fn record_format_sends_exactly_the_payloads_record() {
     behind.unwrap().assert_placed_by("k", PARTITIONS);
 }
 
-/// A compacted topic and a tombstone contract each need `compaction = "allowed"`. A tombstone has no value, so its
-/// metadata is in headers, even in the formats that normally put it in the value.
+/// A compacted topic and a tombstone contract each need `compaction = "allowed"`. A tombstone has
+/// no value, so its metadata is in headers, even in the formats that normally put it in the value.
 #[tokio::test(flavor = "multi_thread")]
 async fn compacted_topics_and_tombstones_need_the_opt_in() {
     let publish = ["contracts", "publish"];

@@ -1,4 +1,5 @@
-//! The `CloudEvents` SDKs for Python and Java read the relay's records from Kafka, in both content modes.
+//! The `CloudEvents` SDKs for Python and Java read the relay's records from Kafka, in both content
+//! modes.
 
 use crate::app::TestApp;
 use crate::wire::{
@@ -7,7 +8,8 @@ use crate::wire::{
 use serde_json::{Value, json};
 use std::process::Command;
 
-/// Runs a program in `tests/cloudevents`, which prints each event's attributes and data as a line of JSON.
+/// Runs a program in `tests/cloudevents`, which prints each event's attributes and data as a line
+/// of JSON.
 async fn assert_sdk_reads_both_modes(language: &str) {
     let app = TestApp::migrated().await;
     configure(&app, "format = \"cloudevents\"\nkey = \"aggregate-id\"\ncompaction = \"allowed\"");

@@ -1,5 +1,5 @@
-//! A destination's format can change only while it has no unresolved events, and its key only with a new topic. A
-//! locked contract's event type and tombstone setting cannot change.
+//! A destination's format can change only while it has no unresolved events, and its key only with
+//! a new topic. A locked contract's event type and tombstone setting cannot change.
 
 use super::{
     PAYLOAD, REASON, Sent, add_contract, append, assert_fails, configure, read, resend, sql,
@@ -44,7 +44,8 @@ async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() 
     wait_for(&app, "NOT EXISTS (SELECT FROM countersign.outbox_worker WHERE lease_until > now())")
         .await;
     app.run(&publish);
-    // Earlier releases publish with `publish_destination`, which must leave the format and key unchanged.
+    // Earlier releases publish with `publish_destination`, which must leave the format and key
+    // unchanged.
     sql(
         &app,
         &format!(

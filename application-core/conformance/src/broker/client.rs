@@ -1,5 +1,5 @@
-//! The fake broker's client: producers that send each lane's batches in order, and retry until acknowledged or timed
-//! out.
+//! The fake broker's client: producers that send each lane's batches in order, and retry until
+//! acknowledged or timed out.
 
 use super::cluster::{Cluster, RecordBatch, Rejection};
 use application_core::relay::ports::{
@@ -47,7 +47,8 @@ struct Producers {
 
 type SharedResult = Shared<BoxFuture<'static, PublishResult>>;
 
-/// An idempotent producer. After one failed send it is closed for all lanes, and a new one (generation) replaces it.
+/// An idempotent producer. After one failed send it is closed for all lanes, and a new one
+/// (generation) replaces it.
 struct Producer {
     number: u64,
     name: Arc<str>,
@@ -172,7 +173,8 @@ impl Producer {
         let deadline = since.plus(DEADLINE);
         let mut offsets = Vec::with_capacity(batch.events.len());
         let mut remaining = batch.events.as_slice();
-        // Send a producer's first record alone, because the broker learns its sequence numbers from it.
+        // Send a producer's first record alone, because the broker learns its sequence numbers from
+        // it.
         let first = !lock(&self.state).known.contains(&lane);
         if first {
             remaining = &remaining[..1.min(remaining.len())];

@@ -1,4 +1,5 @@
-//! The fake Kafka cluster: partitions that deduplicate by producer sequence number, and a network with seeded faults.
+//! The fake Kafka cluster: partitions that deduplicate by producer sequence number, and a network
+//! with seeded faults.
 
 use crate::suite::Arrived;
 use crate::time::Time;
@@ -142,7 +143,8 @@ impl Cluster {
 }
 
 impl State {
-    /// A pseudo-random number below `bound`. SplitMix64 gives a seed the same sequence on every platform.
+    /// A pseudo-random number below `bound`.
+    /// SplitMix64 gives a seed the same sequence on every platform.
     fn draw(&mut self, bound: u64) -> u64 {
         self.draws = self.draws.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.draws;

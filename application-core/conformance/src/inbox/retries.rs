@@ -1,4 +1,5 @@
-//! Implements `RetryStore` for the in-memory inbox: stores failed records, and lists those whose backoff has ended.
+//! Implements `RetryStore` for the in-memory inbox: stores failed records, and lists those whose
+//! backoff has ended.
 
 use super::{FakeInbox, Stored};
 use application_core::inbox::ports::{DueRecord, HoldOutcome, Record, Response, RetryStore};
@@ -89,7 +90,8 @@ impl RetryStore for FakeInbox {
         Ok(())
     }
 
-    /// Ends the holds of records whose handler failed during the last `outage`, so that they are retried.
+    /// Ends the holds of records whose handler failed during the last `outage`, so that they are
+    /// retried.
     async fn reopen(&self, _: &str, outage: Duration) -> Result<(), StoreError> {
         let now = self.tables.now();
         for ((consumer, ..), stored) in &mut self.tables.connect()?.stored {

@@ -1,4 +1,5 @@
-//! The fake store's append. A transaction reserves positions and unique keys at once, and adds its events on commit.
+//! The fake store's append. A transaction reserves positions and unique keys at once, and adds its
+//! events on commit.
 
 use super::{Event, FakeStore};
 use crate::fixture::{CONTRACTS, DESTINATIONS};
@@ -156,8 +157,8 @@ impl Drop for FakeTransaction {
     }
 }
 
-/// Returns the contract, or the names of all invalid arguments. The payload is only checked to look like an object; the
-/// golden vectors test the real implementations against JSON's grammar.
+/// Returns the contract, or the names of all invalid arguments. The payload is only checked to look
+/// like an object; the golden vectors test the real implementations against JSON's grammar.
 fn check(
     append: &Append,
     event_id: &str,

@@ -1,5 +1,6 @@
-//! The fake store's bulk actions, which apply one operator action to a selection of events at a limited rate.
-//! The canary is the number of events after which a bulk action pauses for the operator to check the result.
+//! The fake store's bulk actions, which apply one operator action to a selection of events at a
+//! limited rate. The canary is the number of events after which a bulk action pauses for the
+//! operator to check the result.
 
 use super::operator::{Result, Tx};
 use application_core::operator::ports::{
@@ -22,7 +23,8 @@ pub(super) struct Bulk {
     audit: AuditEntry,
     canary: u64,
     rate: u64,
-    /// The time up to which the rate limit's allowance is spent. At most `SAVED_UP` of unused time carries over.
+    /// The time up to which the rate limit's allowance is spent.
+    /// At most `SAVED_UP` of unused time carries over.
     paced_to: DatabaseInstant,
     /// The position of the last processed event.
     done_to: i64,

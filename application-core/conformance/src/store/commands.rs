@@ -1,4 +1,5 @@
-//! The fake store's `CommandStore`: admits each command once, leases it to a worker, and logs its updates by session.
+//! The fake store's `CommandStore`: admits each command once, leases it to a worker, and logs its
+//! updates by session.
 
 use super::{FakeStore, PendingCommand, SessionLog, Tables};
 use application_core::operator::ports::{

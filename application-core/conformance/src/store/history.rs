@@ -1,4 +1,5 @@
-//! Builds an event's history from the fake store: its send attempts, operator actions, and what blocks or pauses it.
+//! Builds an event's history from the fake store: its send attempts, operator actions, and what
+//! blocks or pauses it.
 
 use super::FakeStore;
 use application_core::operator::ports::{Attempt, AttemptEnd, EventHistory, Fence};

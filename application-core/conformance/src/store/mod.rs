@@ -1,7 +1,7 @@
 //! An in-memory reference implementation of the outbox store.
 //!
-//! Invariant: every committed, unresolved event is in exactly one of `waiting`, `parked` or, for a failed event of an
-//! unordered contract, `deliveries`.
+//! Invariant: every committed, unresolved event is in exactly one of `waiting`, `parked` or, for a
+//! failed event of an unordered contract, `deliveries`.
 
 mod append;
 mod bulk;
@@ -93,7 +93,8 @@ struct Tables {
     /// Where each command was admitted.
     admissions: BTreeMap<String, (SessionId, i64)>,
     pending: BTreeMap<(SessionId, i64), PendingCommand>,
-    /// By lane: the last fetched position and the number of fetches. Only [`StoreBug::ReadsForward`] reads it.
+    /// By lane: the last fetched position and the number of fetches. Only
+    /// [`StoreBug::ReadsForward`] reads it.
     read_to: BTreeMap<i32, (i64, u32)>,
 }
 
@@ -173,7 +174,8 @@ impl FakeStore {
         })
     }
 
-    /// Sets whether appends must, may or must not name a tenant, as publishing the destinations does in a real store.
+    /// Sets whether appends must, may or must not name a tenant, as publishing the destinations
+    /// does in a real store.
     pub fn publish(&self, tenants: TenantMode) {
         self.tables().tenants = Some(tenants);
     }
@@ -238,7 +240,8 @@ impl Tables {
         self.epoch.unwrap_or(Epoch { number: 1, authority: Authority::PollingV2, frozen: false })
     }
 
-    /// Whether the relay may send the lane: it is not paused, and the relay is the publication authority.
+    /// Whether the relay may send the lane: it is not paused, and the relay is the publication
+    /// authority.
     fn may_send(&self, lane: &Lane) -> bool {
         let is_paused = self.pauses.contains(&Fence::Everything)
             || self.pauses.contains(&Fence::Destination(lane.destination.clone()));
@@ -257,7 +260,8 @@ impl Tables {
         delivery.is_some_and(|delivery| delivery.state.is_trouble())
     }
 
-    /// Removes an event from its lane. A failed unordered event blocks no other, so it is not added to `parked`.
+    /// Removes an event from its lane.
+    /// A failed unordered event blocks no other, so it is not added to `parked`.
     fn park(&mut self, position: i64, blocks: bool) {
         let Some(event) = self.events.get(&position) else {
             return;

@@ -1,4 +1,5 @@
-//! The fake store's operator actions and retention. The rules are in the core's `execute`; `Tx` supplies the storage.
+//! The fake store's operator actions and retention.
+//! The rules are in the core's `execute`; `Tx` supplies the storage.
 
 use super::{FakeStore, StoreBug, Tables};
 use crate::fixture::{DESTINATIONS, HORIZON};
@@ -92,8 +93,8 @@ impl OperatorStore for FakeStore {
     }
 }
 
-/// A transaction on the locked tables. It cannot roll back, so no method writes anything for an action that can still be
-/// rejected.
+/// A transaction on the locked tables. It cannot roll back, so no method writes anything for an
+/// action that can still be rejected.
 pub(super) struct Tx<'t> {
     store: &'t FakeStore,
     pub(super) tables: &'t mut Tables,
@@ -308,7 +309,8 @@ impl Tables {
             .map(|row| row.until)
     }
 
-    /// An event's status, from its delivery row if it has one, and otherwise derived from the other tables.
+    /// An event's status, from its delivery row if it has one, and otherwise derived from the other
+    /// tables.
     pub(super) fn status(&self, position: i64, now: DatabaseInstant) -> DeliveryStatus {
         let delivery = self.deliveries.get(&position);
         let event = &self.events[&position];
@@ -334,8 +336,8 @@ impl Tables {
         self.pauses.iter().any(pauses_key)
     }
 
-    /// Returns a key's parked events to their lane, up to its first failed event. Their age is reset, so that the time
-    /// spent parked does not expire them.
+    /// Returns a key's parked events to their lane, up to its first failed event. Their age is
+    /// reset, so that the time spent parked does not expire them.
     fn release(&mut self, key: &str, now: DatabaseInstant, everything: bool) {
         if self.is_key_paused(key) {
             return;
@@ -351,9 +353,9 @@ impl Tables {
         }
     }
 
-    /// Makes an event pending. An event that was sent before must not be resent after its horizon. The relay gives up
-    /// at an age of three quarters of the horizon, so such an event's age starts no later than a quarter after its
-    /// creation.
+    /// Makes an event pending. An event that was sent before must not be resent after its horizon.
+    /// The relay gives up at an age of three quarters of the horizon, so such an event's age starts
+    /// no later than a quarter after its creation.
     fn enqueue(&mut self, position: i64, now: DatabaseInstant) {
         let event = &self.events[&position];
         let latest = event.created_at.plus(HORIZON / 4);

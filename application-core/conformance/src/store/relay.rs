@@ -1,5 +1,6 @@
-//! The fake store's `RelayStore`: leases, fetches and writes. A lane's revision rises with an operator action or a new
-//! owner. A write is `Stale` if its fetch saw an older revision, and `Fenced` if the worker has lost the lease.
+//! The fake store's `RelayStore`: leases, fetches and writes. A lane's revision rises with an
+//! operator action or a new owner. A write is `Stale` if its fetch saw an older revision, and
+//! `Fenced` if the worker has lost the lease.
 
 use super::{BatchRow, Delivery, Event, FakeStore, StoreBug, Tables};
 use application_core::relay::ports::{

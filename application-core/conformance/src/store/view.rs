@@ -1,4 +1,5 @@
-//! The fake store's operator queries: event details, failed events, blocked keys, status and the audit log.
+//! The fake store's operator queries: event details, failed events, blocked keys, status and the
+//! audit log.
 
 use super::bulk::Bulk;
 use super::{Event, FakeStore, Tables};

@@ -74,8 +74,8 @@ pub async fn sequence_defaults_to_the_position(subject: &dyn StoreSubject) {
     }
 }
 
-/// A missing tenant is rejected where tenants are required, and a tenant where they are forbidden. The error lists
-/// it with any other invalid arguments.
+/// A missing tenant is rejected where tenants are required, and a tenant where they are forbidden.
+/// The error lists it with any other invalid arguments.
 pub async fn enforces_the_published_tenant_mode(subject: &dyn StoreSubject) {
     let without_tenant = Append::order("a");
     let mut with_tenant = Append::order("a");

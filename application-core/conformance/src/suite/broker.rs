@@ -67,7 +67,8 @@ impl<'s> Sender<'s> {
 }
 
 impl Sender<'_> {
-    /// Sends until the broker rejects an event. Returns the number of events acknowledged before it.
+    /// Sends until the broker rejects an event.
+    /// Returns the number of events acknowledged before it.
     async fn send_until_rejected(&mut self, events: &[OutboxEvent], alone: bool) -> usize {
         let mut acknowledged = 0;
         for _ in 0..TRIES {

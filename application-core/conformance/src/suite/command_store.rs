@@ -1,6 +1,7 @@
-//! Cases for the [`CommandStore`] port: a command is stored (admitted) once, leased to one worker, and has one outcome.
-//! The number in `Accepted(1)` or `Saved(2)` is the sequence number of that update in its session. The case
-//! names come from the draft of DASP, the protocol that sessions follow.
+//! Cases for the [`CommandStore`] port: a command is stored (admitted) once, leased to one worker,
+//! and has one outcome. The number in `Accepted(1)` or `Saved(2)` is the sequence number of that
+//! update in its session. The case names come from the draft of DASP, the protocol that sessions
+//! follow.
 
 use super::StoreSubject;
 use super::helpers::command;
@@ -80,7 +81,8 @@ pub async fn run_admission(subject: &dyn StoreSubject) {
     );
 }
 
-/// A client that lost its receipt can retry before or after the command ends, without running it again.
+/// A client that lost its receipt can retry before or after the command ends, without running it
+/// again.
 pub async fn run_retry(subject: &dyn StoreSubject) {
     let store = subject.commands();
     let session = open(store, "a", 100).await;
@@ -172,7 +174,8 @@ pub async fn run_outcome(subject: &dyn StoreSubject) {
     assert_eq!(unknown.expect("store call"), None);
 }
 
-/// A worker that takes over an expired lease learns that the command may have run, and the previous worker is fenced.
+/// A worker that takes over an expired lease learns that the command may have run, and the previous
+/// worker is fenced.
 pub async fn run_uncertain(subject: &dyn StoreSubject) {
     let store = subject.commands();
     let session = open(store, "a", 100).await;
@@ -198,7 +201,8 @@ pub async fn run_uncertain(subject: &dyn StoreSubject) {
     let late = report(store, WORKERS[0], &command.id, UpdateKind::Completed).await;
     assert!(matches!(late, Reported::Ended(update) if update.kind == UpdateKind::Uncertain));
 
-    // The lease expired, as in a database outage, but no other worker took over, so the report still counts.
+    // The lease expired, as in a database outage, but no other worker took over, so the report
+    // still counts.
     let command = print(&session, self::command(), "{}");
     admit(store, &command).await;
     assert_eq!(dispatch_to(WORKERS[0]).await, Some(false));

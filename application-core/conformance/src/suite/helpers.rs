@@ -1,5 +1,5 @@
-//! Helpers for the store cases. [`Worker`] performs the relay's steps one call at a time, so that a case can act
-//! between any two of them.
+//! Helpers for the store cases. [`Worker`] performs the relay's steps one call at a time, so that a
+//! case can act between any two of them.
 
 use super::{Append, StoreSubject};
 use application_core::operator::ports::{

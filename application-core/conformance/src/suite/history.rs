@@ -15,7 +15,8 @@ async fn history(subject: &dyn StoreSubject, id: &EventId) -> EventHistory {
     subject.view().history(id).await.expect("store call")
 }
 
-/// The history lists every attempt with its result, every operator decision, and the event that blocks this one.
+/// The history lists every attempt with its result, every operator decision, and the event that
+/// blocks this one.
 pub async fn history_lists_attempts_and_decisions(subject: &dyn StoreSubject) {
     let unknown = EventId::parse("nobody").expect("valid");
     assert_eq!(history(subject, &unknown).await, EventHistory::default());
@@ -73,8 +74,8 @@ pub async fn history_lists_attempts_and_decisions(subject: &dyn StoreSubject) {
     assert_eq!(history(subject, &second.id).await.waits_for, None);
 }
 
-/// A delivery is counted once, in the minute in which it was recorded. An acknowledgement after the lease has expired
-/// is not counted.
+/// A delivery is counted once, in the minute in which it was recorded. An acknowledgement after the
+/// lease has expired is not counted.
 pub async fn counts_deliveries_per_minute_for_the_last_hour(subject: &dyn StoreSubject) {
     let last_hour = async || subject.view().minutes().await.expect("store call");
     let quiet = [Minute::default(); Minute::TOLD];

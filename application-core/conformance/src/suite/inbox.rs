@@ -1,6 +1,7 @@
 //! Cases for the [`Inbox`] port, and for operator actions on held records.
-//! The handler records each event's id as its effect, and fails for the id `bad` until `mend` is called. A held record
-//! is *released* by an operator's retry. The *purge horizon* is the time up to which `forget` has deleted inbox rows.
+//! The handler records each event's id as its effect, and fails for the id `bad` until `mend` is
+//! called. A held record is *released* by an operator's retry. The *purge horizon* is the time up
+//! to which `forget` has deleted inbox rows.
 
 use super::InboxSubject;
 use super::helpers::{action_context, command};
@@ -302,7 +303,8 @@ pub async fn skip_needs_approval_and_removes_duplicates(subject: &dyn InboxSubje
     assert_eq!(subject.effects().await, ["e-2"]);
 }
 
-/// A released record counts as held and can be retried again. A queued record is neither listed nor retried.
+/// A released record counts as held and can be retried again.
+/// A queued record is neither listed nor retried.
 pub async fn each_record_state_is_listed_and_retried_alike(subject: &dyn InboxSubject) {
     let inbox = subject.inbox(&consumer("a"), PLENTY);
     hold(&*inbox, &event("released", "k", 1)).await;
@@ -354,8 +356,8 @@ pub async fn purges_old_rows_in_steps(subject: &dyn InboxSubject) {
     assert_eq!(apply(&*inbox, &[new]).await, [Answer::Duplicate]);
 }
 
-/// An event older than the purge horizon is not applied, because it may be a duplicate. This also holds during a purge.
-/// An operator can override it with a retry.
+/// An event older than the purge horizon is not applied, because it may be a duplicate. This also
+/// holds during a purge. An operator can override it with a retry.
 pub async fn does_not_apply_events_older_than_the_purge_horizon(subject: &dyn InboxSubject) {
     const DAY: Duration = Duration::from_hours(24);
     let inbox = subject.inbox(&consumer("a"), PLENTY);

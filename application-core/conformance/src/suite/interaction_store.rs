@@ -1,8 +1,10 @@
-//! Cases for the [`InteractionStore`] port, which stores each NATS operation as a row and a log of entries.
+//! Cases for the [`InteractionStore`] port, which stores each NATS operation as a row and a log of
+//! entries.
 //!
-//! A commit appends one entry if the revision is the expected one. The *invocation* is the unique id derived from the
-//! caller's idempotency key, and the *closure digest* identifies the contract files. A row without `due_ms` is settled.
-//! Rows without a name are never listed, so the purge case clears its names to stay out of the listing case.
+//! A commit appends one entry if the revision is the expected one. The *invocation* is the unique
+//! id derived from the caller's idempotency key, and the *closure digest* identifies the contract
+//! files. A row without `due_ms` is settled. Rows without a name are never listed, so the purge
+//! case clears its names to stay out of the listing case.
 
 use application_core::nats::ports::{Commit, Committed, InteractionStore, ListFilter, Summary};
 use futures_util::future::join_all;

@@ -1,6 +1,7 @@
 //! The conformance suites, and the traits through which an implementation is tested.
 //!
-//! Invariant: a case uses only these traits and the ports, so it runs unchanged against a fake, a file and a server.
+//! Invariant: a case uses only these traits and the ports, so it runs unchanged against a fake, a
+//! file and a server.
 
 pub mod append;
 pub mod broker;
@@ -24,7 +25,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The store under test. Each case gets an empty one, with the contracts and destinations of [`crate::fixture`].
+/// The store under test. Each case gets an empty one, with the contracts and destinations of
+/// [`crate::fixture`].
 #[async_trait::async_trait]
 pub trait StoreSubject: Send + Sync {
     /// The port that the relay uses.
@@ -48,7 +50,8 @@ pub trait StoreSubject: Send + Sync {
     /// Publishes every destination again, for events with or without tenants.
     async fn publish(&self, tenants: TenantMode);
 
-    /// Simulates elapsed time, by advancing the clock or backdating stored rows. Leases expire and events age.
+    /// Simulates elapsed time, by advancing the clock or backdating stored rows.
+    /// Leases expire and events age.
     async fn pass(&self, time: Duration);
 
     /// The number of audited operator actions.
@@ -177,8 +180,8 @@ pub struct Arrived {
     pub sha256: [u8; 32],
 }
 
-/// The inbox under test. Each case gets its own database. The handler records each event's id, and fails for the event
-/// `bad` until [`mend`](Self::mend) is called.
+/// The inbox under test. Each case gets its own database. The handler records each event's id, and
+/// fails for the event `bad` until [`mend`](Self::mend) is called.
 #[async_trait::async_trait]
 pub trait InboxSubject: Send + Sync {
     /// A consumer's inbox, which stores at most `most_stored` held or blocked records.
@@ -212,8 +215,8 @@ pub type BrokerCase = for<'s> fn(&'s dyn BrokerSubject) -> Pin<Box<dyn Future<Ou
 /// A case of the store suite. It panics on failure.
 pub type StoreCase = for<'s> fn(&'s dyn StoreSubject) -> Pin<Box<dyn Future<Output = ()> + 's>>;
 
-/// Generates a test for each store case. `$run` receives the case's name and the case. It must open a fresh
-/// [`StoreSubject`] and run the case to completion:
+/// Generates a test for each store case. `$run` receives the case's name and the case. It must open
+/// a fresh [`StoreSubject`] and run the case to completion:
 ///
 /// ```text
 /// fn run(name: &str, case: conformance::suite::StoreCase) {

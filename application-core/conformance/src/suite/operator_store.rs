@@ -1,5 +1,6 @@
-//! Store cases for operator actions: state transitions, pauses, freezes, changes of authority and retention.
-//! `subject.acts()` counts the audit log's rows, and `subject.pass()` simulates elapsed time.
+//! Store cases for operator actions: state transitions, pauses, freezes, changes of authority and
+//! retention. `subject.acts()` counts the audit log's rows, and `subject.pass()` simulates elapsed
+//! time.
 
 mod audit;
 mod bulk;
@@ -182,7 +183,8 @@ pub async fn rejected_action_changes_nothing(subject: &dyn StoreSubject) {
     assert_eq!(subject.acts().await, acts);
 }
 
-/// Of several distinct requests for the same generation, one starts the next generation and the others are rejected.
+/// Of several distinct requests for the same generation, one starts the next generation and the
+/// others are rejected.
 #[doc(hidden)]
 pub async fn one_of_several_concurrent_requeues_wins(subject: &dyn StoreSubject) {
     let event = event_in(subject, 1, State::Exhausted).await;
@@ -199,7 +201,8 @@ pub async fn one_of_several_concurrent_requeues_wins(subject: &dyn StoreSubject)
     assert_eq!(positions(&read), [event.position]);
 }
 
-/// An event in an in-flight batch cannot be changed until the batch is settled or its lease expires.
+/// An event in an in-flight batch cannot be changed until the batch is settled or its lease
+/// expires.
 pub async fn rejects_actions_on_in_flight_events(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a", "a"].map(Append::order)).await;
     let worker = Worker::alone(subject).await;
@@ -292,7 +295,8 @@ pub(super) async fn epoch(subject: &dyn StoreSubject) -> Epoch {
     status.expect("store call").epoch
 }
 
-/// A freeze waits for open transactions that have appended, then rejects new appends. The relay keeps running.
+/// A freeze waits for open transactions that have appended, then rejects new appends.
+/// The relay keeps running.
 pub async fn freeze_waits_for_open_transactions(subject: &dyn StoreSubject) {
     let mut transaction = subject.begin().await;
     let id = transaction.append(&Append::order("a")).await.expect("valid");
@@ -317,8 +321,8 @@ pub async fn freeze_waits_for_open_transactions(subject: &dyn StoreSubject) {
     commit_one(subject, Append::order("b")).await;
 }
 
-/// Publication passes to another authority only when the outbox is frozen and drained. The relay gets no lanes until it
-/// passes back.
+/// Publication passes to another authority only when the outbox is frozen and drained. The relay
+/// gets no lanes until it passes back.
 pub async fn switches_authority_only_when_drained(subject: &dyn StoreSubject) {
     let switch = async |expected, authority| {
         let wait = Duration::from_secs(20);

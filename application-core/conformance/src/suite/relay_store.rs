@@ -1,6 +1,6 @@
-//! Cases for the relay's store: leases, fetches and writes. A write is `Fenced` if its worker has lost the lease, and
-//! `Stale` if the lane has changed since the fetch. The number passed to `open`, `settle` and `deliver` is a batch id,
-//! and `settle` reports offsets from 100.
+//! Cases for the relay's store: leases, fetches and writes. A write is `Fenced` if its worker has
+//! lost the lease, and `Stale` if the lane has changed since the fetch. The number passed to
+//! `open`, `settle` and `deliver` is a batch id, and `settle` reports offsets from 100.
 
 use super::helpers::{
     LEASE, Worker, commit, commit_one, dispose, event_details, exhaust, find, open,
@@ -31,7 +31,8 @@ pub async fn shares_lanes_fairly(subject: &dyn StoreSubject) {
     assert_eq!(second.lease(&[]).await, all, "it is the only live worker");
 }
 
-/// A lane with a batch in flight stays with its worker until the batch ends, and the shares then converge.
+/// A lane with a batch in flight stays with its worker until the batch ends, and the shares then
+/// converge.
 pub async fn does_not_reassign_a_busy_lane(subject: &dyn StoreSubject) {
     let (first, second) = (Worker::new(subject, 1), Worker::new(subject, 2));
     let all = first.lease(&[]).await;
@@ -45,7 +46,8 @@ pub async fn does_not_reassign_a_busy_lane(subject: &dyn StoreSubject) {
     assert_eq!(second.lease(&[]).await, &all - &kept);
 }
 
-/// A worker that leaves, for example because it cannot reach the broker, keeps only the lanes with batches in flight.
+/// A worker that leaves, for example because it cannot reach the broker, keeps only the lanes with
+/// batches in flight.
 pub async fn leaving_worker_keeps_only_busy_lanes(subject: &dyn StoreSubject) {
     let (first, second) = (Worker::new(subject, 1), Worker::new(subject, 2));
     let all = first.lease(&[]).await;
@@ -59,8 +61,8 @@ pub async fn leaving_worker_keeps_only_busy_lanes(subject: &dyn StoreSubject) {
     assert!(half.contains(&second.lease(&[]).await.len()));
 }
 
-/// A fetch is stale once another worker has held the lane. That worker may have sent the fetched events and later
-/// ones, so sending them now would break their order.
+/// A fetch is stale once another worker has held the lane. That worker may have sent the fetched
+/// events and later ones, so sending them now would break their order.
 pub async fn fetch_is_stale_after_another_worker_held_the_lane(subject: &dyn StoreSubject) {
     let event = commit_one(subject, Append::order("a")).await;
     let (first, second) = (Worker::new(subject, 1), Worker::new(subject, 2));
@@ -102,7 +104,8 @@ pub async fn fences_writes_after_the_lease_expires(subject: &dyn StoreSubject) {
     assert!(second.read(event.lane).await.events.is_empty());
 }
 
-/// A restarted process has the same name and a new token, and must not keep its predecessor's lease alive.
+/// A restarted process has the same name and a new token, and must not keep its predecessor's lease
+/// alive.
 #[doc(hidden)]
 pub async fn only_its_own_token_renews_a_lease(subject: &dyn StoreSubject) {
     let event = commit_one(subject, Append::order("a")).await;
@@ -168,7 +171,8 @@ pub async fn fetch_returns_the_exact_envelope(subject: &dyn StoreSubject) {
     assert_eq!(envelope.tenant_id, Some("acme"));
 }
 
-/// An event with a low position is fetched as soon as it commits, even minutes after later events were sent.
+/// An event with a low position is fetched as soon as it commits, even minutes after later events
+/// were sent.
 pub async fn fetches_a_late_commit(subject: &dyn StoreSubject) {
     if subject.one_lane() {
         return; // With a single writer, commits are in position order.
@@ -215,8 +219,8 @@ pub async fn settles_only_acknowledged_events(subject: &dyn StoreSubject) {
     assert_eq!(positions(&worker.read(read.lane).await), [at(0), at(3)]);
 }
 
-/// After a failover or restore, the store can reuse positions that a relay still has in flight. Settling a batch that
-/// the store has not seen opened must therefore remove no event.
+/// After a failover or restore, the store can reuse positions that a relay still has in flight.
+/// Settling a batch that the store has not seen opened must therefore remove no event.
 pub async fn unopened_batch_settles_no_event(subject: &dyn StoreSubject) {
     let event = commit_one(subject, Append::order("a")).await;
     let worker = Worker::alone(subject).await;
@@ -361,8 +365,8 @@ pub async fn requeued_key_is_sent_first_and_in_order(subject: &dyn StoreSubject)
     assert!(!read.events[0].blocked);
 }
 
-/// A requeued event may have been sent before, so it keeps its original horizon. Events that were only parked behind it
-/// have their age reset.
+/// A requeued event may have been sent before, so it keeps its original horizon. Events that were
+/// only parked behind it have their age reset.
 pub async fn requeued_event_keeps_its_horizon(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a"; 2].map(Append::order)).await;
     let worker = Worker::alone(subject).await;
@@ -397,7 +401,8 @@ pub async fn late_acknowledgement_changes_no_state(subject: &dyn StoreSubject) {
     assert_eq!((details.standing.state, details.offset), (State::Hold, Some(100)));
 }
 
-/// The entries of one write share a transaction but have separate outcomes. A stale entry does not fail the others.
+/// The entries of one write share a transaction but have separate outcomes.
+/// A stale entry does not fail the others.
 pub async fn write_entries_have_separate_outcomes(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a", "a"].map(Append::order)).await;
     let worker = Worker::alone(subject).await;

@@ -1,6 +1,7 @@
-//! Checks that a [`RetryStore`] keeps a key's later records behind one that is in backoff, while other keys continue.
-//! Event `a2` is the second of key `a`. A failure without a delay holds its record, and `reopen` ends such holds after
-//! an outage. `due` lists the records to attempt now, as (offset, failed attempts).
+//! Checks that a [`RetryStore`] keeps a key's later records behind one that is in backoff, while
+//! other keys continue. Event `a2` is the second of key `a`. A failure without a delay holds its
+//! record, and `reopen` ends such holds after an outage. `due` lists the records to attempt now, as
+//! (offset, failed attempts).
 
 use super::inbox::event;
 use application_core::inbox::ports::{ApplyError, HoldOutcome, Inbox, Received, RetryStore};

@@ -1,5 +1,5 @@
-//! Cases for unverified events, which were appended while another authority published. The store keeps them until
-//! an operator accepts them as published, or requeues them for the relay.
+//! Cases for unverified events, which were appended while another authority published. The store
+//! keeps them until an operator accepts them as published, or requeues them for the relay.
 
 use super::helpers::{
     Stored, Worker, action_context, command, commit_one, dispose, event_details, perform,
@@ -38,7 +38,8 @@ pub async fn keeps_counts_and_lists_unverified_events(subject: &dyn StoreSubject
     assert_eq!(event_details(subject, &second.id).await.standing.state, UNVERIFIED);
 }
 
-/// A requeued event goes ahead of later pending events of its key, and is kept until it is acknowledged.
+/// A requeued event goes ahead of later pending events of its key, and is kept until it is
+/// acknowledged.
 pub async fn requeues_unverified_events_only_under_polling(subject: &dyn StoreSubject) {
     let event = append_under(subject, Authority::Cdc).await;
     let early = dispose(subject, &event, Disposition::Requeue).await;
@@ -83,7 +84,8 @@ pub async fn late_requeue_of_unverified_event_needs_approval(subject: &dyn Store
     assert!(read.events[0].age < HORIZON / 4);
 }
 
-/// A bulk requeue includes unverified events only if its filter names their state, since they may be published already.
+/// A bulk requeue includes unverified events only if its filter names their state, since they may
+/// be published already.
 pub async fn bulk_requeue_takes_unverified_events_only_by_name(subject: &dyn StoreSubject) {
     let event = append_under(subject, Authority::Cdc).await;
     append_under(subject, Authority::PollingV2).await;
@@ -106,7 +108,8 @@ pub async fn bulk_requeue_takes_unverified_events_only_by_name(subject: &dyn Sto
     assert_eq!(event_details(subject, &event.id).await.standing.state, State::Ready);
 }
 
-/// Switches the publication authority, then appends one event. All such events share an ordering key.
+/// Switches the publication authority, then appends one event.
+/// All such events share an ordering key.
 async fn append_under(subject: &dyn StoreSubject, authority: Authority) -> Stored {
     let (expected, wait) = (epoch(subject).await.number, Duration::from_secs(20));
     freeze(subject, true, wait).await.expect("frozen");

@@ -1,6 +1,7 @@
-//! A consumer holds or dead-letters a record that fails by itself, and continues with other keys. During an outage that
-//! affects every record, it waits and holds nothing. `event(id, key, offset)` builds a record; the fake handler fails on
-//! the ids in `bad()`, transiently (`Later`) if they start with `late`.
+//! A consumer holds or dead-letters a record that fails by itself, and continues with other keys.
+//! During an outage that affects every record, it waits and holds nothing. `event(id, key, offset)`
+//! builds a record; the fake handler fails on the ids in `bad()`, transiently (`Later`) if they
+//! start with `late`.
 
 use application_core::inbox::consume::{Consume, DeadLetters, Observation, Observer, Reading};
 use application_core::inbox::ports::{Received, Record};
@@ -281,7 +282,8 @@ fn release_frees_a_full_store() {
     assert_eq!(harness.inboxes.effects(), ["bad", "e-2"]);
 }
 
-/// If the handler's dependency is unavailable just after a release, the operator need not release the records again.
+/// If the handler's dependency is unavailable just after a release, the operator need not release
+/// the records again.
 #[test]
 fn released_records_wait_for_an_unavailable_dependency() {
     let harness = ConsumeHarness::new(false, 100);
@@ -298,7 +300,8 @@ fn released_records_wait_for_an_unavailable_dependency() {
     assert_eq!(harness.inboxes.effects(), ["bad", "e-2", "e-3", "e-4", "e-5"]);
 }
 
-/// Records behind a released one that cannot be applied yet do not count as progress, or the partition would spin.
+/// Records behind a released one that cannot be applied yet do not count as progress, or the
+/// partition would spin.
 #[test]
 fn blocked_records_do_not_count_as_progress() {
     let harness = ConsumeHarness::new(false, 100);

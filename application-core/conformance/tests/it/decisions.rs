@@ -1,5 +1,5 @@
-//! A running relay must respect operator actions: a requeued event gets both of its attempts again, and an event that was
-//! held while its batch was being opened is not sent.
+//! A running relay must respect operator actions: a requeued event gets both of its attempts again,
+//! and an event that was held while its batch was being opened is not sent.
 
 use crate::times::relay;
 use application_core::operator::ports::{
@@ -108,8 +108,8 @@ async fn apply_operator_action(store: &FakeStore, event: &EventId, disposition: 
     done.expect("an answer").expect("allowed");
 }
 
-/// A broker may learn of a raised limit only after a delay. The relay allows for that with a topic check and a second
-/// attempt.
+/// A broker may learn of a raised limit only after a delay.
+/// The relay allows for that with a topic check and a second attempt.
 #[test]
 fn a_requeued_event_has_both_tries_again() {
     let time = Arc::new(ManualTime::default());
@@ -135,7 +135,8 @@ fn a_requeued_event_has_both_tries_again() {
     assert!(matches!(outcomes[..], [Some(_), None]), "{outcomes:?}");
 }
 
-/// Commits the first write, but withholds the response until the lease has expired and an operator has held the event.
+/// Commits the first write, but withholds the response until the lease has expired and an operator
+/// has held the event.
 struct LostReplyStore {
     store: Arc<FakeStore>,
     time: Arc<ManualTime>,

@@ -1,5 +1,6 @@
-//! The in-memory store, broker and inbox must pass the same conformance suites as the real adapters, because the
-//! simulations rely on them. Each `conformance::…!` macro generates one test per case of its suite.
+//! The in-memory store, broker and inbox must pass the same conformance suites as the real
+//! adapters, because the simulations rely on them. Each `conformance::…!` macro generates one test
+//! per case of its suite.
 
 use application_core::inbox::ports::{Consumer, Inbox};
 use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};

@@ -1,7 +1,8 @@
-//! Delivery by key sends different keys concurrently and each key in order, and commits no offset past an unfinished
-//! record. A circuit breaker tells a receiver's outage from poison messages, and the rate adapts to throttling. These are
-//! rules R7 to R9 of `docs/internals/protocol.md`, tested in virtual time; a receiver is a closure of the key and the time
-//! that returns a failure, or `None` to accept.
+//! Delivery by key sends different keys concurrently and each key in order, and commits no offset
+//! past an unfinished record. A circuit breaker tells a receiver's outage from poison messages, and
+//! the rate adapts to throttling. These are rules R7 to R9 of `docs/internals/protocol.md`, tested
+//! in virtual time; a receiver is a closure of the key and the time that returns a failure, or
+//! `None` to accept.
 
 use crate::sim::keyed::{Bug, History, Plan, Receiver, play};
 use conformance::inbox::FakeInboxes;
@@ -91,7 +92,8 @@ fn uses_the_whole_concurrency_and_obeys_the_rate_limit() {
         plan.policy.rate_limit = NonZeroU32::new(rate);
         run_expecting_accepted(1, plan, 320).accepted.into_values().max().unwrap().as_secs()
     };
-    // 320 requests of 200 ms take 2 s with 32 in flight, and 32 s at 10 a second. A rate of 0 is no limit.
+    // 320 requests of 200 ms take 2 s with 32 in flight, and 32 s at 10 a second.
+    // A rate of 0 is no limit.
     assert_eq!((last(0), last(10)), (2, 32));
 }
 
@@ -105,7 +107,8 @@ fn buffers_a_bounded_part_of_a_backlog_if_the_feed_cannot_read_ahead() {
 
 #[test]
 fn recovers_from_an_outage_with_any_status_without_an_operator() {
-    // With sparse traffic the first events are held before the outage is recognized, and reopened then.
+    // With sparse traffic the first events are held before the outage is recognized, and reopened
+    // then.
     for interval in [Duration::ZERO, SECOND * 5] {
         for kind in [Rejected, Transient, Gone] {
             let mut plan = plan(
@@ -143,7 +146,8 @@ fn a_success_from_before_an_outage_does_not_blame_the_other_events() {
     assert_eq!(run_expecting_accepted(1, plan, 20).holds, 0);
 }
 
-/// Rejections are distrusted for a minute after the last reversal, which covers an outage of this length.
+/// Rejections are distrusted for a minute after the last reversal, which covers an outage of this
+/// length.
 #[test]
 fn holds_nothing_while_some_replicas_reject_everything() {
     for (seed, broken_of_ten) in (0..40).zip([5, 9].into_iter().cycle()) {
@@ -175,7 +179,8 @@ fn sends_nothing_during_retry_after() {
 
 /// Accepts 50 requests a second: from a token bucket of this size, or in fixed windows of a second.
 fn limited(bucket: Option<u32>, retry_after: Duration) -> Receiver {
-    // The bucket is full at this time, or this many requests were accepted in the window that ends then.
+    // The bucket is full at this time, or this many requests were accepted in the window that ends
+    // then.
     let state = Mutex::new((Duration::ZERO, 0));
     Box::new(move |_, _, now| {
         let (until, count) = &mut *state.lock().expect("no task panicked");
@@ -211,7 +216,8 @@ fn assert_adapts(bucket: Option<u32>, retry_after: u32, latency: u64) {
     let case =
         format!("bucket {bucket:?}, Retry-After {retry_after}, {latency} ms: {accepted} of {sent}");
     assert_eq!((history.violations.len(), history.holds), (0, 0), "{case}");
-    // At least 60% of the receiver's limit for a minute, with at most one request in eight throttled.
+    // At least 60% of the receiver's limit for a minute, with at most one request in eight
+    // throttled.
     assert!(accepted >= 60 * 50 * 6 / 10, "{case}");
     assert!(sent - accepted <= sent / 8, "{case}");
 }

@@ -1,4 +1,5 @@
-//! The fakes pass the suites, and the shipped relay runs on them through thousands of seeded histories.
+//! The fakes pass the suites, and the shipped relay runs on them through thousands of seeded
+//! histories.
 #![forbid(unsafe_code)]
 
 mod batching;

@@ -1,6 +1,6 @@
-//! A replay first counts the matching records, and after an operator begins it, applies exactly those. It is cancelled
-//! (`Lost`) if its records are deleted or its topic is recreated. The tests run the use case on an in-memory topic and the
-//! fake inbox.
+//! A replay first counts the matching records, and after an operator begins it, applies exactly
+//! those. It is cancelled (`Lost`) if its records are deleted or its topic is recreated. The tests
+//! run the use case on an in-memory topic and the fake inbox.
 
 use application_core::clock::Clock as _;
 use application_core::inbox::consume;
@@ -29,7 +29,8 @@ use std::time::Duration;
 
 const TOPIC: &str = "shop.events";
 
-/// The store and the broker. The topic has one partition, where event `eN` has offset N and was written at time N.
+/// The store and the broker. The topic has one partition, where event `eN` has offset N and was
+/// written at time N.
 struct ReplayHarness {
     time: Arc<ManualTime>,
     inboxes: Arc<FakeInboxes>,

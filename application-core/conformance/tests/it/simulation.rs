@@ -1,5 +1,6 @@
-//! The relay must not lose, invent, strand or reorder an event in any seeded simulation run (a history). To show that the
-//! checks work, each test in `planted!` injects a bug, and expects the violation after `=>`.
+//! The relay must not lose, invent, strand or reorder an event in any seeded simulation run (a
+//! history). To show that the checks work, each test in `planted!` injects a bug, and expects the
+//! violation after `=>`.
 
 mod subscriptions;
 
@@ -37,7 +38,8 @@ const REQUIRED_COVERAGE: [&str; 22] = [
     "whole window",
 ];
 
-/// `COUNTERSIGN_SIM_SEEDS` sets the number of histories, and `COUNTERSIGN_SIM_FIRST` the first seed.
+/// `COUNTERSIGN_SIM_SEEDS` sets the number of histories, and `COUNTERSIGN_SIM_FIRST` the first
+/// seed.
 fn seeds(count: u64) -> std::ops::Range<u64> {
     let number = |name, otherwise| {
         std::env::var(name).map_or(otherwise, |text| text.parse().expect("a number"))
@@ -61,8 +63,8 @@ fn nothing_is_lost_invented_stuck_or_out_of_order() {
     assert!(seeds < 100 || missing.is_empty(), "never met: {missing:?}");
 }
 
-/// With one record per batch there are enough batches that one is opened by an indeterminate commit while its event
-/// fails elsewhere (rule S5 of `docs/internals/protocol.md`).
+/// With one record per batch there are enough batches that one is opened by an indeterminate commit
+/// while its event fails elsewhere (rule S5 of `docs/internals/protocol.md`).
 #[test]
 fn invariants_hold_with_single_record_batches() {
     for seed in seeds(250) {
@@ -143,7 +145,8 @@ planted! {
     reading_forward: Bug::Store(StoreBug::ReadsForward) => "comes after";
     settling_without_a_lease: Bug::Store(StoreBug::SettlesWithoutLease) => "without a lease";
     parking_what_was_released: Bug::Store(StoreBug::ParksWithoutRevision) => "stuck";
-    // The events behind a second failed event overtake it, and its requeue then delivers it out of order.
+    // The events behind a second failed event overtake it, and its requeue then delivers it out of
+    // order.
     releasing_past_a_failed_event: Bug::Store(StoreBug::ReleasesEverything) => "comes after";
     blaming_a_batch: Bug::Store(StoreBug::BlamesBatch) => "given up" | "a blocked event";
     sending_after_a_gap: Bug::Broker(BrokerBug::IgnoresFollows) => "comes after";

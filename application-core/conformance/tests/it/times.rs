@@ -1,5 +1,6 @@
-//! The relay attributes an event's latency to the right phase, and reports a lane as stalled until a batch is acknowledged.
-//! With a slow store or busy lanes, it still renews its lease, bounds its transactions and shares lanes with a new relay.
+//! The relay attributes an event's latency to the right phase, and reports a lane as stalled until
+//! a batch is acknowledged. With a slow store or busy lanes, it still renews its lease, bounds its
+//! transactions and shares lanes with a new relay.
 
 use application_core::clock::{Clock as _, Timer as _};
 use application_core::relay::ports::{
@@ -247,8 +248,9 @@ impl Observer for Counts {
     }
 }
 
-/// Runs a relay on a slow store with `orders` events of age `after`, until it has recorded a batch or failed them all, or a
-/// day has passed. Returns the recorded batches, the failed events, and the most that failed in one transaction.
+/// Runs a relay on a slow store with `orders` events of age `after`, until it has recorded a batch
+/// or failed them all, or a day has passed. Returns the recorded batches, the failed events, and
+/// the most that failed in one transaction.
 fn run_on_slow_store(orders: u32, after: Duration) -> (u32, u32, u32) {
     let (time, counts) = (Arc::new(ManualTime::default()), Arc::new(Counts::default()));
     let store = FakeStore::new(time.clone(), None);

@@ -1,6 +1,7 @@
-//! The NATS executor runs one operation per idempotency key until its retention ends, which takes 600 s here. It rejects an
-//! invalid invocation before it stores or publishes anything. `start` always uses the same key, `inspect` asks each of a
-//! crew's three peers, and times are virtual milliseconds.
+//! The NATS executor runs one operation per idempotency key until its retention ends, which takes
+//! 600 s here. It rejects an invalid invocation before it stores or publishes anything. `start`
+//! always uses the same key, `inspect` asks each of a crew's three peers, and times are virtual
+//! milliseconds.
 
 use crate::checker::Checker;
 use crate::contract::inspect;

@@ -1,4 +1,5 @@
-//! A model of NATS: one deduplicating stream, shared pull consumers with redelivery, and Core subscriptions.
+//! A model of NATS: one deduplicating stream, shared pull consumers with redelivery, and Core
+//! subscriptions.
 
 use crate::harness::{Bug, Shared};
 use crate::scheduler::lock;

@@ -1,6 +1,7 @@
-//! The invariants of NATS operations, checked against the simulated broker's log after every commit. An operation sends
-//! requests (branches) to peers, and is decided once by their results (votes), counted per unit: a peer or a branch. A
-//! fence is a number that rises with each attempt of a branch.
+//! The invariants of NATS operations, checked against the simulated broker's log after every
+//! commit. An operation sends requests (branches) to peers, and is decided once by their results
+//! (votes), counted per unit: a peer or a branch. A fence is a number that rises with each attempt
+//! of a branch.
 
 use crate::broker::Message;
 use crate::contract::SETTLEMENT_MS;

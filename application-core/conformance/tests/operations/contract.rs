@@ -1,5 +1,6 @@
-//! The contract that the NATS executor's simulation runs, modelled on `examples/plant`. Its interaction `inspect` sends a
-//! request (a branch) to each peer of a crew, and counts their approvals. Tests change it through [`Vary`].
+//! The contract that the NATS executor's simulation runs, modelled on `examples/plant`. Its
+//! interaction `inspect` sends a request (a branch) to each peer of a crew, and counts their
+//! approvals. Tests change it through [`Vary`].
 
 use application_core::nats::definition::*;
 use application_core::nats::ports::Schemas;
@@ -207,8 +208,8 @@ impl Vary for Interaction {
     }
 }
 
-/// `inspect`; the pipelines `notify` (Core) and `record` (JetStream), which publish its verdict; the
-/// request `quote`; and the workflow `repair`.
+/// `inspect`; the pipelines `notify` (Core) and `record` (JetStream), which publish its verdict;
+/// the request `quote`; and the workflow `repair`.
 pub(crate) fn contract(inspect: Interaction) -> Contract {
     let pipeline = |sender: &str| {
         let verdict = bindings(

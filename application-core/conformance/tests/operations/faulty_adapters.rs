@@ -1,5 +1,6 @@
-//! An adapter here is a plug-in that the NATS executor calls, such as an authorizer or a result verifier. One that panics
-//! or hangs for one operation must not keep other operations from succeeding, before or after a restart.
+//! An adapter here is a plug-in that the NATS executor calls, such as an authorizer or a result
+//! verifier. One that panics or hangs for one operation must not keep other operations from
+//! succeeding, before or after a restart.
 
 use crate::contract::*;
 use crate::harness::{ExecutorHarness, site_input};
@@ -13,7 +14,8 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-/// The faulty kind of adapter, or the step for an authorizer, and the values of `hangs` to try. `false` makes it panic.
+/// The faulty kind of adapter, or the step for an authorizer, and the values of `hangs` to try.
+/// `false` makes it panic.
 const FAULTS: [(&str, &[bool]); 9] = [
     ("audience", &[false, true]),
     ("Admit", &[false, true]),

@@ -1,6 +1,6 @@
-//! Runs real NATS executors on a simulated store and broker, in virtual time. Tests start operations and answer their
-//! requests in place of the peers. Every commit goes to the [`Checker`], and dropping the harness asserts that no invariant
-//! was violated.
+//! Runs real NATS executors on a simulated store and broker, in virtual time. Tests start
+//! operations and answer their requests in place of the peers. Every commit goes to the
+//! [`Checker`], and dropping the harness asserts that no invariant was violated.
 
 use crate::broker::{Broker, Client, Message};
 use crate::checker::Checker;
@@ -59,7 +59,8 @@ impl Shared {
         self.time.pass(1 + self.time.below(longest)).await;
     }
 
-    /// The subject and payload that an executor sees, which differ from the real ones under some bugs.
+    /// The subject and payload that an executor sees, which differ from the real ones under some
+    /// bugs.
     pub(crate) fn distort(&self, message: &Message) -> (String, String) {
         let (mut subject, mut payload) = (message.subject.clone(), message.payload.clone());
         if self.bug == Some(Bug::TrustPayloadForPeer)
@@ -104,7 +105,8 @@ impl Observer for Shared {
     }
 }
 
-/// The shared store, with latency, failures and lost commit replies. It shows each commit to the checker.
+/// The shared store, with latency, failures and lost commit replies.
+/// It shows each commit to the checker.
 struct FaultyStore {
     shared: Arc<Shared>,
     /// Reads the underlying store directly.

@@ -1,6 +1,7 @@
-//! An interaction sends a request (a branch) to each peer over NATS, and its completion mode decides it once from their
-//! valid, timely results. Here `inspect` asks ada, bob and cyd, in virtual milliseconds. A peer keeps its branch's lease
-//! while it pulls; a new attempt raises the fence, a number that makes earlier results stale.
+//! An interaction sends a request (a branch) to each peer over NATS, and its completion mode
+//! decides it once from their valid, timely results. Here `inspect` asks ada, bob and cyd, in
+//! virtual milliseconds. A peer keeps its branch's lease while it pulls; a new attempt raises the
+//! fence, a number that makes earlier results stale.
 
 use crate::contract::*;
 use crate::harness::{CREW, ExecutorHarness, answer, site_input, states};

@@ -1,4 +1,5 @@
-//! The NATS executor in a deterministic simulation: scripted scenarios, and seeded histories with faults.
+//! The NATS executor in a deterministic simulation: scripted scenarios, and seeded histories with
+//! faults.
 
 mod admission;
 mod broker;

@@ -1,6 +1,7 @@
-//! A NATS pipeline runs each step at most once, and only after the previous one succeeded, also across restarts. `notify`
-//! runs `inspect`, which asks three peers, and then publishes their approval count as a notice. `quote` is a single
-//! request, which its first response decides; times are virtual milliseconds.
+//! A NATS pipeline runs each step at most once, and only after the previous one succeeded, also
+//! across restarts. `notify` runs `inspect`, which asks three peers, and then publishes their
+//! approval count as a notice. `quote` is a single request, which its first response decides; times
+//! are virtual milliseconds.
 
 use crate::contract::*;
 use crate::harness::{ExecutorHarness, site_input};

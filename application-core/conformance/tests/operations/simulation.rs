@@ -1,6 +1,6 @@
-//! NATS operations must keep the invariants of `checker.rs` in every seeded run (a history). Two executors run a random
-//! contract while they, the store, the broker and the answering peers misbehave. `COUNTERSIGN_SIM_FIRST` and
-//! `COUNTERSIGN_SIM_SEEDS` select the histories.
+//! NATS operations must keep the invariants of `checker.rs` in every seeded run (a history). Two
+//! executors run a random contract while they, the store, the broker and the answering peers
+//! misbehave. `COUNTERSIGN_SIM_FIRST` and `COUNTERSIGN_SIM_SEEDS` select the histories.
 
 use crate::contract::*;
 use crate::harness::{Bug, CREW, ExecutorHarness, answer, site_input};
@@ -86,7 +86,8 @@ impl History {
         history.recover()
     }
 
-    /// NATS is down for longer than a lease, and the peers return less than a lease after the executors.
+    /// NATS is down for longer than a lease, and the peers return less than a lease after the
+    /// executors.
     fn plan_outage(&mut self) {
         let (shared, dice) = (self.harness.shared.clone(), self.harness.shared.time.clone());
         lock(&shared.checker).has_reliable_peers = true;

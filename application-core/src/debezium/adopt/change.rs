@@ -1,4 +1,5 @@
-//! Checks changes to a mapping, which turns the rows of an application's own (adopted) outbox table into records.
+//! Checks changes to a mapping, which turns the rows of an application's own (adopted) outbox table
+//! into records.
 //!
 //! Invariant: a row's key keeps its bytes, so its events keep their partition and order.
 
@@ -6,7 +7,8 @@ use super::{Field, Kind, Mapping};
 use std::collections::BTreeSet;
 
 impl Mapping {
-    /// Renames a column wherever it is mapped, and returns whether it was. The records stay the same.
+    /// Renames a column wherever it is mapped, and returns whether it was.
+    /// The records stay the same.
     #[doc(hidden)]
     pub fn rename_column(&mut self, old: &str, new: &str) -> bool {
         let fields = self.fields_mut().filter(|field| field.column == old);
@@ -43,7 +45,8 @@ impl Mapping {
         }
     }
 
-    /// The mapped columns that the table has lost, each with the column that takes its place in `next`.
+    /// The mapped columns that the table has lost, each with the column that takes its place in
+    /// `next`.
     #[doc(hidden)]
     pub fn renames(&self, next: &Self, columns: &[String]) -> BTreeSet<(String, String)> {
         let mut pairs = vec![

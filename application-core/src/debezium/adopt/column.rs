@@ -1,4 +1,5 @@
-//! A table's definition, and the Kafka Connect type that Debezium's PostgreSQL connector gives each column.
+//! A table's definition, and the Kafka Connect type that Debezium's PostgreSQL connector gives each
+//! column.
 
 use super::{Field, Kind};
 use crate::wire::quote;
@@ -50,7 +51,8 @@ pub struct Publication {
     pub other_tables: bool,
 }
 
-/// The connector's `time.precision.mode`, which applies to `date` and `timestamp` but not to `timestamptz`.
+/// The connector's `time.precision.mode`, which applies to `date` and `timestamp` but not to
+/// `timestamptz`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TimeMode {
     Adaptive,

@@ -49,8 +49,9 @@ impl Published {
     }
 }
 
-/// The offset with which a connector publishes exactly the transactions that commit after `barrier`. WAL records are
-/// aligned, so none starts one byte earlier, and Debezium cannot mistake one for the last that it processed.
+/// The offset with which a connector publishes exactly the transactions that commit after
+/// `barrier`. WAL records are aligned, so none starts one byte earlier, and Debezium cannot mistake
+/// one for the last that it processed.
 pub(super) fn offset_at(barrier: u64) -> Map<String, Value> {
     let position = |name: &str| (name.to_owned(), Value::from(barrier.saturating_sub(1)));
     ["lsn", "lsn_proc", "lsn_commit"].map(position).into_iter().collect()

@@ -1,7 +1,8 @@
-//! Before the relay replaces a Debezium connector, checks that the connector reads the whole table and nothing else.
+//! Before the relay replaces a Debezium connector, checks that the connector reads the whole table
+//! and nothing else.
 //!
-//! Invariant: a handover needs a connector that reads all of the table. One that skips rows still advances its offset,
-//! so those rows would count as published.
+//! Invariant: a handover needs a connector that reads all of the table. One that skips rows still
+//! advances its offset, so those rows would count as published.
 
 use super::route::{Pattern, PatternError};
 use super::settings::has_reference;
@@ -18,11 +19,13 @@ pub(super) struct Reader<'a> {
     pub(super) replication: &'a dyn Replication,
     pub(super) table: &'a str,
     pub(super) source: &'a Source,
-    /// The connector's settings. They are empty if unknown, and then only the publication is checked.
+    /// The connector's settings. They are empty if unknown, and then only the publication is
+    /// checked.
     pub(super) config: &'a ConnectorConfig,
 }
 
-/// Which tables a connector would read if they were created. The SQL function `unadopted_tables` reads the JSON form.
+/// Which tables a connector would read if they were created.
+/// The SQL function `unadopted_tables` reads the JSON form.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TableLists {
     schemas: Filter,
@@ -32,7 +35,8 @@ pub struct TableLists {
 }
 
 impl TableLists {
-    /// Reads the lists of a plan's connector, if its settings are given, and warns if they can match future tables.
+    /// Reads the lists of a plan's connector, if its settings are given, and warns if they can
+    /// match future tables.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -128,7 +132,8 @@ impl Reader<'_> {
         if self.setting("message.prefix.exclude.list") == ".*" {
             return false;
         }
-        // Planning needs neither the REPLICATION attribute nor a free slot, so the sample is optional.
+        // Planning needs neither the REPLICATION attribute nor a free slot, so the sample is
+        // optional.
         let filter = self.filter("message.prefix").unwrap_or_default();
         let sample = self.replication.message_prefixes(self.source, &filter);
         let is_event = |prefix: &String| {
@@ -149,7 +154,8 @@ impl Reader<'_> {
             })
     }
 
-    /// Finds the tables that the connector reads. A filter that cannot be evaluated passes all; `plan` reports it.
+    /// Finds the tables that the connector reads.
+    /// A filter that cannot be evaluated passes all; `plan` reports it.
     async fn coverage(&self) -> Result<Coverage, StoreError> {
         let [schemas, tables] =
             ["schema", "table"].map(|kind| self.filter(kind).unwrap_or_default());
@@ -182,7 +188,8 @@ impl Reader<'_> {
     }
 }
 
-/// One expression for a list of Java expressions. A comma that is escaped or in brackets does not separate them.
+/// One expression for a list of Java expressions.
+/// A comma that is escaped or in brackets does not separate them.
 fn any_of(list: &str) -> Result<String, PatternError> {
     let mut depth = 0;
     let mut escaped = false;

@@ -1,6 +1,8 @@
-//! The plan by which the relay takes over (adopts) an existing outbox table, including how a row becomes a record.
+//! The plan by which the relay takes over (adopts) an existing outbox table, including how a row
+//! becomes a record.
 //!
-//! Invariant: the JSON form is stored and read by the trigger's SQL, so a member's name and meaning never change.
+//! Invariant: the JSON form is stored and read by the trigger's SQL, so a member's name and meaning
+//! never change.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -78,9 +80,10 @@ pub struct Field {
     pub column: String,
     /// Debezium's representation of its type.
     pub kind: Kind,
-    /// The digits of a second's fraction. [`Kind::Zoned`] has none for a column without a time zone, which is written
-    /// in its shortest form. With 9, [`Kind::Micros`] counts nanoseconds. With 3, [`Kind::Date`] and [`Kind::Millis`]
-    /// are written as Kafka's default header converter writes a `java.util.Date`.
+    /// The digits of a second's fraction. [`Kind::Zoned`] has none for a column without a time
+    /// zone, which is written in its shortest form. With 9, [`Kind::Micros`] counts nanoseconds.
+    /// With 3, [`Kind::Date`] and [`Kind::Millis`] are written as Kafka's default header converter
+    /// writes a `java.util.Date`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digits: Option<i32>,
     /// The text that replaces a null.

@@ -1,8 +1,8 @@
-//! Adopts an outbox table that Debezium's event router reads: applications keep inserting into it, and the relay
-//! publishes the records that the connector would have published.
+//! Adopts an outbox table that Debezium's event router reads: applications keep inserting into it,
+//! and the relay publishes the records that the connector would have published.
 //!
-//! Invariant: every committed insert is published by exactly one side. The connector is stopped before the trigger is
-//! installed, and the rows in between are read from its replication slot.
+//! Invariant: every committed insert is published by exactly one side. The connector is stopped
+//! before the trigger is installed, and the rows in between are read from its replication slot.
 
 mod change;
 mod column;

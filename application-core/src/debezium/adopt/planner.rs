@@ -1,5 +1,6 @@
-//! Plans the takeover (adoption) of an existing outbox table from its connector's settings, and changes nothing.
-//! The plan maps rows to records and lists the topics. Each difference from the connector's output is a remark.
+//! Plans the takeover (adoption) of an existing outbox table from its connector's settings, and
+//! changes nothing. The plan maps rows to records and lists the topics. Each difference from the
+//! connector's output is a remark.
 
 use super::coverage::{Reader, TABLES};
 use super::{Connector, Plan, Remark, Settings, TableInspector, translate};
@@ -34,7 +35,8 @@ pub struct Request {
     pub without_topics: Vec<String>,
     /// The settings whose differences the operator accepts.
     pub ignored: Vec<String>,
-    /// The table's earlier plan. Its topics are kept, and so is its mapping if there are no properties.
+    /// The table's earlier plan. Its topics are kept, and so is its mapping if there are no
+    /// properties.
     pub previous: Option<Plan>,
     /// The destinations that exist already, and their topics.
     pub destinations: BTreeMap<String, String>,
@@ -94,7 +96,8 @@ impl Planner<'_> {
                             reader.extras(request.active_topics.contains(&messages)).await?,
                         );
                     }
-                    // The translation checked only the text of the table list; use the database's answer instead.
+                    // The translation checked only the text of the table list; use the database's
+                    // answer instead.
                     let remarks = &mut translation.remarks;
                     remarks.retain(|remark| remark.setting != TABLES);
                     found.retain(|new| remarks.iter().all(|old| old.setting != new.setting));
@@ -167,13 +170,15 @@ fn is_topic(name: &str) -> bool {
     (1..=249).contains(&name.len()) && name.bytes().all(allowed)
 }
 
-/// Whether a topic carries the connector's heartbeats, transaction metadata or logical decoding messages.
+/// Whether a topic carries the connector's heartbeats, transaction metadata or logical decoding
+/// messages.
 fn is_connectors_own(topic: &str, prefix: &str) -> bool {
     matches!(topic.strip_prefix(prefix), Some(".transaction" | ".message"))
         || topic.contains("heartbeat") && topic.ends_with(&format!(".{prefix}"))
 }
 
-/// A destination name that resembles the topic. Topics that differ only in case or punctuation get a hash as well.
+/// A destination name that resembles the topic.
+/// Topics that differ only in case or punctuation get a hash as well.
 fn destination_name(topic: &str, is_free: impl Fn(&str) -> bool) -> String {
     let mut name = topic.to_ascii_lowercase().replace(['.', '_'], "-");
     if !name.starts_with(|first: char| first.is_ascii_lowercase()) {

@@ -1,8 +1,9 @@
-//! The steps by which the relay takes an outbox table over from an application's poller, which marks rows as sent.
-//! The fence step makes the table reject the poller's updates and queue new rows, so that the import is complete.
+//! The steps by which the relay takes an outbox table over from an application's poller, which
+//! marks rows as sent. The fence step makes the table reject the poller's updates and queue new
+//! rows, so that the import is complete.
 //!
-//! Invariant: nothing that was imported is sent before the switch, and the table itself is never changed, so until then
-//! an abort leaves the poller exactly where it stopped.
+//! Invariant: nothing that was imported is sent before the switch, and the table itself is never
+//! changed, so until then an abort leaves the poller exactly where it stopped.
 
 use super::takeover::locked;
 use super::{Handover, Lock, Plan, Ports, State};
@@ -56,16 +57,16 @@ pub trait PolledRows: Send + Sync {
         ticket: Ticket,
     ) -> Result<Lock, StoreError>;
 
-    /// Compares the counts and hashes of the view's rows and the imported ones, activates the table and commits the
-    /// cutover. Returns the number of rows by status.
+    /// Compares the counts and hashes of the view's rows and the imported ones, activates the table
+    /// and commits the cutover. Returns the number of rows by status.
     async fn switch(
         &self,
         plan: &Plan,
         ticket: Ticket,
     ) -> Result<BTreeMap<String, u64>, StoreError>;
 
-    /// Deletes some of the import's working data and, before the switch, its events. Returns the number of rows, which
-    /// is zero once none is left.
+    /// Deletes some of the import's working data and, before the switch, its events. Returns the
+    /// number of rows, which is zero once none is left.
     async fn clear(&self, ticket: Ticket) -> Result<u64, StoreError>;
 }
 
@@ -113,8 +114,9 @@ impl PollerTakeover {
         Ok(Outcome::Done)
     }
 
-    /// A poller cannot be kept from reading, and one that sends before it updates would repeat its sends behind the
-    /// fence. So the fence goes up only once the poller has been silent for a while.
+    /// A poller cannot be kept from reading, and one that sends before it updates would repeat its
+    /// sends behind the fence. So the fence goes up only once the poller has been silent for a
+    /// while.
     async fn await_silence(&self) -> Result<Outcome, StepError> {
         let Plan { table, mapping, .. } = &self.handover.plan;
         let seconds = mapping.view.as_ref().map_or(0, |view| view.quiet_seconds);

@@ -1,7 +1,8 @@
-//! The steps that return an outbox table to its Debezium connector, and remove the trigger that fed it to the relay.
+//! The steps that return an outbox table to its Debezium connector, and remove the trigger that fed
+//! it to the relay.
 //!
-//! Invariant: the connector starts at the WAL position where the trigger was removed, and only after the relay has
-//! delivered every earlier row.
+//! Invariant: the connector starts at the WAL position where the trigger was removed, and only
+//! after the relay has delivered every earlier row.
 
 use super::connector::{offset_at, step_error};
 use super::settings::has_reference;
@@ -25,7 +26,8 @@ impl Revert {
     /// The procedure's kind.
     pub const KIND: &str = "revert-adoption";
 
-    /// Checks that the connector can take over the table as it is now, and adds the problems that the caller found.
+    /// Checks that the connector can take over the table as it is now, and adds the problems that
+    /// the caller found.
     async fn check_connector(&self, mut problems: Vec<String>) -> Result<(), StepError> {
         let name = &self.handover.plan.table;
         if let (Some(replication), Some(_)) =
@@ -59,7 +61,8 @@ impl Revert {
         self.ports.check(&self.handover, false, problems).await
     }
 
-    /// The key of the connector's offset. If a config provider supplies the topic prefix, only the old offset shows it.
+    /// The key of the connector's offset.
+    /// If a config provider supplies the topic prefix, only the old offset shows it.
     async fn source_partition(
         &self,
         connect: &dyn KafkaConnect,
@@ -179,7 +182,8 @@ impl Procedure for Revert {
             Some(status) if !status.trigger_enabled && self.handover.plan.source.is_none() => {
                 return Ok(());
             }
-            // Failed events or a missing relay would block the drain step, and no new row is published until it ends.
+            // Failed events or a missing relay would block the drain step, and no new row is
+            // published until it ends.
             Some(_) if self.ports.capture.undelivered(table).await?.failed => {
                 Some(FAILED_EVENTS.to_owned())
             }

@@ -1,7 +1,8 @@
-//! Tracks which Debezium properties the takeover plan has read, and rates the rest as harmless, notable or blocking.
+//! Tracks which Debezium properties the takeover plan has read, and rates the rest as harmless,
+//! notable or blocking.
 //!
-//! Invariant: every property is used, known to leave the records alone, or named in a remark. Its value is never
-//! quoted, because it may be a secret.
+//! Invariant: every property is used, known to leave the records alone, or named in a remark. Its
+//! value is never quoted, because it may be a secret.
 
 use crate::debezium::ports::connect::ConnectorConfig;
 use serde::Serialize;
@@ -39,8 +40,9 @@ const HARMLESS: &str = "name tasks.max tasks.max.enforce config.action.reload da
     sourceinfo.struct.maker statistics.metrics.enabled streaming.delay.ms transaction.metadata.factory read.only \
     transaction.boundary. internal.log.position.check.enable skip.messages.without.change topic.transaction";
 
-/// Properties that Debezium or Kafka Connect reads, and that can change the records. With [`HARMLESS`] and the
-/// translated ones, they cover `PostgresConnectorConfig.ALL_FIELDS` of Debezium 3.6.
+/// Properties that Debezium or Kafka Connect reads, and that can change the records. With
+/// [`HARMLESS`] and the translated ones, they cover `PostgresConnectorConfig.ALL_FIELDS` of
+/// Debezium 3.6.
 const UNSUPPORTED: &str = "column. converters post.processors datatype.propagate. include.schema.comments \
     topic.naming.strategy topic.delimiter field.name.adjustment.mode sanitize.field.names key.converter. value.converter. \
     header.converter.";
@@ -84,7 +86,8 @@ impl Remark {
     }
 }
 
-/// Whether a value has a placeholder, such as `${env:NAME}`. In a replacement, `${name}` is a group of the expression.
+/// Whether a value has a placeholder, such as `${env:NAME}`.
+/// In a replacement, `${name}` is a group of the expression.
 pub(super) fn has_reference(key: &str, value: &str) -> bool {
     let mut references = value.split("${").skip(1).filter_map(|rest| rest.split_once('}'));
     references.any(|(name, _)| {
@@ -140,8 +143,8 @@ impl Settings {
         self.remarks.push(Remark { setting: setting.to_owned(), blocking, text: text.into() });
     }
 
-    /// All remarks, including one for each unread property that may matter. A connector runs in spite of an unknown
-    /// property, but without a connector it is a typing error.
+    /// All remarks, including one for each unread property that may matter. A connector runs in
+    /// spite of an unknown property, but without a connector it is a typing error.
     pub(super) fn finish(mut self, is_connector: bool) -> Vec<Remark> {
         for key in std::mem::take(&mut self.unread).into_keys() {
             let covers = |name: &str| key == name || name.ends_with('.') && key.starts_with(name);

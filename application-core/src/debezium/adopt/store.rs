@@ -1,6 +1,6 @@
-//! The database ports for adopting an existing outbox table, whose inserts a trigger then passes to the relay.
-//! A queued row is *released* (appended as an event), or *quarantined* if it cannot be published.
-//! Every method is one transaction and may fail with [`StoreError`].
+//! The database ports for adopting an existing outbox table, whose inserts a trigger then passes to
+//! the relay. A queued row is *released* (appended as an event), or *quarantined* if it cannot be
+//! published. Every method is one transaction and may fail with [`StoreError`].
 
 use super::{Mapping, Plan, Published, Route, Source, Table};
 use crate::audit::ActionContext;
@@ -17,7 +17,8 @@ pub const COUNT_LIMIT: u32 = 100_000;
 /// Reads a table's definition and contents. It works before the schema is migrated.
 #[async_trait]
 pub trait TableInspector: Send + Sync {
-    /// The database's logical replication. Without it, coverage is not checked and the slot is not copied.
+    /// The database's logical replication.
+    /// Without it, coverage is not checked and the slot is not copied.
     #[doc(hidden)]
     fn replication(&self) -> Option<&dyn Replication> {
         None
@@ -36,8 +37,9 @@ pub trait AdoptionQueue: Send + Sync {
     /// Every adopted table.
     async fn statuses(&self) -> Result<Vec<Status>, StoreError>;
 
-    /// Appends or quarantines waiting rows of each table in order, at least [`RELEASE_BATCH`] if there are that many.
-    /// Returns their number, or `None` if no table is adopted. Several processes MAY call it at once.
+    /// Appends or quarantines waiting rows of each table in order, at least [`RELEASE_BATCH`] if
+    /// there are that many. Returns their number, or `None` if no table is adopted. Several
+    /// processes MAY call it at once.
     async fn release(&self) -> Result<Option<u32>, StoreError>;
 
     /// Records that a table may have missed rows, if its trigger is missing or disabled now.
@@ -86,15 +88,15 @@ pub trait Capture: Send + Sync {
     /// Whether a relay holds a lease.
     async fn relay_is_running(&self) -> Result<bool, StoreError>;
 
-    /// Installs the trigger in the state [`State::Holding`]. Without a source it activates the table and commits the
-    /// cutover instead.
+    /// Installs the trigger in the state [`State::Holding`]. Without a source it activates the
+    /// table and commits the cutover instead.
     async fn install(&self, plan: &Plan, ticket: Ticket) -> Result<Lock, StoreError>;
 
     /// Reverses [`install`](Self::install) while the state is [`State::Holding`].
     async fn uninstall(&self, table: &str) -> Result<Lock, StoreError>;
 
-    /// Queues the rows that precede the trigger and are not `published`, activates the table and commits the cutover.
-    /// Returns the number of those rows.
+    /// Queues the rows that precede the trigger and are not `published`, activates the table and
+    /// commits the cutover. Returns the number of those rows.
     async fn activate(
         &self,
         table: &str,
@@ -118,7 +120,8 @@ pub trait Capture: Send + Sync {
 /// The logical replication slots of the database.
 #[async_trait]
 pub trait Slots: Send + Sync {
-    /// The database's logical replication. Without it, coverage is not checked and the slot is not copied.
+    /// The database's logical replication.
+    /// Without it, coverage is not checked and the slot is not copied.
     #[doc(hidden)]
     fn replication(&self) -> Option<&dyn Replication> {
         None
@@ -133,14 +136,16 @@ pub trait Slots: Send + Sync {
     /// Creates a `pgoutput` slot.
     async fn create_slot(&self, name: &str) -> Result<(), StoreError>;
 
-    /// Moves a slot to the WAL position at which the table's trigger was removed, and returns that position.
+    /// Moves a slot to the WAL position at which the table's trigger was removed, and returns that
+    /// position.
     async fn advance_slot(&self, name: &str, table: &str) -> Result<u64, StoreError>;
 
     /// Drops a slot if it exists.
     async fn drop_slot(&self, name: &str) -> Result<(), StoreError>;
 }
 
-/// Publications and the contents of slots. The methods that planning calls MUST work without the migrated schema.
+/// Publications and the contents of slots.
+/// The methods that planning calls MUST work without the migrated schema.
 #[doc(hidden)]
 #[async_trait]
 pub trait Replication: TableInspector {
@@ -153,7 +158,8 @@ pub trait Replication: TableInspector {
         tables: &Filter,
     ) -> Result<Coverage, StoreError>;
 
-    /// The prefixes of the logical decoding messages in a slot. It MAY sample, and MUST NOT disturb the slot's reader.
+    /// The prefixes of the logical decoding messages in a slot.
+    /// It MAY sample, and MUST NOT disturb the slot's reader.
     async fn message_prefixes(
         &self,
         source: &Source,
@@ -163,8 +169,9 @@ pub trait Replication: TableInspector {
     /// The adoption's name and the current name of a renamed table, given either.
     async fn renamed_table(&self, table: &str) -> Result<Option<(String, String)>, StoreError>;
 
-    /// Whether a table's slot should have the failover option and lacks it or is missing. It should if it had the option
-    /// before a handover, or if the connector is `configured` so and the server supports it.
+    /// Whether a table's slot should have the failover option and lacks it or is missing. It should
+    /// if it had the option before a handover, or if the connector is `configured` so and the
+    /// server supports it.
     async fn lacks_failover(
         &self,
         table: &str,
@@ -185,7 +192,8 @@ pub trait Replication: TableInspector {
     async fn copy_slot(&self, from: &str, to: &str) -> Result<(), StoreError>;
 }
 
-/// A connector's pair of include and exclude lists, as anchored PostgreSQL expressions. `include` takes precedence.
+/// A connector's pair of include and exclude lists, as anchored PostgreSQL expressions.
+/// `include` takes precedence.
 #[doc(hidden)]
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Filter {
@@ -228,8 +236,8 @@ pub trait Repairs: Send + Sync {
         action: &ActionContext,
     ) -> Result<Lock, StoreError>;
 
-    /// Renames a column in the queued rows and retries the quarantined ones. Returns the number of changed rows; with none,
-    /// nothing is changed.
+    /// Renames a column in the queued rows and retries the quarantined ones. Returns the number of
+    /// changed rows; with none, nothing is changed.
     async fn undo_rename(
         &self,
         table: &str,

@@ -1,8 +1,9 @@
-//! The steps by which the relay takes an outbox table over from Debezium: stop the connector, install a trigger for
-//! new rows, and read the rows in between from the connector's replication slot.
+//! The steps by which the relay takes an outbox table over from Debezium: stop the connector,
+//! install a trigger for new rows, and read the rows in between from the connector's replication
+//! slot.
 //!
-//! Invariant: until the point of no return a copy of the slot holds every row, so undoing the steps and resuming the
-//! connector loses and repeats nothing.
+//! Invariant: until the point of no return a copy of the slot holds every row, so undoing the steps
+//! and resuming the connector loses and repeats nothing.
 
 use super::connector::step_error;
 use super::coverage::Reader;
@@ -30,7 +31,8 @@ pub struct Ports {
     pub capture: Arc<dyn Capture>,
     /// Inspects, copies and drops the connector's replication slot.
     pub slots: Arc<dyn Slots>,
-    /// Holds the rows captured during the handover, and *releases* them by appending them as events.
+    /// Holds the rows captured during the handover, and *releases* them by appending them as
+    /// events.
     pub queue: Arc<dyn AdoptionQueue>,
     /// The cluster of the plan's connector, if it has an address.
     pub connect: Option<Arc<dyn KafkaConnect>>,
@@ -44,7 +46,8 @@ pub struct Handover {
     pub plan: Plan,
     /// The source offset of a connector that the operator stopped.
     pub offset: Option<Map<String, Value>>,
-    /// How long the handover may wait for the connector and the table lock. A resumed run may use another deadline.
+    /// How long the handover may wait for the connector and the table lock.
+    /// A resumed run may use another deadline.
     #[serde(skip, default = "Handover::default_deadline")]
     pub deadline: Duration,
 }
@@ -194,7 +197,8 @@ impl Takeover {
         })
     }
 
-    /// Resumes the connector on its slot, which is restored from the copy if the connector has dropped it.
+    /// Resumes the connector on its slot, which is restored from the copy if the connector has
+    /// dropped it.
     async fn resume_connector(
         &self,
         source: &Source,
@@ -219,8 +223,8 @@ impl Takeover {
                     Err(StepError::Failed(reason)) => return Err(StepError::Failed(kept(reason))),
                 }
                 replication.copy_slot(&copy, &source.slot).await?;
-                // PostgreSQL does not copy `failover`, and sets it only over the replication protocol.
-                // A failure to report that must not keep the connector stopped.
+                // PostgreSQL does not copy `failover`, and sets it only over the replication
+                // protocol. A failure to report that must not keep the connector stopped.
                 if matches!(self.ports.lacks_failover(&self.handover, &source.slot).await, Ok(true))
                 {
                     let warning = format!(
@@ -338,7 +342,8 @@ impl Procedure for Takeover {
             return vec![relay, install.blocking(*deadline).point_of_no_return()];
         };
         let stop = Step::new("stop-connector", "stop the connector");
-        // A failure undoes everything from the blocking step on, which resumes the connector if that is possible.
+        // A failure undoes everything from the blocking step on, which resumes the connector if
+        // that is possible.
         let (stop, install) = match connector {
             Some(_) => (stop.blocking(*deadline), install),
             None => (stop.timeout(OPERATOR_WAIT), install.blocking(*deadline)),

@@ -1,6 +1,8 @@
-//! Translates the settings of Debezium's outbox event router and of the converters into a [`Mapping`].
+//! Translates the settings of Debezium's outbox event router and of the converters into a
+//! [`Mapping`].
 //!
-//! The router is documented at <https://debezium.io/documentation/reference/stable/transformations/outbox-event-router.html>.
+//! The router is documented
+//! at <https://debezium.io/documentation/reference/stable/transformations/outbox-event-router.html>.
 
 use super::column::{ColumnError, TimeMode};
 use super::route::Pattern;
@@ -36,7 +38,8 @@ enum Converter {
 
 struct Translator<'a> {
     table: &'a Table,
-    /// The connector's properties. `take` consumes one, `block` reports one that prevents adoption, and `note` warns.
+    /// The connector's properties.
+    /// `take` consumes one, `block` reports one that prevents adoption, and `note` warns.
     settings: Settings,
     /// The prefix of the router's properties.
     router: String,
@@ -44,8 +47,8 @@ struct Translator<'a> {
     time: Option<TimeMode>,
 }
 
-/// Translates settings. Unless they include `connector.class`, the router's properties have no prefix and the converters
-/// default to strings.
+/// Translates settings. Unless they include `connector.class`, the router's properties have no
+/// prefix and the converters default to strings.
 pub fn translate(table: &Table, mut settings: Settings) -> Translation {
     let class = settings.take("connector.class");
     if class.as_ref().is_some_and(|class| !class.ends_with("PostgresConnector")) {
@@ -187,7 +190,8 @@ impl Translator<'_> {
     fn converter(&mut self, key: &str, is_connector: bool) -> Converter {
         let class = self.settings.take(key);
         let schemas = !self.settings.take_is(&format!("{key}.schemas.enable"), "false");
-        // The router has replaced nulls before a converter sees them, and no supported type is a decimal.
+        // The router has replaced nulls before a converter sees them, and no supported type is a
+        // decimal.
         for unused in
             ["replace.null.with.default", "decimal.format", "schemas.cache.size", "plugin.version"]
         {
@@ -247,7 +251,8 @@ impl Translator<'_> {
         Converter::String
     }
 
-    /// A column and its schema. After a problem it returns a placeholder, so that the other problems are found too.
+    /// A column and its schema. After a problem it returns a placeholder, so that the other
+    /// problems are found too.
     fn field(&mut self, setting: &str, name: &str) -> (Field, String) {
         let field = match self.table.columns.iter().find(|column| column.name == name) {
             None => Err(ColumnError::Missing {

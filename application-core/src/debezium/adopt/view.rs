@@ -1,8 +1,10 @@
-//! Plans the takeover of an outbox table that an application polls. A SQL view gives each row's record and status.
+//! Plans the takeover of an outbox table that an application polls.
+//! A SQL view gives each row's record and status.
 
 use super::{Draft, PlanError, Planner, Remark, Request, View};
 
-/// The router settings that give the view's columns their meaning, unless the request overrides them.
+/// The router settings that give the view's columns their meaning, unless the request overrides
+/// them.
 const SETTINGS: [(&str, &str); 3] = [
     ("table.field.event.key", "key"),
     ("route.by.field", "topic"),

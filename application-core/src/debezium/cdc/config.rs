@@ -1,6 +1,8 @@
-//! Generates the properties of the Debezium connector that publishes the outbox, and compares them with the live ones.
+//! Generates the properties of the Debezium connector that publishes the outbox, and compares them
+//! with the live ones.
 //!
-//! Invariant: a deployment can add credentials, TLS and batching settings, but cannot change what is published.
+//! Invariant: a deployment can add credentials, TLS and batching settings, but cannot change what
+//! is published.
 
 use super::Settings;
 use crate::debezium::ports::cdc::ExpectedConfig;
@@ -57,7 +59,8 @@ const PINNED: &[(&str, &str)] = &[
     ("extended.headers.enabled", "false"),
     ("poll.interval.ms", "50"),
     ("max.queue.size.in.bytes", "67108864"),
-    // The slot follows Connect's committed offset and nothing else, so a slot that is ahead reveals a gap.
+    // The slot follows Connect's committed offset and nothing else, so a slot that is ahead reveals
+    // a gap.
     ("lsn.flush.mode", "connector"),
     ("offset.mismatch.strategy", "trust_offset"),
     ("heartbeat.interval.ms", "1000"),
@@ -114,7 +117,8 @@ pub(super) fn generate(
         set(key, name);
     }
     set("predicates.events.pattern", &format!(r"{name}\.countersign\.outbox_event"));
-    // PostgreSQL does not stream transactions that miss the publication, so an idle outbox would retain WAL.
+    // PostgreSQL does not stream transactions that miss the publication, so an idle outbox would
+    // retain WAL.
     set(
         "heartbeat.action.query",
         &format!("SELECT pg_logical_emit_message(true, '{MESSAGE_PREFIX}', '')"),

@@ -1,7 +1,9 @@
-//! Turns a CDC connector's status into health findings: missed events (a gap), an outage, lag, changed settings (drift)
-//! or retained WAL. An event is unconfirmed until it is found in its topic. A shadow is a trial connector.
+//! Turns a CDC connector's status into health findings: missed events (a gap), an outage, lag,
+//! changed settings (drift) or retained WAL. An event is unconfirmed until it is found in its
+//! topic. A shadow is a trial connector.
 //!
-//! Invariant: only the active connector makes the relay role unready, and an idle outbox is not a finding.
+//! Invariant: only the active connector makes the relay role unready, and an idle outbox is not a
+//! finding.
 
 use crate::debezium::cdc::{CdcStatus, Settings};
 use crate::health::{About, Finding, Role};
@@ -75,7 +77,8 @@ pub(crate) fn unmonitored() -> Finding {
     }
 }
 
-/// The findings that need an operator, one per code. An inactive production connector is expected to be stopped.
+/// The findings that need an operator, one per code.
+/// An inactive production connector is expected to be stopped.
 pub(crate) fn alerts(status: CdcStatus) -> Vec<Finding> {
     let connector = status.connector;
     let mut alerts = Vec::<Finding>::new();

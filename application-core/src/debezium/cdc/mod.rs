@@ -1,8 +1,10 @@
-//! Runs the outbox on Debezium: creates, verifies, monitors and removes managed connectors. A gap means that a
-//! connector may have skipped events. A shadow is a trial connector that publishes to a topic of its own.
+//! Runs the outbox on Debezium: creates, verifies, monitors and removes managed connectors. A gap
+//! means that a connector may have skipped events. A shadow is a trial connector that publishes to
+//! a topic of its own.
 //!
-//! Invariant: nothing here changes the publication authority, recreates a slot or moves an offset. A suspected gap is
-//! stored, and only an audited backfill resolves it. Every operation is idempotent.
+//! Invariant: nothing here changes the publication authority, recreates a slot or moves an offset.
+//! A suspected gap is stored, and only an audited backfill resolves it. Every operation is
+//! idempotent.
 
 mod config;
 mod findings;
@@ -43,7 +45,8 @@ pub struct Cdc {
 pub struct Settings {
     /// The start of connector, slot and publication names.
     pub prefix: String,
-    /// The deployment's [`EXTRA_PROPERTIES`], or why they cannot be read. Monitoring does not need them.
+    /// The deployment's [`EXTRA_PROPERTIES`], or why they cannot be read.
+    /// Monitoring does not need them.
     pub source: Result<ConnectorConfig, String>,
     /// The topic for Debezium's heartbeats.
     pub heartbeat_topic: String,
@@ -124,8 +127,8 @@ impl Cdc {
         Ok(self.store.current_lsn().await?)
     }
 
-    /// Looks for the connector's unconfirmed events in its topics. Records a gap if the connector has passed one that
-    /// is not there.
+    /// Looks for the connector's unconfirmed events in its topics. Records a gap if the connector
+    /// has passed one that is not there.
     ///
     /// # Errors
     /// [`CdcError`].
@@ -142,8 +145,8 @@ impl Cdc {
         reconcile.compare(false).await?;
         let mut after = self.connector(role).await?;
         if still_overdue(&after) {
-            // A record can reach the topic before its transaction is visible, as under synchronous replication. An
-            // earlier pass then skipped it.
+            // A record can reach the topic before its transaction is visible, as under synchronous
+            // replication. An earlier pass then skipped it.
             reconcile.compare(true).await?;
             after = self.connector(role).await?;
             if still_overdue(&after) {
@@ -153,8 +156,9 @@ impl Cdc {
         Ok(after.comparison)
     }
 
-    /// Resends the production connector's events that are missing from its topics, and resolves its gap. The relay must
-    /// be the publication authority, and the connector must not be streaming. Does nothing without a connector.
+    /// Resends the production connector's events that are missing from its topics, and resolves its
+    /// gap. The relay must be the publication authority, and the connector must not be streaming.
+    /// Does nothing without a connector.
     ///
     /// # Errors
     /// [`CdcError`].

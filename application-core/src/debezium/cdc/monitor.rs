@@ -1,4 +1,5 @@
-//! The background job that checks CDC connectors, restarts failed tasks, and confirms that events reach their topics.
+//! The background job that checks CDC connectors, restarts failed tasks, and confirms that events
+//! reach their topics.
 //!
 //! Invariant: any number of processes may run it at once. It never switches to polling.
 
@@ -92,8 +93,8 @@ impl CdcMonitor {
         }
     }
 
-    /// Connect never restarts a failed task, even if the cause was a passing outage. The task resumes from its
-    /// committed offset, so a restart skips nothing.
+    /// Connect never restarts a failed task, even if the cause was a passing outage. The task
+    /// resumes from its committed offset, so a restart skips nothing.
     async fn restart_if_failed(&self, status: &CdcStatus) -> bool {
         let connector = &status.connector;
         let needed = connector.active || connector.role == ConnectorRole::Shadow;
@@ -121,7 +122,8 @@ impl CdcMonitor {
     }
 }
 
-/// Runs in place of [`CdcMonitor`] in a process without CDC settings, and reports if they become necessary.
+/// Runs in place of [`CdcMonitor`] in a process without CDC settings, and reports if they become
+/// necessary.
 pub async fn watch_unconfigured(store: &dyn CdcStore, timer: &dyn Timer, health: &HealthMonitor) {
     let role = ConnectorRole::Production;
     loop {

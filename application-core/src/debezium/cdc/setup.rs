@@ -1,4 +1,5 @@
-//! Checks, creates, starts, updates and removes a CDC connector: the production one, or a shadow for a trial run.
+//! Checks, creates, starts, updates and removes a CDC connector: the production one, or a shadow
+//! for a trial run.
 
 use super::config::{self, CONNECTOR_CLASS, MESSAGE_PREFIX};
 use super::{Cdc, CdcError, blocked};
@@ -22,7 +23,8 @@ pub struct Blueprint {
 }
 
 impl Cdc {
-    /// Generates the publication and properties. Until the connector exists, the end of its name is random.
+    /// Generates the publication and properties.
+    /// Until the connector exists, the end of its name is random.
     ///
     /// # Errors
     /// [`CdcError`].
@@ -63,8 +65,9 @@ impl Cdc {
         Ok(blockers)
     }
 
-    /// Creates the publication and the slot of a new connector, or returns the live one. A production connector has no
-    /// events until it is activated; a shadow has all that are appended from now on.
+    /// Creates the publication and the slot of a new connector, or returns the live one. A
+    /// production connector has no events until it is activated; a shadow has all that are appended
+    /// from now on.
     ///
     /// # Errors
     /// [`CdcError::Blocked`] with the [blockers](Self::blockers), or another [`CdcError`].
@@ -96,7 +99,8 @@ impl Cdc {
     /// Creates or resumes the prepared connector in Kafka Connect.
     ///
     /// # Errors
-    /// [`CdcError::Blocked`] if it has a gap or the settings changed since it was prepared, or another [`CdcError`].
+    /// [`CdcError::Blocked`] if it has a gap or the settings changed since it was prepared, or
+    /// another [`CdcError`].
     pub async fn start(&self, role: ConnectorRole) -> Result<(), CdcError> {
         let connector = self.with_slot(role).await?;
         let (config, expected) = self.generate(role, &self.survey(role).await?)?;
@@ -110,7 +114,8 @@ impl Cdc {
         Ok(self.connect.apply(&connector.name, ConnectorAction::Resume).await?)
     }
 
-    /// Applies the current settings to the connector, which also reverts changes made directly in Kafka Connect.
+    /// Applies the current settings to the connector, which also reverts changes made directly in
+    /// Kafka Connect.
     ///
     /// # Errors
     /// [`CdcError`].
@@ -161,7 +166,8 @@ impl Cdc {
         Ok(self.store.finish_retirement(&connector).await?)
     }
 
-    /// Like [`Self::retire`] when Kafka Connect is unreachable. Without its slot, the connector fails if it restarts.
+    /// Like [`Self::retire`] when Kafka Connect is unreachable.
+    /// Without its slot, the connector fails if it restarts.
     ///
     /// # Errors
     /// [`CdcError`].
@@ -197,7 +203,8 @@ impl Cdc {
         Ok(connector)
     }
 
-    /// Requires an intact slot: Debezium would create a missing one at the current position, and skip earlier events.
+    /// Requires an intact slot: Debezium would create a missing one at the current position, and
+    /// skip earlier events.
     async fn with_slot(&self, role: ConnectorRole) -> Result<Connector, CdcError> {
         self.status(role).await?;
         let connector = self.usable(role).await?;

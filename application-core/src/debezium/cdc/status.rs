@@ -1,4 +1,5 @@
-//! Checks a CDC connector in PostgreSQL and Kafka Connect for skipped events (a gap) and changed settings (drift).
+//! Checks a CDC connector in PostgreSQL and Kafka Connect for skipped events (a gap) and changed
+//! settings (drift).
 //!
 //! Invariant: the database checks run even while Kafka Connect is unreachable.
 
@@ -71,7 +72,8 @@ impl CdcStatus {
 }
 
 impl Cdc {
-    /// Verifies the role's connector, if it has one. Records a gap, or else the connector's progress.
+    /// Verifies the role's connector, if it has one.
+    /// Records a gap, or else the connector's progress.
     ///
     /// # Errors
     /// [`CdcError::Store`]. An unreachable Connect cluster is a finding.

@@ -1,5 +1,6 @@
-//! The context through which the steps of a cutover (a change of publisher) save their state and report progress.
-//! Each save carries a ticket, a fencing token that the store rejects once another process has taken over.
+//! The context through which the steps of a cutover (a change of publisher) save their state and
+//! report progress. Each save carries a ticket, a fencing token that the store rejects once another
+//! process has taken over.
 
 use super::{Cutover, CutoverStore, Event, Observer, StepError, Ticket};
 use crate::audit::ActionContext;
@@ -64,7 +65,8 @@ impl<'a> Context<'a> {
         })
     }
 
-    /// Stores a value durably. It is shown to operators, so it MUST NOT contain secrets or payloads.
+    /// Stores a value durably. It is shown to operators, so it MUST NOT contain secrets or
+    /// payloads.
     ///
     /// # Errors
     /// The store failed, or another runner has taken over.
@@ -135,7 +137,8 @@ impl<'a> Context<'a> {
         self.save(&cutover, Some((act, details))).await
     }
 
-    /// Reads the cutover again under a new ticket, after which no earlier transaction can commit it.
+    /// Reads the cutover again under a new ticket, after which no earlier transaction can commit
+    /// it.
     pub(super) async fn reclaim(&self) -> Result<(), StoreError> {
         // Fails if another runner has taken over, whose ticket must stay valid.
         self.save(&self.cutover(), None).await?;

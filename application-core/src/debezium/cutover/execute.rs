@@ -1,14 +1,17 @@
-//! Runs or undoes the steps of a cutover (a change of publisher). `committed` means past the point of no return.
+//! Runs or undoes the steps of a cutover (a change of publisher).
+//! `committed` means past the point of no return.
 //!
-//! Invariant: a step is recorded as started before it runs and as done after it, so a crash repeats a step and never
-//! skips one. A run that fails before the point of no return does not leave writers blocked.
+//! Invariant: a step is recorded as started before it runs and as done after it, so a crash repeats
+//! a step and never skips one. A run that fails before the point of no return does not leave
+//! writers blocked.
 
 use super::{Context, Error, Event, Outcome, Procedure, Step, StepError};
 use domain_core::instant::MonotonicInstant;
 use serde_json::json;
 use std::time::Duration;
 
-/// The pause between calls of a waiting step starts short, because writers may be blocked, and grows with the wait.
+/// The pause between calls of a waiting step starts short, because writers may be blocked, and
+/// grows with the wait.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
@@ -47,7 +50,8 @@ impl<'a> Execution<'a> {
         Ok(())
     }
 
-    /// Undoes every step that was started. With `force`, a step that cannot be undone is audited and skipped.
+    /// Undoes every step that was started.
+    /// With `force`, a step that cannot be undone is audited and skipped.
     pub(super) async fn abort(&self, force: bool) -> Result<(), Error> {
         let Err((step, error)) = self.undo_to(0, force).await else {
             return Ok(());
@@ -64,7 +68,8 @@ impl<'a> Execution<'a> {
         let commit = self.steps.iter().position(|step| step.point_of_no_return);
         match (cutover.committed, commit, self.blocking_step()) {
             (true, Some(commit), _) => cutover.done.max(commit + 1),
-            // Repeat the step that blocks writers: its lock ended with the last process, or its freeze may have ended.
+            // Repeat the step that blocks writers: its lock ended with the last process, or its
+            // freeze may have ended.
             (false, _, Some((blocking, _))) => cutover.done.min(blocking),
             _ => cutover.done,
         }
@@ -156,7 +161,8 @@ impl<'a> Execution<'a> {
     /// Releases blocked writers if that is still possible, and records why the run stopped.
     async fn stop(&self, step: &Step, error: &StepError) -> Error {
         let mut reason = error.to_string();
-        // Reclaim first, so that a commit still in flight is either seen or fenced before anything is undone.
+        // Reclaim first, so that a commit still in flight is either seen or fenced before anything
+        // is undone.
         if self.cx.reclaim().await.is_ok()
             && !self.cx.cutover().committed
             && let Some((blocking, _)) = self.blocking_step()
@@ -186,7 +192,8 @@ impl<'a> Execution<'a> {
                 continue;
             };
             if let Some((blocking, _)) = self.blocking_step().filter(|(at, _)| *at < index) {
-                // Writers must not wait for the repair. The step stays recorded as started, so it is undone again.
+                // Writers must not wait for the repair.
+                // The step stays recorded as started, so it is undone again.
                 let step = &self.steps[blocking];
                 let deadline = self.now().plus(step.timeout);
                 let _ = self.repeat(step, Direction::Undo, deadline).await;

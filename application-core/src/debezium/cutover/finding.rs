@@ -5,7 +5,8 @@ use crate::health::{About, Finding};
 use domain_core::cutover::CutoverState;
 
 impl Finding {
-    /// Reports a cutover whose runner has failed or died. It stops no role, because a freeze has its own finding.
+    /// Reports a cutover whose runner has failed or died.
+    /// It stops no role, because a freeze has its own finding.
     pub fn cutover_stalled(cutover: &Cutover) -> Option<Self> {
         let Cutover { id, kind, .. } = cutover;
         let step = cutover.next_step().map_or("finish", |step| &step.name);

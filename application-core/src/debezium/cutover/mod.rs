@@ -1,7 +1,9 @@
-//! Hands publishing from one system to another: a persisted state machine over the idempotent steps of a [`Procedure`].
+//! Hands publishing from one system to another: a persisted state machine over the idempotent steps
+//! of a [`Procedure`].
 //!
-//! Invariant: a database has at most one unfinished cutover, and at most one process runs it. Every transition and
-//! every step is recorded together with its audit entry. Nothing here starts without an operator's request.
+//! Invariant: a database has at most one unfinished cutover, and at most one process runs it. Every
+//! transition and every step is recorded together with its audit entry. Nothing here starts without
+//! an operator's request.
 
 mod context;
 mod execute;

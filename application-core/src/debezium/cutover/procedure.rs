@@ -1,4 +1,5 @@
-//! Defines a kind of cutover (a change of publisher) as a list of idempotent steps that the runner executes.
+//! Defines a kind of cutover (a change of publisher) as a list of idempotent steps that the runner
+//! executes.
 
 use super::Context;
 use crate::store::StoreError;
@@ -6,20 +7,22 @@ use serde_json::Value;
 use std::error::Error as _;
 use std::time::Duration;
 
-/// One kind of cutover. One object runs all steps, so it may hold a lock or a transaction from one step to the next.
+/// One kind of cutover. One object runs all steps, so it may hold a lock or a transaction from one
+/// step to the next.
 #[async_trait::async_trait]
 pub trait Procedure: Send + Sync {
     /// The stable name of this kind.
     fn kind(&self) -> &'static str;
 
-    /// The arguments from which another process can rebuild the procedure. They are stored and audited, so they MUST
-    /// NOT contain secrets.
+    /// The arguments from which another process can rebuild the procedure. They are stored and
+    /// audited, so they MUST NOT contain secrets.
     fn parameters(&self) -> Value;
 
     /// The steps in order. They MUST depend only on the parameters.
     fn steps(&self) -> Vec<Step>;
 
-    /// Whether this is the way back from an unfinished cutover of that kind which can no longer be aborted.
+    /// Whether this is the way back from an unfinished cutover of that kind which can no longer be
+    /// aborted.
     fn supersedes(&self, _kind: &str) -> bool {
         false
     }
@@ -55,11 +58,13 @@ pub enum Outcome {
     Done,
     /// The step waits for this condition. The runner calls it again.
     Waiting(String),
-    /// The step waits for the operator to make this change on the platform. The runner calls it again to verify it.
+    /// The step waits for the operator to make this change on the platform.
+    /// The runner calls it again to verify it.
     NeedsPlatform(String),
 }
 
-/// Why a step did not complete. The text is stored and audited, so it MUST NOT contain secrets or payloads.
+/// Why a step did not complete.
+/// The text is stored and audited, so it MUST NOT contain secrets or payloads.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StepError {
     /// Repeating the step does not help until the cause is fixed.
@@ -88,16 +93,17 @@ impl Step {
         Self { timeout, ..self }
     }
 
-    /// Marks the step that blocks writers. The steps from here to the point of no return wait for `limit` in total. After
-    /// a failure the runner undoes them, so that writers continue, and after a crash it repeats them.
+    /// Marks the step that blocks writers. The steps from here to the point of no return wait for
+    /// `limit` in total. After a failure the runner undoes them, so that writers continue, and
+    /// after a crash it repeats them.
     #[must_use]
     pub fn blocking(self, limit: Duration) -> Self {
         let blocking = Some(limit);
         Self { blocking, ..self }
     }
 
-    /// Marks the step after which the cutover cannot be aborted. If the step commits the cutover in its own
-    /// transaction, the runner treats it as done from that moment, even after a crash.
+    /// Marks the step after which the cutover cannot be aborted. If the step commits the cutover in
+    /// its own transaction, the runner treats it as done from that moment, even after a crash.
     #[must_use]
     pub fn point_of_no_return(self) -> Self {
         Self { point_of_no_return: true, ..self }

@@ -1,6 +1,7 @@
 //! Plans, approves, runs and aborts a cutover (a change of publisher) at an operator's request.
 //!
-//! Invariant: every request holds the runner lock and a new fencing token, so a run and an abort never overlap.
+//! Invariant: every request holds the runner lock and a new fencing token, so a run and an abort
+//! never overlap.
 
 use super::execute::Execution;
 use super::{Context, Cutover, Error, PlannedStep, Procedure, Runner, Step, StepError};
@@ -21,7 +22,8 @@ impl Runner {
         self.exclusively(async |current| self.record_plan(current, procedure, action).await).await
     }
 
-    /// Approves a plan. The operator who planned it needs an approval reference; another operator does not.
+    /// Approves a plan. The operator who planned it needs an approval reference; another operator
+    /// does not.
     ///
     /// # Errors
     /// That cutover is not waiting for approval, or the approval is missing.
@@ -51,7 +53,8 @@ impl Runner {
         .await
     }
 
-    /// Plans, approves and runs a cutover, or continues the unfinished one if it has the same kind and parameters.
+    /// Plans, approves and runs a cutover, or continues the unfinished one if it has the same kind
+    /// and parameters.
     ///
     /// # Errors
     /// As [`plan`](Self::plan), [`approve`](Self::approve) and [`run`](Self::run).
@@ -76,10 +79,12 @@ impl Runner {
         .await
     }
 
-    /// Undoes the unfinished cutover. With `force`, steps that cannot be undone are audited and skipped.
+    /// Undoes the unfinished cutover.
+    /// With `force`, steps that cannot be undone are audited and skipped.
     ///
     /// # Errors
-    /// It has passed its point of no return, another process is running it, or a step could not be undone.
+    /// It has passed its point of no return, another process is running it, or a step could not be
+    /// undone.
     pub async fn abort(
         &self,
         procedure: &dyn Procedure,

@@ -1,4 +1,5 @@
-//! The ports that store a cutover (a change of publisher), fence all but its current runner, and freeze appends for it.
+//! The ports that store a cutover (a change of publisher), fence all but its current runner, and
+//! freeze appends for it.
 
 use crate::audit::ActionContext;
 use crate::operator::ports::{Cutover, PlannedStep};
@@ -17,8 +18,9 @@ pub struct Ticket {
     pub run: i64,
 }
 
-/// Why a store rejects an operator's change to the epoch or the freeze: it would corrupt or bypass a cutover. It is the
-/// cause of a [`StoreError::Unavailable`], since the change may be possible later.
+/// Why a store rejects an operator's change to the epoch or the freeze: it would corrupt or bypass
+/// a cutover. It is the cause of a [`StoreError::Unavailable`], since the change may be possible
+/// later.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Conflict(pub String);
@@ -39,12 +41,12 @@ pub trait CutoverStore: Send + Sync {
     /// Takes the runner lock, or returns `None` if another process has it.
     async fn lock(&self) -> Result<Option<Box<dyn RunnerLock>>, StoreError>;
 
-    /// Invalidates earlier tickets and returns the unfinished cutover, if there is one. MUST wait for a transaction
-    /// that is committing the cutover.
+    /// Invalidates earlier tickets and returns the unfinished cutover, if there is one. MUST wait
+    /// for a transaction that is committing the cutover.
     async fn claim(&self) -> Result<Option<Cutover>, StoreError>;
 
-    /// Records a new cutover with its audit entry. A cutover that it supersedes ends in the same transaction, and
-    /// passes on its freeze.
+    /// Records a new cutover with its audit entry. A cutover that it supersedes ends in the same
+    /// transaction, and passes on its freeze.
     async fn insert(
         &self,
         cutover: &Cutover,
@@ -52,7 +54,8 @@ pub trait CutoverStore: Send + Sync {
         entry: &AuditEntry,
     ) -> Result<(), StoreError>;
 
-    /// Saves the progress with its audit entry, and returns the stored cutover. MUST NOT clear `committed`.
+    /// Saves the progress with its audit entry, and returns the stored cutover.
+    /// MUST NOT clear `committed`.
     async fn save(
         &self,
         cutover: &Cutover,
@@ -66,8 +69,8 @@ pub trait CutoverGate: Send + Sync {
     /// The current epoch.
     async fn current_epoch(&self) -> Result<Epoch, StoreError>;
 
-    /// Freezes appends. Fails with [`StoreError::Unavailable`] if a transaction that has appended is open for longer than
-    /// `wait`.
+    /// Freezes appends. Fails with [`StoreError::Unavailable`] if a transaction that has appended
+    /// is open for longer than `wait`.
     async fn freeze(
         &self,
         ticket: Ticket,

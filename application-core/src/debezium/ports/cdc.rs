@@ -1,4 +1,5 @@
-//! The database port for CDC connectors: their publications, slots, unconfirmed events and suspected data gaps.
+//! The database port for CDC connectors: their publications, slots, unconfirmed events and
+//! suspected data gaps.
 
 use crate::history::ports::topic_reader::Offsets;
 use crate::history::reconcile::{Comparison, ExpectedEvents};
@@ -12,7 +13,8 @@ use std::time::Duration;
 /// The properties that a connector must have. `None` accepts any value, and stands for a secret.
 pub type ExpectedConfig = BTreeMap<String, Option<String>>;
 
-/// Stores connectors and manages their publications and slots. Every method is idempotent, and audits its changes.
+/// Stores connectors and manages their publications and slots.
+/// Every method is idempotent, and audits its changes.
 #[async_trait]
 pub trait CdcStore: Send + Sync {
     /// Inspects the server and the catalog for a connector of this role.
@@ -57,7 +59,8 @@ pub trait CdcStore: Send + Sync {
     /// Stops marking events for the connector. MUST refuse the active connector.
     async fn begin_retirement(&self, connector: &Connector) -> Result<(), StoreError>;
 
-    /// Drops the slot and the publication. Fails with [`StoreError::Unavailable`] while the slot is in use.
+    /// Drops the slot and the publication.
+    /// Fails with [`StoreError::Unavailable`] while the slot is in use.
     async fn finish_retirement(&self, connector: &Connector) -> Result<(), StoreError>;
 
     /// The events that the connector must publish and that have not been found in its topics.

@@ -1,6 +1,7 @@
 //! The REST API of a Kafka Connect cluster.
 //!
-//! Invariant: a connector's configuration may hold passwords, so its `Debug` output lists keys only.
+//! Invariant: a connector's configuration may hold passwords, so its `Debug` output lists keys
+//! only.
 
 use async_trait::async_trait;
 use serde_json::{Map, Value};
@@ -9,14 +10,15 @@ use std::fmt;
 
 /// Manages the connectors of one Kafka Connect cluster (version 3.6 or later).
 ///
-/// Every method is idempotent. Connect applies changes asynchronously, so a caller that depends on a change polls
-/// [`Self::status`].
+/// Every method is idempotent. Connect applies changes asynchronously, so a caller that depends on
+/// a change polls [`Self::status`].
 #[async_trait]
 pub trait KafkaConnect: Send + Sync {
     /// A connector's configuration, or `None` if the connector does not exist.
     async fn config(&self, name: &str) -> Result<Option<ConnectorConfig>, ConnectError>;
 
-    /// Asks the plugin in `connector.class` to check a configuration. Returns one `key: problem` line per problem.
+    /// Asks the plugin in `connector.class` to check a configuration.
+    /// Returns one `key: problem` line per problem.
     async fn validate(&self, config: &ConnectorConfig) -> Result<Vec<String>, ConnectError>;
 
     /// Creates and starts a connector, or replaces its configuration.
@@ -25,8 +27,8 @@ pub trait KafkaConnect: Send + Sync {
     /// A connector's status, or `None` if it does not exist or no worker has reported on it yet.
     async fn status(&self, name: &str) -> Result<Option<ConnectorStatus>, ConnectError>;
 
-    /// Requests a state change. Fails with [`ConnectError::NotFound`] if the connector does not exist, except for
-    /// [`ConnectorAction::Delete`].
+    /// Requests a state change. Fails with [`ConnectError::NotFound`] if the connector does not
+    /// exist, except for [`ConnectorAction::Delete`].
     async fn apply(&self, name: &str, action: ConnectorAction) -> Result<(), ConnectError>;
 
     /// The source offsets that Connect has committed; empty before the first commit.
@@ -79,7 +81,8 @@ pub enum RunState {
     Stopped,
     /// Unassigned or restarting.
     Starting,
-    /// Ended by an error. Holds the exception class names only, because their messages may quote a record.
+    /// Ended by an error. Holds the exception class names only, because their messages may quote a
+    /// record.
     Failed(String),
 }
 
@@ -104,7 +107,8 @@ pub struct ConnectVersions {
 /// Why a request to Kafka Connect failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectError {
-    /// No response, a server error or a rebalance. The request may have taken effect and can be repeated.
+    /// No response, a server error or a rebalance.
+    /// The request may have taken effect and can be repeated.
     #[error("Kafka Connect is unavailable: {0}")]
     Unavailable(String),
     /// The connector does not exist.

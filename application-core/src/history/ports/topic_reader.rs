@@ -1,7 +1,7 @@
 //! Reads a topic's records, to compare them with the outbox.
 //!
-//! Invariant: a read joins no consumer group and commits no offset. It ends at the offsets that the topic had when the
-//! read began, and it returns committed records only.
+//! Invariant: a read joins no consumer group and commits no offset. It ends at the offsets that the
+//! topic had when the read began, and it returns committed records only.
 
 use async_trait::async_trait;
 use domain_core::verification::TopicFacts;
@@ -25,14 +25,16 @@ pub trait TopicReader: Send + Sync {
     ) -> Result<Box<dyn TopicCursor>, TopicReadError>;
 }
 
-/// A reader that can also tell which records a topic may have deleted. The principal needs DescribeConfigs too.
+/// A reader that can also tell which records a topic may have deleted.
+/// The principal needs DescribeConfigs too.
 #[async_trait]
 pub trait TopicDescriber: TopicReader {
     /// The topic's incarnation, cleanup settings and start offsets, as the brokers report them now.
     async fn describe(&self, topic: &str) -> Result<TopicFacts, TopicReadError>;
 
-    /// Waits a few seconds at most until a read would return every record that is in the topic now. Another producer's
-    /// open transaction hides the records behind it; if it stays open, the error is [`TopicReadError::Unavailable`].
+    /// Waits a few seconds at most until a read would return every record that is in the topic now.
+    /// Another producer's open transaction hides the records behind it; if it stays open, the error
+    /// is [`TopicReadError::Unavailable`].
     async fn wait_for_transactions(&self, _topic: &str) -> Result<(), TopicReadError> {
         Ok(())
     }
@@ -44,7 +46,8 @@ pub trait TopicCursor: Send {
     /// The offsets at which this read ends. Pass them as [`ReadFrom::Offsets`] to continue later.
     fn end_offsets(&self) -> &Offsets;
 
-    /// The next records, in offset order within each partition, or `None` at the end. A batch has bounded size.
+    /// The next records, in offset order within each partition, or `None` at the end.
+    /// A batch has bounded size.
     async fn next_batch(&mut self) -> Result<Option<Vec<TopicRecord>>, TopicReadError>;
 }
 
@@ -53,9 +56,11 @@ pub trait TopicCursor: Send {
 pub enum ReadFrom {
     /// The oldest retained record.
     Beginning,
-    /// These offsets. A partition that is not listed, or whose offset is out of range, is read from its beginning.
+    /// These offsets. A partition that is not listed, or whose offset is out of range, is read from
+    /// its beginning.
     Offsets(Offsets),
-    /// The first record of each partition whose timestamp is at or after this time, in Unix milliseconds.
+    /// The first record of each partition whose timestamp is at or after this time, in Unix
+    /// milliseconds.
     Time(i64),
 }
 

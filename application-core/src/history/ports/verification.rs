@@ -1,6 +1,7 @@
 //! Storage for verifications, which compare a topic with the events recorded as delivered to it.
 //!
-//! Invariant: each method is one transaction of bounded size. The set of expected events lives in the store.
+//! Invariant: each method is one transaction of bounded size.
+//! The set of expected events lives in the store.
 
 pub use crate::operator::ports::verification::{
     Verification, VerificationItem, VerificationReports, VerificationRequest,
@@ -18,14 +19,16 @@ use domain_core::verification::{Absence, CleanupRule, TopicFacts, UnmatchedEvent
 /// The worker's side. It reads payloads, so it needs the relay's privileges.
 #[async_trait]
 pub trait VerificationQueue: Send + Sync {
-    /// Leases one verification, or the oldest, unless it is finished or leased. Every run starts from the beginning.
+    /// Leases one verification, or the oldest, unless it is finished or leased.
+    /// Every run starts from the beginning.
     async fn claim(
         &self,
         id: Option<&CommandId>,
     ) -> Result<Option<ClaimedVerification>, StoreError>;
 }
 
-/// One attempt at a verification. Each method renews the lease, and MUST fail if another run has taken over.
+/// One attempt at a verification.
+/// Each method renews the lease, and MUST fail if another run has taken over.
 #[async_trait]
 pub trait VerificationRun: Send + Sync {
     /// The next delivered events in position order, or `None` after the last. A page may be empty.
@@ -37,8 +40,8 @@ pub trait VerificationRun: Send + Sync {
     /// Looks up the latest acknowledgement of every expected event. It may take many transactions.
     async fn locate(&mut self) -> Result<(), StoreError>;
 
-    /// Removes one expected event per identical record. Notes the ids of the other records and, if the topic is
-    /// `compacted`, the expected events that any of the records supersede.
+    /// Removes one expected event per identical record. Notes the ids of the other records and, if
+    /// the topic is `compacted`, the expected events that any of the records supersede.
     async fn observe(
         &mut self,
         records: &[ObservedRecord],
@@ -53,14 +56,15 @@ pub trait VerificationRun: Send + Sync {
     /// Counts the absent events by position, and adds the problems to the report.
     async fn record(&mut self, absences: &[(i64, Absence)]) -> Result<(), StoreError>;
 
-    /// Marks these events as undecidable if no observed record had their key. [`Self::record`] then ignores them.
+    /// Marks these events as undecidable if no observed record had their key.
+    /// [`Self::record`] then ignores them.
     #[doc(hidden)]
     async fn record_unknown(&mut self, _positions: &[i64]) -> Result<(), StoreError> {
         Ok(())
     }
 
-    /// Saves the topic's current retention and start offsets, and returns every rule that the destination's topics have had.
-    /// `filled` lists the partitions that are known to have records.
+    /// Saves the topic's current retention and start offsets, and returns every rule that the
+    /// destination's topics have had. `filled` lists the partitions that are known to have records.
     #[doc(hidden)]
     async fn cleanup_rules(
         &mut self,
@@ -70,7 +74,8 @@ pub trait VerificationRun: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// For a verification of recent events: the time, in Unix milliseconds, from which their records are expected.
+    /// For a verification of recent events: the time, in Unix milliseconds, from which their
+    /// records are expected.
     #[doc(hidden)]
     fn recent_from(&self) -> Option<i64> {
         None
@@ -82,15 +87,16 @@ pub trait VerificationRun: Send + Sync {
         Ok(true)
     }
 
-    /// Reports those of the records that name the verified destination and have no event, unless the event was erased
-    /// or may have expired.
+    /// Reports those of the records that name the verified destination and have no event, unless
+    /// the event was erased or may have expired.
     #[doc(hidden)]
     async fn record_unexplained(&mut self, _records: &[OutboxRecord]) -> Result<(), StoreError> {
         Ok(())
     }
 
-    /// Like [`Self::record_unexplained`], but also reports a record whose id belongs to a scheduled event with other content.
-    /// A record's fingerprint is its envelope's hash in hexadecimal, or else its sequence and time, separated by a space.
+    /// Like [`Self::record_unexplained`], but also reports a record whose id belongs to a scheduled
+    /// event with other content. A record's fingerprint is its envelope's hash in hexadecimal, or
+    /// else its sequence and time, separated by a space.
     #[doc(hidden)]
     async fn record_unexplained_contents(
         &mut self,

@@ -1,7 +1,7 @@
 //! Compares topics with the events that should be in them, and resends the missing ones.
 //!
-//! Invariant: an event counts as published only if a record has its id, key and exact value. Memory use is one batch of
-//! records, and progress is saved after each batch.
+//! Invariant: an event counts as published only if a record has its id, key and exact value. Memory
+//! use is one batch of records, and progress is saved after each batch.
 
 mod sample;
 mod verify;
@@ -26,8 +26,8 @@ const ID_HEADER: &str = "id";
 /// A stored set of events that have yet to be found in their topics.
 #[async_trait]
 pub trait ExpectedEvents: Send + Sync {
-    /// The topics and the offsets to read from: where the last comparison ended, or with `rewind`, before the oldest
-    /// event of the set.
+    /// The topics and the offsets to read from: where the last comparison ended, or with `rewind`,
+    /// before the oldest event of the set.
     async fn topics(&self, rewind: bool) -> Result<Vec<(String, Offsets)>, StoreError>;
 
     /// Removes the events that match these records from the set, and saves the next offsets.
@@ -107,7 +107,8 @@ impl Reconcile<'_> {
         result
     }
 
-    /// Compares from before the oldest missing event, then resends every event that is still missing.
+    /// Compares from before the oldest missing event, then resends every event that is still
+    /// missing.
     ///
     /// # Errors
     /// [`ReconcileError`]. Nothing is resent unless the comparison was complete.

@@ -1,4 +1,5 @@
-//! Compares a destination's settings with the records that other producers have written to its topic.
+//! Compares a destination's settings with the records that other producers have written to its
+//! topic.
 //!
 //! Invariant: a warning quotes no key and no value.
 
@@ -20,8 +21,8 @@ struct Sample {
     keys: BTreeSet<(Vec<u8>, i32)>,
 }
 
-/// Reads the latest records of a topic, and warns about each setting that would surprise its consumers. A topic that
-/// already has records of this destination gets no warnings.
+/// Reads the latest records of a topic, and warns about each setting that would surprise its
+/// consumers. A topic that already has records of this destination gets no warnings.
 ///
 /// # Errors
 /// The topic cannot be read.

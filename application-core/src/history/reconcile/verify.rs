@@ -1,8 +1,9 @@
-//! Runs verifications: reads a topic, and reports the delivered events that are missing or different and the records
-//! that have no event.
+//! Runs verifications: reads a topic, and reports the delivered events that are missing or
+//! different and the records that have no event.
 //!
-//! Invariant: events are matched by content, never by offset, so every wire format and a mirrored topic can be
-//! verified. The expected set is fixed before the read begins, and memory use is one page of events or records.
+//! Invariant: events are matched by content, never by offset, so every wire format and a mirrored
+//! topic can be verified. The expected set is fixed before the read begins, and memory use is one
+//! page of events or records.
 
 use super::ReconcileError;
 use crate::clock::Timer;
@@ -71,11 +72,12 @@ impl Verifier {
         Ok(())
     }
 
-    /// Makes one attempt at a verification, or at the oldest one, unless another process has it. The report records
-    /// the result or the failure.
+    /// Makes one attempt at a verification, or at the oldest one, unless another process has it.
+    /// The report records the result or the failure.
     ///
     /// # Errors
-    /// [`StoreError`] if the result could not be recorded. The verification is repeated when its lease expires.
+    /// [`StoreError`] if the result could not be recorded.
+    /// The verification is repeated when its lease expires.
     pub async fn attempt(&self, id: Option<&CommandId>) -> Result<(), StoreError> {
         match self.queue.claim(id).await? {
             Some(claimed) => self.complete(claimed, &|| ()).await,
@@ -106,8 +108,8 @@ impl Verifier {
         claimed.run.end(end).await
     }
 
-    /// Saves a digest of each delivered event, reads the topic to match them, and classifies the events that remain
-    /// unmatched. Returns whether the topic exists.
+    /// Saves a digest of each delivered event, reads the topic to match them, and classifies the
+    /// events that remain unmatched. Returns whether the topic exists.
     async fn verify(
         &self,
         topic: &str,
@@ -171,7 +173,8 @@ impl Verifier {
                 first_timestamps: &first_timestamps,
                 now: now.epoch_micros() / 1_000,
             };
-            // The run has observed the records' keys only if the topic was compacted from the start.
+            // The run has observed the records' keys only if the topic was compacted from the
+            // start.
             if compacted {
                 let deletable =
                     events.iter().filter(|event| read.key_may_be_deleted(event, &rules));
@@ -226,7 +229,8 @@ impl Verifier {
     }
 }
 
-/// The digest of the record that the relay sends for an event. A damaged event gets that of a plain envelope.
+/// The digest of the record that the relay sends for an event.
+/// A damaged event gets that of a plain envelope.
 fn expected_digest(DeliveredEvent { event, format }: &DeliveredEvent) -> RecordDigest {
     let rendered = format.as_ref().and_then(|format| {
         let envelope = Envelope::read(std::str::from_utf8(&event.envelope).ok()?).ok()?;
@@ -263,7 +267,8 @@ pub(super) fn observed(record: &TopicRecord) -> ObservedRecord {
     }
 }
 
-/// Identifies a record that an outbox published by the destination in it. Every format but `record` names one.
+/// Identifies a record that an outbox published by the destination in it.
+/// Every format but `record` names one.
 pub(super) fn outbox_record(
     (record, observed): (&TopicRecord, ObservedRecord),
 ) -> Option<OutboxRecord> {
@@ -287,7 +292,8 @@ pub(super) fn outbox_record(
     })
 }
 
-/// Distinguishes two events with one id: the envelope's hash or, in the other formats, the sequence and the time.
+/// Distinguishes two events with one id: the envelope's hash or, in the other formats, the sequence
+/// and the time.
 fn fingerprint(record: &TopicRecord, id: &EventId) -> Option<String> {
     let value = record.value.as_deref().unwrap_or_default();
     if value.starts_with(format!("{ENVELOPE_START}{id}\"").as_bytes()) {
@@ -295,7 +301,8 @@ fn fingerprint(record: &TopicRecord, id: &EventId) -> Option<String> {
     }
     let field = |field: metadata::Field| {
         let attribute = format!("{}{}", metadata::ATTRIBUTE_PREFIX, field.attribute);
-        // The attributes of a structured event precede its data, and quotes in their values are escaped.
+        // The attributes of a structured event precede its data, and quotes in their values are
+        // escaped.
         let member = || {
             let members = std::str::from_utf8(value).ok()?.strip_prefix(STRUCTURED_START)?;
             let (_, rest) = members.split_once(&format!(r#","{}":""#, field.attribute))?;
@@ -309,8 +316,8 @@ fn fingerprint(record: &TopicRecord, id: &EventId) -> Option<String> {
     Some(format!("{sequence} {time}").replace('\0', ""))
 }
 
-/// Hashes a record for matching. It leaves out trace headers, which differ between sends, and all headers of an
-/// envelope, which repeat its fields and depend on the publisher.
+/// Hashes a record for matching. It leaves out trace headers, which differ between sends, and all
+/// headers of an envelope, which repeat its fields and depend on the publisher.
 fn digest<'a>(
     key: Option<&[u8]>,
     value: Option<&[u8]>,

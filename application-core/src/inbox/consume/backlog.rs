@@ -1,7 +1,9 @@
-//! The unfinished records of one partition, in offset order. When the first event's handler reports an outage, a later
-//! event is tried as a probe: if that succeeds, the fault lies with the first event.
+//! The unfinished records of one partition, in offset order. When the first event's handler reports
+//! an outage, a later event is tried as a probe: if that succeeds, the fault lies with the first
+//! event.
 //!
-//! Invariant: a probe is always the first unfinished event of its key, so applying it early keeps each key's order.
+//! Invariant: a probe is always the first unfinished event of its key, so applying it early keeps
+//! each key's order.
 
 use super::ports::{Reader, Reading, Source};
 use crate::inbox::ports::{Received, Record};
@@ -73,8 +75,8 @@ impl Backlog {
 
     /// An untried event that can show whether the front event's dependency is available.
     ///
-    /// Events of one contract share their dependencies. Another contract's event is therefore used only if the front
-    /// event's contract has no candidate, or has already succeeded on a probe.
+    /// Events of one contract share their dependencies. Another contract's event is therefore used
+    /// only if the front event's contract has no candidate, or has already succeeded on a probe.
     pub(super) fn next_probe(&self) -> Option<Arc<Received>> {
         let mut keys = HashSet::new();
         let heads = self.readings.iter().filter_map(|reading| match reading {
@@ -97,7 +99,8 @@ impl Backlog {
             .map(|event| Arc::clone(event))
     }
 
-    /// `handled` is false if the probe was a duplicate or was stored, so that its handler did not run.
+    /// `handled` is false if the probe was a duplicate or was stored, so that its handler did not
+    /// run.
     pub(super) fn probe_finished(&mut self, event: &Received, handled: bool) {
         self.finished_probes.insert(event.record.offset);
         if handled {

@@ -1,7 +1,8 @@
-//! Applies a partition's records in batches, and holds or dead-letters those that cannot be applied.
+//! Applies a partition's records in batches, and holds or dead-letters those that cannot be
+//! applied.
 //!
-//! If a handler reports an outage, an event of another key is tried as a probe. The failure counts against the first
-//! event only if the probe succeeds, so a real outage uses up no attempts.
+//! If a handler reports an outage, an event of another key is tried as a probe. The failure counts
+//! against the first event only if the probe succeeds, so a real outage uses up no attempts.
 
 use super::backlog::Backlog;
 use super::ports::{
@@ -41,7 +42,8 @@ pub struct Consume {
 }
 
 impl Consume {
-    /// Processes records of one partition, and returns when all of them are finished or the source is stopping.
+    /// Processes records of one partition, and returns when all of them are finished or the source
+    /// is stopping.
     ///
     /// # Errors
     /// Only [`StoreError::Refused`]: the consumer cannot continue until the store is repaired.
@@ -121,7 +123,8 @@ impl Consume {
         }
     }
 
-    /// Processes the backlog until it is empty, the source is stopping, or a released record has to stay stored.
+    /// Processes the backlog until it is empty, the source is stopping, or a released record has to
+    /// stay stored.
     async fn drain(
         &self,
         backlog: &mut Backlog,
@@ -136,8 +139,8 @@ impl Consume {
         };
         let mut failures = 0;
         let mut backoffs = 0;
-        // The store writes an inbox row for the whole batch, even if a slow handler finishes only part of it.
-        // The next batch is then limited to twice that part.
+        // The store writes an inbox row for the whole batch, even if a slow handler finishes only
+        // part of it. The next batch is then limited to twice that part.
         let mut limit = usize::MAX;
         while let Some(first) = backlog.front().filter(|_| !source.is_stopping()) {
             let first = match first {
@@ -217,8 +220,8 @@ impl Consume {
         Ok(())
     }
 
-    /// Applies an event of another key out of turn, and returns whether its handler succeeded. The inbox recognises
-    /// the event as a duplicate when its turn comes.
+    /// Applies an event of another key out of turn, and returns whether its handler succeeded. The
+    /// inbox recognises the event as a duplicate when its turn comes.
     async fn probe(&self, backlog: &mut Backlog, source: &dyn Source) -> Result<bool, StoreError> {
         let mut probe = backlog.next_probe();
         if probe.is_none() && backlog.len() < MAX_LOOKAHEAD {
@@ -280,8 +283,8 @@ impl Consume {
         }
     }
 
-    /// Returns whether the dead-letter topic acknowledged the record within a few tries. An erased event is not sent:
-    /// the caller holds it instead, and the store discards it.
+    /// Returns whether the dead-letter topic acknowledged the record within a few tries. An erased
+    /// event is not sent: the caller holds it instead, and the store discards it.
     pub(super) async fn dead_letter(
         &self,
         topic: &dyn DeadLetters,
@@ -298,7 +301,8 @@ impl Consume {
             match topic.send_after(record, failure, failing_for).await {
                 Ok(()) => {
                     self.observer.observe(Observation::DeadLettered(record, failure));
-                    // Only event timelines use this database entry, so its rejection does not stop the consumer.
+                    // Only event timelines use this database entry, so its rejection does not stop
+                    // the consumer.
                     while let Err(error) = self.inbox.dead_lettered(record, failure).await
                         && !matches!(error, StoreError::Refused { .. })
                     {

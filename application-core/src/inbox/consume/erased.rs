@@ -1,6 +1,7 @@
 //! Keeps erased events, which the topics still contain, out of dead-letter topics and replays.
 //!
-//! Invariant: live delivery does not use this, because a lagging consumer needs the event that tells it to delete.
+//! Invariant: live delivery does not use this, because a lagging consumer needs the event that
+//! tells it to delete.
 
 use super::batch::Consume;
 use super::chain;
@@ -10,7 +11,8 @@ use crate::store::StoreError;
 use domain_core::inbox::Trouble;
 
 impl Consume {
-    /// Reports a record that was given to the store as held, unless the store discarded it as erased.
+    /// Reports a record that was given to the store as held, unless the store discarded it as
+    /// erased.
     pub(super) async fn report_held(&self, record: &Record, failure: &Trouble) {
         let erased = self.inbox.erased(std::slice::from_ref(record)).await;
         self.observer.observe(match erased.as_deref() {

@@ -1,8 +1,10 @@
-//! Consumes records: applies them in batches, and holds or dead-letters those that cannot be applied.
+//! Consumes records: applies them in batches, and holds or dead-letters those that cannot be
+//! applied.
 //!
-//! Invariant: the offset passes a record only after it was applied, recognised as a duplicate, stored or
-//! dead-lettered. An unavailable store stalls the partition and counts against no record. The same goes for a
-//! handler's dependency, until another event shows that the dependency is available.
+//! Invariant: the offset passes a record only after it was applied, recognised as a duplicate,
+//! stored or dead-lettered. An unavailable store stalls the partition and counts against no record.
+//! The same goes for a handler's dependency, until another event shows that the dependency is
+//! available.
 
 mod backlog;
 mod batch;

@@ -1,4 +1,5 @@
-//! The ports that consuming needs besides the inbox: a record source, a decoder, a dead-letter topic and an observer.
+//! The ports that consuming needs besides the inbox: a record source, a decoder, a dead-letter
+//! topic and an observer.
 
 use crate::inbox::ports::{Received, Record};
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
@@ -41,7 +42,8 @@ pub trait DeadLetters: Send + Sync {
         self.send(record, failure).await
     }
 
-    /// Notes that a batch stopped at this record, so that [`send`](Self::send) can report its first failure.
+    /// Notes that a batch stopped at this record, so that [`send`](Self::send) can report its first
+    /// failure.
     fn failing(&self, _record: &Record) {}
 }
 
@@ -61,7 +63,8 @@ pub trait Source: Send + Sync {
         true
     }
 
-    /// Whether to start no further batch. The records that are left are fetched again by the partition's next owner.
+    /// Whether to start no further batch.
+    /// The records that are left are fetched again by the partition's next owner.
     #[doc(hidden)]
     fn is_stopping(&self) -> bool {
         false
@@ -100,7 +103,8 @@ pub trait Observer: Send + Sync {
     /// The consumer group has given this member a new assignment.
     fn rebalanced(&self) {}
 
-    /// An attempt to deliver a record has failed, whether it is then retried, held or dead-lettered.
+    /// An attempt to deliver a record has failed, whether it is then retried, held or
+    /// dead-lettered.
     #[doc(hidden)]
     fn attempt_failed(&self) {}
 }

@@ -13,7 +13,8 @@ pub(super) enum State {
     Batching,
     /// Fetched records, one per transaction, to isolate a poison message.
     Isolating,
-    /// One stored record that an operator released. It has no offset to advance and blocks no other key.
+    /// One stored record that an operator released.
+    /// It has no offset to advance and blocks no other key.
     Released,
 }
 

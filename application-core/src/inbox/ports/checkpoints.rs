@@ -1,8 +1,9 @@
-//! Checkpoints: the database's own copy of a consumer's offsets, which a backup or a standby keeps in step with the
-//! inbox. Kafka's committed offsets are not rolled back by a restore, so they can be ahead of it.
+//! Checkpoints: the database's own copy of a consumer's offsets, which a backup or a standby keeps
+//! in step with the inbox. Kafka's committed offsets are not rolled back by a restore, so they can
+//! be ahead of it.
 //!
-//! Invariant: an offset is committed to Kafka only after it is saved as a checkpoint, and a checkpoint is saved only in
-//! the database that holds the results of all records before it.
+//! Invariant: an offset is committed to Kafka only after it is saved as a checkpoint, and a
+//! checkpoint is saved only in the database that holds the results of all records before it.
 
 use super::topic_state::{MemberReport, TopicState};
 use crate::store::StoreError;
@@ -11,7 +12,8 @@ use domain_core::topic::TopicIdentity;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Ends the stored id rule of a subscription that ignores `id` headers. It can be added to a rule, but not removed.
+/// Ends the stored id rule of a subscription that ignores `id` headers.
+/// It can be added to a rule, but not removed.
 #[doc(hidden)]
 pub const IGNORES_ID_HEADER: &str = " (ignores the id header)";
 
@@ -35,15 +37,18 @@ pub struct CheckpointOwner {
     pub topic: String,
     /// The Kafka group.
     pub group: String,
-    /// The subscription's revision when the member attached. It rises whenever the offsets are discarded.
+    /// The subscription's revision when the member attached.
+    /// It rises whenever the offsets are discarded.
     pub revision: i64,
     /// Set for a replay's group, which has checkpoints of its own.
     pub replay: Option<CommandId>,
 }
 
-/// An opaque value that changes whenever the database may have lost commits: with a restart, a failover or a restore.
+/// An opaque value that changes whenever the database may have lost commits: with a restart, a
+/// failover or a restore.
 ///
-/// Comparing checkpoints alone would miss a failover that loses only the work since the last checkpoint.
+/// Comparing checkpoints alone would miss a failover that loses only the work since the last
+/// checkpoint.
 #[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DatabaseEpoch(pub String);
@@ -70,7 +75,8 @@ pub const PAUSED: &str = "paused by an operator";
 pub struct AssignedPartition {
     /// The partition.
     pub partition: i32,
-    /// The group's committed offset, unless it is missing or belongs to an earlier topic of the same name.
+    /// The group's committed offset, unless it is missing or belongs to an earlier topic of the
+    /// same name.
     pub commit: Option<(i64, CommitOrigin)>,
 }
 
@@ -102,8 +108,8 @@ pub struct CheckpointUpdate {
 pub enum SaveOutcome {
     /// The offsets may be committed to Kafka.
     Saved,
-    /// The database may have lost some of the member's work, or the subscription was reset. Nothing was saved, and the
-    /// member MUST give up its partitions and resume them.
+    /// The database may have lost some of the member's work, or the subscription was reset. Nothing
+    /// was saved, and the member MUST give up its partitions and resume them.
     Conflict,
 }
 
@@ -125,10 +131,12 @@ pub struct DeliveryCount {
 #[doc(hidden)]
 #[async_trait::async_trait]
 pub trait CheckpointStore: Send + Sync {
-    /// A value that changes, within about a second, whenever anything that an idle consumer polls for does: its
-    /// checkpoints, stored records, group, peers, topics or replays. `None` if that is not known now. It does not block.
+    /// A value that changes, within about a second, whenever anything that an idle consumer polls
+    /// for does: its checkpoints, stored records, group, peers, topics or replays. `None` if that
+    /// is not known now. It does not block.
     ///
-    /// While it is called regularly, the inbox MAY be as late in finding stored records and replays.
+    /// While it is called regularly, the inbox MAY be as late in finding stored records and
+    /// replays.
     fn heartbeat(&self) -> Option<String> {
         None
     }
@@ -139,8 +147,8 @@ pub trait CheckpointStore: Send + Sync {
     /// Records that a new subscription found its topic missing.
     async fn record_missing_topic(&self, topic: &str) -> Result<(), StoreError>;
 
-    /// Creates the subscription with these first offsets, by partition, and audits them. Returns `false`, and changes
-    /// nothing, if it exists.
+    /// Creates the subscription with these first offsets, by partition, and audits them. Returns
+    /// `false`, and changes nothing, if it exists.
     async fn start_at(
         &self,
         topic: &str,
@@ -149,8 +157,8 @@ pub trait CheckpointStore: Send + Sync {
         offsets: &[i64],
     ) -> Result<bool, StoreError>;
 
-    /// Stores the rule that identifies other producers' records, unless another one has been used. Returns the stored rule.
-    /// `is_used` says that the rule has given a record its id.
+    /// Stores the rule that identifies other producers' records, unless another one has been used.
+    /// Returns the stored rule. `is_used` says that the rule has given a record its id.
     async fn pin_id_rule(
         &self,
         topic: &str,
@@ -165,11 +173,13 @@ pub trait CheckpointStore: Send + Sync {
 
     /// Chooses where partitions resume, and saves those offsets as their checkpoints.
     ///
-    /// A consumer's commit beyond the checkpoint means a restore: the partition is rewound to the checkpoint. Another
-    /// client's commit is honoured, and the offsets that it skips are recorded. Both are audited.
+    /// A consumer's commit beyond the checkpoint means a restore: the partition is rewound to the
+    /// checkpoint. Another client's commit is honoured, and the offsets that it skips are recorded.
+    /// Both are audited.
     ///
-    /// `epoch` is that of the member's earlier assignments. Returns `None` on a [conflict](SaveOutcome::Conflict).
-    /// After a success, the inbox MUST reject writes in any other epoch, until the next call.
+    /// `epoch` is that of the member's earlier assignments. Returns `None` on a
+    /// [conflict](SaveOutcome::Conflict). After a success, the inbox MUST reject writes in any
+    /// other epoch, until the next call.
     async fn resume(
         &self,
         owner: &CheckpointOwner,
@@ -177,8 +187,9 @@ pub trait CheckpointStore: Send + Sync {
         partitions: &[AssignedPartition],
     ) -> Result<Option<ResumePoints>, StoreError>;
 
-    /// Advances checkpoints, if the epoch is unchanged and none is behind its previous value (compare-and-set). Adds
-    /// `filtered` to the subscription's count of records that it filtered out.
+    /// Advances checkpoints, if the epoch is unchanged and none is behind its previous value
+    /// (compare-and-set). Adds `filtered` to the subscription's count of records that it filtered
+    /// out.
     async fn save(
         &self,
         owner: &CheckpointOwner,
@@ -187,8 +198,9 @@ pub trait CheckpointStore: Send + Sync {
         filtered: u64,
     ) -> Result<SaveOutcome, StoreError>;
 
-    /// Saves a member's status and returns the current state. The report's offsets are the bounds of each log; the
-    /// start becomes the checkpoint of a partition that has none, and no other checkpoint changes.
+    /// Saves a member's status and returns the current state. The report's offsets are the bounds
+    /// of each log; the start becomes the checkpoint of a partition that has none, and no other
+    /// checkpoint changes.
     async fn report_status(
         &self,
         topic: &str,
@@ -205,10 +217,12 @@ pub trait CheckpointStore: Send + Sync {
         Ok(())
     }
 
-    /// Whether an operator had paused the subscription when its state was last read. It makes no request.
+    /// Whether an operator had paused the subscription when its state was last read.
+    /// It makes no request.
     fn is_paused(&self) -> bool;
 
-    /// Records a problem that does not stall the subscription, or without `detail` its end. It expires after 15 minutes.
+    /// Records a problem that does not stall the subscription, or without `detail` its end.
+    /// It expires after 15 minutes.
     async fn note_incident(&self, code: &str, detail: Option<&str>) -> Result<(), StoreError>;
 
     /// A replay's checkpoints by partition.

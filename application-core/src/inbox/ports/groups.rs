@@ -1,24 +1,28 @@
 //! The port that decides which database owns a consumer group: the original, or one of its copies.
 //!
-//! A copy, such as a restored backup or a staging clone, would otherwise join the original's groups and take its records.
-//! A database takes a *rank* when it first joins a group: a timestamp, so the earliest database has the lowest. Its
-//! members carry that rank in their Kafka client id. A copy does not inherit it.
+//! A copy, such as a restored backup or a staging clone, would otherwise join the original's groups
+//! and take its records. A database takes a *rank* when it first joins a group: a timestamp, so the
+//! earliest database has the lowest. Its members carry that rank in their Kafka client id. A copy
+//! does not inherit it.
 //!
-//! Invariant: a database is *refused* if it sees a ranked member and its own rank is higher or missing. It then
-//! publishes nothing and takes no rank in any group.
+//! Invariant: a database is *refused* if it sees a ranked member and its own rank is higher or
+//! missing. It then publishes nothing and takes no rank in any group.
 
 use crate::store::StoreError;
 use std::fmt;
 
-/// The database's side of group ownership. Each method is one transaction and MAY fail with any [`StoreError`].
+/// The database's side of group ownership.
+/// Each method is one transaction and MAY fail with any [`StoreError`].
 #[doc(hidden)]
 #[async_trait::async_trait]
 pub trait GroupStore: Send + Sync {
-    /// The group that a consumer joins. It differs from the configured one after `countersign outbox detach`.
+    /// The group that a consumer joins.
+    /// It differs from the configured one after `countersign outbox detach`.
     async fn own_group(&self, configured: &str) -> Result<String, StoreError>;
 
-    /// The groups to inspect before anything is published or a rank is taken: those that another database owns, and the
-    /// configured and recorded ones that were not inspected since this database was started or copied.
+    /// The groups to inspect before anything is published or a rank is taken: those that another
+    /// database owns, and the configured and recorded ones that were not inspected since this
+    /// database was started or copied.
     async fn unchecked_groups(&self, configured: &[String]) -> Result<Vec<String>, StoreError>;
 
     /// Records a group's members, and returns this database's rank in the group if it has one.
@@ -54,7 +58,8 @@ pub enum GroupRole {
     Member(i64),
 }
 
-/// A member of a group. Those of earlier releases and of other programs carry no rank, and are ignored.
+/// A member of a group. Those of earlier releases and of other programs carry no rank, and are
+/// ignored.
 #[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RankedMember {

@@ -1,4 +1,5 @@
-//! The application's side of the inbox: the code that receives events, and the ways in which it can fail.
+//! The application's side of the inbox: the code that receives events, and the ways in which it can
+//! fail.
 
 use super::record::Received;
 use crate::Cause;
@@ -18,7 +19,8 @@ use std::sync::Arc;
 pub struct Consumer {
     /// The subscription's name. It is independent of the Kafka consumer group.
     pub id: ConsumerId,
-    /// 0 for live consumption. A replay that reprocesses applied events runs under a new, higher generation.
+    /// 0 for live consumption. A replay that reprocesses applied events runs under a new, higher
+    /// generation.
     pub effect_generation: i64,
 }
 
@@ -31,9 +33,10 @@ impl fmt::Display for Consumer {
     }
 }
 
-/// Applies one event. A handler receives the open transaction that contains the event's inbox row, and returns it to be
-/// committed. An error rolls the transaction back, and so does a failed statement that the handler ignored. If the
-/// handler rolls the transaction back and still succeeds, its event is held.
+/// Applies one event. A handler receives the open transaction that contains the event's inbox row,
+/// and returns it to be committed. An error rolls the transaction back, and so does a failed
+/// statement that the handler ignored. If the handler rolls the transaction back and still
+/// succeeds, its event is held.
 pub type Handler<Tx> =
     Arc<dyn Fn(Tx, Arc<Received>) -> BoxFuture<'static, Result<Tx, Cause>> + Send + Sync>;
 
@@ -51,12 +54,13 @@ pub async fn call_handler<Tx>(
     handled.unwrap_or_else(|_| Err("the handler panicked".into()))
 }
 
-/// A handler's "retry later" error: the event is valid, but a dependency is unavailable. The event is retried with
-/// backoff, and later events of its key wait for it.
+/// A handler's "retry later" error: the event is valid, but a dependency is unavailable. The event
+/// is retried with backoff, and later events of its key wait for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Later(pub String);
 
-/// The source of every [`Later`]. A boxed `anyhow` error hides the type of the error inside it, but not its source.
+/// The source of every [`Later`].
+/// A boxed `anyhow` error hides the type of the error inside it, but not its source.
 #[derive(Debug, thiserror::Error)]
 #[error("temporary failure")]
 struct LaterMarker;
@@ -89,20 +93,23 @@ pub trait Endpoint: Send + Sync {
     /// Delivers one event within a bounded time.
     ///
     /// # Errors
-    /// [`ApplyError::Failed`] if the event was rejected, otherwise [`ApplyError::Later`]. It MAY have been processed.
+    /// [`ApplyError::Failed`] if the event was rejected, otherwise [`ApplyError::Later`].
+    /// It MAY have been processed.
     async fn send(&self, event: &Received) -> Result<(), FailedAttempt>;
 }
 
 /// Why a batch was not applied.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    /// The database is unavailable, appends are frozen, or the commit's outcome is unknown. A retry is safe.
+    /// The database is unavailable, appends are frozen, or the commit's outcome is unknown.
+    /// A retry is safe.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// A handler's dependency is unavailable.
     #[error(transparent)]
     Later(Later),
-    /// A record must be stored behind a held record, but its partition has reached the limit of stored records.
+    /// A record must be stored behind a held record, but its partition has reached the limit of
+    /// stored records.
     #[error(
         "the limit of stored records is reached; retry or skip held records (`countersign inbox list`)"
     )]

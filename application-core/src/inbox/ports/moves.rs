@@ -1,7 +1,7 @@
 //! Follows a destination from one topic to another.
 //!
-//! Invariant: a consumer reads a topic only after it has read the destination's previous topics to their ends and
-//! transferred their stored records, so each key stays in order.
+//! Invariant: a consumer reads a topic only after it has read the destination's previous topics to
+//! their ends and transferred their stored records, so each key stays in order.
 
 use crate::store::StoreError;
 
@@ -11,7 +11,8 @@ use crate::store::StoreError;
 pub struct PreviousTopic {
     /// The topic's name.
     pub name: String,
-    /// Whether the topic has been read to its end, so that only stored records are left to transfer.
+    /// Whether the topic has been read to its end, so that only stored records are left to
+    /// transfer.
     pub is_read: bool,
 }
 
@@ -19,14 +20,16 @@ pub struct PreviousTopic {
 #[doc(hidden)]
 #[async_trait::async_trait]
 pub trait TopicMoveStore: Send + Sync {
-    /// The unfinished predecessors of `topic`, oldest first: those that the outbox in this database has recorded, and
-    /// the `declared` ones. A topic from before the consumer subscribed is not included.
+    /// The unfinished predecessors of `topic`, oldest first: those that the outbox in this database
+    /// has recorded, and the `declared` ones. A topic from before the consumer subscribed is not
+    /// included.
     async fn previous_topics(
         &self,
         topic: &str,
         declared: &[String],
     ) -> Result<Vec<PreviousTopic>, StoreError>;
 
-    /// Marks `from` as read, transfers its stored records to `to`, cancels its replays and audits the move. Idempotent.
+    /// Marks `from` as read, transfers its stored records to `to`, cancels its replays and audits
+    /// the move. Idempotent.
     async fn complete_move(&self, from: &str, to: &str, group: &str) -> Result<(), StoreError>;
 }

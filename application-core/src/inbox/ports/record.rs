@@ -21,7 +21,8 @@ pub struct Record {
     pub offset: i64,
     /// The record key.
     pub key: Option<Vec<u8>>,
-    /// The exact record value if it is an envelope. A record in another wire format is packed: see [`Record::captured`].
+    /// The exact record value if it is an envelope.
+    /// A record in another wire format is packed: see [`Record::captured`].
     pub value: Vec<u8>,
     /// The headers that the inbox uses. Other headers are dropped.
     pub headers: Headers,
@@ -45,8 +46,9 @@ pub struct Headers {
 }
 
 impl Record {
-    /// The ordering key: records that share it are applied in order. It is the record key, or its SHA-256 if the key
-    /// is too long to index. A record without a key gets `PARTITION/OFFSET`, so it blocks no other record.
+    /// The ordering key: records that share it are applied in order. It is the record key, or its
+    /// SHA-256 if the key is too long to index. A record without a key gets `PARTITION/OFFSET`, so
+    /// it blocks no other record.
     pub fn scope(&self) -> Vec<u8> {
         match &self.key {
             None => format!("{}/{}", self.partition, self.offset).into_bytes(),

@@ -1,8 +1,8 @@
 //! Replay requests and their progress. In a replay, a consumer reads part of a topic again.
 //!
-//! Invariant: a replay's offset ranges are fixed and its events counted before it runs. Applied events are skipped as
-//! duplicates, unless the replay reprocesses them under a new *effect generation*, which is a separate deduplication
-//! namespace.
+//! Invariant: a replay's offset ranges are fixed and its events counted before it runs. Applied
+//! events are skipped as duplicates, unless the replay reprocesses them under a new *effect
+//! generation*, which is a separate deduplication namespace.
 
 use super::handler::Consumer;
 use domain_core::bulk::BulkState;
@@ -20,7 +20,8 @@ pub struct ReplayRequest {
     pub topic: String,
     /// The records to replay.
     pub scope: ReplayScope,
-    /// Whether to reprocess events that were already applied, instead of skipping them as duplicates.
+    /// Whether to reprocess events that were already applied, instead of skipping them as
+    /// duplicates.
     pub anew: bool,
     /// The limit in records per second for each consumer process; 0 for no limit.
     pub rate: u32,
@@ -118,7 +119,8 @@ pub struct ReplayStatus {
     pub counted: Option<(u64, Sha256Digest)>,
     /// The number of records left to read; `None` until a consumer has started.
     pub left: Option<u64>,
-    /// Why the replay is uncounted, stalled or cancelled, or a warning that requested records may have been deleted.
+    /// Why the replay is uncounted, stalled or cancelled, or a warning that requested records may
+    /// have been deleted.
     pub trouble: Option<String>,
 }
 
@@ -128,7 +130,8 @@ impl ReplayStatus {
         self.consumer.effect_generation > 0
     }
 
-    /// Describes the person or process that must act next; `None` if the replay is progressing or over.
+    /// Describes the person or process that must act next; `None` if the replay is progressing or
+    /// over.
     pub fn waits_for(&self) -> Option<String> {
         let consumer = &self.consumer.id;
         let topic = &self.topic;
@@ -169,8 +172,9 @@ impl Replay {
         }
     }
 
-    /// Whether a failing record may be dead-lettered instead of held. A dead letter of a dead letter would lose its
-    /// origin, and one of a new effect generation would later be replayed under the live generation.
+    /// Whether a failing record may be dead-lettered instead of held. A dead letter of a dead
+    /// letter would lose its origin, and one of a new effect generation would later be replayed
+    /// under the live generation.
     pub fn may_dead_letter(&self, live_topic: &str) -> bool {
         self.topic == live_topic && self.consumer.effect_generation == 0
     }

@@ -1,7 +1,7 @@
 //! Durable storage for records that wait for a retry, when keys are delivered in parallel.
 //!
-//! Invariant: a record in backoff shares its storage and order with held records, so the inbox stores later records of
-//! its key behind it.
+//! Invariant: a record in backoff shares its storage and order with held records, so the inbox
+//! stores later records of its key behind it.
 
 use super::handler::Response;
 use super::record::Record;
@@ -32,7 +32,8 @@ pub struct DueRecord {
     pub released: bool,
 }
 
-/// Whether a partition has stored records that will be sent again without an operator: retrying or released ones.
+/// Whether a partition has stored records that will be sent again without an operator: retrying or
+/// released ones.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -48,7 +49,8 @@ pub enum Outstanding {
 /// One consumer's records in backoff. Every call MAY be repeated after an error.
 #[async_trait::async_trait]
 pub trait RetryStore: Send + Sync {
-    /// Stores a record with its failure. It is due again after `retry`; without a `retry`, it is held for an operator.
+    /// Stores a record with its failure.
+    /// It is due again after `retry`; without a `retry`, it is held for an operator.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -60,8 +62,8 @@ pub trait RetryStore: Send + Sync {
         retry: Option<Retry>,
     ) -> Result<HoldOutcome, StoreError>;
 
-    /// Returns up to `limit` records, in order per key, for the keys whose first record is due. Skips the ordering keys
-    /// in `except`.
+    /// Returns up to `limit` records, in order per key, for the keys whose first record is due.
+    /// Skips the ordering keys in `except`.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -79,14 +81,16 @@ pub trait RetryStore: Send + Sync {
     /// [`StoreError`].
     async fn discard(&self, record: &Record) -> Result<(), StoreError>;
 
-    /// Called when the circuit breaker opens, with how long the receiver has been failing. Schedules new retries for
-    /// the records that its failures put on hold during that time, because they were not at fault.
+    /// Called when the circuit breaker opens, with how long the receiver has been failing.
+    /// Schedules new retries for the records that its failures put on hold during that time,
+    /// because they were not at fault.
     ///
     /// # Errors
     /// [`StoreError`].
     async fn reopen(&self, topic: &str, outage: Duration) -> Result<(), StoreError>;
 
-    /// Tells whether a receiver's stall still affects the partition. By default, it is reported until a success.
+    /// Tells whether a receiver's stall still affects the partition.
+    /// By default, it is reported until a success.
     ///
     /// # Errors
     /// [`StoreError`].

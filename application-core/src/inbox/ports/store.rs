@@ -1,7 +1,8 @@
 //! The inbox: applies each event once, and stores the records that cannot be applied.
 //!
-//! Invariant: a handler's effects, the event's inbox row and the events that the handler appends commit in one
-//! transaction. A held record blocks only its own key: later records of that key are stored behind it.
+//! Invariant: a handler's effects, the event's inbox row and the events that the handler appends
+//! commit in one transaction. A held record blocks only its own key: later records of that key are
+//! stored behind it.
 
 use super::groups::GroupStore;
 use super::handler::{ApplyError, FailedAttempt};
@@ -18,14 +19,16 @@ use std::time::Duration;
 /// One consumer's inbox. Every method is idempotent, so a caller MAY repeat it after an error.
 #[async_trait::async_trait]
 pub trait Inbox: Send + Sync {
-    /// Applies a non-empty prefix of `events`, in order and in one transaction, and returns one result per event of
-    /// that prefix. An event whose key has a stored record is stored behind that record instead.
+    /// Applies a non-empty prefix of `events`, in order and in one transaction, and returns one
+    /// result per event of that prefix. An event whose key has a stored record is stored behind
+    /// that record instead.
     ///
     /// # Errors
     /// [`ApplyError`]; nothing was applied, unless the commit's outcome is unknown.
     async fn apply(&self, events: &[Arc<Received>]) -> Result<Vec<Answer>, ApplyError>;
 
-    /// Applies one event. Unlike [`apply`](Self::apply), a failure carries the response of an external receiver.
+    /// Applies one event. Unlike [`apply`](Self::apply), a failure carries the response of an
+    /// external receiver.
     ///
     /// # Errors
     /// As [`apply`](Self::apply).
@@ -33,27 +36,30 @@ pub trait Inbox: Send + Sync {
         Ok(self.apply(std::slice::from_ref(event)).await?[0])
     }
 
-    /// Stores a failed record and blocks its key until an operator retries or skips it. If the record is already
-    /// stored, its failure is replaced.
+    /// Stores a failed record and blocks its key until an operator retries or skips it. If the
+    /// record is already stored, its failure is replaced.
     ///
     /// # Errors
     /// [`StoreError`].
     async fn hold(&self, record: &Record, failure: &Trouble) -> Result<HoldOutcome, StoreError>;
 
-    /// Returns a batch of a partition's stored records that no hold blocks any more, in order per key.
+    /// Returns a batch of a partition's stored records that no hold blocks any more, in order per
+    /// key.
     ///
     /// # Errors
     /// [`StoreError`].
     async fn released(&self, topic: &str, partition: i32) -> Result<Vec<Record>, StoreError>;
 
-    /// Deletes up to `limit` inbox rows that are older than `older_than`, and returns their number. From then on a
-    /// record from before that time fails as `FORGOTTEN`, because the inbox cannot tell whether it is a duplicate.
+    /// Deletes up to `limit` inbox rows that are older than `older_than`, and returns their number.
+    /// From then on a record from before that time fails as `FORGOTTEN`, because the inbox cannot
+    /// tell whether it is a duplicate.
     ///
     /// # Errors
     /// [`StoreError`].
     async fn forget(&self, older_than: Duration, limit: u32) -> Result<u64, StoreError>;
 
-    /// Records in the event's timeline that a record was sent to the dead-letter topic. A wrapper MUST forward it.
+    /// Records in the event's timeline that a record was sent to the dead-letter topic.
+    /// A wrapper MUST forward it.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -61,8 +67,9 @@ pub trait Inbox: Send + Sync {
         Ok(())
     }
 
-    /// Whether each record, in the order given, is a copy of an event that an operator has erased from the outbox. A
-    /// store MUST discard such a record instead of storing it. A wrapper MUST forward this method.
+    /// Whether each record, in the order given, is a copy of an event that an operator has erased
+    /// from the outbox. A store MUST discard such a record instead of storing it. A wrapper MUST
+    /// forward this method.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -70,7 +77,8 @@ pub trait Inbox: Send + Sync {
         Ok(vec![false; records.len()])
     }
 
-    /// Ownership of consumer groups, if this store can tell itself from its copies. A wrapper MUST forward it.
+    /// Ownership of consumer groups, if this store can tell itself from its copies.
+    /// A wrapper MUST forward it.
     #[doc(hidden)]
     fn groups(&self) -> Option<&dyn GroupStore> {
         None
@@ -89,7 +97,8 @@ pub trait Inbox: Send + Sync {
         Ok(None)
     }
 
-    /// Returns the next running replay of these topics, and an inbox that applies events under its effect generation.
+    /// Returns the next running replay of these topics, and an inbox that applies events under its
+    /// effect generation.
     ///
     /// # Errors
     /// [`StoreError`].

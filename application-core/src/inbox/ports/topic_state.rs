@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 /// The stored state of one subscription.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TopicState {
-    /// The topic's cluster id and topic id, and the *revision*, which counts how often the offsets were discarded.
+    /// The topic's cluster id and topic id, and the *revision*, which counts how often the offsets
+    /// were discarded.
     pub stamp: OffsetStamp,
     /// The revision at which the offsets of all partitions were last discarded; 0 if never.
     pub reset_revision: i64,
@@ -60,8 +61,9 @@ impl TopicState {
 
     /// The offset at which to resume a partition; `None` for the start of its log.
     ///
-    /// The checkpoint replaces a commit that Kafka has expired, so records deleted meanwhile are noticed. Without a
-    /// topic id it is not used, because a missing commit may then mean a recreated topic.
+    /// The checkpoint replaces a commit that Kafka has expired, so records deleted meanwhile are
+    /// noticed. Without a topic id it is not used, because a missing commit may then mean a
+    /// recreated topic.
     pub fn resume_at(&self, partition: i32, commit: Option<&Commit>) -> Option<i64> {
         let identity = &self.stamp.identity;
         let committed =

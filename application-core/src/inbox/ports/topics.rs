@@ -1,10 +1,11 @@
 //! Tracks which topic a consumer reads and how far it has read.
 //!
-//! An *incarnation* is one topic id in one cluster. A topic that is deleted and recreated is a new incarnation, in which
-//! the old offsets are meaningless. A subscription's *revision* counts how often its offsets were discarded.
+//! An *incarnation* is one topic id in one cluster. A topic that is deleted and recreated is a new
+//! incarnation, in which the old offsets are meaningless. A subscription's *revision* counts how
+//! often its offsets were discarded.
 //!
-//! Invariant: discarding offsets raises the subscription's revision and is audited in the same transaction. A member
-//! that still runs under an earlier revision cannot change the stored state.
+//! Invariant: discarding offsets raises the subscription's revision and is audited in the same
+//! transaction. A member that still runs under an earlier revision cannot change the stored state.
 
 use super::checkpoints::CheckpointStore;
 use super::moves::TopicMoveStore;
@@ -43,12 +44,13 @@ pub struct PeerContracts {
     pub is_overdue: bool,
 }
 
-/// Topic tracking for one consumer. Each method is one transaction and MAY fail with any [`StoreError`].
+/// Topic tracking for one consumer.
+/// Each method is one transaction and MAY fail with any [`StoreError`].
 #[async_trait::async_trait]
 pub trait TopicStore: Send + Sync {
-    /// Compares the observed topic with the recorded one. After a recreation or an accepted cluster change it
-    /// discards the offsets, cancels replays with fixed ranges, and gives stored records negative offsets, so that
-    /// they cannot collide with the new topic's.
+    /// Compares the observed topic with the recorded one. After a recreation or an accepted cluster
+    /// change it discards the offsets, cancels replays with fixed ranges, and gives stored records
+    /// negative offsets, so that they cannot collide with the new topic's.
     async fn attach(
         &self,
         topic: &str,
@@ -65,8 +67,8 @@ pub trait TopicStore: Send + Sync {
         report: &MemberReport,
     ) -> Result<TopicState, StoreError>;
 
-    /// Resumes a partition that stopped because the log no longer had its offset, after that offset was moved with
-    /// Kafka's tools. Audits the move.
+    /// Resumes a partition that stopped because the log no longer had its offset, after that offset
+    /// was moved with Kafka's tools. Audits the move.
     async fn adopt_offset(
         &self,
         topic: &str,
@@ -74,8 +76,8 @@ pub trait TopicStore: Send + Sync {
         offset: i64,
     ) -> Result<(), StoreError>;
 
-    /// Records the contracts that a member accepts, and the group's next offset in each partition, so that
-    /// reconciliation does not report an event that was filtered out as missing.
+    /// Records the contracts that a member accepts, and the group's next offset in each partition,
+    /// so that reconciliation does not report an event that was filtered out as missing.
     #[doc(hidden)]
     async fn record_filter(
         &self,
@@ -87,7 +89,8 @@ pub trait TopicStore: Send + Sync {
         Ok(())
     }
 
-    /// The contracts besides `_accepted` that other members have recorded. Their records MUST NOT be filtered out.
+    /// The contracts besides `_accepted` that other members have recorded.
+    /// Their records MUST NOT be filtered out.
     #[doc(hidden)]
     async fn peer_contracts(
         &self,
@@ -98,7 +101,8 @@ pub trait TopicStore: Send + Sync {
         Ok(PeerContracts::default())
     }
 
-    /// Ties a replay to the observed incarnation unless it has one already, and returns the one that it has.
+    /// Ties a replay to the observed incarnation unless it has one already, and returns the one
+    /// that it has.
     async fn pin_replay(
         &self,
         replay: &CommandId,

@@ -1,6 +1,7 @@
 //! Counts the events in a replay's scope, so that an operator can review it before it runs.
 //!
-//! Invariant: counting has no side effects, and the same events always give the same count and hash.
+//! Invariant: counting has no side effects, and the same events always give the same count and
+//! hash.
 
 use super::plan::Selector;
 use super::{Bounds, ReplayError, Session, Stage, truncated};

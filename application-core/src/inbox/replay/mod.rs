@@ -1,7 +1,8 @@
 //! Replays: a consumer processes part of a topic again, in a consumer group of its own.
 //!
-//! Invariant: a replay processes the offset ranges that were counted, whichever members take part, and leaves the
-//! live group's offsets alone. It never guesses a replacement for offsets that the topic has lost.
+//! Invariant: a replay processes the offset ranges that were counted, whichever members take part,
+//! and leaves the live group's offsets alone. It never guesses a replacement for offsets that the
+//! topic has lost.
 
 mod count;
 mod plan;
@@ -70,9 +71,11 @@ impl From<String> for ReplayError {
 }
 
 impl Replays<'_> {
-    /// Serves requests until the future is dropped. A long count and a long replay do not delay each other.
+    /// Serves requests until the future is dropped.
+    /// A long count and a long replay do not delay each other.
     ///
-    /// Store errors while polling are not reported, because the live consumer meets and reports the same ones.
+    /// Store errors while polling are not reported, because the live consumer meets and reports the
+    /// same ones.
     pub async fn run(&self) -> Infallible {
         join(self.count_requests(), self.run_requests()).await.0
     }
@@ -111,7 +114,8 @@ impl Replays<'_> {
         count::count(&*self.broker.open(replay)?, replay, selector).await
     }
 
-    /// Consumes as a member of the replay's group until the replay finishes, is paused or is cancelled.
+    /// Consumes as a member of the replay's group until the replay finishes, is paused or is
+    /// cancelled.
     async fn execute(
         &self,
         replay: &Replay,
@@ -159,7 +163,8 @@ impl Replays<'_> {
     }
 }
 
-/// Ties a replay to the observed topic id and cluster, or cancels it if the topic was replaced after the count.
+/// Ties a replay to the observed topic id and cluster, or cancels it if the topic was replaced
+/// after the count.
 ///
 /// # Errors
 /// The replay was cancelled, or the store failed. In both cases the topic must not be read.
@@ -183,7 +188,8 @@ pub async fn pin_topic(
     Err(reason.to_owned())
 }
 
-/// Measures the offsets that the group has left. If it is stalled, also checks that its next records still exist.
+/// Measures the offsets that the group has left.
+/// If it is stalled, also checks that its next records still exist.
 async fn progress(
     session: &dyn Session,
     topic: &str,

@@ -70,7 +70,8 @@ impl Plan {
         self.ranges.get(&partition).copied()
     }
 
-    /// Processes the selected ones among a partition's next records. Returns whether its range is finished.
+    /// Processes the selected ones among a partition's next records.
+    /// Returns whether its range is finished.
     ///
     /// # Errors
     /// As [`Consume::take`].
@@ -85,7 +86,8 @@ impl Plan {
             return Ok(false);
         };
         let end = self.range(partition).map_or(0, |range| range.end);
-        // Without a filter, decoding is left to `consume`, which skips unsubscribed contracts itself.
+        // Without a filter, decoding is left to `consume`, which skips unsubscribed contracts
+        // itself.
         let unfiltered = self.selector.scope.events.is_empty() && self.selector.filter.is_none();
         records.retain(|record| {
             record.offset < end && (unfiltered || self.selector.selects(record.clone()))

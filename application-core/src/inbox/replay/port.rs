@@ -1,4 +1,5 @@
-//! The broker port for replays. Errors are messages for operators, and every failed call is retried.
+//! The broker port for replays.
+//! Errors are messages for operators, and every failed call is retried.
 
 use super::{Plan, Tally};
 use crate::inbox::ports::{Inbox, OffsetRange, Replay};
@@ -24,14 +25,16 @@ pub trait Broker: Send + Sync {
 /// Access to one replay's topic and consumer group.
 #[async_trait::async_trait]
 pub trait Session: Send + Sync {
-    /// The bounds of each partition that the replay's scope [includes](crate::inbox::ports::ReplayScope::includes_partition).
+    /// The bounds of each partition that the replay's scope
+    /// [includes](crate::inbox::ports::ReplayScope::includes_partition).
     async fn bounds(&self) -> Result<Vec<Bounds>, String>;
 
-    /// Adds every record of these non-empty ranges to the tally, in offset order. MUST NOT commit offsets.
+    /// Adds every record of these non-empty ranges to the tally, in offset order.
+    /// MUST NOT commit offsets.
     async fn scan(&self, ranges: Vec<OffsetRange>, tally: Tally) -> Result<Tally, String>;
 
-    /// Joins the group and passes each partition's records to [`Plan::take`] until `stop` completes. MUST call
-    /// [`pin_topic`](super::pin_topic) whenever it attaches to the topic.
+    /// Joins the group and passes each partition's records to [`Plan::take`] until `stop`
+    /// completes. MUST call [`pin_topic`](super::pin_topic) whenever it attaches to the topic.
     async fn consume(
         &self,
         plan: Arc<Plan>,

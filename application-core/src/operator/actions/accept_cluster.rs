@@ -1,4 +1,5 @@
-//! `outbox accept-cluster`: moves a destination to a cluster that was refused, or confirms a change of cluster.
+//! `outbox accept-cluster`: moves a destination to a cluster that was refused, or confirms a change
+//! of cluster.
 
 use super::{Descriptor, Format, Parameter};
 use domain_core::permission::Permission;

@@ -1,5 +1,5 @@
-//! `bulk compensate`: previews the bulk action that re-appends invalid payloads under a newer contract version, or expired
-//! events under new ids.
+//! `bulk compensate`: previews the bulk action that re-appends invalid payloads under a newer
+//! contract version, or expired events under new ids.
 
 use super::{Descriptor, Format, Parameter};
 use domain_core::permission::Permission;

@@ -7,23 +7,29 @@ use serde_json::Value;
 /// An operator action that takes text arguments and is applied in one transaction.
 #[derive(Debug)]
 pub struct Descriptor {
-    /// The name in the audit log and in stored requests, such as `reset_subscription`. It never changes.
+    /// The name in the audit log and in stored requests, such as `reset_subscription`.
+    /// It never changes.
     pub name: &'static str,
     /// The permissions that it needs. The audit log names the last.
     pub permissions: &'static [Permission],
-    /// Whether it needs an approval reference (`--approval`). The console marks such an action as destructive.
+    /// Whether it needs an approval reference (`--approval`).
+    /// The console marks such an action as destructive.
     pub needs_approval: bool,
-    /// The path of its POST route below the API's prefix. It contains `{name}` of the subject, if there is one.
+    /// The path of its POST route below the API's prefix.
+    /// It contains `{name}` of the subject, if there is one.
     pub route: &'static str,
     /// The CLI's command group and subcommand.
     pub command: [&'static str; 2],
     /// The label of its console button.
     pub title: &'static str,
-    /// Its effect, for the CLI's help, the OpenAPI document and the console: one sentence without a final period.
+    /// Its effect, for the CLI's help, the OpenAPI document and the console: one sentence without a
+    /// final period.
     pub summary: &'static str,
-    /// Its target: a path segment, a positional argument and the audit entry's subject. `None` is the outbox.
+    /// Its target: a path segment, a positional argument and the audit entry's subject.
+    /// `None` is the outbox.
     ///
-    /// A principal limited to some destinations may take the action only if the subject is one of them.
+    /// A principal limited to some destinations may take the action only if the subject is one of
+    /// them.
     pub subject: Option<Parameter>,
     /// Its other arguments: members of the request body, and CLI flags.
     pub options: &'static [Parameter],
@@ -31,13 +37,14 @@ pub struct Descriptor {
     pub success: fn(&str, &Value) -> String,
 }
 
-/// An argument. Its value is stored permanently with the request, so it must not be personal data or a secret.
+/// An argument. Its value is stored permanently with the request, so it must not be personal data
+/// or a secret.
 #[derive(Debug)]
 pub struct Parameter {
     /// Its name in the route or the request body, in camel case.
     pub name: &'static str,
-    /// Its spelling on the command line: a placeholder such as `SUBSCRIPTION` for the subject, otherwise a flag such
-    /// as `--cluster-id`.
+    /// Its spelling on the command line: a placeholder such as `SUBSCRIPTION` for the subject,
+    /// otherwise a flag such as `--cluster-id`.
     pub cli: &'static str,
     /// The label of its console field.
     pub label: &'static str,
@@ -73,7 +80,8 @@ impl Parameter {
 pub enum Format {
     /// A destination's name.
     Destination,
-    /// A subscription's name or another id: up to 128 letters, digits and `._:-`, starting with a letter or digit.
+    /// A subscription's name or another id: up to 128 letters, digits and `._:-`, starting with a
+    /// letter or digit.
     Id,
     /// One line of up to 1,000 bytes.
     Text,

@@ -1,4 +1,5 @@
-//! `subscriptions force-handover`: starts a destination's new lanes without waiting for its consumer groups.
+//! `subscriptions force-handover`: starts a destination's new lanes without waiting for its
+//! consumer groups.
 
 use super::{Descriptor, Format, Parameter};
 use domain_core::permission::Permission;

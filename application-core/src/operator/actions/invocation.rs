@@ -1,4 +1,5 @@
-//! An operator's request, validated against the action's `Descriptor`, and the reasons why a store rejects one.
+//! An operator's request, validated against the action's `Descriptor`, and the reasons why a store
+//! rejects one.
 
 use super::{ActionKind, Format, Parameter};
 use crate::operator::ports::{ActionContext, Refusal};
@@ -28,9 +29,11 @@ pub struct InvalidArgument {
     pub format: Format,
 }
 
-/// Why a store rejected an [`Invocation`]. Its transaction is rolled back, and the idempotency key can be used again.
+/// Why a store rejected an [`Invocation`].
+/// Its transaction is rolled back, and the idempotency key can be used again.
 ///
-/// A message is shown as it is by every interface: whole sentences that state the fact and the next step.
+/// A message is shown as it is by every interface: whole sentences that state the fact and the next
+/// step.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
     /// The subject does not exist: `NOT_FOUND`.
@@ -95,7 +98,8 @@ impl Invocation {
         self.options.get(name).map(String::as_str)
     }
 
-    /// The stored request, which identifies a duplicate. It omits absent options, so an action can gain optional ones.
+    /// The stored request, which identifies a duplicate.
+    /// It omits absent options, so an action can gain optional ones.
     pub fn command(&self, id: &CommandId, context: &ActionContext) -> Command {
         let name = CommandName::parse(self.kind.descriptor().name).expect("a valid literal");
         context.command(id, name, &self.subject, &json!(self.options))

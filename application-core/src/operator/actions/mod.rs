@@ -30,7 +30,8 @@ use reconciliation::{acknowledge, repair};
 
 macro_rules! actions {
     ($($kind:ident => $module:ident,)+) => {
-        /// Identifies an action. A store matches on it, so an action without a store call does not compile.
+        /// Identifies an action. A store matches on it, so an action without a store call does not
+        /// compile.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum ActionKind {
             $(#[doc = concat!("Described in `", stringify!($module), ".rs`.")] $kind,)+

@@ -1,4 +1,5 @@
-//! `reconciliation repair` and `reconciliation acknowledge`, which select discrepancies with the same options.
+//! `reconciliation repair` and `reconciliation acknowledge`, which select discrepancies with the
+//! same options.
 
 use super::{Descriptor, Format, Parameter};
 use domain_core::permission::Permission;
@@ -103,7 +104,8 @@ fn repaired(outcome: &Value) -> String {
         ("unexplained", "unexplained records, which have no event to resend"),
     ] {
         if let Some(count) = outcome[member].as_u64().filter(|count| *count > 0) {
-            // A repair reads a bounded number of discrepancies, so a count this large is a lower bound.
+            // A repair reads a bounded number of discrepancies, so a count this large is a lower
+            // bound.
             let more = if count >= 5_000 { " or more" } else { "" };
             lines.push(format!("{text}: {count}{more}"));
         }

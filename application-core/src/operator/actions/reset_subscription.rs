@@ -1,4 +1,5 @@
-//! `subscriptions reset`: resumes a subscription that stopped after a cluster change or log truncation.
+//! `subscriptions reset`: resumes a subscription that stopped after a cluster change or log
+//! truncation.
 
 use super::{Descriptor, Parameter};
 use domain_core::permission::Permission;

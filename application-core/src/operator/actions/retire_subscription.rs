@@ -1,4 +1,5 @@
-//! `subscriptions retire`: removes a renamed or deleted subscription, and discards or transfers its stored records.
+//! `subscriptions retire`: removes a renamed or deleted subscription, and discards or transfers its
+//! stored records.
 
 use super::{Descriptor, Format, Parameter};
 use domain_core::permission::Permission;

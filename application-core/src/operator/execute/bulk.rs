@@ -1,7 +1,8 @@
-//! Previews, approves and runs bulk actions, which apply one operator action to many events or held records.
+//! Previews, approves and runs bulk actions, which apply one operator action to many events or held
+//! records.
 //!
-//! Invariant: a batch commits with its progress and one audit entry per changed item, so work resumes after a crash
-//! with the next item.
+//! Invariant: a batch commits with its progress and one audit entry per changed item, so work
+//! resumes after a crash with the next item.
 
 use super::{ActionTransaction, dispose, disposition_outcome, has_invalid_payload};
 use crate::operator::actions::Rejection;
@@ -16,7 +17,8 @@ use domain_core::identity::CommandId;
 use domain_core::trouble::{Disposition, State};
 use serde_json::Value;
 
-/// Processes up to `limit` items of one running bulk action, and returns how many. The store then commits.
+/// Processes up to `limit` items of one running bulk action, and returns how many.
+/// The store then commits.
 ///
 /// # Errors
 /// The store's error.
@@ -72,7 +74,8 @@ pub(super) async fn select<T: BulkTransaction>(
         return Ok(Err(Refusal::State(State::Hold)));
     }
     Ok(match tx.create_bulk(id, selection).await? {
-        // A concurrent request has used this id. The idempotency check that follows reports a duplicate or a conflict.
+        // A concurrent request has used this id.
+        // The idempotency check that follows reports a duplicate or a conflict.
         None => Ok(None),
         Some([0, ..]) => Err(Refusal::NoEvent),
         Some(counts) => Ok(Some(selection.outcome(id, counts))),
@@ -152,7 +155,8 @@ async fn apply_item<T: ActionTransaction>(
     tx.audit(entry).await.map(Ok)
 }
 
-/// Compensates an event that the preview found invalid or expired. If it was pending then, it may have failed since.
+/// Compensates an event that the preview found invalid or expired.
+/// If it was pending then, it may have failed since.
 async fn replace<T: ActionTransaction>(
     tx: &mut T,
     bulk: &CommandId,

@@ -1,7 +1,9 @@
-//! Actions on events, the outbox, held records, bulk actions and replays, and the form in which requests are stored.
+//! Actions on events, the outbox, held records, bulk actions and replays, and the form in which
+//! requests are stored.
 //!
-//! Invariant: a request is stored as JSON under its idempotency key, and a later request with that key is a duplicate
-//! only if its JSON has the same bytes. The JSON of a released action therefore never changes.
+//! Invariant: a request is stored as JSON under its idempotency key, and a later request with that
+//! key is a duplicate only if its JSON has the same bytes. The JSON of a released action therefore
+//! never changes.
 
 use super::{ActionContext, DispositionRequest, Refusal, ResumeRequest, Selection};
 use crate::inbox::ports::ReplayRequest;
@@ -17,11 +19,12 @@ use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::time::Duration;
 
-/// An operator action on the outbox or a consumer. This set is closed; a new action gets a descriptor in
-/// `operator/actions/`.
+/// An operator action on the outbox or a consumer. This set is closed; a new action gets a
+/// descriptor in `operator/actions/`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OperatorAction {
-    /// Applies a disposition to one event. Resolving it releases the events parked behind it, in order.
+    /// Applies a disposition to one event.
+    /// Resolving it releases the events parked behind it, in order.
     Dispose(DispositionRequest),
     /// Pauses or resumes delivery.
     Fence {
@@ -46,12 +49,14 @@ pub enum OperatorAction {
         /// How long to wait for open transactions that have appended.
         wait: Duration,
     },
-    /// Moves pending events to the lanes of the current binding. A large backlog needs several calls.
+    /// Moves pending events to the lanes of the current binding.
+    /// A large backlog needs several calls.
     Rebind {
         /// The destination.
         destination: LogicalDestinationId,
     },
-    /// Previews a bulk action and stores the matching events. The command's id becomes the bulk action's id.
+    /// Previews a bulk action and stores the matching events.
+    /// The command's id becomes the bulk action's id.
     Select(Selection),
     /// Approves, starts, pauses, resumes or cancels a bulk action.
     Bulk {
@@ -69,7 +74,8 @@ pub enum OperatorAction {
     },
     /// Retries or skips a held record.
     Resume(ResumeRequest),
-    /// Creates a replay, whose records the consumer counts first. The command's id becomes the replay's id.
+    /// Creates a replay, whose records the consumer counts first.
+    /// The command's id becomes the replay's id.
     Replay(ReplayRequest),
     /// Approves, starts or cancels a replay.
     ReplayStep {
@@ -96,7 +102,8 @@ pub enum Fence {
 pub struct ActionOutcome {
     /// The change as a JSON object. It is saved permanently, and is the details of the audit entry.
     pub outcome: String,
-    /// Whether the request was a duplicate, so that this is the saved outcome and nothing was changed.
+    /// Whether the request was a duplicate, so that this is the saved outcome and nothing was
+    /// changed.
     pub again: bool,
 }
 
@@ -128,7 +135,8 @@ impl OperatorAction {
         CommandName::parse(name).expect("a valid literal")
     }
 
-    /// The subject in the audit log: an event, ordering key, destination, held record, bulk action or the outbox.
+    /// The subject in the audit log: an event, ordering key, destination, held record, bulk action
+    /// or the outbox.
     pub fn subject<'a>(&'a self, command: &'a CommandId) -> Cow<'a, str> {
         Cow::Borrowed(match self {
             Self::Dispose(DispositionRequest { event_id, .. })
@@ -144,7 +152,8 @@ impl OperatorAction {
         })
     }
 
-    /// The arguments as stored. They are also the outcome of an action that has nothing more to report.
+    /// The arguments as stored. They are also the outcome of an action that has nothing more to
+    /// report.
     pub fn facts(&self) -> Value {
         match self {
             Self::Dispose(request) => json!({
@@ -211,7 +220,8 @@ impl ActionContext {
         }
     }
 
-    /// The state of a bulk action after a step. A destructive one starts only after another operator's approval.
+    /// The state of a bulk action after a step.
+    /// A destructive one starts only after another operator's approval.
     ///
     /// # Errors
     /// [`Refusal`].

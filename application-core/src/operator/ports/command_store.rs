@@ -1,7 +1,7 @@
 //! The store's port for idempotent commands, which survive repeated requests and worker crashes.
 //!
-//! Invariant: an admission, an update and an outcome are each one transaction. A caller that lost a response gets the
-//! result by repeating the call.
+//! Invariant: an admission, an update and an outcome are each one transaction. A caller that lost a
+//! response gets the result by repeating the call.
 
 use crate::store::StoreError;
 use domain_core::command::{Command, Session, Update, UpdateKind};
@@ -30,8 +30,9 @@ pub struct Dispatched {
     pub command: Command,
     /// The sequence number of its admission.
     pub sequence: i64,
-    /// Whether an earlier worker's lease expired. That worker may have executed the command. Unless there is evidence
-    /// either way, it must end as [`UpdateKind::Uncertain`] without running again.
+    /// Whether an earlier worker's lease expired. That worker may have executed the command. Unless
+    /// there is evidence either way, it must end as [`UpdateKind::Uncertain`] without running
+    /// again.
     pub again: bool,
 }
 
@@ -71,8 +72,9 @@ pub struct CommandStatus {
 /// The store of sessions and their commands.
 #[async_trait::async_trait]
 pub trait CommandStore: Send + Sync {
-    /// A random id of ASCII letters and digits that is created and lost together with the sessions, so that clients
-    /// can tell a new store from the one they know. `None` if the store has none. A wrapper MUST forward this call.
+    /// A random id of ASCII letters and digits that is created and lost together with the sessions,
+    /// so that clients can tell a new store from the one they know. `None` if the store has none. A
+    /// wrapper MUST forward this call.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -80,8 +82,8 @@ pub trait CommandStore: Send + Sync {
         Ok(None)
     }
 
-    /// Opens a session; returns the number of its last update, or `None` when it was opened for another actor or
-    /// profile before.
+    /// Opens a session; returns the number of its last update, or `None` when it was opened for
+    /// another actor or profile before.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -93,7 +95,8 @@ pub trait CommandStore: Send + Sync {
     /// [`StoreError`].
     async fn admit(&self, command: &Command) -> Result<Receipt, StoreError>;
 
-    /// Renews the worker's leases in the session, and leases the first unclaimed command to it, if there is one.
+    /// Renews the worker's leases in the session, and leases the first unclaimed command to it, if
+    /// there is one.
     ///
     /// # Errors
     /// [`StoreError`]; the worker MAY then hold a lease without knowing it.
@@ -115,8 +118,8 @@ pub trait CommandStore: Send + Sync {
         report: &Report,
     ) -> Result<Reported, StoreError>;
 
-    /// Up to `limit` updates after a sequence number, and the session's latest sequence number. `None` if the session
-    /// does not exist.
+    /// Up to `limit` updates after a sequence number, and the session's latest sequence number.
+    /// `None` if the session does not exist.
     ///
     /// # Errors
     /// [`StoreError`].

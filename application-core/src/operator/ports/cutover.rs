@@ -1,5 +1,5 @@
-//! The stored form of a cutover: a planned, resumable change of the publishing system, such as from the relay to CDC.
-//! It is defined here because [`OperatorView`](super::OperatorView) returns it.
+//! The stored form of a cutover: a planned, resumable change of the publishing system, such as from
+//! the relay to CDC. It is defined here because [`OperatorView`](super::OperatorView) returns it.
 
 use domain_core::cutover::CutoverState;
 use serde::{Deserialize, Serialize};
@@ -39,7 +39,8 @@ pub struct Cutover {
     pub approved_by: Option<String>,
     /// The fencing token, which `CutoverStore::claim` increments.
     pub run: i64,
-    /// Whether appends are frozen by this cutover, rather than by an operator. Maintained by the store.
+    /// Whether appends are frozen by this cutover, rather than by an operator.
+    /// Maintained by the store.
     pub frozen: bool,
     /// How long its last freeze lasted, by the database's clock. Maintained by the store.
     pub freeze_millis: Option<u64>,

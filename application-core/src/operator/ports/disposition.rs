@@ -1,4 +1,5 @@
-//! Requests to requeue, hold, skip, compensate or accept events (dispositions), and the rules that allow them.
+//! Requests to requeue, hold, skip, compensate or accept events (dispositions), and the rules that
+//! allow them.
 
 use super::{Filter, Refusal};
 use domain_core::failure::Failure;
@@ -7,12 +8,14 @@ use domain_core::instant::DatabaseInstant;
 use domain_core::trouble::{Disposition, State};
 use serde_json::{Value, json};
 
-/// The message for a requeue that gets `Refusal::State(State::Hold)`. That happens only if the payload is invalid.
+/// The message for a requeue that gets `Refusal::State(State::Hold)`.
+/// That happens only if the payload is invalid.
 #[doc(hidden)]
 pub const FUTILE_REQUEUE: &str = "A requeue cannot help: it sends the same bytes, which would fail again with INVALID_PAYLOAD. \
     Publish a contract version that accepts the payload and compensate the event, or skip it.";
 
-/// An operator's request to change one event. It is rejected if the event has changed since the operator read it.
+/// An operator's request to change one event.
+/// It is rejected if the event has changed since the operator read it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DispositionRequest {
     /// The event.
@@ -23,8 +26,8 @@ pub struct DispositionRequest {
     pub row_version: i64,
     /// The action to take, such as requeue or skip.
     pub disposition: Disposition,
-    /// The event that takes its place, for [`Disposition::Compensate`]: it MUST be in this outbox, and name
-    /// this one as its cause.
+    /// The event that takes its place, for [`Disposition::Compensate`]: it MUST be in this outbox,
+    /// and name this one as its cause.
     pub compensating_event: Option<EventId>,
 }
 
@@ -33,8 +36,8 @@ pub struct DispositionRequest {
 pub struct Selection {
     /// The events to select.
     pub filter: Filter,
-    /// The action to take on each event. [`Disposition::Compensate`] is rejected, because it needs a contract version;
-    /// `bulk compensate` creates that bulk action.
+    /// The action to take on each event. [`Disposition::Compensate`] is rejected, because it needs
+    /// a contract version; `bulk compensate` creates that bulk action.
     pub disposition: Disposition,
     /// Pause after this many events; 0 for no pause.
     pub canary: u32,
@@ -54,13 +57,14 @@ pub struct DeliveryStatus {
 }
 
 impl Selection {
-    /// Whether unverified events may be selected. Another publisher has usually sent them, so a bulk requeue includes
-    /// them only when it names their state.
+    /// Whether unverified events may be selected. Another publisher has usually sent them, so a
+    /// bulk requeue includes them only when it names their state.
     pub fn includes_unverified(&self) -> bool {
         self.filter.state.is_some() || self.disposition == Disposition::AcceptLegacy
     }
 
-    /// The preview: the numbers of matching events, of their aggregates, and of events parked behind them.
+    /// The preview: the numbers of matching events, of their aggregates, and of events parked
+    /// behind them.
     pub fn outcome(&self, id: &CommandId, [matched, scopes, waiting]: [i64; 3]) -> Value {
         let mut outcome = self.facts();
         outcome["bulkId"] = id.as_str().into();
@@ -81,7 +85,8 @@ impl Selection {
 }
 
 impl DispositionRequest {
-    /// The event's status after the disposition. The caller checks that a compensating event exists.
+    /// The event's status after the disposition.
+    /// The caller checks that a compensating event exists.
     ///
     /// # Errors
     /// [`Refusal`].
@@ -103,7 +108,8 @@ impl DispositionRequest {
         }
         let state = current.state.after(self.disposition).ok_or(Refusal::State(current.state))?;
         if self.disposition == Disposition::Requeue && horizon_passed {
-            // An unverified event may never have been sent, so an approval can override the horizon.
+            // An unverified event may never have been sent, so an approval can override the
+            // horizon.
             match self.is_resend(current.state) {
                 true if approved => {}
                 true => return Err(Refusal::NoApproval),
@@ -117,8 +123,8 @@ impl DispositionRequest {
         })
     }
 
-    /// Whether this hands the relay an event that another authority was to publish. A store MUST reject that with
-    /// [`Refusal::State`] unless the relay is the publication authority.
+    /// Whether this hands the relay an event that another authority was to publish. A store MUST
+    /// reject that with [`Refusal::State`] unless the relay is the publication authority.
     pub fn is_resend(&self, state: State) -> bool {
         (self.disposition, state) == (Disposition::Requeue, State::LegacyRecordedUnverified)
     }

@@ -1,7 +1,7 @@
 //! Erasure of all events and stored records of an aggregate or a tenant.
 //!
-//! Invariant: an aggregate id may be personal data, so commands and audit entries, which are never deleted, contain
-//! only its hash.
+//! Invariant: an aggregate id may be personal data, so commands and audit entries, which are never
+//! deleted, contain only its hash.
 
 use crate::operator::ports::{ActionContext, ActionOutcome, Refusal};
 use crate::store::StoreError;
@@ -31,8 +31,9 @@ pub trait ErasureStore: Send + Sync {
         request: &ErasureStepCommand,
     ) -> Result<Result<ActionOutcome, ErasureRefusal>, StoreError>;
 
-    /// Does a bounded part of the counting or deleting of one erasure, or of any. Returns whether more can be done at
-    /// once. Concurrent calls and crashes are safe. It MUST keep events under a legal hold and wait for those in flight.
+    /// Does a bounded part of the counting or deleting of one erasure, or of any. Returns whether
+    /// more can be done at once. Concurrent calls and crashes are safe. It MUST keep events under a
+    /// legal hold and wait for those in flight.
     async fn advance(&self, id: Option<&CommandId>) -> Result<bool, StoreError>;
 
     /// The latest 100 erasures that have the id and concern the aggregate, where these are given.
@@ -42,8 +43,8 @@ pub trait ErasureStore: Send + Sync {
         aggregate: Option<&AggregateId>,
     ) -> Result<Vec<Erasure>, StoreError>;
 
-    /// The latest 100 erasures of the aggregate and the tenants, where these are given, and as many that have not started.
-    /// The default does not filter by tenant.
+    /// The latest 100 erasures of the aggregate and the tenants, where these are given, and as many
+    /// that have not started. The default does not filter by tenant.
     async fn erasures_of(
         &self,
         aggregate: Option<&AggregateId>,

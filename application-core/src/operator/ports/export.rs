@@ -1,4 +1,5 @@
-//! One page of an export, with which an operator saves the events of a bulk action, for example before skipping them.
+//! One page of an export, with which an operator saves the events of a bulk action, for example
+//! before skipping them.
 
 use domain_core::identity::EventId;
 

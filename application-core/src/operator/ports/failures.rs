@@ -1,7 +1,8 @@
 //! Summaries of failed events: the contracts that fail, and the payload fields that make them fail.
 //!
-//! Invariant: a field's path has no payload data. It keeps the names that the schema mentions and the name of an
-//! undeclared property. Every other step, such as an array index or the key of a map, is `*`.
+//! Invariant: a field's path has no payload data. It keeps the names that the schema mentions and
+//! the name of an undeclared property. Every other step, such as an array index or the key of a
+//! map, is `*`.
 
 use domain_core::failure::FailureClass;
 use domain_core::identity::{ContractId, LogicalDestinationId};
@@ -39,7 +40,8 @@ pub struct FailingField {
 }
 
 impl FailingField {
-    /// The ten most frequent fields in the validation errors of events. `schemas` is the text of the contract's schemas.
+    /// The ten most frequent fields in the validation errors of events.
+    /// `schemas` is the text of the contract's schemas.
     pub fn tally<'r>(reasons: impl IntoIterator<Item = &'r str>, schemas: &str) -> Vec<Self> {
         let mut counts = BTreeMap::new();
         for reason in reasons {
@@ -87,7 +89,8 @@ fn parse(error: &str, schemas: &str) -> Option<(String, &'static str)> {
     Some((steps.collect(), problem))
 }
 
-/// Whether a name looks like a field name rather than data. Errors stored by some releases contain unredacted names.
+/// Whether a name looks like a field name rather than data.
+/// Errors stored by some releases contain unredacted names.
 fn is_identifier(name: &str) -> bool {
     let legal = |character: char| character.is_alphanumeric() || "_-$".contains(character);
     let digits = name.bytes().filter(u8::is_ascii_digit).count();

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 /// Selects events. Except for `state`, an absent field matches every event.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// [`State::Exhausted`], [`State::Hold`], or a state set by an operator. `None` matches all states that need an
-    /// operator.
+    /// [`State::Exhausted`], [`State::Hold`], or a state set by an operator.
+    /// `None` matches all states that need an operator.
     pub state: Option<State>,
     /// The failure class.
     pub class: Option<FailureClass>,

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use std::fmt;
 use std::str::FromStr;
 
-/// Identifies a held record. Its text form is `CONSUMER:TOPIC:PARTITION:OFFSET`, with `CONSUMER@GENERATION` for a
-/// replay that reprocesses events.
+/// Identifies a held record. Its text form is `CONSUMER:TOPIC:PARTITION:OFFSET`, with
+/// `CONSUMER@GENERATION` for a replay that reprocesses events.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HeldRecord {
     /// The consumer that holds it.

@@ -1,4 +1,5 @@
-//! The token claims behind an operator's name, saved so that nobody can approve their own action under another name.
+//! The token claims behind an operator's name, saved so that nobody can approve their own action
+//! under another name.
 
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::OperatorId;

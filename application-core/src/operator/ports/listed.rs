@@ -1,6 +1,8 @@
-//! A destructive bulk action on events or held records that an operator lists by id, instead of matching a filter.
+//! A destructive bulk action on events or held records that an operator lists by id, instead of
+//! matching a filter.
 //!
-//! Invariant: the bulk action contains exactly the listed items, in the versions that the operator saw.
+//! Invariant: the bulk action contains exactly the listed items, in the versions that the operator
+//! saw.
 
 use super::{ActionContext, Filter, HeldRecord};
 use domain_core::command::Command;

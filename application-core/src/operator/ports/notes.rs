@@ -12,6 +12,7 @@ pub struct EventNotes {
     pub legal_hold: Option<bool>,
     /// Its correlation id, if the store can tell.
     pub correlation_id: Option<String>,
-    /// Its latest 50 failures, oldest first, each with its time and the state that the event entered.
+    /// Its latest 50 failures, oldest first, each with its time and the state that the event
+    /// entered.
     pub failures: Vec<(DatabaseInstant, State, Failure)>,
 }

@@ -1,7 +1,8 @@
-//! The store's port for reconciliation, which checks that each committed event reached its topic and subscriptions.
-//! An account holds the counts for one destination or subscription.
+//! The store's port for reconciliation, which checks that each committed event reached its topic
+//! and subscriptions. An account holds the counts for one destination or subscription.
 //!
-//! Invariant: a discrepancy stays open until its event arrives, is resolved or erased, or an operator acknowledges it.
+//! Invariant: a discrepancy stays open until its event arrives, is resolved or erased, or an
+//! operator acknowledges it.
 
 pub use crate::health::accounts::{Account, NotChecked, Stall};
 
@@ -16,7 +17,8 @@ use std::time::Instant;
 /// Each method is one transaction and MAY fail with any [`StoreError`].
 #[async_trait]
 pub trait ReconciliationStore: Send + Sync {
-    /// Checks up to `events` new events of each account of a destination. Several processes MAY call it at once.
+    /// Checks up to `events` new events of each account of a destination.
+    /// Several processes MAY call it at once.
     async fn advance(
         &self,
         destination: &str,
@@ -40,9 +42,11 @@ pub trait ReconciliationStore: Send + Sync {
 pub struct WatchedTopic<'a> {
     /// Its name.
     pub name: &'a str,
-    /// Compaction can drop unread records, so an event that a subscription passed is undecidable instead of missing.
+    /// Compaction can drop unread records, so an event that a subscription passed is undecidable
+    /// instead of missing.
     pub compacted: bool,
-    /// Other outboxes publish to it under the same destination name, so a record without an event is normal.
+    /// Other outboxes publish to it under the same destination name, so a record without an event
+    /// is normal.
     pub shared: bool,
     /// Its offsets, if they were read for this step.
     pub bounds: Option<LogBounds>,
@@ -61,7 +65,8 @@ pub struct LogBounds {
     pub ends: Vec<i64>,
     /// The settings under which records are deleted now.
     pub cleanup: Cleanup,
-    /// A number that changes with the configured size limits, if there are any, whether or not they are reached.
+    /// A number that changes with the configured size limits, if there are any, whether or not they
+    /// are reached.
     pub size_limit: Option<i64>,
 }
 

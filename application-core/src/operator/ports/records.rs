@@ -52,7 +52,8 @@ pub struct RecordCounts {
     pub subscriptions: BTreeMap<String, u64>,
     /// By contract, for the 100 most frequent.
     pub contracts: BTreeMap<String, u64>,
-    /// By failure class or, for a record in backoff whose last attempt got a response, by `HTTP_STATUS`.
+    /// By failure class or, for a record in backoff whose last attempt got a response, by
+    /// `HTTP_STATUS`.
     pub failures: BTreeMap<String, u64>,
 }
 

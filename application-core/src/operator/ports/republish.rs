@@ -1,7 +1,8 @@
 //! Republishing: a bulk action that sends delivered events again, with the same ids and bytes.
 //!
-//! Invariant: an ordering key is resent from its first selected event through its latest. A key that was started is
-//! finished even if the republish is paused or cancelled, so an old event is never a key's last record.
+//! Invariant: an ordering key is resent from its first selected event through its latest. A key
+//! that was started is finished even if the republish is paused or cancelled, so an old event is
+//! never a key's last record.
 
 use crate::operator::approval::is_second_operator;
 use crate::operator::ports::{ActionContext, ActionOutcome, Filter, Refusal, StoredBulk};
@@ -51,7 +52,8 @@ pub struct RepublishStatus {
     pub needs_approval: bool,
     /// Keys that were started and are not finished. Their live events wait.
     pub open_keys: u64,
-    /// By subscription, the keys whose events arrive out of order; `None` if the preview had no time to check them all.
+    /// By subscription, the keys whose events arrive out of order; `None` if the preview had no
+    /// time to check them all.
     pub out_of_order: BTreeMap<String, Option<u64>>,
     /// Why it cannot make progress.
     pub blocked_by: Option<RepublishRefusal>,
@@ -98,8 +100,10 @@ pub struct RepublishApproval {
     pub started_by: Option<String>,
 }
 
-/// Creates and describes republishes. [`OperatorAction::Bulk`](crate::operator::ports::OperatorAction::Bulk) approves and starts them,
-/// and [`OperatorStore::advance`](crate::operator::ports::OperatorStore::advance) runs them. Each method MAY fail with any [`StoreError`].
+/// Creates and describes republishes.
+/// [`OperatorAction::Bulk`](crate::operator::ports::OperatorAction::Bulk) approves and starts them,
+/// and [`OperatorStore::advance`](crate::operator::ports::OperatorStore::advance) runs them. Each
+/// method MAY fail with any [`StoreError`].
 #[async_trait::async_trait]
 pub trait Republisher: Send + Sync {
     /// Stores the selection as the bulk action `id`, once. Repeating it returns the saved preview.
@@ -118,7 +122,8 @@ pub trait Republisher: Send + Sync {
 }
 
 impl RepublishFilter {
-    /// The filter as stored and audited. [`Filter::from_facts`] can read it too. Times are microseconds since 1970.
+    /// The filter as stored and audited. [`Filter::from_facts`] can read it too.
+    /// Times are microseconds since 1970.
     pub fn facts(&self) -> Value {
         let mut facts = self.events.facts();
         facts["republish"] = json!({
@@ -160,8 +165,8 @@ impl RepublishSelection {
 }
 
 impl RepublishStatus {
-    /// Decodes the columns `filter`, `selected`, `past_horizon`, `needs_approval`, `open_keys`, `out_of_order` and
-    /// `blocked`.
+    /// Decodes the columns `filter`, `selected`, `past_horizon`, `needs_approval`, `open_keys`,
+    /// `out_of_order` and `blocked`.
     ///
     /// # Errors
     /// A column is missing or invalid.
@@ -184,8 +189,8 @@ impl RepublishStatus {
 }
 
 impl RepublishApproval {
-    /// The state of a republish after a step. The horizon can pass during a pause, so resuming is checked like
-    /// starting, and a paused republish can be approved.
+    /// The state of a republish after a step. The horizon can pass during a pause, so resuming is
+    /// checked like starting, and a paused republish can be approved.
     ///
     /// # Errors
     /// [`Refusal`].

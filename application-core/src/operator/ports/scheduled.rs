@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 /// Each method MAY fail with any [`StoreError`].
 #[async_trait::async_trait]
 pub trait Schedule: Send + Sync {
-    /// Moves a bounded number of due events to the outbox, or defers them. Returns how many; `None` if none is due.
+    /// Moves a bounded number of due events to the outbox, or defers them.
+    /// Returns how many; `None` if none is due.
     async fn release_due(&self) -> Result<Option<u32>, StoreError>;
 
     /// Why due events are not entering the outbox, if that needs an operator.
@@ -17,7 +18,8 @@ pub trait Schedule: Send + Sync {
     /// The matching events, earliest first.
     async fn find(&self, filter: &ScheduleFilter, limit: u32) -> Result<SchedulePage, StoreError>;
 
-    /// Audits the access and returns an event's envelope. Returns `None`, and audits nothing, if it is not scheduled.
+    /// Audits the access and returns an event's envelope.
+    /// Returns `None`, and audits nothing, if it is not scheduled.
     async fn envelope(
         &self,
         event_id: &EventId,

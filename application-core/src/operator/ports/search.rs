@@ -15,18 +15,21 @@ use domain_core::trouble::State;
 /// Searches stored events. Each method MAY fail with any [`StoreError`].
 #[async_trait::async_trait]
 pub trait EventSearch: Send + Sync {
-    /// A page of matching events. The store MUST bound the call's duration, and MAY return a short page for that.
+    /// A page of matching events.
+    /// The store MUST bound the call's duration, and MAY return a short page for that.
     async fn search(&self, filter: &EventQuery, page: PageRequest)
     -> Result<FoundPage, StoreError>;
 
-    /// The outcomes of the events at these positions in the consumers that use this store: one entry per event and consumer.
+    /// The outcomes of the events at these positions in the consumers that use this store: one
+    /// entry per event and consumer.
     async fn outcomes(&self, positions: &[i64]) -> Result<Vec<ConsumerOutcome>, StoreError>;
 
-    /// The erasures that removed events with the query's aggregate or event id, oldest first. Only the query's ids,
-    /// destinations and tenants apply.
+    /// The erasures that removed events with the query's aggregate or event id, oldest first. Only
+    /// the query's ids, destinations and tenants apply.
     async fn erasures(&self, filter: &EventQuery) -> Result<Vec<ErasedEvents>, StoreError>;
 
-    /// The matching events that have committed since `cursor`. Without a cursor, the latest `last` of them.
+    /// The matching events that have committed since `cursor`.
+    /// Without a cursor, the latest `last` of them.
     async fn tail(
         &self,
         filter: &EventQuery,

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 /// Each method MAY fail with any [`StoreError`].
 #[async_trait::async_trait]
 pub trait StatusStore: Send + Sync {
-    /// Saves a process's findings. Unless one of them stops the relay, calls with unchanged findings MUST write at most
-    /// once a minute.
+    /// Saves a process's findings. Unless one of them stops the relay, calls with unchanged
+    /// findings MUST write at most once a minute.
     async fn report(
         &self,
         process: &Process,
@@ -162,8 +162,8 @@ pub struct PublishedDestination {
     pub partitions: u32,
     /// The time since a relay saw the topic; `None` if none ever did.
     pub seconds_since_seen: Option<u64>,
-    /// Whether the topic or the database server was replaced, or the topic's settings were corrected, and
-    /// reconciliation has not started a verification yet.
+    /// Whether the topic or the database server was replaced, or the topic's settings were
+    /// corrected, and reconciliation has not started a verification yet.
     pub replaced: bool,
 }
 

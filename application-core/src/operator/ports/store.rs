@@ -1,7 +1,8 @@
 //! The store's port for operator actions.
 //!
-//! Invariant: an action, its audit entry and its outcome are one transaction. An in-flight batch is never overridden,
-//! and an action on an event names the generation and row version that the operator saw.
+//! Invariant: an action, its audit entry and its outcome are one transaction. An in-flight batch is
+//! never overridden, and an action on an event names the generation and row version that the
+//! operator saw.
 
 use super::erasure::ErasureStore;
 use super::export::ExportPage;
@@ -26,8 +27,8 @@ pub struct Retention {
     pub limit: u32,
 }
 
-/// Operator actions, which a store can implement with [`crate::operator::execute`]. Each method MAY fail with any
-/// [`StoreError`].
+/// Operator actions, which a store can implement with [`crate::operator::execute`].
+/// Each method MAY fail with any [`StoreError`].
 #[async_trait::async_trait]
 pub trait OperatorStore: Send + Sync {
     /// Performs an action once per id. Repeating it changes nothing and returns the saved outcome.
@@ -41,8 +42,9 @@ pub trait OperatorStore: Send + Sync {
         action: &OperatorAction,
     ) -> Result<Result<ActionOutcome, Refusal>, StoreError>;
 
-    /// Like [`perform`](Self::perform), for the preview of a bulk action on listed items. It MUST be rejected if an item
-    /// is missing or has another version. The default suits a store that selects only by filter.
+    /// Like [`perform`](Self::perform), for the preview of a bulk action on listed items. It MUST
+    /// be rejected if an item is missing or has another version. The default suits a store that
+    /// selects only by filter.
     #[doc(hidden)]
     async fn select_listed(
         &self,
@@ -54,14 +56,16 @@ pub trait OperatorStore: Send + Sync {
         Ok(Err(Rejection::NotAllowed(message.to_owned())))
     }
 
-    /// Processes up to `limit` items of a running bulk action, and returns how many. Concurrent calls and crashes are safe.
-    /// A republish, whose events are cheaper, MAY process a multiple of `limit`.
+    /// Processes up to `limit` items of a running bulk action, and returns how many. Concurrent
+    /// calls and crashes are safe. A republish, whose events are cheaper, MAY process a multiple of
+    /// `limit`.
     async fn advance(&self, limit: u32) -> Result<u32, StoreError>;
 
     /// Audits something other than an action, such as a denial, a new profile or a new secret.
     async fn note(&self, entry: &AuditEntry) -> Result<(), StoreError>;
 
-    /// Saves the identity behind a name, for the two-person rule. The default suits a store that compares only names.
+    /// Saves the identity behind a name, for the two-person rule.
+    /// The default suits a store that compares only names.
     #[doc(hidden)]
     async fn record_identity(&self, _: &OperatorIdentity) -> Result<(), StoreError> {
         Ok(())
@@ -73,16 +77,17 @@ pub trait OperatorStore: Send + Sync {
         Ok(false)
     }
 
-    /// Audits the access and returns an event's envelope. Returns `None`, and audits nothing, if there is no such event.
+    /// Audits the access and returns an event's envelope.
+    /// Returns `None`, and audits nothing, if there is no such event.
     async fn document(
         &self,
         event_id: &EventId,
         entry: &AuditEntry,
     ) -> Result<Option<Vec<u8>>, StoreError>;
 
-    /// Like [`document`](Self::document), for the events of a bulk action after a position. Each is audited with a copy of
-    /// `entry` that has the event as its subject. The default fails, because an empty page would mean that there is
-    /// nothing to export.
+    /// Like [`document`](Self::document), for the events of a bulk action after a position. Each is
+    /// audited with a copy of `entry` that has the event as its subject. The default fails, because
+    /// an empty page would mean that there is nothing to export.
     #[doc(hidden)]
     async fn export_bulk(
         &self,
@@ -98,11 +103,13 @@ pub trait OperatorStore: Send + Sync {
         })
     }
 
-    /// Deletes old resolved events without a legal hold, oldest first, and returns how many. Batches, attempts and audit
-    /// rows stay. A bulk action that was not started within the period is cancelled.
+    /// Deletes old resolved events without a legal hold, oldest first, and returns how many.
+    /// Batches, attempts and audit rows stay. A bulk action that was not started within the period
+    /// is cancelled.
     async fn remove_old(&self, retention: &Retention) -> Result<u64, StoreError>;
 
-    /// One step of [`remove_old`](Self::remove_old). It may delete nothing and still have more to examine.
+    /// One step of [`remove_old`](Self::remove_old).
+    /// It may delete nothing and still have more to examine.
     #[doc(hidden)]
     async fn retention_step(&self, retention: &Retention) -> Result<RetentionStep, StoreError> {
         let removed = self.remove_old(retention).await?;
@@ -110,7 +117,8 @@ pub trait OperatorStore: Send + Sync {
         Ok(RetentionStep { removed, more })
     }
 
-    /// Like [`perform`](Self::perform), for an action that has a descriptor. The default suits a store that supports none.
+    /// Like [`perform`](Self::perform), for an action that has a descriptor.
+    /// The default suits a store that supports none.
     #[doc(hidden)]
     async fn invoke(
         &self,

@@ -27,11 +27,13 @@ pub type DeliveryHistory = [(u64, u64); 60];
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SubscriptionAction {
-    /// Accepts a cluster change or log truncation. The affected partitions restart at the start of their logs.
+    /// Accepts a cluster change or log truncation.
+    /// The affected partitions restart at the start of their logs.
     Reset(ConsumerId),
     /// Starts a destination's new lanes without waiting for its consumer groups.
     ForceHandover(LogicalDestinationId),
-    /// Previews a decision about many held records. [`OperatorAction::Bulk`] approves and applies it.
+    /// Previews a decision about many held records.
+    /// [`OperatorAction::Bulk`] approves and applies it.
     Select(HoldSelection),
     /// Like [`OperatorAction::Replay`], for one contract.
     Replay(ReplayRequest, ContractFilter),
@@ -71,7 +73,8 @@ pub struct SubscriptionStatus {
     pub group: String,
     /// Identifies the topic that its offsets belong to. A recreated topic has another identity.
     pub identity: TopicIdentity,
-    /// `ACTIVE`, `STALLED`, `PAUSE_PENDING`, `PAUSED`, `INACTIVE`, `LOG_TRUNCATED` or `CLUSTER_CHANGED`.
+    /// `ACTIVE`, `STALLED`, `PAUSE_PENDING`, `PAUSED`, `INACTIVE`, `LOG_TRUNCATED` or
+    /// `CLUSTER_CHANGED`.
     pub state: String,
     /// Why it is stalled or stopped.
     pub reason: Option<String>,
@@ -130,7 +133,8 @@ pub struct LatestReceipt {
     pub received_micros: i64,
 }
 
-/// The operators' side of subscriptions. Each method is one transaction and MAY fail with any [`StoreError`].
+/// The operators' side of subscriptions.
+/// Each method is one transaction and MAY fail with any [`StoreError`].
 #[async_trait::async_trait]
 pub trait SubscriptionAdmin: Send + Sync {
     /// Performs an action once per id. Repeating it returns the saved outcome.
@@ -184,11 +188,13 @@ pub trait SubscriptionAdmin: Send + Sync {
         Ok(vec![RetryDetails::default(); records.len()])
     }
 
-    /// The [filters](HoldSelection::filter) of those bulk decisions that are about held records, by id.
+    /// The [filters](HoldSelection::filter) of those bulk decisions that are about held records, by
+    /// id.
     async fn hold_filters(&self, bulks: &[&str]) -> Result<BTreeMap<String, Value>, StoreError>;
 
-    /// Audits the access and returns a stored record's failed attempts, as objects with `at`, `status`, `reason` and
-    /// `excerpt`. Returns `None`, and audits nothing, if the record is not stored.
+    /// Audits the access and returns a stored record's failed attempts, as objects with `at`,
+    /// `status`, `reason` and `excerpt`. Returns `None`, and audits nothing, if the record is not
+    /// stored.
     async fn failed_attempts(
         &self,
         record: &HeldRecord,

@@ -1,7 +1,9 @@
-//! The statements that a store runs for an operator action. [`crate::operator::execute`] decides which to run.
+//! The statements that a store runs for an operator action.
+//! [`crate::operator::execute`] decides which to run.
 //!
-//! Invariant: all calls belong to one transaction, which the store begins and ends. Each method takes the locks that
-//! it needs, in the store's lock order, and holds them until the transaction ends.
+//! Invariant: all calls belong to one transaction, which the store begins and ends. Each method
+//! takes the locks that it needs, in the store's lock order, and holds them until the transaction
+//! ends.
 
 use super::republish::RepublishApproval;
 use super::{
@@ -21,7 +23,8 @@ use domain_core::instant::DatabaseInstant;
 use domain_core::trouble::Disposition;
 use serde_json::Value;
 
-/// An action's outcome, or why it was rejected. `None` means that the outcome is the action's own arguments.
+/// An action's outcome, or why it was rejected.
+/// `None` means that the outcome is the action's own arguments.
 pub type Applied = Result<Option<Value>, Refusal>;
 
 /// Stored data is damaged, or was written by a later release. Retrying does not help.
@@ -42,7 +45,8 @@ pub trait CommandTransaction: Send {
     /// The store's own error, so that it can tell which transactions to retry.
     type Error: From<InvalidData> + Send;
 
-    /// Records a command unless its id is in use. MUST wait for a concurrent transaction with the same id.
+    /// Records a command unless its id is in use.
+    /// MUST wait for a concurrent transaction with the same id.
     async fn admit(&mut self, command: &Command) -> Result<Receipt, Self::Error>;
 
     /// The outcome of a finished command.
@@ -54,14 +58,16 @@ pub trait CommandTransaction: Send {
     /// Appends an entry to the audit log.
     async fn audit(&mut self, entry: AuditEntry) -> Result<(), Self::Error>;
 
-    /// Whether published schemas can be edited, so that a requeue of an invalid payload can succeed.
+    /// Whether published schemas can be edited, so that a requeue of an invalid payload can
+    /// succeed.
     #[doc(hidden)]
     async fn has_editable_schemas(&mut self) -> Result<bool, Self::Error> {
         Ok(false)
     }
 }
 
-/// Changes to a destination or the whole outbox. Each MUST invalidate the events that relays have fetched before it.
+/// Changes to a destination or the whole outbox.
+/// Each MUST invalidate the events that relays have fetched before it.
 #[async_trait]
 pub trait ControlTransaction: CommandTransaction {
     /// The current epoch.
@@ -76,11 +82,12 @@ pub trait ControlTransaction: CommandTransaction {
     /// Freezes or unfreezes appends, and returns whether that changed anything.
     async fn set_frozen(&mut self, frozen: bool) -> Result<bool, Self::Error>;
 
-    /// Starts the next epoch if `expected` is current, appends are frozen and no event is pending or parked. Returns
-    /// whether it did.
+    /// Starts the next epoch if `expected` is current, appends are frozen and no event is pending
+    /// or parked. Returns whether it did.
     async fn switch_epoch(&mut self, expected: i64, to: Authority) -> Result<bool, Self::Error>;
 
-    /// Moves pending events to the destination's current lanes. The default suits a store whose lanes never change.
+    /// Moves pending events to the destination's current lanes.
+    /// The default suits a store whose lanes never change.
     async fn rebind(&mut self, _: &LogicalDestinationId) -> Result<Applied, Self::Error> {
         Ok(Err(Refusal::Unchanged))
     }
@@ -92,8 +99,8 @@ pub trait EventTransaction: CommandTransaction {
     /// Reads an event. From here on, no relay may open or settle a batch that contains it.
     async fn lock_event(&mut self, id: &EventId) -> Result<Option<StoredEvent>, Self::Error>;
 
-    /// Whether event `id` can compensate `cause`: it exists, has `cause` as its causation id and the same tenant, and
-    /// has not failed or been abandoned.
+    /// Whether event `id` can compensate `cause`: it exists, has `cause` as its causation id and
+    /// the same tenant, and has not failed or been abandoned.
     async fn is_caused_by(
         &mut self,
         id: Option<&EventId>,
@@ -105,21 +112,24 @@ pub trait EventTransaction: CommandTransaction {
         Ok(None)
     }
 
-    /// Writes an event's new status, and releases the events parked behind it if it no longer blocks them.
+    /// Writes an event's new status, and releases the events parked behind it if it no longer
+    /// blocks them.
     async fn set_status(
         &mut self,
         event: &StoredEvent,
         status: DeliveryStatus,
     ) -> Result<(), Self::Error>;
 
-    /// Like [`set_status`](Self::set_status), for a requeued event that another authority was to publish.
+    /// Like [`set_status`](Self::set_status), for a requeued event that another authority was to
+    /// publish.
     async fn resend(
         &mut self,
         event: &StoredEvent,
         status: DeliveryStatus,
     ) -> Result<(), Self::Error>;
 
-    /// Places or removes a legal hold. Returns whether that changed anything, or `None` if there is no such event.
+    /// Places or removes a legal hold.
+    /// Returns whether that changed anything, or `None` if there is no such event.
     async fn set_legal_hold(
         &mut self,
         id: &EventId,
@@ -161,8 +171,8 @@ pub trait InboxTransaction: CommandTransaction {
 /// Bulk actions.
 #[async_trait]
 pub trait BulkTransaction: CommandTransaction {
-    /// Stores the matching events. Returns the counts for [`Selection::outcome`], or `None` if a concurrent
-    /// transaction has used the id.
+    /// Stores the matching events. Returns the counts for [`Selection::outcome`], or `None` if a
+    /// concurrent transaction has used the id.
     async fn create_bulk(
         &mut self,
         id: &CommandId,
@@ -172,7 +182,8 @@ pub trait BulkTransaction: CommandTransaction {
     /// Locks and reads a bulk action.
     async fn lock_bulk(&mut self, id: &CommandId) -> Result<Option<StoredBulk>, Self::Error>;
 
-    /// The approval rule of a locked bulk action that is a republish. The default suits a store that cannot republish.
+    /// The approval rule of a locked bulk action that is a republish.
+    /// The default suits a store that cannot republish.
     async fn republish_approval(
         &mut self,
         _: &CommandId,
@@ -180,7 +191,8 @@ pub trait BulkTransaction: CommandTransaction {
         Ok(None)
     }
 
-    /// Whether the saved identities of two operators may belong to one person. The default suits a store that saves none.
+    /// Whether the saved identities of two operators may belong to one person.
+    /// The default suits a store that saves none.
     #[doc(hidden)]
     async fn may_share_identity(&mut self, _: &str, _: &str) -> Result<bool, Self::Error> {
         Ok(false)
@@ -205,8 +217,8 @@ pub trait BulkTransaction: CommandTransaction {
         limit: u64,
     ) -> Result<Vec<(i64, BulkItem)>, Self::Error>;
 
-    /// Puts a replacement in a locked event's place, marks the event as compensated and returns the replacement's id.
-    /// The default suits a store that cannot compensate in bulk.
+    /// Puts a replacement in a locked event's place, marks the event as compensated and returns the
+    /// replacement's id. The default suits a store that cannot compensate in bulk.
     #[doc(hidden)]
     async fn replace_event(
         &mut self,
@@ -273,7 +285,8 @@ pub struct RunningBulk {
     pub pace: Pace,
     /// The position of the last processed item.
     pub done_to: i64,
-    /// The operator who started it, with the reason and approval. Each item's audit entry starts as a copy.
+    /// The operator who started it, with the reason and approval.
+    /// Each item's audit entry starts as a copy.
     pub audit: AuditEntry,
 }
 

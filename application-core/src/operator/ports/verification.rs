@@ -1,4 +1,5 @@
-//! Requests and reports of verifications, which compare a topic with the events recorded as delivered to it.
+//! Requests and reports of verifications, which compare a topic with the events recorded as
+//! delivered to it.
 
 use super::{ActionContext, ActionOutcome, Refusal};
 use crate::store::StoreError;
@@ -9,7 +10,8 @@ use domain_core::instant::DatabaseInstant;
 use domain_core::verification::{Absence, VerificationState};
 use serde_json::json;
 
-/// The store's port for requesting verifications and reading their reports. Each method MAY fail with a [`StoreError`].
+/// The store's port for requesting verifications and reading their reports.
+/// Each method MAY fail with a [`StoreError`].
 #[async_trait]
 pub trait VerificationReports: Send + Sync {
     /// Creates a pending verification once per id, and audits it.

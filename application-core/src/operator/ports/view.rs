@@ -1,6 +1,7 @@
 //! The store's port for operator queries about the outbox and held records.
 //!
-//! Invariant: no call reads a payload or changes anything, and its work is bounded however many events have failed.
+//! Invariant: no call reads a payload or changes anything, and its work is bounded however many
+//! events have failed.
 
 use super::failures::{FailingContract, FailingField};
 use super::notes::EventNotes;
@@ -110,7 +111,8 @@ pub enum AttemptEnd {
     },
 }
 
-/// An entry in a list: an event that has failed at some time, or the first event of a paused aggregate.
+/// An entry in a list: an event that has failed at some time, or the first event of a paused
+/// aggregate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventSummary {
     /// Its id.
@@ -278,13 +280,15 @@ pub trait OperatorView: Send + Sync {
     /// An event's history; empty if it does not exist.
     async fn history(&self, event_id: &EventId) -> Result<EventHistory, StoreError>;
 
-    /// The legal hold and the failures of the event at a position. The default suits a store that cannot tell.
+    /// The legal hold and the failures of the event at a position.
+    /// The default suits a store that cannot tell.
     #[doc(hidden)]
     async fn notes(&self, _: i64) -> Result<EventNotes, StoreError> {
         Ok(EventNotes::default())
     }
 
-    /// The database's name and the address of its server, which are known even while it is unavailable.
+    /// The database's name and the address of its server, which are known even while it is
+    /// unavailable.
     #[doc(hidden)]
     fn location(&self) -> Option<(String, String)> {
         None
@@ -293,8 +297,8 @@ pub trait OperatorView: Send + Sync {
     /// Up to `limit` matching events after a position, oldest first.
     async fn events(&self, filter: &Filter, after: i64, limit: u32) -> Result<Page, StoreError>;
 
-    /// The first event of up to `limit` blocked or paused aggregates, after a position, oldest first. `None` matches
-    /// every destination or tenant.
+    /// The first event of up to `limit` blocked or paused aggregates, after a position, oldest
+    /// first. `None` matches every destination or tenant.
     async fn scopes(
         &self,
         destinations: Option<&[LogicalDestinationId]>,
@@ -311,18 +315,21 @@ pub trait OperatorView: Send + Sync {
         Ok(None)
     }
 
-    /// Whether a requeue of the event would be rejected for its age. The default suits a store that cannot tell.
+    /// Whether a requeue of the event would be rejected for its age.
+    /// The default suits a store that cannot tell.
     async fn is_past_horizon(&self, _: &EventId) -> Result<bool, StoreError> {
         Ok(false)
     }
 
-    /// Whether published schemas can be edited, so that a requeue of an invalid payload can succeed.
+    /// Whether published schemas can be edited, so that a requeue of an invalid payload can
+    /// succeed.
     #[doc(hidden)]
     async fn has_editable_schemas(&self) -> Result<bool, StoreError> {
         Ok(false)
     }
 
-    /// The age in seconds of an unresolved suspicion that CDC has missed events. The default suits a store without CDC.
+    /// The age in seconds of an unresolved suspicion that CDC has missed events.
+    /// The default suits a store without CDC.
     async fn cdc_gap_seconds(&self) -> Result<Option<u64>, StoreError> {
         Ok(None)
     }
@@ -337,13 +344,15 @@ pub trait OperatorView: Send + Sync {
         tenants: Option<&[TenantScope]>,
     ) -> Result<Groups, StoreError>;
 
-    /// The contracts of which a large share of events has failed. The default suits a store that cannot tell.
+    /// The contracts of which a large share of events has failed.
+    /// The default suits a store that cannot tell.
     #[doc(hidden)]
     async fn failing_contracts(&self) -> Result<Vec<FailingContract>, StoreError> {
         Ok(Vec::new())
     }
 
-    /// The fields that make a contract's payloads invalid, in up to 1,000 events. `None` matches every tenant.
+    /// The fields that make a contract's payloads invalid, in up to 1,000 events.
+    /// `None` matches every tenant.
     #[doc(hidden)]
     async fn failing_fields(
         &self,
@@ -357,8 +366,8 @@ pub trait OperatorView: Send + Sync {
     /// Up to `limit` bulk actions, newest first, without their refusals.
     async fn bulks(&self, limit: u32) -> Result<Vec<BulkStatus>, StoreError>;
 
-    /// Like [`bulks`](Self::bulks), for those whose filters are within these destinations and tenants. A store MAY add older
-    /// ones that wait for a second operator.
+    /// Like [`bulks`](Self::bulks), for those whose filters are within these destinations and
+    /// tenants. A store MAY add older ones that wait for a second operator.
     #[doc(hidden)]
     async fn bulks_within(
         &self,

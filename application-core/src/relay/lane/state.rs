@@ -1,7 +1,9 @@
-//! The relay's state machine for one lane: whether it may fetch, and when a rejected event counts as a poison message.
+//! The relay's state machine for one lane: whether it may fetch, and when a rejected event counts
+//! as a poison message.
 //!
-//! Invariant: an event is a poison message only after the broker has rejected it twice on its own, and the topic
-//! matched its binding after each rejection. The topic may have been fixed between the first rejection and its check.
+//! Invariant: an event is a poison message only after the broker has rejected it twice on its own,
+//! and the topic matched its binding after each rejection. The topic may have been fixed between
+//! the first rejection and its check.
 
 use crate::relay::id::Position;
 
@@ -23,7 +25,8 @@ enum Phase {
     Draining,
     /// An event was rejected on its own, and the topic is being compared with its binding.
     CheckingTopic,
-    /// The event is a poison message. Until that is stored, a fetch would let its successors overtake it.
+    /// The event is a poison message.
+    /// Until that is stored, a fetch would let its successors overtake it.
     RecordingPoison,
 }
 

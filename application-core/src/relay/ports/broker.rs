@@ -1,11 +1,13 @@
-//! The broker port: publishes batches of events to topic partitions. Implement [`Broker`] to add a broker.
+//! The broker port: publishes batches of events to topic partitions.
+//! Implement [`Broker`] to add a broker.
 //!
-//! A *destination* is a logical name that is bound to a topic. A *lane* is the outbox's queue of pending events for one
-//! partition of one destination. The relay sends each lane's events in order, with at most two batches in flight.
+//! A *destination* is a logical name that is bound to a topic. A *lane* is the outbox's queue of
+//! pending events for one partition of one destination. The relay sends each lane's events in
+//! order, with at most two batches in flight.
 //!
-//! Invariant: the acknowledged events of a lane are a prefix of the events that were sent. After one record fails,
-//! no later record of that lane is reported as acknowledged. The relay resends from the first unacknowledged event,
-//! so delivery is at least once and in order.
+//! Invariant: the acknowledged events of a lane are a prefix of the events that were sent. After
+//! one record fails, no later record of that lane is reported as acknowledged. The relay resends
+//! from the first unacknowledged event, so delivery is at least once and in order.
 
 use super::routes::Routes;
 use super::store::OutboxEvent;
@@ -19,16 +21,18 @@ use std::time::Duration;
 /// A producer for the topics of the outbox's destinations.
 #[async_trait::async_trait]
 pub trait Broker: Send + Sync {
-    /// Starts sending a batch. The batches of a lane MUST be sent in the order of the calls, even if their futures are
-    /// never polled. The future MUST resolve within the implementation's delivery timeout.
+    /// Starts sending a batch. The batches of a lane MUST be sent in the order of the calls, even
+    /// if their futures are never polled. The future MUST resolve within the implementation's
+    /// delivery timeout.
     ///
-    /// If the batch named by [`Batch::follows`] was not sent in full, or any of its records has failed, this batch MUST
-    /// end as [`BatchOutcome::Short`] with nothing sent.
+    /// If the batch named by [`Batch::follows`] was not sent in full, or any of its records has
+    /// failed, this batch MUST end as [`BatchOutcome::Short`] with nothing sent.
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult>;
 
-    /// Like [`Self::publish`], but an event that has an entry in `records` MUST be sent as exactly that record. The
-    /// relay calls this method. The default implementation stalls the lane unless every event is sent as its
-    /// stored JSON envelope, rather than in another wire format such as `CloudEvents`.
+    /// Like [`Self::publish`], but an event that has an entry in `records` MUST be sent as exactly
+    /// that record. The relay calls this method. The default implementation stalls the lane unless
+    /// every event is sent as its stored JSON envelope, rather than in another wire format such as
+    /// `CloudEvents`.
     fn publish_formatted(
         &self,
         batch: Batch,
@@ -49,21 +53,24 @@ pub trait Broker: Send + Sync {
         Box::pin(std::future::ready(PublishResult::nothing(outcome)))
     }
 
-    /// Checks that some broker is connected and accepts this process's credentials. While none does, the relay releases
-    /// its lanes to other workers. Called in every cycle, so it MUST answer from cached state.
+    /// Checks that some broker is connected and accepts this process's credentials. While none
+    /// does, the relay releases its lanes to other workers. Called in every cycle, so it MUST
+    /// answer from cached state.
     fn reachable(&self) -> Result<(), Failure>;
 
-    /// Checks that the lane's partition accepts records. Called before every fetch, so it MUST answer from cached state.
+    /// Checks that the lane's partition accepts records.
+    /// Called before every fetch, so it MUST answer from cached state.
     fn ready(&self, lane: &Lane) -> Result<(), Failure>;
 
-    /// The configured destinations and the connected cluster, from cached state. With the default, `None`, the relay
-    /// may lease the lanes of every destination and its cluster is not checked. A wrapper MUST forward this method.
+    /// The configured destinations and the connected cluster, from cached state. With the default,
+    /// `None`, the relay may lease the lanes of every destination and its cluster is not checked. A
+    /// wrapper MUST forward this method.
     fn routes(&self) -> Option<Arc<Routes>> {
         None
     }
 
-    /// Fetches fresh metadata for the lane's topic. The relay calls this before it marks a rejected event as failed,
-    /// to rule out a misconfigured topic as the cause. MUST time out by itself.
+    /// Fetches fresh metadata for the lane's topic. The relay calls this before it marks a rejected
+    /// event as failed, to rule out a misconfigured topic as the cause. MUST time out by itself.
     async fn check_topic(&self, lane: &Lane) -> TopicCheck;
 }
 
@@ -76,8 +83,8 @@ pub struct Batch {
     pub window: [u8; 16],
     /// The id of the lane's previous batch, if that is still in flight.
     pub follows: Option<[u8; 16]>,
-    /// Whether to isolate the batch: send one record per request, through a producer that healthy lanes do not use. A
-    /// rejection then identifies its record and affects no other lane.
+    /// Whether to isolate the batch: send one record per request, through a producer that healthy
+    /// lanes do not use. A rejection then identifies its record and affects no other lane.
     pub alone: bool,
     /// The validated events, in order.
     pub events: Arc<Vec<OutboxEvent>>,
@@ -92,9 +99,11 @@ pub struct PublishResult {
     pub end: BatchOutcome,
     /// The producer's name, for the delivery history.
     pub producer: Arc<str>,
-    /// The time from the call until the producer had queued the records, including any wait for the previous batch.
+    /// The time from the call until the producer had queued the records, including any wait for the
+    /// previous batch.
     pub send: Duration,
-    /// The time from the call until the broker's last response, regardless of when the future is polled.
+    /// The time from the call until the broker's last response, regardless of when the future is
+    /// polled.
     pub took: Duration,
 }
 
@@ -117,13 +126,14 @@ impl PublishResult {
 pub enum BatchOutcome {
     /// Every event was acknowledged.
     Complete,
-    /// The remaining events were not sent, and there was no error. For example, the producer's buffer was full, or the
-    /// previous batch was incomplete. The relay sends them again.
+    /// The remaining events were not sent, and there was no error. For example, the producer's
+    /// buffer was full, or the previous batch was incomplete. The relay sends them again.
     Short,
-    /// The broker rejected one of the remaining records, for example as too large. The relay bisects them to find it.
+    /// The broker rejected one of the remaining records, for example as too large.
+    /// The relay bisects them to find it.
     Refused(Failure),
-    /// The remaining events failed for a reason unrelated to their content, such as a timeout, and may have been
-    /// written. The relay backs off and retries without limit.
+    /// The remaining events failed for a reason unrelated to their content, such as a timeout, and
+    /// may have been written. The relay backs off and retries without limit.
     Failed(SendFailure),
 }
 
@@ -132,7 +142,8 @@ pub enum BatchOutcome {
 pub struct SendFailure {
     /// The cause.
     pub failure: Failure,
-    /// Whether other lanes are unaffected. The relay then isolates this lane's retries; see [`Batch::alone`].
+    /// Whether other lanes are unaffected.
+    /// The relay then isolates this lane's retries; see [`Batch::alone`].
     pub lane_only: bool,
 }
 

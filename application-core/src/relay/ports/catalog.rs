@@ -13,14 +13,15 @@ pub trait Catalog: Send + Sync {
     /// Publishes everything in one transaction. Repeating a publication changes nothing.
     ///
     /// # Errors
-    /// MUST be [`StoreError::Refused`], with nothing published, if a published contract version would change.
+    /// MUST be [`StoreError::Refused`], with nothing published, if a published contract version
+    /// would change.
     async fn publish(&self, publication: &Publication) -> Result<(), StoreError>;
 
     /// Like [`Self::publish`], and sets the wire formats in the same transaction.
     ///
     /// # Errors
-    /// MUST be [`StoreError::Refused`], with nothing published, if the store cannot honour a format. The default
-    /// implementation accepts only plain envelopes with the hashed key.
+    /// MUST be [`StoreError::Refused`], with nothing published, if the store cannot honour a
+    /// format. The default implementation accepts only plain envelopes with the hashed key.
     async fn publish_formatted(
         &self,
         publication: &Publication,
@@ -52,9 +53,11 @@ pub struct Publication {
     pub destinations: Vec<Destination>,
     /// The contracts.
     pub contracts: Vec<PublishedContract>,
-    /// By destination, the consumer groups that must finish the old partitions before added ones are used.
+    /// By destination, the consumer groups that must finish the old partitions before added ones
+    /// are used.
     pub handover_groups: BTreeMap<String, Vec<String>>,
-    /// How long a change of topic or partition count waits for open transactions that have appended.
+    /// How long a change of topic or partition count waits for open transactions that have
+    /// appended.
     pub wait: Duration,
 }
 

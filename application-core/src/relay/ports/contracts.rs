@@ -24,14 +24,15 @@ pub struct PublishedContract {
     pub schema: String,
 }
 
-/// The longest requeue horizon of any contract. An inbox keeps an event's id for this long after its record has left
-/// the topic, so that it recognizes a resent event as a duplicate.
+/// The longest requeue horizon of any contract. An inbox keeps an event's id for this long after
+/// its record has left the topic, so that it recognizes a resent event as a duplicate.
 pub const LONGEST_HORIZON: Duration = Duration::from_hours(30 * 24);
 
 /// The published contracts, by name and version.
 #[async_trait::async_trait]
 pub trait Contracts: Send + Sync {
-    /// For how long after its append an event of the contract may be sent again; `None` when it is not known here yet.
+    /// For how long after its append an event of the contract may be sent again; `None` when it is
+    /// not known here yet.
     fn requeue_horizon(&self, contract_id: &str, version: u32) -> Option<Duration>;
 
     /// Checks a payload that was not prevalidated.
@@ -43,6 +44,7 @@ pub trait Contracts: Send + Sync {
     /// Reads the published contracts again, after one was not known.
     ///
     /// # Errors
-    /// [`StoreError`]; the relay then waits instead of failing events while the store is unavailable.
+    /// [`StoreError`]; the relay then waits instead of failing events while the store is
+    /// unavailable.
     async fn refresh(&self) -> Result<(), StoreError>;
 }

@@ -1,6 +1,7 @@
 //! Distinguishes a retry from a requeue or republish, for a broker that deduplicates by message id.
 //!
-//! Invariant: every attempt at one delivery has the same generation, in every process, and a later delivery has another.
+//! Invariant: every attempt at one delivery has the same generation, in every process, and a later
+//! delivery has another.
 
 use crate::store::StoreError;
 use std::collections::BTreeMap;
@@ -10,8 +11,8 @@ use std::collections::BTreeMap;
 pub struct DeliveryGeneration {
     /// Counts the event's deliveries from 1.
     pub number: i64,
-    /// The time of its latest resend in microseconds since the Unix epoch, or 0. A restore can repeat a number, but not
-    /// a time.
+    /// The time of its latest resend in microseconds since the Unix epoch, or 0. A restore can
+    /// repeat a number, but not a time.
     pub resent_at: i64,
 }
 

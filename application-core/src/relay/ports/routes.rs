@@ -1,10 +1,12 @@
 //! Which destinations a worker can send to, and on which cluster.
 //!
-//! Invariant: a worker leases only the lanes of its own destinations, and all workers of a destination use one cluster.
+//! Invariant: a worker leases only the lanes of its own destinations, and all workers of a
+//! destination use one cluster.
 
 use domain_core::identity::LogicalDestinationId;
 
-/// The destinations that a broker client is configured for, and the cluster that it is connected to.
+/// The destinations that a broker client is configured for, and the cluster that it is connected
+/// to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Routes {

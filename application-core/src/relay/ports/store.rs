@@ -1,13 +1,15 @@
-//! The relay's store port: leases lanes, fetches their pending events and records each delivery attempt.
+//! The relay's store port: leases lanes, fetches their pending events and records each delivery
+//! attempt.
 //!
-//! A *lane* is the outbox's queue of pending events for one partition of one destination, which is a logical name for a
-//! topic. An event's *position* is its sequence number in the outbox. A *worker* is one relay loop. Each of its cycles
-//! renews its lease, fetches, and then commits one transaction that *settles* the finished batches (records their
-//! results) and *opens* the next ones (records the intent to send them).
+//! A *lane* is the outbox's queue of pending events for one partition of one destination, which is
+//! a logical name for a topic. An event's *position* is its sequence number in the outbox. A
+//! *worker* is one relay loop. Each of its cycles renews its lease, fetches, and then commits one
+//! transaction that *settles* the finished batches (records their results) and *opens* the next
+//! ones (records the intent to send them).
 //!
-//! Invariant: every write is fenced by the worker's lease. An event stays pending until a write records its
-//! acknowledgement, marks it as failed or *parks* it (sets it aside behind a failed event or a pause of its key), so a
-//! crash at any point causes at most a redelivery.
+//! Invariant: every write is fenced by the worker's lease. An event stays pending until a write
+//! records its acknowledgement, marks it as failed or *parks* it (sets it aside behind a failed
+//! event or a pause of its key), so a crash at any point causes at most a redelivery.
 
 use super::routes::{RouteProblem, Routes};
 use crate::store::StoreError;
@@ -23,19 +25,22 @@ use std::time::Duration;
 /// The outbox, as the relay uses it.
 #[async_trait::async_trait]
 pub trait RelayStore: Send + Sync {
-    /// Renews the worker's lease, rebalances lanes evenly among the live workers, and returns the lanes to fetch from.
+    /// Renews the worker's lease, rebalances lanes evenly among the live workers, and returns the
+    /// lanes to fetch from.
     ///
-    /// Lanes beyond the worker's share are released. If such a lane is [busy](LeaseRequest::busy), the worker keeps it
-    /// for now, but it is not returned, so that its batches drain. No lane is returned while an operator has paused its
-    /// destination or the outbox, or while another publisher, such as Debezium, publishes the outbox instead.
+    /// Lanes beyond the worker's share are released. If such a lane is [busy](LeaseRequest::busy),
+    /// the worker keeps it for now, but it is not returned, so that its batches drain. No lane is
+    /// returned while an operator has paused its destination or the outbox, or while another
+    /// publisher, such as Debezium, publishes the outbox instead.
     ///
     /// # Errors
     /// [`StoreError`]. The worker MAY then hold lanes that it does not know about.
     async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError>;
 
-    /// Like [`Self::lease`], but only for the destinations that `routes` lists and whose active cluster is the one that
-    /// `routes` names. The relay calls this method if `Broker::routes` returns a value. The default implementation
-    /// ignores `routes`, so a wrapper MUST forward this method.
+    /// Like [`Self::lease`], but only for the destinations that `routes` lists and whose active
+    /// cluster is the one that `routes` names. The relay calls this method if `Broker::routes`
+    /// returns a value. The default implementation ignores `routes`, so a wrapper MUST forward this
+    /// method.
     ///
     /// # Errors
     /// Those of [`Self::lease`].
@@ -47,18 +52,21 @@ pub trait RelayStore: Send + Sync {
         Ok((self.lease(lease).await?, Vec::new()))
     }
 
-    /// Fetches the first pending events of each lane, from one snapshot. Lanes without any are omitted.
+    /// Fetches the first pending events of each lane, from one snapshot.
+    /// Lanes without any are omitted.
     ///
-    /// A fetch MUST start at the head of the lane and not at a cursor, because transactions commit out of position
-    /// order. The one exception is [`FetchRequest::rest`]. It MUST limit the bytes per lane, but return at least one event.
-    /// If large events exhaust a limit for all lanes, it MAY return the other lanes with only [`FetchedLane::rest`].
+    /// A fetch MUST start at the head of the lane and not at a cursor, because transactions commit
+    /// out of position order. The one exception is [`FetchRequest::rest`]. It MUST limit the bytes
+    /// per lane, but return at least one event. If large events exhaust a limit for all lanes, it
+    /// MAY return the other lanes with only [`FetchedLane::rest`].
     ///
     /// # Errors
     /// [`StoreError`]; never `OutcomeUnknown`.
     async fn read(&self, requests: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError>;
 
-    /// Like [`Self::read`], with the events' wire formats. The relay calls this method. A store that supports formats
-    /// MUST override it, and its `read` MUST fail rather than return a formatted event.
+    /// Like [`Self::read`], with the events' wire formats. The relay calls this method. A store
+    /// that supports formats MUST override it, and its `read` MUST fail rather than return a
+    /// formatted event.
     ///
     /// # Errors
     /// Those of [`Self::read`].
@@ -69,8 +77,8 @@ pub trait RelayStore: Send + Sync {
         Ok((self.read(requests).await?, EventFormats::new()))
     }
 
-    /// Applies the writes in order, in one transaction, and returns one outcome for each. MUST be idempotent, because
-    /// the relay repeats the call when the outcome of a commit is unknown.
+    /// Applies the writes in order, in one transaction, and returns one outcome for each. MUST be
+    /// idempotent, because the relay repeats the call when the outcome of a commit is unknown.
     ///
     /// # Errors
     /// [`StoreError`]; MUST be `OutcomeUnknown` if a commit was sent and no response arrived.
@@ -94,7 +102,8 @@ pub struct LeaseRequest {
     pub duration: Duration,
     /// The lanes with a batch in flight, which are never released.
     pub busy: Vec<i32>,
-    /// Whether the worker is shutting down or cannot reach a broker. It then keeps only its busy lanes, and gets no share.
+    /// Whether the worker is shutting down or cannot reach a broker.
+    /// It then keeps only its busy lanes, and gets no share.
     pub leaving: bool,
 }
 
@@ -105,15 +114,16 @@ pub struct FetchRequest {
     pub lane: i32,
     /// The positions that are in flight. They are still pending in the store, and MUST be omitted.
     pub under_way: Vec<i64>,
-    /// The revision of the latest fetch that returned those positions. If its [last event](Revision::last) is gone, the
-    /// positions may belong to other events by now, and the lane MUST be omitted.
+    /// The revision of the latest fetch that returned those positions. If its
+    /// [last event](Revision::last) is gone, the positions may belong to other events by now, and
+    /// the lane MUST be omitted.
     pub seen: Option<Revision>,
     /// The maximum number of events to return.
     pub records: u32,
     /// The maximum number of further events to prefetch into [`FetchedLane::rest`].
     pub ahead: u32,
-    /// The events that the previous fetch prefetched, with its revision. If set, the store MUST return the first of
-    /// these under that revision, instead of scanning the lane.
+    /// The events that the previous fetch prefetched, with its revision. If set, the store MUST
+    /// return the first of these under that revision, instead of scanning the lane.
     pub rest: Option<(Revision, Vec<EventRef>)>,
 }
 
@@ -126,19 +136,20 @@ pub struct FetchedLane {
     pub revision: Revision,
     /// The first pending events, by position.
     pub events: Vec<PendingEvent>,
-    /// The prefetched events, which follow `events` in the same snapshot without a gap. Prefetching is optional; it helps
-    /// a store for which finding the head of a lane is expensive.
+    /// The prefetched events, which follow `events` in the same snapshot without a gap. Prefetching
+    /// is optional; it helps a store for which finding the head of a lane is expensive.
     pub rest: Vec<EventRef>,
 }
 
-/// A lane's version, for optimistic concurrency: a write that is based on a fetch applies only if this is unchanged.
+/// A lane's version, for optimistic concurrency: a write that is based on a fetch applies only if
+/// this is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Revision {
-    /// Changes with every operator action on the lane and every change of owner. A value MUST NOT recur after a failover
-    /// or restore.
+    /// Changes with every operator action on the lane and every change of owner. A value MUST NOT
+    /// recur after a failover or restore.
     pub acts: i64,
-    /// The position of the last event that the fetch found, and a digest of that event. The digest detects a failover or
-    /// restore that lost the event and reused its position.
+    /// The position of the last event that the fetch found, and a digest of that event. The digest
+    /// detects a failover or restore that lost the event and reused its position.
     pub last: (i64, i64),
 }
 
@@ -147,7 +158,8 @@ pub struct Revision {
 pub struct PendingEvent {
     /// The event.
     pub event: OutboxEvent,
-    /// Whether the client validated the payload against the published schema, so that the relay need not.
+    /// Whether the client validated the payload against the published schema, so that the relay
+    /// need not.
     pub vouched: bool,
     /// The time since its append or last requeue, by the store's clock.
     pub age: Duration,
@@ -162,7 +174,8 @@ pub struct OutboxEvent {
     pub position: i64,
     /// The event id.
     pub event_id: String,
-    /// The ordering key, which is also the default record key: 64 lower-case hexadecimal characters.
+    /// The ordering key, which is also the default record key: 64 lower-case hexadecimal
+    /// characters.
     pub key: String,
     /// The JSON envelope, byte for byte as it was appended.
     pub envelope: Vec<u8>,
@@ -181,7 +194,8 @@ pub struct EventRef {
     pub position: i64,
     /// The size of its envelope.
     pub bytes: usize,
-    /// The time from which its [age](PendingEvent::age) counts after a requeue; `None` to count from its append.
+    /// The time from which its [age](PendingEvent::age) counts after a requeue; `None` to count
+    /// from its append.
     pub since: Option<DatabaseInstant>,
 }
 
@@ -227,8 +241,8 @@ pub enum LaneWrite {
         /// The cause.
         failure: Failure,
     },
-    /// Sets [blocked](PendingEvent::blocked) events aside, so that other ordering keys continue. They return to the lane
-    /// when their key is unblocked.
+    /// Sets [blocked](PendingEvent::blocked) events aside, so that other ordering keys continue.
+    /// They return to the lane when their key is unblocked.
     Park {
         /// The lane's number.
         lane: i32,
@@ -258,7 +272,8 @@ pub enum WriteOutcome {
     Done,
     /// Not applied, because the lane's [`Revision`] has changed. The relay fetches again.
     Stale,
-    /// Not applied, because the lease has expired or another worker owns the lane. An acknowledgement is still added to
-    /// the delivery history, as `LATE`, but its events stay pending.
+    /// Not applied, because the lease has expired or another worker owns the lane. An
+    /// acknowledgement is still added to the delivery history, as `LATE`, but its events stay
+    /// pending.
     Fenced,
 }

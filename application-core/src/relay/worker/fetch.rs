@@ -16,7 +16,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The most events that one cycle marks as failed, since each costs a statement in the cycle's transaction.
+/// The most events that one cycle marks as failed, since each costs a statement in the cycle's
+/// transaction.
 const MAX_FAILURES: usize = 500;
 
 /// The most events that all busy lanes prefetch together. It bounds memory use.
@@ -25,7 +26,8 @@ const PREFETCH_BUDGET: usize = 1 << 16;
 /// The envelope bytes in flight from which the workers of a process fetch nothing more.
 const MAX_BYTES_IN_FLIGHT: usize = 48 << 20;
 
-/// The longest time for which a cycle validates whole batches, unless a sixth of the lease is shorter.
+/// The longest time for which a cycle validates whole batches, unless a sixth of the lease is
+/// shorter.
 const VALIDATION_TIME: Duration = Duration::from_secs(1);
 
 /// State that the lanes of one fetch share.
@@ -88,12 +90,14 @@ impl Worker<'_> {
             if let Some(lane) = self.lanes.get_mut(&LaneId(request.lane)) {
                 lane.fetched(read);
             }
-            // An empty lane is not stalled. A fetch omits in-flight events, though, and those may be stuck.
+            // An empty lane is not stalled.
+            // A fetch omits in-flight events, though, and those may be stuck.
             if request.under_way.is_empty() && read.is_none() {
                 self.resume(LaneId(request.lane));
             }
         }
-        // Validation must not outlast the lease. Once `time` is spent, each remaining lane gets only `share`.
+        // Validation must not outlast the lease.
+        // Once `time` is spent, each remaining lane gets only `share`.
         let time = VALIDATION_TIME.min(relay.settings.lease / 6);
         let spent_at = cycle.fetched_at.plus(time);
         let share = time / u32::try_from(fetched.len().max(1)).unwrap_or(u32::MAX);
@@ -127,7 +131,8 @@ impl Worker<'_> {
         }
     }
 
-    /// Queues the writes for one lane's fetched events: the first, and as many more as it can validate by `deadline`.
+    /// Queues the writes for one lane's fetched events: the first, and as many more as it can
+    /// validate by `deadline`.
     async fn prepare(
         &mut self,
         read: FetchedLane,
@@ -143,7 +148,8 @@ impl Worker<'_> {
         let mut parked = Vec::new();
         let mut age = Duration::ZERO;
         let mut records = WireRecords::new();
-        // Keys with an event that is not sent now. A later fetch finds their other events again, and may park them.
+        // Keys with an event that is not sent now.
+        // A later fetch finds their other events again, and may park them.
         let mut deferred_keys = HashSet::new();
         for (index, pending) in read.events.into_iter().enumerate() {
             if index > 0 && self.now() > deadline {
@@ -161,7 +167,8 @@ impl Worker<'_> {
                 let again = validate(&pending, format, contracts);
                 verdict = Some(again.unwrap_or_else(|| Err(unknown_contract())));
             }
-            // Fail an invalid event even if it is blocked, so that an operator can resolve all of a key's at once.
+            // Fail an invalid event even if it is blocked, so that an operator can resolve all of a
+            // key's at once.
             let unsendable = matches!(&verdict, Some(Err((_, why))) if why.class.is_permanent());
             if pending.blocked && !unsendable {
                 parked.push(pending.event.position);
@@ -214,7 +221,8 @@ impl Worker<'_> {
         }
     }
 
-    /// Refreshes the contracts at most once per cycle. A contract counts as unknown only after that has succeeded.
+    /// Refreshes the contracts at most once per cycle.
+    /// A contract counts as unknown only after that has succeeded.
     async fn refresh_contracts(&mut self, cycle: &mut Cycle) -> bool {
         if let Some(succeeded) = cycle.contracts_refreshed {
             return succeeded;

@@ -1,6 +1,8 @@
-//! Commits the relay's queued lane writes (open, settle, fail, park) together, then sends the batches that they opened.
+//! Commits the relay's queued lane writes (open, settle, fail, park) together, then sends the
+//! batches that they opened.
 //!
-//! Invariant: a write is retried unchanged until the store answers, so the outcome of a commit is never guessed.
+//! Invariant: a write is retried unchanged until the store answers, so the outcome of a commit is
+//! never guessed.
 
 use super::{Observation, Outcome, STORE_RETRY, Worker};
 use crate::relay::Times;
@@ -48,7 +50,8 @@ pub(super) struct Prepared {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Commit {
     Confirmed,
-    /// An attempt had an unknown outcome, so the entries may have committed some time before the answer.
+    /// An attempt had an unknown outcome, so the entries may have committed some time before the
+    /// answer.
     Repeated,
 }
 
@@ -174,8 +177,9 @@ impl Worker<'_> {
             return;
         };
         let predecessor = lane.start(batch, prepared.prefetched);
-        // After a repeated commit, another owner or an operator may have acted on the lane. After a change of routes,
-        // the broker may be connected to a cluster that the store has not admitted. The batch is settled unsent.
+        // After a repeated commit, another owner or an operator may have acted on the lane. After a
+        // change of routes, the broker may be connected to a cluster that the store has not
+        // admitted. The batch is settled unsent.
         let published =
             if commit == Commit::Repeated || self.relay.broker.routes() != prepared.routes {
                 std::future::ready(PublishResult::nothing(BatchOutcome::Short)).boxed()

@@ -1,4 +1,5 @@
-//! Reproduces Debezium's `table.expand.json.payload`: infers a Connect schema from JSON, and writes the JSON with it.
+//! Reproduces Debezium's `table.expand.json.payload`: infers a Connect schema from JSON, and writes
+//! the JSON with it.
 //!
 //! Invariant: a document on which Debezium's task would fail is sent unchanged.
 
@@ -29,7 +30,8 @@ pub(super) struct Expansion {
 pub(super) enum Expanded {
     /// The payload stays a string: it is not a JSON object or array, or no schema can be inferred.
     No,
-    /// The payload is an empty array that the settings drop. It stays a string, and loses its schema.
+    /// The payload is an empty array that the settings drop.
+    /// It stays a string, and loses its schema.
     WithoutSchema,
     /// It is valid JSON that no Connect schema describes.
     Verbatim,
@@ -56,7 +58,8 @@ enum Schema {
     Struct { name: Option<String>, optional: bool, fields: Members<Schema> },
 }
 
-/// A map in insertion order. A repeated name keeps its first place and its last value, as in Jackson.
+/// A map in insertion order. A repeated name keeps its first place and its last value, as in
+/// Jackson.
 #[derive(Clone, PartialEq)]
 struct Members<T> {
     entries: Vec<(String, T)>,
@@ -230,7 +233,8 @@ fn write(node: &Node, schema: &Schema, json: bool) -> Option<String> {
     })
 }
 
-/// Works on raw text, because `serde_json::Value` neither keeps the order of members nor rounds every number correctly.
+/// Works on raw text, because `serde_json::Value` neither keeps the order of members nor rounds
+/// every number correctly.
 fn parse(raw: &RawValue, depth: usize) -> Result<Node, Unreadable> {
     if depth > MAXIMUM_DEPTH {
         return Err(Unreadable::TooDeep);

@@ -1,6 +1,8 @@
-//! The text forms of Kafka Connect values: those of `JsonConverter`, and the `toString` that `StringConverter` uses.
+//! The text forms of Kafka Connect values: those of `JsonConverter`, and the `toString` that
+//! `StringConverter` uses.
 
-/// A JSON string. Unlike `serde_json`, Jackson writes upper-case escapes and escapes surrogate pairs.
+/// A JSON string. Unlike `serde_json`, Jackson writes upper-case escapes and escapes surrogate
+/// pairs.
 pub(crate) fn quote(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');

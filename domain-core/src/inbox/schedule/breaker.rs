@@ -1,5 +1,6 @@
-//! A subscription's circuit breaker. It opens when several keys fail in a row, which points to the receiver rather
-//! than the events. While it is open, trial requests (probes) are sent, and new events and retries back off separately.
+//! A subscription's circuit breaker. It opens when several keys fail in a row, which points to the
+//! receiver rather than the events. While it is open, trial requests (probes) are sent, and new
+//! events and retries back off separately.
 //!
 //! Invariant: an open circuit always has a next probe, and any success closes it.
 
@@ -10,19 +11,21 @@ use std::time::Duration;
 
 /// This many keys failing without a success in between open the circuit.
 const FAILING_KEYS: usize = 5;
-/// For this long after a success, a failed retry is blamed on its event and does not help to open the circuit.
+/// For this long after a success, a failed retry is blamed on its event and does not help to open
+/// the circuit.
 const HEALTHY_FOR: Duration = Duration::from_secs(60);
-/// The circuit stays closed at least this long, so that a run of poison messages is worked off at full speed. It is
-/// shorter than the quick retries of a rejected event.
+/// The circuit stays closed at least this long, so that a run of poison messages is worked off at
+/// full speed. It is shorter than the quick retries of a rejected event.
 const SHORTEST_CLOSED: Duration = Duration::from_secs(1);
-/// The backoff after a probe counts from at most this long after its start. Otherwise a series of timeouts would keep
-/// postponing the next probe.
+/// The backoff after a probe counts from at most this long after its start. Otherwise a series of
+/// timeouts would keep postponing the next probe.
 const QUICK_PROBE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Breaker {
     state: State,
-    /// The last success of an attempt that started after `last_opened`. An earlier one may predate the outage.
+    /// The last success of an attempt that started after `last_opened`.
+    /// An earlier one may predate the outage.
     last_success: Option<Duration>,
     last_opened: Duration,
     /// The keys that failed since the last success, and when the first one did.
@@ -123,7 +126,8 @@ impl Breaker {
         Some(now.saturating_sub(*began))
     }
 
-    /// Backs off. Untried events are probed more often: they are what ends a circuit opened by poison messages.
+    /// Backs off. Untried events are probed more often: they are what ends a circuit opened by
+    /// poison messages.
     pub(super) fn probe_failed(&mut self, class: Class, started: Duration, now: Duration) {
         if let State::Open { probes, .. } = &mut self.state {
             let (first_millis, longest_millis) = match class {

@@ -1,9 +1,11 @@
-//! Decides when an open circuit breaker dead-letters (gives up) a rejected event, to reach the events behind it.
+//! Decides when an open circuit breaker dead-letters (gives up) a rejected event, to reach the
+//! events behind it.
 //!
-//! If every key begins with a poison message, no trial request (probe) can succeed, and the receiver looks broken.
-//! Only a later event of one of those keys can show that it is not.
+//! If every key begins with a poison message, no trial request (probe) can succeed, and the
+//! receiver looks broken. Only a later event of one of those keys can show that it is not.
 //!
-//! Invariant: the wait doubles with each such event, so few are dead-lettered if the receiver really is broken.
+//! Invariant: the wait doubles with each such event, so few are dead-lettered if the receiver
+//! really is broken.
 
 use super::task::KeyId;
 use std::time::Duration;
@@ -16,7 +18,8 @@ pub(super) struct Impasse {
     /// When the circuit opened, an untried event last failed, or an event was last given up.
     since: Duration,
     wait: Duration,
-    /// The key of the last event that was given up. Staying on one key passes a run of poison messages soonest.
+    /// The key of the last event that was given up.
+    /// Staying on one key passes a run of poison messages soonest.
     key: Option<KeyId>,
 }
 

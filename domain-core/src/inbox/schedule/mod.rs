@@ -1,11 +1,12 @@
-//! Schedules a subscription's records by key, after the key ordering mode of Confluent's parallel-consumer. Times are
-//! durations since any fixed origin. A record is *fetched* from the broker, or *stored* in the database after its key
-//! failed. A *probe* is a trial request while the circuit is open. A *leftover* is a task that was still in flight when
-//! the circuit closed, so its failure does not count.
+//! Schedules a subscription's records by key, after the key ordering mode of Confluent's
+//! parallel-consumer. Times are durations since any fixed origin. A record is *fetched* from the
+//! broker, or *stored* in the database after its key failed. A *probe* is a trial request while the
+//! circuit is open. A *leftover* is a task that was still in flight when the circuit closed, so its
+//! failure does not count.
 //!
-//! Invariants: a key has at most one task in flight, and its stored records go before its fetched ones. A
-//! partition's offset is the end of its finished prefix. Each partition buffers a bounded number of records, unless
-//! its caller reads ahead within a memory limit of its own.
+//! Invariants: a key has at most one task in flight, and its stored records go before its fetched
+//! ones. A partition's offset is the end of its finished prefix. Each partition buffers a bounded
+//! number of records, unless its caller reads ahead within a memory limit of its own.
 
 mod breaker;
 mod impasse;
@@ -31,7 +32,8 @@ use task::{Class, KeyId};
 const BUFFER: (usize, usize) = (1_024, 8 << 20);
 /// The longest pause that a receiver can ask for.
 const LONGEST_PAUSE: Duration = Duration::from_secs(3_600);
-/// The delay after a failure that does not count, and between attempts to store a record while storage is full.
+/// The delay after a failure that does not count, and between attempts to store a record while
+/// storage is full.
 const SHORT_DELAY: Duration = Duration::from_secs(1);
 /// Unused rate limit that may be made up for, because timers fire late.
 const RATE_SLACK: Duration = Duration::from_millis(10);
@@ -44,7 +46,8 @@ pub struct Scheduler<T> {
     random: u64,
     assignments: u64,
     partitions: BTreeMap<Assignment, Partition>,
-    /// The queued records of each key. A key is in flight, in `ready`, or in `waiting` until a given time.
+    /// The queued records of each key.
+    /// A key is in flight, in `ready`, or in `waiting` until a given time.
     keys: BTreeMap<KeyId, Key<T>>,
     /// The keys whose next record may start, in two queues: first attempts and retries.
     ready: [VecDeque<KeyId>; 2],
@@ -76,7 +79,8 @@ enum KeyState {
 struct Partition {
     read_to: Option<i64>,
     unfinished: BTreeSet<i64>,
-    /// The offsets of records that found the database's storage full. Fetching pauses while there are any.
+    /// The offsets of records that found the database's storage full.
+    /// Fetching pauses while there are any.
     overflow: BTreeSet<i64>,
     /// Records and bytes, by [`Origin`].
     buffered: [(usize, usize); 2],
@@ -137,7 +141,8 @@ impl<T> Scheduler<T> {
         assignment
     }
 
-    /// Drops a partition's queued records. Its tasks in flight can still finish and advance its offset.
+    /// Drops a partition's queued records.
+    /// Its tasks in flight can still finish and advance its offset.
     pub fn drain(&mut self, assignment: Assignment) {
         self.keys.retain(|key, _| key.0 != assignment);
         self.waiting.retain(|(_, key)| key.0 != assignment);
@@ -160,7 +165,8 @@ impl<T> Scheduler<T> {
         if paused || bytes >= BUFFER.1 { 0 } else { BUFFER.0.saturating_sub(records) }
     }
 
-    /// Whether a request slot is idle while the partition's full buffer may hide other keys. Ask after dispatching.
+    /// Whether a request slot is idle while the partition's full buffer may hide other keys.
+    /// Ask after dispatching.
     #[doc(hidden)]
     pub fn should_read_ahead(&self, assignment: Assignment) -> bool {
         let partition = &self.partitions[&assignment];
@@ -177,13 +183,15 @@ impl<T> Scheduler<T> {
         self.partitions[&assignment].buffered[origin as usize].1
     }
 
-    /// Notes whether a limit of the caller's keeps further fetched records out of the partition's buffer.
+    /// Notes whether a limit of the caller's keeps further fetched records out of the partition's
+    /// buffer.
     #[doc(hidden)]
     pub fn set_crowded(&mut self, assignment: Assignment, is_crowded: bool) {
         self.partition(assignment).is_crowded = is_crowded;
     }
 
-    /// The keys that have stored records buffered or in flight. Reading those again would return stale copies.
+    /// The keys that have stored records buffered or in flight.
+    /// Reading those again would return stale copies.
     pub fn stored_keys(&self, assignment: Assignment) -> Vec<Vec<u8>> {
         let keys =
             self.keys.range((assignment, Vec::new())..).take_while(|(id, _)| id.0 == assignment);
@@ -281,12 +289,14 @@ impl<T> Scheduler<T> {
         self.rejections.accepted(&task.key, task.entry.offset, now);
     }
 
-    /// Notes that a task ended without reaching the receiver, so it does not count against the rate limit.
+    /// Notes that a task ended without reaching the receiver, so it does not count against the rate
+    /// limit.
     pub fn not_attempted(&mut self) {
         self.next_rate_slot = self.next_rate_slot.saturating_sub(self.rate_interval());
     }
 
-    /// Decides about a failed attempt. While the circuit is open, failures do not count against their events.
+    /// Decides about a failed attempt.
+    /// While the circuit is open, failures do not count against their events.
     pub fn failed(
         &mut self,
         task: &Task<T>,
@@ -317,7 +327,8 @@ impl<T> Scheduler<T> {
         let before = task.entry.attempts.unwrap_or(0);
         let (attempts, delay) = match kind {
             _ if is_leftover || self.breaker.is_open() => (before, Some(SHORT_DELAY)),
-            // The adaptive rate finds the receiver's limit by exceeding it, which is not the event's fault.
+            // The adaptive rate finds the receiver's limit by exceeding it, which is not the
+            // event's fault.
             FailureKind::Throttled(_) if class == Class::Untried => (before, Some(SHORT_DELAY)),
             FailureKind::Rejected if self.rejections.are_trusted(now) => {
                 (before + 1, self.tries.wait_after(before + 1, failure))
@@ -356,7 +367,8 @@ impl<T> Scheduler<T> {
             // The failure was not stored, so it does not count against the event.
             entry.attempts = entry.attempts.or(attempted.then_some(0));
             if let Some(key) = self.keys.get_mut(&id) {
-                // Retry soon, because the whole partition waits for this record and its own backoff may be hours.
+                // Retry soon, because the whole partition waits for this record and its own backoff
+                // may be hours.
                 let until = now + SHORT_DELAY * if attempted { 5 } else { 1 };
                 key.queues[Origin::Fetched as usize].push_front(entry);
                 key.state = KeyState::Waiting(until);
@@ -371,7 +383,8 @@ impl<T> Scheduler<T> {
         } else if outcome != Outcome::Done
             && let Some(key) = self.keys.get_mut(&id)
         {
-            // The record stays stored, so drop its key's later stored records. They are read again when it is due.
+            // The record stays stored, so drop its key's later stored records.
+            // They are read again when it is due.
             key.queues[Origin::Stored as usize]
                 .drain(..)
                 .for_each(|entry| partition.unbuffer(&entry));
@@ -390,7 +403,8 @@ impl<T> Scheduler<T> {
         }
     }
 
-    /// When the next first attempt or retry may start. `None` if no key is ready or a task must finish first.
+    /// When the next first attempt or retry may start.
+    /// `None` if no key is ready or a task must finish first.
     fn earliest_start(&self, class: Class) -> Option<Duration> {
         self.ready[class as usize].front()?;
         let in_flight: usize =

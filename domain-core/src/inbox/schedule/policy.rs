@@ -11,11 +11,13 @@ pub struct Policy {
     pub concurrency: usize,
     /// Attempts per second.
     pub rate_limit: Option<NonZeroU32>,
-    /// The delay before each retry after a transient failure. If the last retry fails too, automatic retries end.
+    /// The delay before each retry after a transient failure.
+    /// If the last retry fails too, automatic retries end.
     pub retry_schedule: Vec<Duration>,
     /// How long a revoked partition waits for attempts in flight.
     pub drain_timeout: Duration,
-    /// The handler's own timeout for one attempt, if it has one. It is added to the wait before a stall is reported.
+    /// The handler's own timeout for one attempt, if it has one.
+    /// It is added to the wait before a stall is reported.
     pub attempt_timeout: Option<Duration>,
 }
 
@@ -40,7 +42,8 @@ pub enum FailureKind {
     Rejected,
     /// The receiver was unavailable. The event follows the retry schedule.
     Transient,
-    /// As `Transient`, and the rate adapts to the receiver. No other attempt may start for this long, which may be zero.
+    /// As `Transient`, and the rate adapts to the receiver.
+    /// No other attempt may start for this long, which may be zero.
     Throttled(Duration),
     /// As `Transient`, and the circuit opens without waiting for other keys to fail.
     Gone,

@@ -1,5 +1,5 @@
-//! Schedules probes, the trial requests of an open circuit breaker: when one starts, which key it takes, and when its
-//! event is given up (dead-lettered) so that the key's next event can be tried.
+//! Schedules probes, the trial requests of an open circuit breaker: when one starts, which key it
+//! takes, and when its event is given up (dead-lettered) so that the key's next event can be tried.
 //!
 //! Invariant: no probe is cancelled, or a slow receiver could never succeed.
 
@@ -12,7 +12,8 @@ use std::time::Duration;
 const HANGS_AFTER: Duration = Duration::from_secs(10);
 
 impl<T> Scheduler<T> {
-    /// Whether an outage has ended since the task started. Its failure then says nothing about its event or the receiver.
+    /// Whether an outage has ended since the task started.
+    /// Its failure then says nothing about its event or the receiver.
     #[doc(hidden)]
     pub fn is_leftover(&self, task: &Task<T>) -> bool {
         task.recoveries != self.breaker.recoveries()
@@ -26,13 +27,15 @@ impl<T> Scheduler<T> {
         queues.flatten().any(|entry| entry.offset > task.entry.offset)
     }
 
-    /// Whether the open circuit has lacked an untried event for so long that this failed probe may be given up.
+    /// Whether the open circuit has lacked an untried event for so long that this failed probe may
+    /// be given up.
     #[doc(hidden)]
     pub fn may_give_up(&mut self, task: &Task<T>) -> bool {
         self.breaker.impasse().is_some_and(|impasse| impasse.is_reached(task.started))
     }
 
-    /// Notes that a failed probe is given up, so that its successor becomes a probe. Returns `false` if it may not be.
+    /// Notes that a failed probe is given up, so that its successor becomes a probe.
+    /// Returns `false` if it may not be.
     #[doc(hidden)]
     pub fn give_up(&mut self, task: &Task<T>, now: Duration) -> bool {
         let impasse = self.breaker.impasse();
@@ -46,9 +49,9 @@ impl<T> Scheduler<T> {
 
     /// `None` if the class is not limited to probes.
     ///
-    /// Probes reach only buffered records, so a run of poison messages that fills the buffer would hide the healthy
-    /// events behind it. A receiver that rejects is not overloaded, so such a run is attempted once at full speed. The
-    /// storage limit bounds these attempts.
+    /// Probes reach only buffered records, so a run of poison messages that fills the buffer would
+    /// hide the healthy events behind it. A receiver that rejects is not overloaded, so such a run
+    /// is attempted once at full speed. The storage limit bounds these attempts.
     pub(super) fn probes(&self, class: Class) -> Option<Probes> {
         let crowded = |partition: &Partition| {
             let (records, bytes) = partition.buffered[Origin::Fetched as usize];
@@ -66,7 +69,8 @@ impl<T> Scheduler<T> {
     pub(super) fn choose_probe(&mut self, class: Class, probes: Probes, now: Duration) -> usize {
         let ready = self.ready[class as usize].len();
         match class {
-            // Poison messages come in runs, so probes alternate between the newest key and a random one.
+            // Poison messages come in runs, so probes alternate between the newest key and a random
+            // one.
             Class::Untried if probes.failed.is_multiple_of(2) => ready - 1,
             Class::Untried => self.draw() as usize % ready,
             Class::Retry => self
@@ -78,7 +82,8 @@ impl<T> Scheduler<T> {
         }
     }
 
-    /// When a probe may start beside the requests in flight. At this pace the free slots last until the first times out.
+    /// When a probe may start beside the requests in flight.
+    /// At this pace the free slots last until the first times out.
     pub(super) fn next_parallel_probe(&self) -> Duration {
         let slots = u32::try_from(self.concurrency()).unwrap_or(u32::MAX);
         let interval = self.policy.attempt_timeout.unwrap_or_default() / slots;

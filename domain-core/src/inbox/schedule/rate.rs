@@ -1,11 +1,13 @@
 //! Adapts the request rate to a receiver that throttles, in the manner of TCP congestion control.
 //!
-//! The first overload limits the rate to a little less than the receiver accepted in one second. The limit then grows
-//! exponentially (slow start). Each later overload reduces it, and it grows again: slowly at first, because exceeding
-//! the receiver's limit can cost a whole `Retry-After`, and then faster.
+//! The first overload limits the rate to a little less than the receiver accepted in one second.
+//! The limit then grows exponentially (slow start). Each later overload reduces it, and it grows
+//! again: slowly at first, because exceeding the receiver's limit can cost a whole `Retry-After`,
+//! and then faster.
 //!
-//! Invariant: only successes raise the limit, and it is reduced only if the receiver has accepted something since the
-//! previous reduction. A receiver that throttles everything is left to the circuit breaker.
+//! Invariant: only successes raise the limit, and it is reduced only if the receiver has accepted
+//! something since the previous reduction. A receiver that throttles everything is left to the
+//! circuit breaker.
 
 use super::task::KeyId;
 use super::throttled_keys::ThrottledKeys;
@@ -20,13 +22,14 @@ const LIFTED_AFTER: Duration = Duration::from_secs(60);
 const DECREASE: f64 = 0.85;
 /// After `t` seconds of successes at the limit, it grows by `t` times this share per second.
 const GROWTH: f64 = 0.01;
-/// This many of the last 32 responses must be throttled to show an overload, unless one asks for a pause. Fewer may
-/// concern single tenants or keys.
+/// This many of the last 32 responses must be throttled to show an overload, unless one asks for a
+/// pause. Fewer may concern single tenants or keys.
 const OVERLOAD: u32 = 4;
 /// The same while the receiver is known to throttle particular keys.
 const OVERLOAD_IF_SELECTIVE: u32 = 16;
 
-/// A task that takes longer no longer delays the next ones, so that a slow key does not slow the others.
+/// A task that takes longer no longer delays the next ones, so that a slow key does not slow the
+/// others.
 const LONGEST_STALL: Duration = Duration::from_millis(500);
 
 /// The presumed cause of a throttled request.
@@ -46,7 +49,8 @@ pub(super) struct AdaptiveRate {
     /// One bit for each recent response, set if it was throttled.
     throttled: u32,
     keys: ThrottledKeys,
-    /// The start times of the tasks in flight, in order. Those older than `LONGEST_STALL` may be missing.
+    /// The start times of the tasks in flight, in order.
+    /// Those older than `LONGEST_STALL` may be missing.
     in_flight: VecDeque<Duration>,
     /// A moving average of the successful requests' durations.
     latency: Duration,
@@ -67,8 +71,9 @@ impl AdaptiveRate {
             .map_or(Duration::ZERO, |limit| Duration::from_micros((1e6 / limit.per_second) as u64))
     }
 
-    /// Bounds the tasks in flight to a few more than the limit needs. Without that, the requests that pile up during a stall of
-    /// the database or the receiver arrive as a burst, which is throttled at any rate.
+    /// Bounds the tasks in flight to a few more than the limit needs. Without that, the requests
+    /// that pile up during a stall of the database or the receiver arrive as a burst, which is
+    /// throttled at any rate.
     pub(super) fn earliest_start(&self) -> Duration {
         let blocking = self.limit.and_then(|limit| {
             let allowed = (1.5 * limit.per_second * self.latency.as_secs_f64()) as usize + 2;
@@ -107,7 +112,8 @@ impl AdaptiveRate {
         if let Some(limit) = &mut self.limit {
             limit.per_second += match &mut limit.busy_seconds {
                 None => 1.0,
-                // Only particular keys are throttled, so a lower rate does not help: grow as in slow start.
+                // Only particular keys are throttled, so a lower rate does not help: grow as in
+                // slow start.
                 Some(_) if self.keys.is_selective() => 1.0,
                 Some(seconds) => {
                     *seconds += 1.0 / limit.per_second;
@@ -159,7 +165,8 @@ impl AdaptiveRate {
         self.throttled = 0;
     }
 
-    /// Whether a request was sent at the current limit. An earlier one says nothing about that limit.
+    /// Whether a request was sent at the current limit.
+    /// An earlier one says nothing about that limit.
     fn is_current(&self, started: Duration) -> bool {
         self.limit.is_none_or(|limit| limit.reduced_at < started)
     }

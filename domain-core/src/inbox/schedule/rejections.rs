@@ -1,7 +1,8 @@
 //! Tells whether the receiver's rejections can be trusted.
 //!
-//! A poison message is rejected every time. If the receiver accepts an event that it had rejected, as when only some of
-//! its replicas are broken, its rejections are no reason to give an event up early.
+//! A poison message is rejected every time. If the receiver accepts an event that it had rejected,
+//! as when only some of its replicas are broken, its rejections are no reason to give an event up
+//! early.
 
 use super::task::KeyId;
 use std::collections::BTreeMap;
@@ -14,7 +15,8 @@ const TRACKED_KEYS: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub(super) struct Rejections {
-    /// The offset of each key's first event, if that was rejected and will be retried. An operator may skip it meanwhile.
+    /// The offset of each key's first event, if that was rejected and will be retried.
+    /// An operator may skip it meanwhile.
     pending: BTreeMap<KeyId, i64>,
     distrusted_until: Duration,
 }

@@ -39,7 +39,8 @@ pub struct Entry<T> {
     pub item: T,
 }
 
-/// Permission to attempt one record. It must be returned through [`finish`](super::Scheduler::finish).
+/// Permission to attempt one record. It must be returned through
+/// [`finish`](super::Scheduler::finish).
 #[derive(Debug)]
 pub struct Task<T> {
     /// The record.

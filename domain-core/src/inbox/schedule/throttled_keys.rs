@@ -1,7 +1,7 @@
 //! Tells a receiver that throttles some keys, such as one customer's, from one that is overloaded.
 //!
-//! An overloaded receiver accepts a throttled event once the rate is lower. A receiver that throttles the event's key
-//! does not, although it accepts other keys.
+//! An overloaded receiver accepts a throttled event once the rate is lower. A receiver that
+//! throttles the event's key does not, although it accepts other keys.
 
 use super::task::KeyId;
 use std::collections::BTreeMap;
@@ -15,10 +15,12 @@ const SELECTIVE_AFTER: u32 = 3;
 pub(super) struct ThrottledKeys {
     /// How often each key was throttled since its last success.
     counts: BTreeMap<KeyId, u32>,
-    /// How often an already throttled key was throttled right after another key's success. It is reset when a key
-    /// succeeds after being throttled only once, which suggests an overload instead.
+    /// How often an already throttled key was throttled right after another key's success. It is
+    /// reset when a key succeeds after being throttled only once, which suggests an overload
+    /// instead.
     repeats: u32,
-    /// Whether the last response was a success. A run of throttled requests says little about each of their keys.
+    /// Whether the last response was a success.
+    /// A run of throttled requests says little about each of their keys.
     is_accepting: bool,
 }
 

@@ -24,7 +24,8 @@ pub struct Configuration {
     pub compression: Compression,
 }
 
-/// A destination and its topic. If the relay sends to it too, use the values from the relay's profile.
+/// A destination and its topic.
+/// If the relay sends to it too, use the values from the relay's profile.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Destination {
@@ -40,8 +41,8 @@ pub struct Destination {
     pub partitioner: Partitioner,
     /// Whether events name a tenant; optional by default.
     pub tenants: TenantMode,
-    /// Whether an invalid correlation or causation id is normalized, as with the profile's `request-ids = "normalize"`.
-    /// By default it is rejected.
+    /// Whether an invalid correlation or causation id is normalized, as with the profile's
+    /// `request-ids = "normalize"`. By default it is rejected.
     pub normalize_request_ids: bool,
     /// The largest record, which the topic's `max.message.bytes` must allow.
     pub record_bytes: u32,

@@ -20,8 +20,8 @@
 //! # }
 //! ```
 //!
-//! An event is not stored, not sent again and not part of any transaction. If anything depends on its delivery, append
-//! it to the outbox instead.
+//! An event is not stored, not sent again and not part of any transaction. If anything depends on
+//! its delivery, append it to the outbox instead.
 #![forbid(unsafe_code)]
 
 mod configuration;
@@ -53,7 +53,8 @@ pub use outbound_messaging_kafka::{
     Credentials, MskIam, Sasl, Security, Tls,
 };
 
-/// A mistake in the call or the configuration. Nothing was sent. Broker faults are an [`Outcome`] instead.
+/// A mistake in the call or the configuration. Nothing was sent.
+/// Broker faults are an [`Outcome`] instead.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Error {
@@ -85,8 +86,8 @@ struct Enabled {
 }
 
 impl BestEffort {
-    /// Reads the contracts and connects. An unreachable cluster is not an error, so that the service still starts;
-    /// see [`Self::check`]. Requires a tokio runtime.
+    /// Reads the contracts and connects. An unreachable cluster is not an error, so that the
+    /// service still starts; see [`Self::check`]. Requires a tokio runtime.
     ///
     /// # Errors
     /// Every problem in the configuration or the contracts.
@@ -112,7 +113,8 @@ impl BestEffort {
         Ok(Self(Some(Arc::new(Enabled { kafka, routes, outcomes, registry }))))
     }
 
-    /// A publisher for deployments that turn the feature off. Every call fails with [`Error::Disabled`].
+    /// A publisher for deployments that turn the feature off.
+    /// Every call fails with [`Error::Disabled`].
     pub fn disabled() -> Self {
         Self(None)
     }
@@ -208,7 +210,8 @@ impl BestEffort {
         Ok(outcome)
     }
 
-    /// Probes the brokers and topics. Report a failure as degraded; do not fail the service's readiness for it.
+    /// Probes the brokers and topics.
+    /// Report a failure as degraded; do not fail the service's readiness for it.
     ///
     /// # Errors
     /// The first problem found. A disabled publisher has none.
@@ -219,8 +222,8 @@ impl BestEffort {
         }
     }
 
-    /// The counter `countersign_best_effort_publishes_total`, in the OpenMetrics text format without the closing `# EOF`,
-    /// to be added to the service's own metrics.
+    /// The counter `countersign_best_effort_publishes_total`, in the OpenMetrics text format
+    /// without the closing `# EOF`, to be added to the service's own metrics.
     pub fn metrics(&self) -> String {
         let mut text = String::new();
         if let Some(enabled) = &self.0 {

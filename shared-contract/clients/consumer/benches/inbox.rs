@@ -1,6 +1,6 @@
-//! Measures how fast events are applied. The baseline is a bare consumer without an inbox, which runs the same
-//! statements in transactions of the same size and commits the same offsets. `--peers` adds Watermill, a common Go
-//! library, with its own deduplication table; this needs Go.
+//! Measures how fast events are applied. The baseline is a bare consumer without an inbox, which
+//! runs the same statements in transactions of the same size and commits the same offsets.
+//! `--peers` adds Watermill, a common Go library, with its own deduplication table; this needs Go.
 //!
 //! All read the same topic on the same servers in one run. No figure can fail the benchmark.
 #![forbid(unsafe_code)]

@@ -45,7 +45,8 @@ impl Handlers {
                 );
                 Box::pin(span.in_scope(|| (handler.call)(tx, event)).instrument(span))
             }
-            // Unreachable in practice, because the subscription accepts only events that have a handler.
+            // Unreachable in practice, because the subscription accepts only events that have a
+            // handler.
             None => Box::pin(async {
                 Err("no handler is registered for the event's contract version".into())
             }),

@@ -27,9 +27,10 @@
 //! ```
 //!
 //! The handler's transaction already contains the event's inbox row. When the handler succeeds, the
-//! consumer commits the transaction, including any events that the handler appended, and then commits the Kafka offset. An error
-//! rolls the transaction back. After five failed attempts, the event goes to the dead-letter topic if there is one.
-//! Otherwise it is held, with the later events of its key, until an operator retries or skips it.
+//! consumer commits the transaction, including any events that the handler appended, and then
+//! commits the Kafka offset. An error rolls the transaction back. After five failed attempts, the
+//! event goes to the dead-letter topic if there is one. Otherwise it is held, with the later events
+//! of its key, until an operator retries or skips it.
 //!
 //! A managed cluster needs a login, and dead letters can have their own:
 //!
@@ -53,10 +54,11 @@
 //! # }
 //! ```
 //!
-//! Each consumer commits an event's effect once, however often the event is delivered. Effects outside the
-//! transaction, such as HTTP calls, can repeat.
+//! Each consumer commits an event's effect once, however often the event is delivered. Effects
+//! outside the transaction, such as HTTP calls, can repeat.
 //!
-//! Each call of a handler runs in the `tracing` span `handle_event`. To test handlers without Kafka, see [`testing`].
+//! Each call of a handler runs in the `tracing` span `handle_event`.
+//! To test handlers without Kafka, see [`testing`].
 #![forbid(unsafe_code)]
 
 mod deprecated;
@@ -98,15 +100,16 @@ pub use outbound_schema_registry::{Registry, RegistryError, RegistryLogin};
 /// The transaction that contains the event's inbox row. The consumer commits it.
 pub type Transaction = sqlx::Transaction<'static, Postgres>;
 
-/// A handler's error. Operators see its message, so keep payloads out of it. Return [`Later`] if the event is valid but a
-/// dependency is unavailable.
+/// A handler's error. Operators see its message, so keep payloads out of it. Return [`Later`] if
+/// the event is valid but a dependency is unavailable.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// The default number of database connections, which limits the partitions processed at once.
 const CONNECTIONS: u32 = 8;
 const HANDLER_TIMEOUTS: RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_hours(24);
-/// A draining consumer does not poll, and the brokers remove a member that has not polled for two minutes.
+/// A draining consumer does not poll, and the brokers remove a member that has not polled for two
+/// minutes.
 const DRAIN_TIMEOUTS: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(90);
 
 /// An event that is passed to a handler. In a test, create one with [`Received::builder`].
@@ -118,7 +121,8 @@ pub struct Received<E> {
     pub event: Arc<Raw>,
 }
 
-/// A named set of handlers. Add them with [`handle`](Self::handle), and then call [`subscribe`](Self::subscribe).
+/// A named set of handlers. Add them with [`handle`](Self::handle), and then call
+/// [`subscribe`](Self::subscribe).
 pub struct Consumer {
     name: String,
     store: PostgresStore,
@@ -140,15 +144,16 @@ struct Parts {
 }
 
 impl Consumer {
-    /// A consumer whose handlers run on this pool, with its role, search path and isolation level. It opens a few
-    /// connections of its own, with the pool's current options. Each event is applied once per `name`, so keep the name
-    /// for as long as the effect is the same.
+    /// A consumer whose handlers run on this pool, with its role, search path and isolation level.
+    /// It opens a few connections of its own, with the pool's current options. Each event is
+    /// applied once per `name`, so keep the name for as long as the effect is the same.
     pub fn with_pool(name: &str, pool: &PgPool) -> Self {
         Self::with_store(name, PostgresStore::beside(pool, CONNECTIONS, true))
     }
 
-    /// Like [`with_pool`](Self::with_pool), but handlers run on separate connections at READ COMMITTED. Those have the
-    /// pool's present connect options, and nothing that its `after_connect` hook sets.
+    /// Like [`with_pool`](Self::with_pool), but handlers run on separate connections at READ
+    /// COMMITTED. Those have the pool's present connect options, and nothing that its
+    /// `after_connect` hook sets.
     pub fn new(name: &str, pool: &PgPool) -> Self {
         Self::with_store(name, PostgresStore::beside(pool, CONNECTIONS, false))
     }
@@ -168,10 +173,12 @@ impl Consumer {
         }
     }
 
-    /// Applies the events of one version of a contract. The handler is an `async fn`, or an `async move` closure that is
-    /// cloned for each event. It may use savepoints. If it ends the transaction, its event is held.
+    /// Applies the events of one version of a contract. The handler is an `async fn`, or an
+    /// `async move` closure that is cloned for each event. It may use savepoints. If it ends the
+    /// transaction, its event is held.
     ///
-    /// Events of contracts without any handler are skipped. An event of a version without a handler fails.
+    /// Events of contracts without any handler are skipped.
+    /// An event of a version without a handler fails.
     #[must_use]
     pub fn handle<E, F>(self, handler: F) -> Self
     where
@@ -186,8 +193,9 @@ impl Consumer {
         self.register(Some(E::contract()), Registered::borrowing(handler))
     }
 
-    /// Applies, without validation, the events of every contract that has no handler of its own. That includes other
-    /// producers' records, as `external.record` or `external.tombstone`. `E` can be `serde_json::Value`.
+    /// Applies, without validation, the events of every contract that has no handler of its own.
+    /// That includes other producers' records, as `external.record` or `external.tombstone`. `E`
+    /// can be `serde_json::Value`.
     #[must_use]
     pub fn handle_any<E, F>(self, handler: F) -> Self
     where
@@ -202,8 +210,9 @@ impl Consumer {
         self.register(None, Registered::borrowing(handler))
     }
 
-    /// Like [`handle`](Self::handle), for a handler that takes the transaction and returns it. If the handler commits
-    /// it instead, the event counts as applied from then on, whatever the handler returns.
+    /// Like [`handle`](Self::handle), for a handler that takes the transaction and returns it. If
+    /// the handler commits it instead, the event counts as applied from then on, whatever the
+    /// handler returns.
     #[must_use]
     pub fn on<E, F, R>(self, handler: F) -> Self
     where
@@ -246,16 +255,17 @@ impl Consumer {
         self
     }
 
-    /// Sets the time limit of one call of a handler: from 100 ms to 24 hours, and 30 seconds by default.
+    /// Sets the time limit of one call of a handler: from 100 ms to 24 hours, and 30 seconds by
+    /// default.
     #[must_use]
     pub fn handler_timeout(mut self, timeout: Duration) -> Self {
         self.handler_timeout = Some(self.check("handler_timeout", timeout, HANDLER_TIMEOUTS));
         self
     }
 
-    /// Sets how long a shutdown or a rebalance waits for the work in flight, up to 90 seconds. A batch starts handlers
-    /// for a fifth of it, so the rest must cover the slowest call. The default is 5 seconds, or the policy's with
-    /// [`by_key`](Self::by_key).
+    /// Sets how long a shutdown or a rebalance waits for the work in flight, up to 90 seconds. A
+    /// batch starts handlers for a fifth of it, so the rest must cover the slowest call. The
+    /// default is 5 seconds, or the policy's with [`by_key`](Self::by_key).
     #[must_use]
     pub fn drain_timeout(mut self, timeout: Duration) -> Self {
         self.drain_timeout = Some(self.check("drain_timeout", timeout, DRAIN_TIMEOUTS));
@@ -276,8 +286,8 @@ impl Consumer {
         value
     }
 
-    /// Also reads records that name no contract, such as those of Debezium's outbox event router. Every mapped
-    /// contract version needs a handler.
+    /// Also reads records that name no contract, such as those of Debezium's outbox event router.
+    /// Every mapped contract version needs a handler.
     ///
     /// ```no_run
     /// # use countersign_consumer::{Consumer, Mapping};
@@ -291,7 +301,8 @@ impl Consumer {
         self
     }
 
-    /// Decodes Avro, Protobuf and JSON Schema records with this schema registry, so that handlers receive their JSON.
+    /// Decodes Avro, Protobuf and JSON Schema records with this schema registry, so that handlers
+    /// receive their JSON.
     #[cfg(feature = "registry")]
     #[must_use]
     pub fn registry(mut self, registry: Registry) -> Self {
@@ -306,17 +317,17 @@ impl Consumer {
         self
     }
 
-    /// Applies keys in parallel, each event in its own transaction, instead of each partition in batches. An event that
-    /// fails with [`Later`] follows the policy's retry schedule and delays only its own key. Concurrency is also limited
-    /// by [`connections`](Self::connections).
+    /// Applies keys in parallel, each event in its own transaction, instead of each partition in
+    /// batches. An event that fails with [`Later`] follows the policy's retry schedule and delays
+    /// only its own key. Concurrency is also limited by [`connections`](Self::connections).
     #[must_use]
     pub fn by_key(mut self, policy: Policy) -> Self {
         self.policy = Some(policy);
         self
     }
 
-    /// Creates the Kafka consumer for a topic, without connecting. Its group is `DATABASE.NAME` by default, so two services
-    /// that use the same consumer name each receive every event.
+    /// Creates the Kafka consumer for a topic, without connecting. Its group is `DATABASE.NAME` by
+    /// default, so two services that use the same consumer name each receive every event.
     ///
     /// # Errors
     /// Lists every invalid handler and setting.

@@ -1,8 +1,8 @@
 //! Tests handlers without Kafka.
 //!
-//! Build an event with [`Received::builder`]. You can pass it to a handler directly, or deliver it through a [`TestInbox`],
-//! which validates, deduplicates and commits as a running consumer does. `countersign_testing::prepare_database` installs
-//! the inbox in a test database.
+//! Build an event with [`Received::builder`]. You can pass it to a handler directly, or deliver it
+//! through a [`TestInbox`], which validates, deduplicates and commits as a running consumer does.
+//! `countersign_testing::prepare_database` installs the inbox in a test database.
 //!
 //! ```no_run
 //! # #[derive(serde::Serialize, serde::Deserialize, countersign::Event)]
@@ -55,7 +55,8 @@ impl TestInbox {
         consumer.into_parts().map(Self)
     }
 
-    /// Makes one attempt to apply an event. A failed event is neither retried nor held, so you can deliver it again.
+    /// Makes one attempt to apply an event.
+    /// A failed event is neither retried nor held, so you can deliver it again.
     ///
     /// # Errors
     /// The handler failed, the consumer rejects the event, or the database is unavailable.

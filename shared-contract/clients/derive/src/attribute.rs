@@ -1,6 +1,7 @@
 //! Parses `#[event("shop.order.placed", version = 1, to = "shop-events", aggregate = "order")]`.
 //!
-//! `countersign contracts add` includes this file too, so that it parses the attribute as the macro does.
+//! `countersign contracts add` includes this file too, so that it parses the attribute as the macro
+//! does.
 
 use syn::parse::{Parse, ParseStream};
 use syn::{Attribute, Ident, LitInt, LitStr, Token};

@@ -16,16 +16,19 @@ use syn::{DeriveInput, LitStr};
 ///
 /// `version` is 1 by default. You can omit `to` and `aggregate` once the contract exists.
 ///
-/// The macro reads the contract from `messaging/contracts`, in the crate's directory or in a parent of it. Compilation fails
-/// if the contract is missing, or if it has another destination or aggregate type.
+/// The macro reads the contract from `messaging/contracts`, in the crate's directory or in a parent
+/// of it. Compilation fails if the contract is missing, or if it has another destination or
+/// aggregate type.
 ///
-/// **The macro does not compare the type's fields with the schema.** A renamed field compiles, and then every append is
-/// rejected. Catch that in a test, with `countersign_testing::assert_matches_contract`.
+/// **The macro does not compare the type's fields with the schema.** A renamed field compiles, and
+/// then every append is rejected. Catch that in a test, with
+/// `countersign_testing::assert_matches_contract`.
 #[proc_macro_derive(Event, attributes(event))]
 pub fn event(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
     let input = syn::parse_macro_input!(input as DeriveInput);
     let source = input.ident.span().unwrap().file();
-    // Implement the trait even after an error, so that the compiler reports it once instead of at every append.
+    // Implement the trait even after an error, so that the compiler reports it once instead of at
+    // every append.
     let body = body(&input, &source).unwrap_or_else(|error| {
         let error = error.into_compile_error();
         quote!(#error ::core::unreachable!())
@@ -81,7 +84,8 @@ fn body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> {
     })
 }
 
-/// Finds the contract's schema and `.toml` file, in the crate's directory or the nearest parent that has both.
+/// Finds the contract's schema and `.toml` file, in the crate's directory or the nearest parent
+/// that has both.
 fn find(stem: &str) -> Option<(PathBuf, PathBuf)> {
     let crate_folder = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR")?);
     let folders = crate_folder.ancestors().map(|folder| folder.join("messaging/contracts"));
@@ -92,8 +96,8 @@ fn find(stem: &str) -> Option<(PathBuf, PathBuf)> {
         .find(|(schema, settings)| schema.is_file() && settings.is_file())
 }
 
-/// Reads a `key = "value"` line without a TOML parser. That is enough to detect a conflict with the attribute;
-/// `countersign contracts check` validates the syntax.
+/// Reads a `key = "value"` line without a TOML parser. That is enough to detect a conflict with the
+/// attribute; `countersign contracts check` validates the syntax.
 fn value<'t>(settings: &'t str, key: &str) -> Option<&'t str> {
     settings.lines().find_map(|line| {
         let (name, value) = line.split_once('=')?;
@@ -110,7 +114,8 @@ fn literal(path: &Path) -> LitStr {
 mod tests {
     use super::*;
 
-    /// The macro's expansion or its error message. It uses the contracts in `shared-contract/messaging`.
+    /// The macro's expansion or its error message.
+    /// It uses the contracts in `shared-contract/messaging`.
     fn expand(attribute: TokenStream) -> String {
         let input = syn::parse2(quote!(#attribute struct OrderPlaced;)).expect("a type");
         let expanded = body(&input, "src/events.rs");

@@ -1,5 +1,6 @@
-//! Verifies and holds the *evidence*: a signed statement that NATS permissions let only the right peer publish to each
-//! result subject. Without it, any client could answer for any peer. It can be replaced while the executor runs.
+//! Verifies and holds the *evidence*: a signed statement that NATS permissions let only the right
+//! peer publish to each result subject. Without it, any client could answer for any peer. It can be
+//! replaced while the executor runs.
 
 use application_core::nats::Error;
 use application_core::nats::ports::Evidence;
@@ -103,7 +104,8 @@ impl CurrentEvidence {
         }
     }
 
-    /// Fails if the contract needs evidence that is not in force. Returns a warning if it expires soon.
+    /// Fails if the contract needs evidence that is not in force.
+    /// Returns a warning if it expires soon.
     pub(crate) fn status(&self, now_ms: u64) -> Result<Option<String>, Error> {
         if !self.runtime.needs_evidence() {
             return Ok(None);

@@ -1,5 +1,6 @@
 //! Runs the interactions, pipelines and requests of a NATS contract bundle inside your service.
-//! `countersign operation` and `countersign serve` are built on it. See `docs/guides/nats-operations.md`.
+//! `countersign operation` and `countersign serve` are built on it. See
+//! `docs/guides/nats-operations.md`.
 //!
 //! ```no_run
 //! use countersign_operations::{Attestation, Config, Invocation, Operations, Store};
@@ -102,7 +103,8 @@ pub enum Store {
 pub struct Policy {
     /// The peers of each group or scope, for `directory.v1`.
     pub groups: BTreeMap<String, Vec<String>>,
-    /// The peers that `directory.v1` does not authorize, and the principals that may neither start nor send anything.
+    /// The peers that `directory.v1` does not authorize, and the principals that may neither start
+    /// nor send anything.
     pub revoked: BTreeSet<String>,
     /// Why a subject can be trusted to name its publisher.
     pub attestation: Attestation,
@@ -242,8 +244,8 @@ impl Operations {
         self.evidence.replace(&policy.attestation);
     }
 
-    /// Checks that new operations are admitted, and returns warnings. An executor can be [ready](Self::is_ready)
-    /// without that, because it still has to finish admitted work.
+    /// Checks that new operations are admitted, and returns warnings. An executor can be
+    /// [ready](Self::is_ready) without that, because it still has to finish admitted work.
     ///
     /// # Errors
     /// The error with which [`Executor::start`] rejects an affected operation.
@@ -274,7 +276,8 @@ impl std::ops::Deref for Operations {
 }
 
 fn load(config: &Config) -> Result<runtime::Runtime, runtime::Error> {
-    // Accept bindings that cannot be proved compatible, because the executor validates every payload that it builds.
+    // Accept bindings that cannot be proved compatible, because the executor validates every
+    // payload that it builds.
     let options = Options { runtime_schema_check: true, ..Options::default() };
     Bundle::read(&config.bundle)?.runtime(config.application.as_deref(), &options)
 }

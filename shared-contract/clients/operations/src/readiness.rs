@@ -13,7 +13,8 @@ pub(crate) struct Resources(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Whether each peer's consumer still exists, once it has been seen. A peer may be listed before it is provisioned.
+    /// Whether each peer's consumer still exists, once it has been seen.
+    /// A peer may be listed before it is provisioned.
     seen: BTreeMap<Consumer, bool>,
     /// The position of the next peer's consumer to look up.
     position: usize,

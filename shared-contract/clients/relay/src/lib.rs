@@ -1,4 +1,5 @@
-//! Runs `countersign serve` inside your service: the relay, the subscriptions, the operator API and every background job.
+//! Runs `countersign serve` inside your service: the relay, the subscriptions, the operator API and
+//! every background job.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), countersign_relay::Error> {
@@ -8,8 +9,9 @@
 //! # }
 //! ```
 //!
-//! It installs no signal handler, panic hook, logger or crypto provider, and it changes no resource limit. It logs through
-//! your global `tracing` subscriber. Run `countersign migrate` and `countersign contracts publish` before it starts.
+//! It installs no signal handler, panic hook, logger or crypto provider, and it changes no resource
+//! limit. It logs through your global `tracing` subscriber. Run `countersign migrate` and
+//! `countersign contracts publish` before it starts.
 //!
 //! This crate pins sqlx and rdkafka to the exact versions that a production profile requires.
 #![forbid(unsafe_code)]
@@ -20,7 +22,8 @@ use tokio::sync::{oneshot, watch};
 
 /// The usual stack of a main thread, on which `countersign serve` runs the same code.
 const STACK_BYTES: usize = 8 << 20;
-/// How long to wait for tasks that are blocked on an unresponsive connection after the relay has stopped.
+/// How long to wait for tasks that are blocked on an unresponsive connection after the relay has
+/// stopped.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the relay is not running. Pending events stay in the outbox.
@@ -38,13 +41,14 @@ pub enum Error {
     Panicked,
 }
 
-/// Runs a profile until `stop` completes, and then waits up to 25 seconds for the batches in flight. Dropping the future
-/// stops the relay in the same way, in the background.
+/// Runs a profile until `stop` completes, and then waits up to 25 seconds for the batches in
+/// flight. Dropping the future stops the relay in the same way, in the background.
 ///
 /// The relay has its own threads, so a handler that blocks your runtime does not delay events.
 ///
 /// # Errors
-/// See [`Error`]. An outage of PostgreSQL or the broker is not an error, because the relay waits for it to end.
+/// See [`Error`]. An outage of PostgreSQL or the broker is not an error, because the relay waits
+/// for it to end.
 pub async fn run(profile: impl Into<PathBuf>, stop: impl Future<Output = ()>) -> Result<(), Error> {
     let profile = profile.into();
     let (running, stopped) = watch::channel(());

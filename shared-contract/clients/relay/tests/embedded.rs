@@ -1,5 +1,5 @@
-//! `countersign_relay::run` delivers events and runs the background jobs inside a service's process. It leaves the
-//! service's panic hook, signal handlers and logger alone.
+//! `countersign_relay::run` delivers events and runs the background jobs inside a service's
+//! process. It leaves the service's panic hook, signal handlers and logger alone.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::process::Command;

@@ -17,10 +17,12 @@ pub enum CheckError {
 }
 
 impl Outbox {
-    /// Checks that each contract is published with the same schema, and that its latest listed version is not retired.
+    /// Checks that each contract is published with the same schema, and that its latest listed
+    /// version is not retired.
     ///
-    /// Call it at start-up, so that a deployment fails before its business transactions do. It changes nothing, and needs
-    /// only the role `countersign_business`. [`Event::contract`](crate::Event::contract) returns a type's contract.
+    /// Call it at start-up, so that a deployment fails before its business transactions do. It
+    /// changes nothing, and needs only the role `countersign_business`.
+    /// [`Event::contract`](crate::Event::contract) returns a type's contract.
     ///
     /// # Errors
     /// [`CheckError`].

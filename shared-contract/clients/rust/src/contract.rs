@@ -23,7 +23,8 @@ pub struct Contract {
 }
 
 impl Contract {
-    /// Creates a contract from its JSON Schema, which is compiled on first use. The derive calls this for you.
+    /// Creates a contract from its JSON Schema, which is compiled on first use.
+    /// The derive calls this for you.
     pub const fn new(id: &'static str, version: i32, schema: &'static str) -> Self {
         Self { id, version, schema, compiled: OnceLock::new() }
     }

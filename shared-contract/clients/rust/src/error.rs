@@ -7,7 +7,8 @@ use std::fmt;
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {
-    /// The event is invalid. Each finding names a field and the rule that it breaks, but never its value.
+    /// The event is invalid. Each finding names a field and the rule that it breaks, but never its
+    /// value.
     Refused(Findings),
     /// An operator has frozen appends. Retry the transaction later.
     Frozen,
@@ -17,7 +18,8 @@ pub enum Error {
     Database(sqlx::Error),
 }
 
-/// The source of [`Error::Frozen`]. A boxed `anyhow` error hides the type of the error inside it, but not its source.
+/// The source of [`Error::Frozen`].
+/// A boxed `anyhow` error hides the type of the error inside it, but not its source.
 #[derive(Debug, thiserror::Error)]
 #[error("temporary failure")]
 struct FrozenMarker;
@@ -55,13 +57,15 @@ impl Error {
         error.source().is_some_and(|it| it.is::<FrozenMarker>())
     }
 
-    /// sqlx rolls the whole transaction back if a nested `begin()` is cancelled, and later statements commit by themselves.
+    /// sqlx rolls the whole transaction back if a nested `begin()` is cancelled, and later
+    /// statements commit by themselves.
     pub(crate) fn require_open(is_open: bool) -> Result<(), Self> {
         let ended = "the transaction was rolled back, as happens when a nested `begin()` is cancelled; repeat it from its start";
         is_open.then_some(()).ok_or_else(|| Self::Refused(Findings(vec![ended.to_owned()])))
     }
 
-    /// Adds the event's position in a batch to a rejection, in the words of `countersign.append_many`.
+    /// Adds the event's position in a batch to a rejection, in the words of
+    /// `countersign.append_many`.
     pub(crate) fn at_index(self, index: usize) -> Self {
         self.prefixed(format!("the event at index {index} was rejected"))
     }

@@ -22,8 +22,8 @@
 //! # }
 //! ```
 //!
-//! `countersign contracts add src/main.rs OrderPaid` generates the type's contract, and `countersign contracts publish`
-//! registers it in the database.
+//! `countersign contracts add src/main.rs OrderPaid` generates the type's contract, and
+//! `countersign contracts publish` registers it in the database.
 //!
 //! | Task | Use |
 //! |---|---|
@@ -33,10 +33,11 @@
 //! | Apply events from Kafka | The crate `countersign-consumer` |
 //! | Run the relay inside your service | The crate `countersign-relay` |
 //!
-//! With the `sqlite` feature, `append` also accepts a transaction on a SQLite database that has an outbox.
+//! With the `sqlite` feature, `append` also accepts a transaction on a SQLite database that has an
+//! outbox.
 //!
-//! A rejected append aborts the transaction, even if the caller ignores the error. To continue after a rejection, put
-//! the business write and its append in one savepoint, and roll that back.
+//! A rejected append aborts the transaction, even if the caller ignores the error. To continue
+//! after a rejection, put the business write and its append in one savepoint, and roll that back.
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "postgres")]

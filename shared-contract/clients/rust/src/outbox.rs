@@ -9,7 +9,8 @@ use uuid::Uuid;
 
 /// Appends events with optional metadata.
 ///
-/// Each metadata method returns a copy, whose metadata applies to every event that the copy appends.
+/// Each metadata method returns a copy, whose metadata applies to every event that the copy
+/// appends.
 ///
 /// ```no_run
 /// # #[derive(serde::Serialize, serde::Deserialize, countersign::Event)]
@@ -42,11 +43,11 @@ impl Outbox {
 
     /// Appends an event in the caller's transaction and returns its id.
     ///
-    /// `sequence` is the aggregate's version; `None` leaves the order to the outbox. Append after the
-    /// statement that locks or changes the aggregate's row: that keeps its events in order.
+    /// `sequence` is the aggregate's version; `None` leaves the order to the outbox. Append after
+    /// the statement that locks or changes the aggregate's row: that keeps its events in order.
     ///
-    /// On a connection without a transaction, the event commits by itself, and the first such event of each contract
-    /// logs a `tracing` warning.
+    /// On a connection without a transaction, the event commits by itself, and the first such event
+    /// of each contract logs a `tracing` warning.
     ///
     /// # Errors
     /// [`Error`]; the transaction cannot commit then.
@@ -91,10 +92,12 @@ impl Outbox {
 
     /// Appends events in order and returns their ids. On PostgreSQL it takes one round trip.
     ///
-    /// It validates and stores each event as [`Outbox::append`] does, with the metadata of the outbox that created it.
+    /// It validates and stores each event as [`Outbox::append`] does, with the metadata of the
+    /// outbox that created it.
     ///
     /// # Errors
-    /// [`Error`]; the transaction cannot commit then. The first finding of [`Error::Refused`] has the event's index.
+    /// [`Error`]; the transaction cannot commit then.
+    /// The first finding of [`Error::Refused`] has the event's index.
     pub async fn append_many(
         &self,
         transaction: &mut impl Writer,
@@ -109,8 +112,8 @@ impl Outbox {
         Ok(events.iter().map(|event| event.id.clone()).collect())
     }
 
-    /// Sets the id of every event that the returned copy appends, so use that copy for one event only. By default, each
-    /// event gets a new UUIDv7.
+    /// Sets the id of every event that the returned copy appends, so use that copy for one event
+    /// only. By default, each event gets a new UUIDv7.
     #[must_use]
     pub fn event_id(&self, id: impl Display) -> Self {
         self.with(|outbox| outbox.event_id = Some(id.to_string()))
@@ -122,7 +125,8 @@ impl Outbox {
         self.with(|outbox| outbox.index = index)
     }
 
-    /// Sets when the event occurred, as a value of `std`, `time` or `chrono`. The default is the time of the append.
+    /// Sets when the event occurred, as a value of `std`, `time` or `chrono`.
+    /// The default is the time of the append.
     #[must_use]
     pub fn occurred_at(&self, instant: impl Into<SystemTime>) -> Self {
         self.with(|outbox| outbox.occurred_at = Some(instant.into()))
@@ -140,7 +144,8 @@ impl Outbox {
         self.with(|outbox| outbox.causation_id = Some(request_id(id)))
     }
 
-    /// Sets the W3C trace context that the event belongs to. An unusable header is dropped, and never fails the append.
+    /// Sets the W3C trace context that the event belongs to.
+    /// An unusable header is dropped, and never fails the append.
     #[must_use]
     pub fn trace(&self, traceparent: impl Display, tracestate: impl Display) -> Self {
         let state = tracestate.to_string();
@@ -150,8 +155,9 @@ impl Outbox {
         })
     }
 
-    /// Calls `inject` for each event without an explicit [`Outbox::trace`]. It sets the headers `traceparent` and
-    /// `tracestate`, as an OpenTelemetry propagator does. For a batch, it runs in [`Outbox::event`].
+    /// Calls `inject` for each event without an explicit [`Outbox::trace`]. It sets the headers
+    /// `traceparent` and `tracestate`, as an OpenTelemetry propagator does. For a batch, it runs in
+    /// [`Outbox::event`].
     ///
     /// ```
     /// use opentelemetry::propagation::TextMapPropagator as _;
@@ -289,13 +295,14 @@ pub struct Append<'a> {
     pub tenant_id: Option<&'a str>,
 }
 
-/// The caller's transaction or connection, on a database that has an outbox. For another PostgreSQL driver, run a
-/// [`Statement`](crate::Statement) instead of implementing this trait.
+/// The caller's transaction or connection, on a database that has an outbox. For another PostgreSQL
+/// driver, run a [`Statement`](crate::Statement) instead of implementing this trait.
 pub trait Writer: Send {
     /// Appends the event. After an error the transaction MUST be unable to commit.
     fn append(&mut self, append: &Append<'_>) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Appends the events in order, one at a time by default. After an error the transaction MUST be unable to commit.
+    /// Appends the events in order, one at a time by default.
+    /// After an error the transaction MUST be unable to commit.
     fn append_many(
         &mut self,
         appends: &[Append<'_>],
@@ -309,6 +316,7 @@ pub trait Writer: Send {
         }
     }
 
-    /// Makes the transaction unable to commit, because an event failed validation before it reached the database.
+    /// Makes the transaction unable to commit, because an event failed validation before it reached
+    /// the database.
     fn refuse(&mut self, reason: &str) -> impl Future<Output = ()> + Send;
 }

@@ -20,7 +20,8 @@ const APPEND_MANY: &str = "SELECT countersign.append_many(coalesce(json_agg(even
 
 /// A transaction, a pooled connection or a plain connection.
 pub(crate) trait Handle {
-    /// Fails if the caller would wrongly expect a statement to commit together with the earlier ones.
+    /// Fails if the caller would wrongly expect a statement to commit together with the earlier
+    /// ones.
     fn connection(&mut self) -> Result<&mut PgConnection, Error>;
 }
 
@@ -67,7 +68,8 @@ async fn append(connection: &mut PgConnection, event: &Append<'_>) -> Result<(),
     stored.await.map(drop)
 }
 
-/// Runs a statement with the parameters of `APPEND`, in which `$4` is `number` and `$7` is `name`. Returns the event id.
+/// Runs a statement with the parameters of `APPEND`, in which `$4` is `number` and `$7` is `name`.
+/// Returns the event id.
 pub(crate) async fn store(
     connection: &mut PgConnection,
     statement: &'static str,
@@ -111,7 +113,8 @@ async fn append_many(connection: &mut PgConnection, events: &[Append<'_>]) -> Re
     })
 }
 
-/// Warns once per contract. It is not an error, because an event without a business row needs no transaction.
+/// Warns once per contract. It is not an error, because an event without a business row needs no
+/// transaction.
 async fn warn_in_autocommit(
     connection: &mut PgConnection,
     event: &Append<'_>,
@@ -122,8 +125,8 @@ async fn warn_in_autocommit(
     if connection.is_in_transaction() || warned().contains(contract) {
         return Ok(());
     }
-    // sqlx does not see a BEGIN that was sent as a query. In the simple query protocol, the two times are equal only in
-    // a transaction's first statement.
+    // sqlx does not see a BEGIN that was sent as a query. In the simple query protocol, the two
+    // times are equal only in a transaction's first statement.
     let probe = connection.fetch_one("SELECT transaction_timestamp() = statement_timestamp()");
     let autocommit = probe.await.and_then(|row| row.try_get::<bool, _>(0));
     if autocommit.map_err(Error::Database)? && warned().insert(contract.to_owned()) {
@@ -136,8 +139,8 @@ async fn warn_in_autocommit(
     Ok(())
 }
 
-/// Aborts the transaction by calling a function that always raises an error. If the call does not reach the server, the
-/// connection is lost and the transaction cannot commit either.
+/// Aborts the transaction by calling a function that always raises an error. If the call does not
+/// reach the server, the connection is lost and the transaction cannot commit either.
 async fn refuse(connection: &mut PgConnection, reason: &str) {
     let query = sqlx::query(REFUSE).bind(reason);
     let _refused = query.execute(connection).await;

@@ -17,10 +17,12 @@ const SCHEDULE: &str = "SELECT countersign.schedule(timestamptz 'epoch' + $4::bi
 const SCHEDULE_BY_KEY: &str = "SELECT countersign.schedule_by_key($7, timestamptz 'epoch' + $4::bigint * interval '1 microsecond', \
      $1, $2, $3, $6, timestamptz 'epoch' + $8::bigint * interval '1 microsecond', $9, $10, $11, $12, $13, $14)";
 
-/// A [`Writer`] that schedules events by key. PostgreSQL's transactions and connections implement it, and so can a test double.
+/// A [`Writer`] that schedules events by key.
+/// PostgreSQL's transactions and connections implement it, and so can a test double.
 pub trait ScheduleWriter: Writer {
-    /// Stores the event in place of the one that is pending under its tenant's `key`, and returns its id. `event.event_id` is
-    /// a new id that the implementation may use. After an error the transaction MUST be unable to commit.
+    /// Stores the event in place of the one that is pending under its tenant's `key`, and returns
+    /// its id. `event.event_id` is a new id that the implementation may use. After an error the
+    /// transaction MUST be unable to commit.
     fn schedule_by_key(
         &mut self,
         key: &str,
@@ -54,8 +56,8 @@ macro_rules! schedule_writer {
 schedule_writer!(PgConnection PoolConnection<Postgres> sqlx::Transaction<'_, Postgres>);
 
 impl Outbox {
-    /// Stores an event that enters the outbox at `deliver_at`, in place of the one that is pending under `key` for this
-    /// outbox's tenant. Returns the new event's id, which is always generated.
+    /// Stores an event that enters the outbox at `deliver_at`, in place of the one that is pending
+    /// under `key` for this outbox's tenant. Returns the new event's id, which is always generated.
     ///
     /// # Errors
     /// Those of [`Outbox::append`]; the transaction cannot commit then.
@@ -76,8 +78,8 @@ impl Outbox {
         transaction.schedule_by_key(key, deliver_at.into(), &event).await
     }
 
-    /// Cancels the event that is pending under `key` for this outbox's tenant. Returns false if there is none, as after
-    /// it has entered the outbox.
+    /// Cancels the event that is pending under `key` for this outbox's tenant. Returns false if
+    /// there is none, as after it has entered the outbox.
     ///
     /// # Errors
     /// [`Error::Refused`] for an invalid key, or [`Error::Database`].
@@ -89,7 +91,8 @@ impl Outbox {
         transaction.cancel_by_key(key, self.tenant_id.as_deref()).await
     }
 
-    /// Stores an event that enters the outbox at `deliver_at`, or at once if that has passed, and returns its id.
+    /// Stores an event that enters the outbox at `deliver_at`, or at once if that has passed, and
+    /// returns its id.
     ///
     /// # Errors
     /// Those of [`Outbox::append`]; the transaction cannot commit then.
@@ -106,7 +109,8 @@ impl Outbox {
         store(transaction, SCHEDULE, &event, Some(due), event.event_id).await
     }
 
-    /// Cancels a scheduled event of this outbox's tenant. Returns false if it is unknown or has entered the outbox.
+    /// Cancels a scheduled event of this outbox's tenant.
+    /// Returns false if it is unknown or has entered the outbox.
     ///
     /// # Errors
     /// [`Error::Database`].

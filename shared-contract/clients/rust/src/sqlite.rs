@@ -1,7 +1,9 @@
-//! Appends on SQLite. This is the counterpart of PostgreSQL's `countersign.append`, run in the caller's transaction.
+//! Appends on SQLite. This is the counterpart of PostgreSQL's `countersign.append`, run in the
+//! caller's transaction.
 //!
-//! Invariant: an append either succeeds or leaves a guard row, whose foreign key violation keeps the transaction from
-//! committing. That needs `PRAGMA foreign_keys`, which `sqlx` enables; without it every append is rejected.
+//! Invariant: an append either succeeds or leaves a guard row, whose foreign key violation keeps
+//! the transaction from committing. That needs `PRAGMA foreign_keys`, which `sqlx` enables; without
+//! it every append is rejected.
 //!
 //! A transaction that reads before it writes should begin with `BEGIN IMMEDIATE`.
 
@@ -19,8 +21,9 @@ use shared_contract::json;
 use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, Sqlite, SqliteConnection};
 
-/// Allocates the event's position from the outbox's one control row, and reads whether appends are frozen and whether
-/// the relay publishes (`ours`). Neither can change while this transaction holds the write lock.
+/// Allocates the event's position from the outbox's one control row, and reads whether appends are
+/// frozen and whether the relay publishes (`ours`). Neither can change while this transaction holds
+/// the write lock.
 const ALLOCATE_POSITION: &str = "UPDATE outbox_gate SET position = position + 1 \
      RETURNING position, admission = 'FROZEN' AS frozen, authority = 'POLLING_V2' AS ours, \
                strftime('%Y-%m-%dT%H:%M:%fZ', coalesce($1 / 1000.0, unixepoch('subsec')), 'unixepoch') AS occurred_at";
@@ -38,7 +41,8 @@ const YEARS: std::ops::RangeInclusive<i64> = -62_135_596_800_000..=253_402_300_7
 impl Writer for sqlx::Transaction<'_, Sqlite> {
     async fn append(&mut self, event: &Append<'_>) -> Result<(), Error> {
         Error::require_open(sqlx::Connection::is_in_transaction(&**self))?;
-        // The guard row stays until the event is stored, so a caller that cancels this future cannot commit without it.
+        // The guard row stays until the event is stored, so a caller that cancels this future
+        // cannot commit without it.
         let guard = refuse(self).await?;
         append(self, event).await?;
         let appended = sqlx::query("DELETE FROM outbox_refusal WHERE rowid = $1").bind(guard);
@@ -58,8 +62,8 @@ async fn refuse(connection: &mut SqliteConnection) -> Result<i64, sqlx::Error> {
         let refuse = "INSERT INTO outbox_refusal DEFAULT VALUES RETURNING rowid";
         let refused = sqlx::query_scalar(refuse).fetch_one(&mut *connection).await;
         match &refused {
-            // Retry on SQLITE_BUSY. Otherwise the transaction could get the write lock later, and commit without the
-            // guard.
+            // Retry on SQLITE_BUSY. Otherwise the transaction could get the write lock later, and
+            // commit without the guard.
             Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some("5") => {}
             _ => return refused,
         }
@@ -136,7 +140,8 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
     Ok(())
 }
 
-/// All validation errors, each under the name of the corresponding argument of `countersign.append`.
+/// All validation errors, each under the name of the corresponding argument of
+/// `countersign.append`.
 fn findings(
     event: &Append<'_>,
     occurred_at: Option<i64>,

@@ -13,7 +13,8 @@ const APPEND: &str = "SELECT countersign.append(contract, aggregate_id, payload,
          traceparent text, tracestate text, tenant_id text, schema_sha256 text)";
 pub(crate) const REFUSE: &str = "SELECT countersign.refuse($1::text)";
 
-/// An append that any PostgreSQL driver can run: one SQL statement with one text parameter. It returns the event id.
+/// An append that any PostgreSQL driver can run: one SQL statement with one text parameter.
+/// It returns the event id.
 ///
 /// ```
 /// # #[derive(serde::Serialize, serde::Deserialize, countersign::Event)]
@@ -29,8 +30,8 @@ pub(crate) const REFUSE: &str = "SELECT countersign.refuse($1::text)";
 /// # }
 /// ```
 ///
-/// Always run the statement. That of an invalid event fails with SQLSTATE `CS001` and aborts the transaction, so your row
-/// cannot commit without its event.
+/// Always run the statement. That of an invalid event fails with SQLSTATE `CS001` and aborts the
+/// transaction, so your row cannot commit without its event.
 #[derive(Clone)]
 #[must_use = "nothing is appended until the statement is run"]
 pub struct Statement {
@@ -39,7 +40,8 @@ pub struct Statement {
 }
 
 impl Outbox {
-    /// Validates an event as [`Outbox::append`] does, and returns the statement that appends or rejects it.
+    /// Validates an event as [`Outbox::append`] does, and returns the statement that appends or
+    /// rejects it.
     pub fn statement<E: Event>(
         &self,
         aggregate_id: impl fmt::Display,

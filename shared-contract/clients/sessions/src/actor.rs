@@ -1,7 +1,9 @@
-//! Builds an *actor*, a kind of session: its command handlers, input checks and access rule. Its *profile* is the URI
-//! and version that name this set of commands, and has nothing to do with the configuration file.
+//! Builds an *actor*, a kind of session: its command handlers, input checks and access rule. Its
+//! *profile* is the URI and version that name this set of commands, and has nothing to do with the
+//! configuration file.
 //!
-//! Invariant: a command is admitted (saved for execution) only if it has a handler whose input type it matches.
+//! Invariant: a command is admitted (saved for execution) only if it has a handler whose input type
+//! it matches.
 
 use crate::calls::RunningCalls;
 use crate::error::{Declined, classify};
@@ -31,7 +33,8 @@ type InputCheck = fn(&str) -> Result<(), String>;
 
 /// A kind of session, such as an order. Clients create any number of sessions for it.
 ///
-/// A session runs its commands one at a time, in admission order. Every actor also has the command `cancel`.
+/// A session runs its commands one at a time, in admission order.
+/// Every actor also has the command `cancel`.
 pub struct Actor {
     id: String,
     profile: String,
@@ -63,8 +66,8 @@ pub struct Access {
 }
 
 impl Actor {
-    /// Clients open sessions with this `actor_id`, profile URI and version. These are fixed for a session's lifetime,
-    /// so an incompatible profile needs a new actor id.
+    /// Clients open sessions with this `actor_id`, profile URI and version. These are fixed for a
+    /// session's lifetime, so an incompatible profile needs a new actor id.
     pub fn new(id: &str, profile: &str, version: &str) -> Self {
         let mut findings = Vec::new();
         if url::Url::parse(profile).is_err() || !profile.bytes().all(|byte| byte.is_ascii_graphic())
@@ -86,9 +89,10 @@ impl Actor {
         }
     }
 
-    /// Handles a command whose effects are all in the transaction. The handler is an `async fn`, or an `async move`
-    /// closure that is cloned for each call, and its output serializes to a JSON object. After a crash it runs again, and
-    /// a cancellation rolls it back. It may use savepoints. If it ends the transaction, the outcome is `uncertain`.
+    /// Handles a command whose effects are all in the transaction. The handler is an `async fn`, or
+    /// an `async move` closure that is cloned for each call, and its output serializes to a JSON
+    /// object. After a crash it runs again, and a cancellation rolls it back. It may use
+    /// savepoints. If it ends the transaction, the outcome is `uncertain`.
     #[must_use]
     pub fn handle<I, O, F>(self, name: &str, handler: F) -> Self
     where
@@ -104,9 +108,10 @@ impl Actor {
         self.add::<I>(name, false, UserStep::borrowing(handler, Effect::Completed))
     }
 
-    /// Handles a command with effects outside the transaction, such as a payment. After a crash, a timeout or an
-    /// unexpected error its outcome is `uncertain`, unless a [`check_effect`](Self::check_effect) hook establishes the
-    /// effect. Return [`Later`](crate::Later) only if there was no effect.
+    /// Handles a command with effects outside the transaction, such as a payment. After a crash, a
+    /// timeout or an unexpected error its outcome is `uncertain`, unless a
+    /// [`check_effect`](Self::check_effect) hook establishes the effect. Return
+    /// [`Later`](crate::Later) only if there was no effect.
     #[must_use]
     pub fn handle_external<I, O, F>(self, name: &str, handler: F) -> Self
     where
@@ -122,9 +127,10 @@ impl Actor {
         self.add::<I>(name, true, UserStep::borrowing(handler, Effect::Completed))
     }
 
-    /// Establishes the effect of an interrupted [external](Self::handle_external) command, before any outcome is saved.
-    /// The interrupted attempt was rolled back, so a hook that finds the effect repeats its writes. Return
-    /// [`Later`](crate::Later) while the external system cannot answer.
+    /// Establishes the effect of an interrupted [external](Self::handle_external) command, before
+    /// any outcome is saved. The interrupted attempt was rolled back, so a hook that finds the
+    /// effect repeats its writes. Return [`Later`](crate::Later) while the external system cannot
+    /// answer.
     #[must_use]
     pub fn check_effect<I, O, F>(mut self, name: &str, hook: F) -> Self
     where
@@ -142,8 +148,9 @@ impl Actor {
         self
     }
 
-    /// Like [`handle`](Self::handle), for a handler that takes the transaction and returns it with the output. If the
-    /// handler commits it and the command then does not complete, the outcome is `uncertain`.
+    /// Like [`handle`](Self::handle), for a handler that takes the transaction and returns it with
+    /// the output. If the handler commits it and the command then does not complete, the outcome is
+    /// `uncertain`.
     #[must_use]
     pub fn on<I, O, F, R>(self, name: &str, handler: F) -> Self
     where
@@ -167,7 +174,8 @@ impl Actor {
         self.add::<I>(name, true, completing(handler))
     }
 
-    /// Like [`check_effect`](Self::check_effect), for a hook that takes the transaction and returns it.
+    /// Like [`check_effect`](Self::check_effect), for a hook that takes the transaction and returns
+    /// it.
     #[must_use]
     pub fn reconcile<I, O, F, R>(mut self, name: &str, hook: F) -> Self
     where
@@ -180,8 +188,9 @@ impl Actor {
         self
     }
 
-    /// Decides who may use a session. It is called for every request and for every poll of a follower, so it should be
-    /// fast. By default any authenticated caller may create a session, and only its creator may use it.
+    /// Decides who may use a session. It is called for every request and for every poll of a
+    /// follower, so it should be fast. By default any authenticated caller may create a session,
+    /// and only its creator may use it.
     #[must_use]
     pub fn authorize<F, R>(mut self, authorizer: F) -> Self
     where
@@ -192,7 +201,8 @@ impl Actor {
         self
     }
 
-    /// Checks the principal, name and input of each command, including `cancel`. A rejected command is not saved.
+    /// Checks the principal, name and input of each command, including `cancel`.
+    /// A rejected command is not saved.
     #[must_use]
     pub fn validate<F>(mut self, validator: F) -> Self
     where
@@ -223,7 +233,8 @@ impl Actor {
         self
     }
 
-    /// Moves the handlers into `handlers` and returns the admission rules, or everything that is wrong.
+    /// Moves the handlers into `handlers` and returns the admission rules, or everything that is
+    /// wrong.
     pub(crate) fn register(
         self,
         store: &PostgresStore,

@@ -1,7 +1,8 @@
-//! Tracks the running handlers of *external* commands, whose effects lie outside the database, so that this process
-//! never runs two calls for one command at once.
+//! Tracks the running handlers of *external* commands, whose effects lie outside the database, so
+//! that this process never runs two calls for one command at once.
 //!
-//! A handler that blocks its thread outlives its timeout and its lease. Its effect is unknown until it returns.
+//! A handler that blocks its thread outlives its timeout and its lease.
+//! Its effect is unknown until it returns.
 
 use domain_core::identity::CommandId;
 use std::collections::BTreeSet;

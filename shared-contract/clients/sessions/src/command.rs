@@ -15,7 +15,8 @@ pub struct Command<Input> {
 }
 
 impl<Input> Command<Input> {
-    /// The client's command id. It is unique in the database, so it can be an external system's idempotency key.
+    /// The client's command id. It is unique in the database, so it can be an external system's
+    /// idempotency key.
     pub fn id(&self) -> &str {
         self.execution.command.id.as_str()
     }
@@ -70,8 +71,9 @@ impl<Input> Command<Input> {
         self.execution.is_cancelled()
     }
 
-    /// Returns when a client asks to cancel the command. An [external handler](crate::Actor::handle_external) then undoes
-    /// its effect and returns [`Cancelled`](crate::Cancelled), or finishes anyway.
+    /// Returns when a client asks to cancel the command. An
+    /// [external handler](crate::Actor::handle_external) then undoes its effect and returns
+    /// [`Cancelled`](crate::Cancelled), or finishes anyway.
     pub async fn cancelled(&self) {
         self.execution.cancelled().await;
     }

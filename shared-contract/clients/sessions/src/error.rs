@@ -1,20 +1,22 @@
 //! The errors that handlers return, and how each affects the command.
 //!
-//! Invariant: only a [`Failure`] reaches the client. Database messages may quote values, so they are not logged either.
+//! Invariant: only a [`Failure`] reaches the client.
+//! Database messages may quote values, so they are not logged either.
 //!
-//! A boxed `anyhow` error hides the type of the error inside it, but not its source. Each error with a meaning is
-//! therefore recognised by a private source.
+//! A boxed `anyhow` error hides the type of the error inside it, but not its source. Each error
+//! with a meaning is therefore recognised by a private source.
 
 use crate::Later;
 use application_core::causes;
 use application_core::sessions::HandlerError;
 use outbound_persistence_postgres::guard;
 
-/// A handler's error. [`Failure`], [`Cancelled`] and [`Later`] have their own meanings. Any other error is logged, so it
-/// should not contain payloads, and the command is tried up to five times.
+/// A handler's error. [`Failure`], [`Cancelled`] and [`Later`] have their own meanings. Any other
+/// error is logged, so it should not contain payloads, and the command is tried up to five times.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// A business error for the client. A handler's makes the outcome `failed`; a validator's rejects the command.
+/// A business error for the client.
+/// A handler's makes the outcome `failed`; a validator's rejects the command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {}", .0.code, .0.message)]
 pub struct Failure(#[source] pub(crate) Declined);
@@ -54,7 +56,8 @@ impl std::error::Error for Cancelled {
     }
 }
 
-/// An output, update or state that the session protocol cannot carry, such as one with a fractional number.
+/// An output, update or state that the session protocol cannot carry, such as one with a fractional
+/// number.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid {}", .0.0)]
 pub struct InvalidOutput(#[source] BrokenRule);

@@ -1,4 +1,5 @@
-//! Hosts idempotent commands in your service. A command's business write, outbox event and outcome commit together.
+//! Hosts idempotent commands in your service.
+//! A command's business write, outbox event and outcome commit together.
 //!
 //! ```no_run
 //! # async fn run(pool: sqlx::PgPool, issuer: countersign_sessions::Issuer) -> Result<(), countersign_sessions::Error> {
@@ -37,9 +38,10 @@
 //! # }
 //! ```
 //!
-//! Clients speak the DASP draft over HTTP or WebSocket, and create a session by opening it under an id of their choice.
-//! [`client`] is such a client.
-//! The database user needs the role `countersign_session`, and `countersign_business` if a handler appends events.
+//! Clients speak the DASP draft over HTTP or WebSocket, and create a session by opening it under an
+//! id of their choice. [`client`] is such a client.
+//! The database user needs the role `countersign_session`, and `countersign_business` if a handler
+//! appends events.
 //!
 //! A handler's transaction commits at most once per command, together with its `completed` outcome.
 #![forbid(unsafe_code)]

@@ -1,7 +1,8 @@
-//! The session service: serves its *actors* (kinds of session, each with its command handlers) over HTTP, and runs the
-//! worker that claims saved commands under a lease and executes them.
+//! The session service: serves its *actors* (kinds of session, each with its command handlers) over
+//! HTTP, and runs the worker that claims saved commands under a lease and executes them.
 //!
-//! Invariant: all state is in the database, so any number of processes can serve and run the same sessions.
+//! Invariant: all state is in the database, so any number of processes can serve and run the same
+//! sessions.
 
 use crate::calls::RunningCalls;
 use crate::{Actor, Authenticator, ConfigurationError, Server, StoreError, Transaction};
@@ -77,7 +78,8 @@ impl Builder {
         self
     }
 
-    /// Sets the time limit of one call of a handler, a hook or an authorizer; 30 seconds by default.
+    /// Sets the time limit of one call of a handler, a hook or an authorizer; 30 seconds by
+    /// default.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
@@ -141,21 +143,22 @@ impl Builder {
 }
 
 impl Service {
-    /// Starts to configure a service in this pool's database, which `countersign migrate` has set up. Handlers run on
-    /// the pool, with its role, search path and isolation level. The service opens a few connections of its own, with
-    /// the pool's current options.
+    /// Starts to configure a service in this pool's database, which `countersign migrate` has set
+    /// up. Handlers run on the pool, with its role, search path and isolation level. The service
+    /// opens a few connections of its own, with the pool's current options.
     pub fn with_pool(pool: &PgPool) -> Builder {
         Builder::new(pool, true)
     }
 
-    /// Like [`with_pool`](Self::with_pool), but handlers run on separate connections at READ COMMITTED. Those have the
-    /// pool's present connect options, and nothing that its `after_connect` hook sets.
+    /// Like [`with_pool`](Self::with_pool), but handlers run on separate connections at READ
+    /// COMMITTED. Those have the pool's present connect options, and nothing that its
+    /// `after_connect` hook sets.
     pub fn builder(pool: &PgPool) -> Builder {
         Builder::new(pool, false)
     }
 
-    /// The `source` of every reply and update, which clients are configured with. Calling it at startup also checks
-    /// the schema and the database user's role.
+    /// The `source` of every reply and update, which clients are configured with. Calling it at
+    /// startup also checks the schema and the database user's role.
     ///
     /// # Errors
     /// The database is unavailable or not set up.
@@ -183,9 +186,9 @@ impl Service {
         Server::start(address, self.router(authenticator)).await
     }
 
-    /// Runs admitted commands until `shutdown`, and then gives running ones the drain timeout to finish. The rest are
-    /// recovered as after a crash, except that an external handler which blocks its thread ends as `uncertain`.
-    /// Database outages are logged and waited out.
+    /// Runs admitted commands until `shutdown`, and then gives running ones the drain timeout to
+    /// finish. The rest are recovered as after a crash, except that an external handler which
+    /// blocks its thread ends as `uncertain`. Database outages are logged and waited out.
     pub async fn run(&self, shutdown: impl Future<Output = ()>) {
         with_stop(shutdown, |stopped| self.run_and_drain(stopped)).await;
     }

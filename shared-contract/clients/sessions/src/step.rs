@@ -1,8 +1,9 @@
-//! Runs a *step* of application code on its own thread: a command's handler, or the hook that checks whether an
-//! interrupted command took effect outside the database. `Evidence` is its result, and a `Guard` detects whether the
-//! step ended the transaction that it was given.
+//! Runs a *step* of application code on its own thread: a command's handler, or the hook that
+//! checks whether an interrupted command took effect outside the database. `Evidence` is its
+//! result, and a `Guard` detects whether the step ended the transaction that it was given.
 //!
-//! Invariant: a step's result counts only if its transaction is still open, or was committed by a step that owns it.
+//! Invariant: a step's result counts only if its transaction is still open, or was committed by a
+//! step that owns it.
 
 use crate::calls::RunningCalls;
 use crate::command::to_value;
@@ -24,7 +25,8 @@ use tracing::Instrument as _;
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Effect<Output = serde_json::Value> {
-    /// The command took effect. The transaction commits with a `completed` outcome that has this output.
+    /// The command took effect. The transaction commits with a `completed` outcome that has this
+    /// output.
     Completed(Output),
     /// It had no effect, and no earlier attempt can still have one, so the handler may run again.
     None,
@@ -102,7 +104,8 @@ impl UserStep {
         Self { may_commit: false, ..Self::owning(lend) }
     }
 
-    /// Wraps the step for the executor. With external effects, `calls` keeps two calls for a command from overlapping.
+    /// Wraps the step for the executor.
+    /// With external effects, `calls` keeps two calls for a command from overlapping.
     pub(crate) fn into_step(
         self,
         store: &PostgresStore,
@@ -163,7 +166,8 @@ impl UserStep {
     }
 }
 
-/// Runs a step where it cannot block the renewal of its lease. Dropping the future cancels the step at its next `await`.
+/// Runs a step where it cannot block the renewal of its lease.
+/// Dropping the future cancels the step at its next `await`.
 async fn on_own_thread(
     step: impl Future<Output = Result<Evidence, HandlerError>> + Send + 'static,
 ) -> Result<Evidence, HandlerError> {

@@ -26,8 +26,8 @@ pub enum DatabaseError {
     Payload(#[from] serde_json::Error),
 }
 
-/// Installs the schema `countersign`, deletes its events, and publishes the contracts in a directory. The pool's user must own
-/// the database, as it does with `#[sqlx::test]`.
+/// Installs the schema `countersign`, deletes its events, and publishes the contracts in a
+/// directory. The pool's user must own the database, as it does with `#[sqlx::test]`.
 ///
 /// ```no_run
 /// # #[derive(serde::Serialize, serde::Deserialize, countersign::Event)]
@@ -85,8 +85,8 @@ fn read_contracts(directory: &Path) -> Result<Value, DatabaseError> {
     }
 }
 
-/// The payloads of the outbox's events of one contract version, in the order of their appends. A scheduled event is included
-/// only after it has entered the outbox.
+/// The payloads of the outbox's events of one contract version, in the order of their appends. A
+/// scheduled event is included only after it has entered the outbox.
 ///
 /// # Errors
 /// See [`DatabaseError`].

@@ -16,8 +16,8 @@ pub use recording::{RecordedEvent, RecordingWriter};
 
 use countersign::Event;
 
-/// Asserts that a value serializes to a payload that its contract's schema accepts. It checks only this value, so set every
-/// optional field, and call it once for each variant of an enum.
+/// Asserts that a value serializes to a payload that its contract's schema accepts. It checks only
+/// this value, so set every optional field, and call it once for each variant of an enum.
 ///
 /// ```
 /// # #[derive(serde::Serialize, serde::Deserialize, countersign::Event)]

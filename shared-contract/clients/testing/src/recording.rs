@@ -5,8 +5,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::time::SystemTime;
 
-/// Takes the place of a transaction, and records the events that pass validation. As in a transaction, a rejected event
-/// discards the earlier ones and fails the later ones.
+/// Takes the place of a transaction, and records the events that pass validation. As in a
+/// transaction, a rejected event discards the earlier ones and fails the later ones.
 ///
 /// ```
 /// # #[derive(serde::Serialize, serde::Deserialize, countersign::Event)]

@@ -1,5 +1,5 @@
-//! The helpers for users' tests reject invalid payloads as the real outbox does, and give each test an empty outbox.
-//! `examples/orders` shows their ordinary use.
+//! The helpers for users' tests reject invalid payloads as the real outbox does, and give each test
+//! an empty outbox. `examples/orders` shows their ordinary use.
 
 use countersign::{Event, Outbox};
 use countersign_testing::{RecordingWriter, appended, assert_matches_contract, prepare_database};

@@ -1,4 +1,5 @@
-//! An outbox with a `[cdc]` profile, and a direct switch of its authority for tests that are not about cutovers.
+//! An outbox with a `[cdc]` profile, and a direct switch of its authority for tests that are not
+//! about cutovers.
 
 use super::connect::{CONNECT_LIMIT, Connect, read, records};
 use crate::service::app::{TestApp, within};
@@ -20,8 +21,8 @@ pub const ALLOW: &str = "ordered-contracts = 'allow'\nunvalidated-payloads = 'al
 pub const PAYLOAD: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
 const PASSWORD: &str = "cdc-s3cr3t";
 
-/// Adds `[cdc]` to the profile and creates the heartbeat and shadow topics. Debezium gets a database user that has the
-/// REPLICATION attribute and no other privilege.
+/// Adds `[cdc]` to the profile and creates the heartbeat and shadow topics. Debezium gets a
+/// database user that has the REPLICATION attribute and no other privilege.
 pub async fn configure(app: &TestApp, connect: &Connect, extra: &str) {
     let name = &app.topic;
     let create = format!("CREATE ROLE {name}_debezium LOGIN REPLICATION PASSWORD '{PASSWORD}'");
@@ -109,7 +110,8 @@ impl CdcOutbox {
         self.app.serve_with("countersign.toml", &[("DATABASE_URL", &url)])
     }
 
-    /// Prepares a production connector, makes it the authority and returns its name. Kafka Connect does not run it yet.
+    /// Prepares a production connector, makes it the authority and returns its name.
+    /// Kafka Connect does not run it yet.
     pub async fn switch_to_cdc(&self) -> String {
         let connector = self.cdc.prepare(Production).await.unwrap();
         self.switch("CDC", "SELECT countersign.cdc_activate()").await.unwrap();

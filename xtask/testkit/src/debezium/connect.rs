@@ -38,7 +38,8 @@ pub fn start_worker(brokers: &str) -> Server {
     Server::start("connect", &[brokers])
 }
 
-/// An app's access to Kafka Connect. Dropping it deletes its connectors and the slots of the app's database.
+/// An app's access to Kafka Connect.
+/// Dropping it deletes its connectors and the slots of the app's database.
 pub struct Connect {
     pub url: String,
     pub client: ConnectClient,
@@ -55,8 +56,8 @@ impl Connect {
         Self { client: ConnectClient::new(&url).unwrap(), database: app.url.clone(), url }
     }
 
-    /// Creates or updates a connector and waits until its task runs and its slot is in use. Name the connector like
-    /// its slot, so that it is found and deleted afterwards.
+    /// Creates or updates a connector and waits until its task runs and its slot is in use. Name
+    /// the connector like its slot, so that it is found and deleted afterwards.
     pub async fn start(&self, name: &str, config: &ConnectorConfig) {
         within(CONNECT_LIMIT, "Connect accepts the connector", async || {
             match self.client.put_config(name, config).await {
@@ -111,7 +112,8 @@ async fn clean_up(url: &str, database: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The properties with which Debezium streams an app's database. `name` is the slot, publication and topic prefix.
+/// The properties with which Debezium streams an app's database.
+/// `name` is the slot, publication and topic prefix.
 pub fn source_config(app: &TestApp, name: &str) -> ConnectorConfig {
     let url = url::Url::parse(&app.url).unwrap();
     ConnectorConfig::from_iter([

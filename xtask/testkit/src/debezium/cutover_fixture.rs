@@ -1,4 +1,5 @@
-//! An outbox that is ready for cutovers, writers that keep appending, and a check of the topic's records.
+//! An outbox that is ready for cutovers, writers that keep appending, and a check of the topic's
+//! records.
 
 use super::cdc_fixture::configure;
 use super::connect::{CONNECT_LIMIT, Connect, read};
@@ -137,8 +138,9 @@ impl Outbox {
         read(&self.app, &self.app.topic, ReadFrom::Beginning).await
     }
 
-    /// Waits until the topic has every event of the writers. Asserts that it has nothing else, that each event came from one
-    /// publisher only, and that each aggregate's events first appear in order. Returns the records.
+    /// Waits until the topic has every event of the writers. Asserts that it has nothing else, that
+    /// each event came from one publisher only, and that each aggregate's events first appear in
+    /// order. Returns the records.
     pub async fn assert_delivered(&self, appended: &Appended) -> Vec<TopicRecord> {
         let records = within(CONNECT_LIMIT, "every event is in the topic", async || {
             let records = self.records().await;
@@ -172,7 +174,8 @@ pub fn id(record: &TopicRecord) -> &str {
     record.header("id").unwrap()
 }
 
-/// For an event without a trace, Debezium sends a null `traceparent` header and the relay sends none.
+/// For an event without a trace, Debezium sends a null `traceparent` header and the relay sends
+/// none.
 pub fn is_from_connector(record: &TopicRecord) -> bool {
     let mut names = record.headers.iter().map(|(name, _)| name);
     names.any(|name| name == "traceparent")

@@ -65,7 +65,8 @@ pub fn revoke(broker: SocketAddr, user: &str, topic: &str, operations: &[Operati
     }
 }
 
-/// Sends a version 1 request with one entry per operation. Returns the response after its throttle time.
+/// Sends a version 1 request with one entry per operation.
+/// Returns the response after its throttle time.
 fn change(
     broker: SocketAddr,
     key: u16,

@@ -1,8 +1,8 @@
-//! Three brokers that can be suspended, killed and restarted. Each has a plaintext listener, one behind a proxy that cuts
-//! connections, and one with TLS, SCRAM and ACLs.
+//! Three brokers that can be suspended, killed and restarted. Each has a plaintext listener, one
+//! behind a proxy that cuts connections, and one with TLS, SCRAM and ACLs.
 //!
-//! Invariant: one test at a time has the cluster, and gets it with every broker running and the original
-//! certificates and passwords.
+//! Invariant: one test at a time has the cluster, and gets it with every broker running and the
+//! original certificates and passwords.
 
 use super::kafka_process;
 use super::severing::{self, ConnectionCutter};
@@ -46,7 +46,8 @@ pub use Listener as Door;
 pub struct Brokers {
     listeners: BTreeMap<(Listener, i32), SocketAddr>,
     cutter: Arc<ConnectionCutter>,
-    /// Started when this process first has the cluster, because the brokers advertise fixed proxy ports.
+    /// Started when this process first has the cluster, because the brokers advertise fixed proxy
+    /// ports.
     proxies: OnceLock<tokio::runtime::Runtime>,
     shared: Shared,
     /// The CA of the TLS listeners' certificates.
@@ -82,7 +83,8 @@ static BROKERS: LazyLock<Brokers> = LazyLock::new(|| {
     }
 });
 
-/// A broker's plaintext, proxied and TLS listeners, and its proxy. The fixture's first port is the controller's.
+/// A broker's plaintext, proxied and TLS listeners, and its proxy.
+/// The fixture's first port is the controller's.
 fn ports(shared: &Shared, id: i32) -> [u16; 4] {
     let [_, all @ ..] = shared.ports::<13>();
     all.as_chunks().0[usize::try_from(id - 1).expect("a broker")]

@@ -1,7 +1,8 @@
-//! A proxy for one plaintext broker that edits its responses, to imitate other services and their faults.
+//! A proxy for one plaintext broker that edits its responses, to imitate other services and their
+//! faults.
 //!
-//! Invariant: requests pass unchanged, and clients that connect through it are told only of the advertised addresses.
-//! A cluster has one gateway for each broker, and those share the addresses.
+//! Invariant: requests pass unchanged, and clients that connect through it are told only of the
+//! advertised addresses. A cluster has one gateway for each broker, and those share the addresses.
 
 use std::collections::HashMap;
 use std::io;
@@ -41,7 +42,8 @@ impl Gateway {
         Self::start(broker, Ports::default()).await
     }
 
-    /// Starts another gateway into the same cluster. It advertises itself if it is the broker's first.
+    /// Starts another gateway into the same cluster.
+    /// It advertises itself if it is the broker's first.
     pub async fn sibling(&self, broker: &str) -> Arc<Self> {
         Self::start(broker, Arc::clone(&self.advertised)).await
     }
@@ -91,10 +93,12 @@ impl Gateway {
         });
     }
 
-    /// Answers Metadata with `REBOOTSTRAP_REQUIRED`, until the next edit. It needs version 13, which came with Kafka 4.0.
+    /// Answers Metadata with `REBOOTSTRAP_REQUIRED`, until the next edit.
+    /// It needs version 13, which came with Kafka 4.0.
     ///
-    /// librdkafka aborts if the error begins between a Metadata request and the DescribeTopics that follows it. Both look
-    /// the same here, so none is answered for [`Self::REBOOTSTRAP_DELAY`], after which only plain requests can arrive.
+    /// librdkafka aborts if the error begins between a Metadata request and the DescribeTopics that
+    /// follows it. Both look the same here, so none is answered for [`Self::REBOOTSTRAP_DELAY`],
+    /// after which only plain requests can arrive.
     pub fn require_rebootstrap(&self) {
         const REBOOTSTRAP_REQUIRED: i16 = 129;
         let start = Instant::now();
@@ -165,8 +169,8 @@ pub fn find(bytes: &[u8], part: &[u8]) -> Option<usize> {
 
 /// Empties the broker list of a Metadata response in a flexible version.
 fn remove_brokers(metadata: &mut Vec<u8>) {
-    // The list's length plus one, the node id and the host's length precede the first host. The port, a null rack and no
-    // tags follow each.
+    // The list's length plus one, the node id and the host's length precede the first host. The
+    // port, a null rack and no tags follow each.
     let list = find(metadata, HOST).unwrap() - 6;
     let length = usize::from(metadata[list] - 1) * (HOST.len() + 11);
     metadata.splice(list..=list + length, [1]);

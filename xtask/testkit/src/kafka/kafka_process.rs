@@ -31,8 +31,9 @@ pub fn configs(arguments: &[&str]) -> String {
     tool(class, arguments)
 }
 
-/// Starts a broker in the subfolder `server`, which is also its working directory. It has answered once it listens
-/// on `port`. `scram_users` are credentials in the form that `kafka-storage.sh --add-scram` takes.
+/// Starts a broker in the subfolder `server`, which is also its working directory. It has answered
+/// once it listens on `port`. `scram_users` are credentials in the form that
+/// `kafka-storage.sh --add-scram` takes.
 pub fn start(shared: &Shared, server: &str, port: u16, properties: &str, scram_users: &[String]) {
     shared.write(&format!("{server}/server.properties"), properties);
     shared.write(&format!("{server}/scram-users"), &scram_users.join("\n"));

@@ -1,7 +1,8 @@
 //! A TCP proxy in front of one broker that cuts each connection at a random byte.
 //!
-//! Invariant: bytes are forwarded unchanged and in order until the cut, which can fall anywhere in a request or response
-//! frame. Only cuts that happened are counted, and the random seed is printed.
+//! Invariant: bytes are forwarded unchanged and in order until the cut, which can fall anywhere in
+//! a request or response frame. Only cuts that happened are counted, and the random seed is
+//! printed.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Changes to a topic.
 //!
-//! Invariant: a change fails the test unless the controller accepts it, and returns only once the broker's answers show it.
-//! The controller responds before the brokers have applied a change.
+//! Invariant: a change fails the test unless the controller accepts it, and returns only once the
+//! broker's answers show it. The controller responds before the brokers have applied a change.
 
 use crate::wait::{LIMIT, eventually};
 use rdkafka::admin::{

@@ -81,7 +81,8 @@ impl TestApp {
         Self::with_database(&postgres::server(), name, brokers).await
     }
 
-    /// A folder and a migrated database. The caller must replace the profile, which names `init`'s default broker.
+    /// A folder and a migrated database.
+    /// The caller must replace the profile, which names `init`'s default broker.
     pub async fn without_broker() -> Self {
         let name = crate::unique_name("boot");
         postgres::create_migrated(&name).await;
@@ -222,10 +223,12 @@ impl TestApp {
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
-    /// Caps the intervals of periodic jobs and the readiness debounce at one second, in a `qualification` build.
+    /// Caps the intervals of periodic jobs and the readiness debounce at one second, in a
+    /// `qualification` build.
     pub const SHORT_INTERVALS: (&str, &str) = ("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "1000");
 
-    /// Serves with [`Self::SHORT_INTERVALS`]. That costs CPU, so use it only where a test waits for an interval.
+    /// Serves with [`Self::SHORT_INTERVALS`].
+    /// That costs CPU, so use it only where a test waits for an interval.
     pub fn serve_fast(&self) -> Serving {
         self.serve_with("countersign.toml", &[Self::SHORT_INTERVALS])
     }
@@ -279,7 +282,8 @@ impl Serving {
         std::fs::read_to_string(&self.log).unwrap()
     }
 
-    /// The logged warnings and errors, except `BROKER_UNAVAILABLE`, which a slow broker on a busy machine can cause.
+    /// The logged warnings and errors, except `BROKER_UNAVAILABLE`, which a slow broker on a busy
+    /// machine can cause.
     pub fn warnings(&self) -> String {
         let log = self.log();
         let warnings = log.lines().filter(|line| {
@@ -333,7 +337,8 @@ impl Drop for Serving {
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
-            // The log's folder may be gone, and a second panic would abort and leave the other processes running.
+            // The log's folder may be gone, and a second panic would abort and leave the other
+            // processes running.
             let log = std::fs::read_to_string(&self.log).unwrap_or_default();
             eprintln!("log of {}:\n{log}", self.child.id());
         }

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// Subscribes `s0`, `s1` and so on, one for each receiver. `kafka` and `each` are further settings of those tables.
+/// Subscribes `s0`, `s1` and so on, one for each receiver.
+/// `kafka` and `each` are further settings of those tables.
 pub async fn app(partitions: i32, receivers: &[SocketAddr], kafka: &str, each: &str) -> TestApp {
     // The binary under test installs its own schema, so that another build can be measured too.
     let mut app = TestApp::new().await;
@@ -78,8 +79,8 @@ impl Backlog {
     }
 }
 
-/// Delivers a backlog of small records from one of 60 partitions. Returns the bytes that the subscription fetched, as a
-/// multiple of a plain consumer's, and the peak memory in MiB.
+/// Delivers a backlog of small records from one of 60 partitions. Returns the bytes that the
+/// subscription fetched, as a multiple of a plain consumer's, and the peak memory in MiB.
 pub async fn fetch_ratio(records: usize, compression: &'static str) -> (f64, f64) {
     /// The API key of Fetch.
     const FETCH: i16 = 1;
@@ -89,7 +90,8 @@ pub async fn fetch_ratio(records: usize, compression: &'static str) -> (f64, f64
     let (gateway, fetched) = (Gateway::to(&app.brokers).await, Arc::new(AtomicUsize::new(0)));
     let counter = Arc::clone(&fetched);
     gateway.edit(move |key, response| {
-        // A response without records lists the partitions in under 4 kB. Their number depends only on the run's duration.
+        // A response without records lists the partitions in under 4 kB. Their number depends only
+        // on the run's duration.
         if key == FETCH && response.len() > 4_000 {
             counter.fetch_add(response.len(), Relaxed);
         }

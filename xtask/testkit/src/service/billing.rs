@@ -88,7 +88,8 @@ impl Billing {
         self.respond_with_metadata(move |body, _| status(body));
     }
 
-    /// `status` also gets the request's trace and metadata headers as an object, or null if there are none.
+    /// `status` also gets the request's trace and metadata headers as an object, or null if there
+    /// are none.
     pub fn respond_with_metadata(
         &self,
         status: impl FnMut(&Value, &Value) -> u16 + Send + 'static,
@@ -179,7 +180,8 @@ pub async fn audit_details(app: &TestApp, action: &str) -> Vec<Value> {
         .collect()
 }
 
-/// Repairs reconciliation's discrepancies, until the subscription has every event of its replaced topics.
+/// Repairs reconciliation's discrepancies, until the subscription has every event of its replaced
+/// topics.
 pub async fn resend_missed(app: &TestApp) {
     let unsent = "SELECT event_id FROM countersign.outbox_discrepancy WHERE consumer_id = 'billing' AND resent_at IS NULL";
     let missed = "SELECT event_id FROM countersign.inbox_missed_event";

@@ -1,4 +1,5 @@
-//! Removes a test application's database and topics from the shared servers. A test's own servers are deleted whole.
+//! Removes a test application's database and topics from the shared servers.
+//! A test's own servers are deleted whole.
 
 use crate::wait::LIMIT;
 use rdkafka::ClientConfig;
@@ -53,7 +54,8 @@ impl Drop for Cleanup {
     }
 }
 
-/// Runs a destructor's work on another thread, because the test's runtime cannot be blocked on. A failure is only printed.
+/// Runs a destructor's work on another thread, because the test's runtime cannot be blocked on.
+/// A failure is only printed.
 pub(crate) fn clean_up(what: &str, work: impl AsyncFnOnce() -> anyhow::Result<()> + Send) {
     let run = || {
         let mut runtime = tokio::runtime::Builder::new_current_thread();

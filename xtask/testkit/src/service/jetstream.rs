@@ -15,7 +15,8 @@ pub struct JetStreamApp {
 }
 
 impl JetStreamApp {
-    /// A migrated database, `nodes` servers without streams, and the guide's profile with their addresses.
+    /// A migrated database, `nodes` servers without streams, and the guide's profile with their
+    /// addresses.
     pub async fn new(nodes: usize) -> Self {
         let (app, nats) = (TestApp::without_broker().await, Nats::start(VERSIONS[1], nodes));
         let file = app.path().join("countersign.toml");
@@ -24,7 +25,8 @@ impl JetStreamApp {
         Self { app, nats }
     }
 
-    /// Like [`Self::new`], with a stream on every server and published contracts, ready for `serve`.
+    /// Like [`Self::new`], with a stream on every server and published contracts, ready for
+    /// `serve`.
     pub async fn ready(nodes: usize) -> Self {
         let this = Self::new(nodes).await;
         this.create_stream();
@@ -41,7 +43,8 @@ impl JetStreamApp {
         (self.stream()).create("shop.events", json!({"num_replicas": replicas}));
     }
 
-    /// Appends the events `e-N` in one transaction. Event N belongs to the aggregate `order-(N % aggregates)`.
+    /// Appends the events `e-N` in one transaction.
+    /// Event N belongs to the aggregate `order-(N % aggregates)`.
     pub async fn append(&self, numbers: RangeInclusive<u32>, aggregates: u32) {
         let (first, last) = numbers.into_inner();
         let sql = format!(
@@ -80,7 +83,8 @@ impl JetStreamApp {
         super::billing::run_audited(&self.app, command);
     }
 
-    /// Asserts that the stream has each aggregate's first deliveries once and in order. Returns how many there are.
+    /// Asserts that the stream has each aggregate's first deliveries once and in order.
+    /// Returns how many there are.
     pub fn assert_ordered(&self) -> usize {
         let (mut latest, mut count) = (BTreeMap::new(), 0);
         for message in self.stream().messages() {

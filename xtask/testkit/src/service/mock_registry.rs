@@ -11,8 +11,8 @@ pub fn use_registry(app: &TestApp, url: &str) {
     app.edit("[kafka]", &format!("[registry]\nurl = '{url}'\n[kafka]"));
 }
 
-/// Configures a mock registry that requires a login. `respond` gets a request's target and body, and `None` is a 404.
-/// An answer's `error_code` is its status.
+/// Configures a mock registry that requires a login. `respond` gets a request's target and body,
+/// and `None` is a 404. An answer's `error_code` is its status.
 pub async fn use_mock_with(
     app: &TestApp,
     respond: impl Fn(&str, &Value) -> Option<Value> + Send + Sync + 'static,
@@ -55,7 +55,8 @@ async fn respond_to(
     stream.write_all(response.as_bytes()).await.ok()
 }
 
-/// An Avro union of `bank.Deposited` and `bank.Withdrawn`, which both have the string `id` and the integer `n`.
+/// An Avro union of `bank.Deposited` and `bank.Withdrawn`, which both have the string `id` and the
+/// integer `n`.
 pub fn bank_union() -> Value {
     let fields = json!([{"name": "id", "type": "string"}, {"name": "n", "type": "int"}]);
     json!(

@@ -19,7 +19,8 @@ pub struct Request {
     pub accepted: bool,
 }
 
-/// Returns the status line, and any headers, for an aggregate, its sequence number and the number of earlier requests.
+/// Returns the status line, and any headers, for an aggregate, its sequence number and the number
+/// of earlier requests.
 type Script = Box<dyn Fn(&str, u64, usize) -> &'static str + Send>;
 
 pub struct Receiver {

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 pub const FORMATS: [&str; 3] = ["avro", "json-schema", "protobuf"];
 
-/// Writes the schema of `shop.Order`, and returns the file's name. Version 1 has `item`, and version 2 adds an optional `count`.
+/// Writes the schema of `shop.Order`, and returns the file's name. Version 1 has `item`, and
+/// version 2 adds an optional `count`.
 pub fn write_schema(app: &TestApp, format: &str, version: u32) -> String {
     let (ending, text, count) = match format {
         "avro" => (
@@ -36,7 +37,8 @@ pub fn write_schema(app: &TestApp, format: &str, version: u32) -> String {
     name
 }
 
-/// A request for [`convert`] that encodes a payload or, given an array of bytes, decodes a record's value.
+/// A request for [`convert`] that encodes a payload or, given an array of bytes, decodes a record's
+/// value.
 pub fn request(topic: &str, schema: &str, input: &Value) -> Value {
     let kind = if input.is_array() { "value" } else { "payload" };
     json!({ "topic": topic, "schema": schema, "message": "shop.Order", kind: input })

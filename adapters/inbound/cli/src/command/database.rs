@@ -14,7 +14,8 @@ pub trait SecretRef: Clone + Send + Sync + 'static {
 /// Overrides the profile's database user.
 #[derive(Debug, Args)]
 pub struct Database<S: SecretRef> {
-    /// Connect as another database user: secret://env/NAME or secret://file/PATH holding the connection URL
+    /// Connect as another database user: secret://env/NAME or secret://file/PATH holding the
+    /// connection URL
     #[arg(long, value_name = "SECRET", value_parser = S::parse)]
     pub database: Option<S>,
 }

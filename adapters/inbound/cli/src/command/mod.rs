@@ -1,7 +1,7 @@
 //! The top-level commands and their shared arguments.
 //!
-//! Doc comments on commands and arguments are their help text. A renamed command or flag keeps its released
-//! spelling as a hidden alias.
+//! Doc comments on commands and arguments are their help text. A renamed command or flag keeps its
+//! released spelling as a hidden alias.
 
 mod database;
 #[cfg(test)]
@@ -58,7 +58,8 @@ pub enum Command<S: SecretRef> {
     /// Create, validate and publish event contracts
     #[command(subcommand)]
     Contracts(ContractsCommand<S>),
-    /// Show this machine's `serve` processes and their readiness; `status` covers the whole deployment
+    /// Show this machine's `serve` processes and their readiness; `status` covers the whole
+    /// deployment
     #[command(after_help = DESCRIBE_EXIT_CODES)]
     Describe,
     /// The operator commands.

@@ -1,6 +1,6 @@
-//! `countersign cdc`: manages the Debezium connector that can publish the outbox instead of the relay. A *shadow*
-//! connector rehearses that on a separate topic. An event is *confirmed* once it is found in the topic, and a *gap*
-//! means that the connector may have missed events.
+//! `countersign cdc`: manages the Debezium connector that can publish the outbox instead of the
+//! relay. A *shadow* connector rehearses that on a separate topic. An event is *confirmed* once it
+//! is found in the topic, and a *gap* means that the connector may have missed events.
 
 use crate::command::{Database, SecretRef};
 use crate::{Exit, print_line, print_stderr};
@@ -27,7 +27,8 @@ Exit codes:
 #[command(after_help = EXIT_CODES)]
 pub struct CdcCommand<S: SecretRef> {
     #[arg(long, global = true, value_name = "SECRET", value_parser = S::parse)]
-    /// Connect as another database user: secret://env/NAME or secret://file/PATH holding the connection URL
+    /// Connect as another database user: secret://env/NAME or secret://file/PATH holding the
+    /// connection URL
     database: Option<S>,
     /// Seconds to wait for a connector to start, catch up or stop
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 120)]
@@ -40,14 +41,17 @@ pub struct CdcCommand<S: SecretRef> {
 enum Action {
     /// Print the publication and the connector's properties, with secrets omitted; creates nothing
     Config(Which),
-    /// Check the connectors against PostgreSQL and Kafka Connect; without one, check that CDC could be activated
+    /// Check the connectors against PostgreSQL and Kafka Connect; without one, check that CDC could
+    /// be activated
     Verify,
     /// Rehearse CDC with a connector that publishes to a separate topic
     #[command(subcommand)]
     Shadow(ShadowAction),
-    /// Apply the profile's [cdc] settings to a connector, and revert changes made directly in Kafka Connect
+    /// Apply the profile's [cdc] settings to a connector, and revert changes made directly in Kafka
+    /// Connect
     Update(Which),
-    /// Resend the events that the connector did not publish, and resolve its data gap; requires polling
+    /// Resend the events that the connector did not publish, and resolve its data gap; requires
+    /// polling
     Backfill(Backfill),
     /// Delete an inactive connector with its replication slot and publication
     Remove {
@@ -160,7 +164,8 @@ impl CdcSession {
         if self.json { print_line(json) } else { print_line(text) }
     }
 
-    /// Repeats a call until its result is `done`, it fails for good, or the time is up. Returns the last result.
+    /// Repeats a call until its result is `done`, it fails for good, or the time is up.
+    /// Returns the last result.
     async fn poll<T>(
         &self,
         wait: Duration,
@@ -261,7 +266,8 @@ impl CdcSession {
         let counts = status.connector.comparison;
         let compared = counts.matched > 0;
         let equal = complete(&status) && counts.mismatched == 0;
-        // Under load the newest events are always in flight, so they are counted apart from the compared ones.
+        // Under load the newest events are always in flight, so they are counted apart from the
+        // compared ones.
         let later =
             if equal { std::mem::take(&mut status.connector.comparison.missing) } else { 0 };
         let (mut text, mut json) = render_status(&status);

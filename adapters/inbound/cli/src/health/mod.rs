@@ -5,7 +5,8 @@ use application_core::Cause;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
-/// Prints the descriptor of the process behind each socket. `fetch` returns `None` for a stale socket.
+/// Prints the descriptor of the process behind each socket.
+/// `fetch` returns `None` for a stale socket.
 ///
 /// # Errors
 /// A descriptor is not JSON, or the output cannot be written.
@@ -46,7 +47,8 @@ pub async fn describe<B: AsRef<[u8]>>(
     Ok(if ready { Exit::Done } else { Exit::NotReady })
 }
 
-/// Whether reconciliation reports no problem. One fails this command but not readiness, as a restart would not fix it.
+/// Whether reconciliation reports no problem.
+/// One fails this command but not readiness, as a restart would not fix it.
 fn is_accounted_for(descriptor: &Value) -> bool {
     let mut reasons = descriptor["reasons"].as_array().into_iter().flatten();
     !reasons.any(|reason| {

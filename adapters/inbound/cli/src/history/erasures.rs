@@ -1,4 +1,5 @@
-//! `countersign events erase` and `countersign erasures`: erases an aggregate or a tenant, with two operators.
+//! `countersign events erase` and `countersign erasures`: erases an aggregate or a tenant, with two
+//! operators.
 
 use crate::operator::action::{Justification, after_acceptance, with_retry_hint};
 use crate::operator::session::{Session, segment};
@@ -20,7 +21,8 @@ const STEP_PAUSE: Duration = application_core::jobs::BULK_STEP_PAUSE;
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("subject").required(true).multiple(true)))]
 pub struct Erase {
-    /// Aggregate ID, without the aggregate type; it matches every type and tenant unless you name one
+    /// Aggregate ID, without the aggregate type; it matches every type and tenant unless you name
+    /// one
     #[arg(long, value_name = "ID", group = "subject")]
     aggregate: Option<String>,
     /// Only the aggregate of this type
@@ -48,7 +50,8 @@ pub enum Erasures {
     },
     /// Approve an erasure that another operator requested
     Approve(Step),
-    /// Delete the data of an erasure that another operator approved, and wait until it is done. Cannot be undone
+    /// Delete the data of an erasure that another operator approved, and wait until it is done.
+    /// Cannot be undone
     Apply(Step),
     /// Cancel an erasure that has not been applied
     Cancel(Step),

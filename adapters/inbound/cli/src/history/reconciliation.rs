@@ -1,5 +1,6 @@
-//! `countersign reconciliation`: prints the *accounts* (the totals of each destination and subscription) and the
-//! *discrepancies*: missing events, and *unexplained* records, which are in a topic but have no event in the outbox.
+//! `countersign reconciliation`: prints the *accounts* (the totals of each destination and
+//! subscription) and the *discrepancies*: missing events, and *unexplained* records, which are in a
+//! topic but have no event in the outbox.
 
 use crate::Exit;
 use crate::operator::session::Session;
@@ -16,7 +17,8 @@ pub(crate) const DISCREPANCIES: &str = "reconciliation/discrepancies";
 #[doc(hidden)]
 #[derive(Debug, Subcommand)]
 pub enum Reconciliation {
-    /// Show how far each destination and subscription is checked; exits with 7 while anything is missing or unexplained
+    /// Show how far each destination and subscription is checked; exits with 7 while anything is
+    /// missing or unexplained
     Status,
     /// List missing events and unexplained records
     List {

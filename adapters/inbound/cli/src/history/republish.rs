@@ -11,7 +11,8 @@ use library_operator_api::republish::{RepublishFilter, RepublishRequest};
 pub struct Republish {
     #[command(flatten)]
     filter: Delivered,
-    /// Pause after this many events, at the end of an aggregate, until `bulk resume`; 0 never pauses
+    /// Pause after this many events, at the end of an aggregate, until `bulk resume`; 0 never
+    /// pauses
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     canary: u32,
     /// Maximum events per second; 0 is unlimited

@@ -85,7 +85,8 @@ impl Verify {
     }
 }
 
-/// Lists the destination's records that have no event, which every verification adds to reconciliation's discrepancies.
+/// Lists the destination's records that have no event, which every verification adds to
+/// reconciliation's discrepancies.
 async fn list_unexplained(
     session: &Session,
     destination: &str,
@@ -118,7 +119,8 @@ async fn list_unexplained(
     Ok(Exit::NotReady)
 }
 
-/// Waits until the verification has ended. Without a server, this process runs it unless another one does.
+/// Waits until the verification has ended.
+/// Without a server, this process runs it unless another one does.
 async fn wait(session: &Session, path: &str) -> anyhow::Result<Verification> {
     let mut polls = 0_u32;
     let mut last_error = None;

@@ -19,7 +19,8 @@ pub struct List {
     /// Filter by contract name
     #[arg(long)]
     contract: Option<String>,
-    /// Filter by cause: a failure class such as HANDLER_FAILED or, with --retrying, a status such as HTTP_500
+    /// Filter by cause: a failure class such as HANDLER_FAILED or, with --retrying, a status such
+    /// as HTTP_500
     #[arg(long, value_name = "CAUSE")]
     failure: Option<String>,
     /// Print the number of matching records for each subscription, contract and cause instead

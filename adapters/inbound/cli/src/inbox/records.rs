@@ -34,14 +34,15 @@ pub enum Inbox {
     /// Retry held records or records in backoff, followed by the later records of their keys
     #[command(visible_alias = "requeue")]
     Retry(RecordAction),
-    /// Discard a held or retrying record, so that the later records of its key are applied. Needs approval
+    /// Discard a held or retrying record, so that the later records of its key are applied.
+    /// Needs approval
     Skip(RecordAction),
 }
 
 #[derive(Debug, Args)]
 pub struct RecordAction {
-    /// Record IDs from `inbox list`. With RECORD@VERSION, the action is rejected if the record has changed since that
-    /// version
+    /// Record IDs from `inbox list`.
+    /// With RECORD@VERSION, the action is rejected if the record has changed since that version
     #[arg(required_unless_present = "all", conflicts_with = "Selection", value_name = "RECORD")]
     records: Vec<RecordRef>,
     #[command(flatten)]
@@ -52,8 +53,8 @@ pub struct RecordAction {
 
 #[derive(Debug, Args)]
 struct Selection {
-    /// Run a bulk action on every held record that matches the filters, after a preview. For records in backoff, use
-    /// `subscriptions retry`
+    /// Run a bulk action on every held record that matches the filters, after a preview. For
+    /// records in backoff, use `subscriptions retry`
     #[arg(long)]
     all: bool,
     /// Filter by subscription

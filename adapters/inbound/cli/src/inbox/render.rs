@@ -1,4 +1,5 @@
-//! Text output of the `inbox`, `replay` and `subscriptions` commands. A list item's first word is its ID.
+//! Text output of the `inbox`, `replay` and `subscriptions` commands.
+//! A list item's first word is its ID.
 
 use crate::operator::render::{INDENT, approval, one_line, plural, prefixed};
 use crate::operator::suggestion::AUDIT_FLAGS;

@@ -12,7 +12,8 @@ use library_operator_api::wire::{ReplayRequest, StepRequest};
 
 #[derive(Debug, Subcommand)]
 pub enum Replay {
-    /// Preview a replay: count the matching events without applying any, and print the replay ID for `replay begin`
+    /// Preview a replay: count the matching events without applying any, and print the replay ID
+    /// for `replay begin`
     #[command(visible_alias = "preview")]
     Count(Count),
     /// List replays, newest first

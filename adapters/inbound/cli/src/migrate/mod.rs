@@ -1,4 +1,5 @@
-//! The arguments and output of `countersign migrate`. *Layout 1* is the first prototype's schema, which it can import.
+//! The arguments and output of `countersign migrate`. *Layout 1* is the first prototype's schema,
+//! which it can import.
 
 pub(crate) mod script;
 

@@ -1,5 +1,5 @@
-//! `countersign migrate --sql`: prints a migration file for another tool. It holds the script, or calls the one in a
-//! client package.
+//! `countersign migrate --sql`: prints a migration file for another tool. It holds the script, or
+//! calls the one in a client package.
 
 use crate::print_line;
 use anyhow::{Context as _, ensure};
@@ -17,13 +17,15 @@ pub struct MigrationScript {
         conflicts_with_all = ["database", "import_from", "skip_import"]
     )]
     sql: Option<Tool>,
-    /// With --sql: the preceding migration, as an Alembic revision id, as APP.NAME for Django, or as a Flyway version
+    /// With --sql: the preceding migration, as an Alembic revision id, as APP.NAME for Django, or
+    /// as a Flyway version
     #[arg(long, value_name = "MIGRATION", requires = "sql")]
     after: Option<String>,
     /// With --sql alembic or django: import the SQL from the Python client instead of including it
     #[arg(long, requires = "sql")]
     packaged: bool,
-    /// Install only the two tables that a receiving service deduplicates with; a later `migrate` can add the rest
+    /// Install only the two tables that a receiving service deduplicates with; a later `migrate`
+    /// can add the rest
     #[arg(long, value_name = "PART", conflicts_with_all = ["import_from", "skip_import"])]
     only: Option<Part>,
 }
@@ -110,7 +112,8 @@ fn goose(title: &str, statement: &str) -> String {
     )
 }
 
-/// A Python assignment. Function bodies are part of the catalog digest, so the literal must keep every byte.
+/// A Python assignment. Function bodies are part of the catalog digest, so the literal must keep
+/// every byte.
 fn python_constant(statement: &str) -> String {
     let escaped = statement.replace('\\', r"\\").replace(r#"""""#, r#"\"\"\""#);
     format!(r#"SQL = """{escaped}""""#)
@@ -195,7 +198,8 @@ class Migration(migrations.Migration):
     ))
 }
 
-/// Flyway reads the version from the class name. After 7 comes 7.1, which leaves 8 to the application.
+/// Flyway reads the version from the class name.
+/// After 7 comes 7.1, which leaves 8 to the application.
 fn flyway_java(title: &str, version: i64, after: Option<&str>) -> anyhow::Result<String> {
     let number = after.map_or("1".to_owned(), |after| {
         format!("{}_1", after.trim_start_matches('V').replace('.', "_"))

@@ -1,5 +1,5 @@
-//! `countersign operation`: starts, shows, lists and cancels the operations of a NATS contract. A *branch* is one
-//! peer's part of an operation, and its *fence* is a fencing token, not a pause.
+//! `countersign operation`: starts, shows, lists and cancels the operations of a NATS contract. A
+//! *branch* is one peer's part of an operation, and its *fence* is a fencing token, not a pause.
 
 use crate::{Exit, print_line, print_stderr};
 use anyhow::Context as _;

@@ -20,10 +20,12 @@ pub struct Justification {
     /// Your own category for the reason, recorded in the audit log
     #[arg(long, value_name = "CODE", default_value = "OPERATOR")]
     reason_code: String,
-    /// Ticket in which another person approved the action, audited as unverified; required to skip, compensate or accept by ID
+    /// Ticket in which another person approved the action, audited as unverified; required to skip,
+    /// compensate or accept by ID
     #[arg(long, value_name = "ID")]
     approval: Option<String>,
-    /// Idempotency key: repeating an action with the same key has no further effect [default: random]
+    /// Idempotency key: repeating an action with the same key has no further effect [default:
+    /// random]
     #[arg(long, value_name = "KEY")]
     key: Option<String>,
 }
@@ -45,8 +47,8 @@ impl Justification {
     }
 }
 
-/// The idempotency key for one of a command's several requests. It is a hash, because `part` may be too long for a
-/// key or contain characters that keys do not allow.
+/// The idempotency key for one of a command's several requests. It is a hash, because `part` may be
+/// too long for a key or contain characters that keys do not allow.
 pub(crate) fn derive_key(command_key: &str, part: &str) -> String {
     Sha256Digest::of(format!("{command_key} {part}").as_bytes()).to_hex()
 }
@@ -68,7 +70,8 @@ pub(crate) fn with_retry_hint<T>(
     })
 }
 
-/// If a step of the bulk action or replay at `path` lacked a second operator, says what that person has to do.
+/// If a step of the bulk action or replay at `path` lacked a second operator, says what that person
+/// has to do.
 pub(crate) async fn suggest_approval(
     session: &Session,
     result: &Result<Value, CallError>,
@@ -87,7 +90,8 @@ pub(crate) async fn suggest_approval(
     });
 }
 
-/// Handles a failure to show the status after an accepted action, which must not be reported as a rejection.
+/// Handles a failure to show the status after an accepted action, which must not be reported as a
+/// rejection.
 pub(crate) fn after_acceptance(status: anyhow::Result<Exit>, command: &str, id: &str) -> Exit {
     status.unwrap_or_else(|error| {
         print_stderr(format_args!(
@@ -98,9 +102,11 @@ pub(crate) fn after_acceptance(status: anyhow::Result<Exit>, command: &str, id: 
     })
 }
 
-/// Applies an action to each target. A single target uses the command's key; several use keys derived from it.
+/// Applies an action to each target.
+/// A single target uses the command's key; several use keys derived from it.
 ///
-/// A destructive action takes a single target, so that discarding many always involves a second operator.
+/// A destructive action takes a single target, so that discarding many always involves a second
+/// operator.
 pub(crate) async fn apply_to_each<T>(
     destructive: bool,
     why: &Justification,

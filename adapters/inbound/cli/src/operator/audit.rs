@@ -21,7 +21,8 @@ pub enum Audit {
         /// Filter by operator name
         #[arg(long)]
         operator: Option<String>,
-        /// Filter by action: as the list shows it, such as denied, or by its command, such as skip or requeue
+        /// Filter by action: as the list shows it, such as denied, or by its command, such as skip
+        /// or requeue
         #[arg(long)]
         action: Option<String>,
         /// Filter by incident or change ticket

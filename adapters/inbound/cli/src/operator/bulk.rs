@@ -1,6 +1,7 @@
 //! `countersign bulk`, and the preview, confirmation and progress of every bulk action.
 //!
-//! Invariant: a bulk action starts only after its preview exists, and the command that starts it waits for it.
+//! Invariant: a bulk action starts only after its preview exists, and the command that starts it
+//! waits for it.
 
 use super::action::{
     Justification, after_acceptance, derive_key, suggest_approval, with_retry_hint,
@@ -35,14 +36,17 @@ pub enum Bulk {
         /// Bulk action ID
         id: String,
     },
-    /// Wait for a running bulk action to finish or pause; without --server, this command also executes it
+    /// Wait for a running bulk action to finish or pause; without --server, this command also
+    /// executes it
     Follow {
         /// Bulk action ID
         id: String,
     },
-    /// Print the selected events with their payloads as JSON lines, before you skip them. Audited; needs outbox:payload
+    /// Print the selected events with their payloads as JSON lines, before you skip them.
+    /// Audited; needs outbox:payload
     Export(Step),
-    /// Approve another operator's bulk skip, compensation or accept, or a republish past the requeue horizon
+    /// Approve another operator's bulk skip, compensation or accept, or a republish past the
+    /// requeue horizon
     Approve(Step),
     /// Start a previewed bulk action and wait for it
     #[command(visible_alias = "start")]
@@ -88,7 +92,8 @@ impl Bulk {
     }
 }
 
-/// Creates a bulk action by posting `request`, shows its preview, asks for confirmation, starts it and waits for it.
+/// Creates a bulk action by posting `request`, shows its preview, asks for confirmation, starts it
+/// and waits for it.
 pub(crate) async fn create_and_apply(
     session: &Session,
     create_path: &str,
@@ -207,7 +212,8 @@ async fn show_when_stopped(session: &Session, id: &str) -> anyhow::Result<Exit> 
     session.show(&path(id), render::bulk).await
 }
 
-/// Whether a republish has partly resent aggregates, which it finishes even if it is paused or cancelled.
+/// Whether a republish has partly resent aggregates, which it finishes even if it is paused or
+/// cancelled.
 fn is_finishing(bulk: &BulkDetails) -> bool {
     let republish = bulk.extra.republish.as_ref();
     republish.is_some_and(|republish| republish.open_aggregates > 0)

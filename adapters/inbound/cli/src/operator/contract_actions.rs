@@ -1,5 +1,6 @@
-//! Adds `list` and generated operator actions, such as `retire`, to the `contracts` command. They are parsed here
-//! because a new variant in its released enum would break programs that match on it.
+//! Adds `list` and generated operator actions, such as `retire`, to the `contracts` command. They
+//! are parsed here because a new variant in its released enum would break programs that match on
+//! it.
 
 use super::described::{self, Described, descriptors};
 use super::group::{Commands, EXIT_CODES, Endpoint, Group};

@@ -1,5 +1,5 @@
-//! Generates and runs a subcommand from an operator action's *descriptor*, which declares its command name, its API
-//! route, its *subject* (the object that it acts on) and its options.
+//! Generates and runs a subcommand from an operator action's *descriptor*, which declares its
+//! command name, its API route, its *subject* (the object that it acts on) and its options.
 
 use super::action::{Justification, with_retry_hint};
 use super::session::{Session, segment};

@@ -31,7 +31,8 @@ pub struct ById {
 pub struct ByIdOrFilter {
     #[arg(required_unless_present = "all", conflicts_with_all = ["all", "Filter"], value_name = "ID", help = ID_HELP)]
     ids: Vec<EventRef>,
-    /// Run a bulk action on every failed or unverified event that matches the filters, after a preview
+    /// Run a bulk action on every failed or unverified event that matches the filters, after a
+    /// preview
     #[arg(long)]
     all: bool,
     #[command(flatten)]

@@ -16,7 +16,8 @@ use library_operator_api::wire::PayloadRequest;
 
 #[derive(Debug, Subcommand)]
 pub enum Events {
-    /// List failed and unverified events, oldest first, with the number of events parked behind each
+    /// List failed and unverified events, oldest first, with the number of events parked behind
+    /// each
     List {
         #[command(flatten)]
         filter: Filter,
@@ -45,19 +46,24 @@ pub enum Events {
     /// Send failed events again, unchanged, once the cause is fixed; also undoes `hold`
     #[command(visible_aliases = ["retry", "unhold"])]
     Requeue(ByIdOrFilter),
-    /// Send delivered events again after a loss, with the same IDs and bytes, as a bulk action with a preview
+    /// Send delivered events again after a loss, with the same IDs and bytes, as a bulk action with
+    /// a preview
     ///
-    /// Each aggregate is sent from its first matching event through its latest. An inbox discards the events that it
-    /// has applied, so one that it lacks arrives after them; the preview warns of that. Past the requeue horizon, a
-    /// second operator must approve.
+    /// Each aggregate is sent from its first matching event through its latest. An inbox discards
+    /// the events that it has applied, so one that it lacks arrives after them; the preview warns
+    /// of that. Past the requeue horizon, a second operator must approve.
     Republish(crate::history::republish::Republish),
-    /// Put events in HOLD, which blocks their aggregates until they are requeued, skipped or compensated
+    /// Put events in HOLD, which blocks their aggregates until they are requeued, skipped or
+    /// compensated
     Hold(ByIdOrFilter),
-    /// Abandon delivery of a failed event, so that the events parked behind it are sent. Needs approval
+    /// Abandon delivery of a failed event, so that the events parked behind it are sent.
+    /// Needs approval
     Skip(ByIdOrFilter),
-    /// Replace a failed event with another event; for many invalid payloads, use `bulk compensate`. Needs approval
+    /// Replace a failed event with another event; for many invalid payloads, use `bulk compensate`.
+    /// Needs approval
     Compensate {
-        /// ID of the replacement event, already appended with the failed event's tenant, and its ID as the causation ID
+        /// ID of the replacement event, already appended with the failed event's tenant, and its ID
+        /// as the causation ID
         #[arg(long, value_name = "ID")]
         with: String,
         #[command(flatten)]
@@ -66,7 +72,8 @@ pub enum Events {
     /// Mark a LEGACY_RECORDED_UNVERIFIED event as published, without sending it. Needs approval
     #[command(visible_alias = "mark-published")]
     Accept(ByIdOrFilter),
-    /// Preview the erasure of an aggregate's or a tenant's events and held records. Needs a second operator
+    /// Preview the erasure of an aggregate's or a tenant's events and held records.
+    /// Needs a second operator
     Erase(crate::history::erasures::Erase),
     /// Place a legal hold on events, so that retention does not delete them
     #[command(name = "place-legal-hold", alias = "keep")]

@@ -1,5 +1,6 @@
-//! Parses and runs a group of operator commands, such as `outbox`. Its subcommands are either hand-written or generated
-//! from a *descriptor*, the core's declaration of an action's name, route and options.
+//! Parses and runs a group of operator commands, such as `outbox`. Its subcommands are either
+//! hand-written or generated from a *descriptor*, the core's declaration of an action's name, route
+//! and options.
 
 use super::described::{self, Described, descriptors};
 use super::session::Session;
@@ -18,8 +19,8 @@ Exit codes:
 /// Where to send an operator command.
 #[derive(Debug, Args)]
 pub struct Endpoint<S: SecretRef> {
-    /// Operator API of a running `serve`; the token is read from COUNTERSIGN_TOKEN. If omitted, connects to the
-    /// profile's database
+    /// Operator API of a running `serve`; the token is read from COUNTERSIGN_TOKEN. If omitted,
+    /// connects to the profile's database
     #[arg(long, global = true, value_name = "URL", env = "COUNTERSIGN_SERVER")]
     pub server: Option<String>,
     /// The database user, if there is no server.

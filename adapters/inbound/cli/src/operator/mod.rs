@@ -1,7 +1,8 @@
 //! The operator commands.
 //!
-//! Each is a client of the operator API, served either by a running `serve` or in this process on the database.
-//! Both routes apply the same rules and write the same audit entries; nothing is decided here.
+//! Each is a client of the operator API, served either by a running `serve` or in this process on
+//! the database. Both routes apply the same rules and write the same audit entries; nothing is
+//! decided here.
 
 pub(crate) mod action;
 pub(crate) mod aggregates;
@@ -43,7 +44,8 @@ pub enum OperatorCommand<S: SecretRef> {
     Inbox(Group<records::Inbox, S>),
     /// Show the state and lag of subscriptions, and recover from topic changes
     Subscriptions(Group<subscriptions::Subscriptions, S>),
-    /// Approve, start and monitor bulk actions created with `events … --all`, `events republish` or `inbox … --all`
+    /// Approve, start and monitor bulk actions created with `events … --all`, `events republish` or
+    /// `inbox … --all`
     Bulk(Group<bulk::Bulk, S>),
     /// Approve, apply and inspect erasures requested with `events erase`
     Erasures(Group<erasures::Erasures, S>),

@@ -11,15 +11,18 @@ use serde_json::Value;
 
 #[derive(Debug, Subcommand)]
 pub enum Outbox {
-    /// Show the backlog, failed events, pauses and publisher, after the problems of `countersign status`
+    /// Show the backlog, failed events, pauses and publisher, after the problems of
+    /// `countersign status`
     Status,
-    /// Pause delivery to one destination or all; appends continue. For one aggregate, use `aggregates pause`
+    /// Pause delivery to one destination or all; appends continue.
+    /// For one aggregate, use `aggregates pause`
     #[command(alias = "fence")]
     Pause(Pause),
     /// Remove a pause set by `outbox pause`
     #[command(alias = "lift")]
     Unpause(Pause),
-    /// Read a topic and report delivered events that are missing or different; exits with 7 if there are any
+    /// Read a topic and report delivered events that are missing or different; exits with 7 if
+    /// there are any
     Verify(crate::history::verify::Verify),
     /// Reassign pending events to the topic's current partitions, after partitions were added
     #[command(visible_alias = "reassign")]
@@ -37,8 +40,8 @@ pub enum Outbox {
     Unfreeze(Wait),
     /// Hand publishing over to another system, starting a new epoch; requires `outbox freeze` first
     ///
-    /// The relay does not send events appended under an authority other than POLLING_V2, even after publishing
-    /// returns to it.
+    /// The relay does not send events appended under an authority other than POLLING_V2, even after
+    /// publishing returns to it.
     #[command(visible_alias = "switch-authority")]
     Epoch {
         /// Current epoch, from `outbox status`; the command is rejected if it has changed
@@ -98,7 +101,8 @@ impl Outbox {
 
 async fn status(session: &Session) -> anyhow::Result<Exit> {
     let mut status: Value = session.get("standing").await?;
-    // A server of an earlier release has only its own findings. A problem has every member of a finding.
+    // A server of an earlier release has only its own findings.
+    // A problem has every member of a finding.
     if let Ok(deployment) = session.get::<Value>("status").await {
         let lists = ["problems", "notices"].map(|list| deployment[list].as_array());
         status["findings"] = lists.into_iter().flatten().flatten().cloned().collect();

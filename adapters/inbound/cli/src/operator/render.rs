@@ -19,7 +19,8 @@ use library_operator_api::shell::quoted;
 use library_operator_api::view::{EventDetails, EventLine, HistoryEntry, OutboxStatus};
 use std::fmt::Write as _;
 
-/// The API stops counting parked events, the events of a cause, and blocked aggregates at this number.
+/// The API stops counting parked events, the events of a cause, and blocked aggregates at this
+/// number.
 const COUNT_LIMIT: u64 = 1_000;
 pub(crate) const INDENT: &str = "\n  ";
 

@@ -1,4 +1,5 @@
-//! `countersign scheduled`: reads the events that enter the outbox later. `described` generates the actions on them.
+//! `countersign scheduled`: reads the events that enter the outbox later.
+//! `described` generates the actions on them.
 
 use super::action::Justification;
 use super::events::payload;

@@ -20,7 +20,8 @@ const MAX_PAGE: usize = 1_000;
 pub struct Session {
     /// The operator API.
     pub client: Box<dyn Client>,
-    /// Set without `--server`. No `serve` may be running then, so the command executes bulk actions itself.
+    /// Set without `--server`. No `serve` may be running then, so the command executes bulk actions
+    /// itself.
     pub store: Option<Arc<dyn OperatorStore>>,
     /// Set without `--server`, so that the command can run a topic verification itself.
     pub verifier: Option<Box<dyn Fn() -> anyhow::Result<Verifier> + Send + Sync>>,
@@ -75,7 +76,8 @@ impl Session {
         Ok(())
     }
 
-    /// Prints one resource. JSON is passed through whole, because a newer server may send more fields.
+    /// Prints one resource. JSON is passed through whole, because a newer server may send more
+    /// fields.
     pub(crate) async fn show<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -109,8 +111,8 @@ impl Session {
         Ok(Exit::Done)
     }
 
-    /// Passes each page of a list to `print`, which returns its number of items, until there are `limit` items.
-    /// Returns their number.
+    /// Passes each page of a list to `print`, which returns its number of items, until there are
+    /// `limit` items. Returns their number.
     pub(crate) async fn pages(
         &self,
         path: &str,

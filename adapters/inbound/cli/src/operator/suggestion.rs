@@ -1,7 +1,7 @@
 //! The flags of suggested commands.
 //!
-//! Invariant: a suggested command reaches the same outbox as the command that printed it. Without its `--server`, it
-//! would use the database of whichever profile is in the working directory.
+//! Invariant: a suggested command reaches the same outbox as the command that printed it. Without
+//! its `--server`, it would use the database of whichever profile is in the working directory.
 
 use std::fmt;
 use std::sync::OnceLock;
@@ -24,7 +24,8 @@ impl fmt::Display for Flags {
     }
 }
 
-/// Repeats `server` in suggested commands, without any credentials, unless the environment supplies it anyway.
+/// Repeats `server` in suggested commands, without any credentials, unless the environment supplies
+/// it anyway.
 pub(crate) fn remember_server(server: &str) {
     let inherited = std::env::var("COUNTERSIGN_SERVER").is_ok_and(|value| value == server);
     if !inherited && let Ok(url) = Url::parse(server) {

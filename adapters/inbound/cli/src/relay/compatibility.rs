@@ -1,7 +1,7 @@
 //! `countersign contracts check --require`: fails on an incompatible contract version.
 //!
-//! Adding fields to the released `ContractsCommand` would break programs that use it, so the root command parses these
-//! options, and `contracts publish --register` too.
+//! Adding fields to the released `ContractsCommand` would break programs that use it, so the root
+//! command parses these options, and `contracts publish --register` too.
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches, ValueEnum};
 use contracts::command::{Direction, EncodingRules, require_compatibility_with};
@@ -9,9 +9,11 @@ use std::path::Path;
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Level {
-    /// The new schema accepts every payload of the previous version, so updated consumers can read old events
+    /// The new schema accepts every payload of the previous version, so updated consumers can read
+    /// old events
     Backward,
-    /// The previous schema accepts every payload of the new version, so old consumers can read new events
+    /// The previous schema accepts every payload of the new version, so old consumers can read new
+    /// events
     Forward,
     /// Both
     Full,
@@ -22,12 +24,14 @@ struct Options {
     /// Exit with 1 unless every version has this compatibility with the previous one
     #[arg(long, value_name = "COMPATIBILITY")]
     require: Option<Level>,
-    /// With --require: a version whose breaking change is intended, such as shop.order.placed.v2; repeatable
+    /// With --require: a version whose breaking change is intended, such as shop.order.placed.v2;
+    /// repeatable
     #[arg(long, value_name = "NAME.vN", requires = "require")]
     allow_breaking: Vec<String>,
 }
 
-/// The options of `contracts check`. Flatten it into the root command, before the field of the subcommand.
+/// The options of `contracts check`.
+/// Flatten it into the root command, before the field of the subcommand.
 #[derive(Debug)]
 pub struct RequiredCompatibility {
     options: Options,

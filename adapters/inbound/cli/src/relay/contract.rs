@@ -17,20 +17,25 @@ use std::time::Duration;
 /// A subcommand of `contracts`.
 #[derive(Debug, Subcommand)]
 pub enum ContractsCommand<S: SecretRef> {
-    /// Generate a contract from a JSON Schema, Avro, Protobuf, sample payloads or a Rust type with #[event(…)], or one without a schema
+    /// Generate a contract from a JSON Schema, Avro, Protobuf, sample payloads or a Rust type
+    /// with #[event(…)], or one without a schema
     Add(Add),
-    /// Validate the profile and its contracts, check that no locked version has changed, and compare each version with the previous one
+    /// Validate the profile and its contracts, check that no locked version has changed, and
+    /// compare each version with the previous one
     Check,
     /// Record new contract versions in contracts.lock, which makes them immutable
     Lock,
-    /// Store the contracts and their topics' partition counts in the database, so that events can be appended
+    /// Store the contracts and their topics' partition counts in the database, so that events can
+    /// be appended
     ///
-    /// In production, run `contracts lock` first. In development, publishing also locks the contracts.
+    /// In production, run `contracts lock` first.
+    /// In development, publishing also locks the contracts.
     Publish {
         /// The database user.
         #[command(flatten)]
         user: Database<S>,
-        /// Do not connect to Kafka: keep the published partition counts, and assume one partition for a new topic
+        /// Do not connect to Kafka: keep the published partition counts, and assume one partition
+        /// for a new topic
         #[arg(long)]
         offline: bool,
         /// With --offline, for a test database: do not write contracts.lock
@@ -55,7 +60,8 @@ pub struct Add {
     /// Sample JSON payload; repeatable. A field that is missing from any sample becomes optional
     #[arg(long, value_name = "FILE", conflicts_with = "source", requires = "name")]
     sample: Vec<PathBuf>,
-    /// JSON Schema of the payload, as Pydantic, zod or another tool exports it; files that it refers to are bundled, and every conversion is reported
+    /// JSON Schema of the payload, as Pydantic, zod or another tool exports it; files that it
+    /// refers to are bundled, and every conversion is reported
     #[arg(long, value_name = "FILE", conflicts_with_all = ["source", "sample"], requires = "name")]
     pub schema: Option<PathBuf>,
     /// Avro schema of the payload, and any files with the types that it uses
@@ -73,7 +79,8 @@ pub struct Add {
     /// Accept any JSON object as the payload; a later version can add a schema
     #[arg(long, conflicts_with_all = ["source", "sample", "schema"], requires = "name")]
     no_schema: bool,
-    /// With --schema or --sample: let objects accept undeclared fields, unless the schema forbids them
+    /// With --schema or --sample: let objects accept undeclared fields, unless the schema forbids
+    /// them
     #[arg(long, conflicts_with = "source")]
     open: bool,
     /// Except for a Rust type: contract name, such as shop.order.placed
@@ -162,7 +169,8 @@ impl Project<'_> {
         })
     }
 
-    /// Only warns, because the destination may be added to the profile later. A profile that only consumes has none.
+    /// Only warns, because the destination may be added to the profile later.
+    /// A profile that only consumes has none.
     fn warn_of_undefined_destinations(&self) {
         let versions = command::list(self.contracts).unwrap_or_default();
         let mut undefined: BTreeSet<_> =
@@ -210,7 +218,8 @@ impl Project<'_> {
         Ok(())
     }
 
-    /// Runs `contracts add` for a registry schema. `derived` is the contract's schema and an example, except for a JSON Schema.
+    /// Runs `contracts add` for a registry schema. `derived` is the contract's schema and an
+    /// example, except for a JSON Schema.
     ///
     /// # Errors
     /// The contract cannot be written.
@@ -249,7 +258,8 @@ impl Project<'_> {
         Ok(print_line(command::lock(self.contracts).map_err(one_per_line)?)?)
     }
 
-    /// Runs `contracts check` or `config check`. `check_build` verifies that this build supports the profile.
+    /// Runs `contracts check` or `config check`.
+    /// `check_build` verifies that this build supports the profile.
     ///
     /// # Errors
     /// The problems found by the first check that fails.
@@ -298,8 +308,8 @@ impl Project<'_> {
             .await
     }
 
-    /// Runs `contracts publish`, and reports which versions are new. `store` also returns the versions that the database
-    /// had before, each with whether it is retired.
+    /// Runs `contracts publish`, and reports which versions are new. `store` also returns the
+    /// versions that the database had before, each with whether it is retired.
     ///
     /// # Errors
     /// The same as for [`Self::publish`].

@@ -30,13 +30,15 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 pub struct StatusCommand<S: SecretRef> {
     #[command(flatten)]
     endpoint: Endpoint<S>,
-    /// Repeat at this interval until interrupted, also through outages; with --json, print one line each time
+    /// Repeat at this interval until interrupted, also through outages; with --json, print one line
+    /// each time
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     watch: Option<u64>,
 }
 
 impl<S: SecretRef> StatusCommand<S> {
-    /// Whether the command uses the profile's database, because no flag names a server or a database.
+    /// Whether the command uses the profile's database, because no flag names a server or a
+    /// database.
     pub fn uses_profile(&self) -> bool {
         self.endpoint.server.is_none() && self.endpoint.user.database.is_none()
     }

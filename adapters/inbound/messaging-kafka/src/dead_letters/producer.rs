@@ -1,7 +1,7 @@
 //! The Kafka client that sends one subscription's dead letters.
 //!
-//! Invariant: an acknowledgement from another cluster does not count. The client starts on first use, and is replaced when
-//! it has lost the cluster.
+//! Invariant: an acknowledgement from another cluster does not count. The client starts on first
+//! use, and is replaced when it has lost the cluster.
 
 use crate::sync::{DropOffThread, lock};
 use library_kafka::{ClientWatch, Connection, Diagnostics, creation_failure};

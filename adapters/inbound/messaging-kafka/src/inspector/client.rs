@@ -1,4 +1,5 @@
-//! Shares one metadata client among all `Inspector`s with the same login, and replaces it when it becomes stale.
+//! Shares one metadata client among all `Inspector`s with the same login, and replaces it when it
+//! becomes stale.
 
 use crate::sync::{DropOffThread, lock};
 use library_kafka::{Connection, WatchedConsumer};
@@ -59,19 +60,22 @@ impl SharedClient {
         Arc::clone(&lock(&self.current).client)
     }
 
-    /// Replaces the client if the topic was recreated: it keeps the old leader epochs and would ignore the new leaders.
+    /// Replaces the client if the topic was recreated: it keeps the old leader epochs and would
+    /// ignore the new leaders.
     pub(super) fn note_topic_id(&self, client: &WatchedConsumer, topic: &str, id: &str) {
         self.replace_if(client, |current| {
             current.topic_ids.insert(topic.to_owned(), id.to_owned()).is_some_and(|old| old != id)
         });
     }
 
-    /// Replaces a client that cannot reach a topic's leaders. Without topic ids, nothing else shows a recreated topic.
+    /// Replaces a client that cannot reach a topic's leaders.
+    /// Without topic ids, nothing else shows a recreated topic.
     pub(super) fn note_leader_failure(&self, client: &WatchedConsumer) {
         self.replace_if(client, |current| current.created_at.elapsed() >= MIN_LIFETIME);
     }
 
-    /// Checks the client after a failed request, and replaces it if necessary. Blocks for a second or two.
+    /// Checks the client after a failed request, and replaces it if necessary.
+    /// Blocks for a second or two.
     pub(super) fn note_failure(&self, client: &WatchedConsumer, topic: &str) {
         let is_outdated = client.is_outdated(topic);
         self.replace_if(client, |_| is_outdated);

@@ -1,5 +1,6 @@
-//! The records of one partition that are copied out of the Kafka client, and that its worker has not taken yet. The
-//! worker borrows the first record to decode it outside the lock (`lend`), then takes it (`release`) or returns it.
+//! The records of one partition that are copied out of the Kafka client, and that its worker has
+//! not taken yet. The worker borrows the first record to decode it outside the lock (`lend`), then
+//! takes it (`release`) or returns it.
 
 use crate::record::Copied;
 use application_core::inbox::ports::Record;
@@ -23,7 +24,8 @@ pub(crate) struct Buffer {
     records: VecDeque<Prefetched>,
     is_lent: bool,
     pub(super) bytes: usize,
-    /// Set if the offset after these records is not in the log. The value is the check that must pass to report that.
+    /// Set if the offset after these records is not in the log.
+    /// The value is the check that must pass to report that.
     pub(crate) out_of_range: Option<u64>,
     /// The offset after the last record that the worker has taken.
     pub(super) taken_to: Option<i64>,
@@ -47,7 +49,8 @@ impl Buffer {
         self.used_at.is_some()
     }
 
-    /// Whether the prefetcher should hear of the records that were taken. Waking it for each would be expensive.
+    /// Whether the prefetcher should hear of the records that were taken.
+    /// Waking it for each would be expensive.
     pub(crate) fn has_freed_enough(&mut self) -> bool {
         self.freed > self.bytes / 8 && std::mem::take(&mut self.freed) > 0
     }
@@ -112,7 +115,8 @@ impl Buffer {
         self.used_at.get_or_insert_with(Instant::now);
     }
 
-    /// Drops the records after the one that reaches `keep` bytes, and returns the position of the first of them.
+    /// Drops the records after the one that reaches `keep` bytes, and returns the position of the
+    /// first of them.
     pub(super) fn truncate(&mut self, keep: usize) -> Option<Position> {
         let mut first = None;
         while self.out_of_range.is_none()
@@ -124,7 +128,8 @@ impl Buffer {
         first.inspect(|_| self.records.shrink_to_fit())
     }
 
-    /// Drops the records, and returns the position of the first. It drops nothing while that one is lent.
+    /// Drops the records, and returns the position of the first.
+    /// It drops nothing while that one is lent.
     pub(super) fn clear(&mut self) -> Option<Position> {
         if self.is_lent {
             return None;

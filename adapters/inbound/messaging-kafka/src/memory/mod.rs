@@ -1,11 +1,13 @@
 //! Divides the consumers' memory budget, so that a backlog stays in Kafka instead of in memory.
 //!
-//! The process has one budget, of which each consumer gets an equal [`Share`]. Half of a share holds prefetched records,
-//! which `prefetch` can drop and fetch again. The rest holds the records that the partitions' workers have taken, and is
-//! divided by `pool`. An eighth of the share is reserved for *stored* records, which are read back from the inbox for a
-//! retry, because delivering those frees storage.
+//! The process has one budget, of which each consumer gets an equal [`Share`]. Half of a share
+//! holds prefetched records, which `prefetch` can drop and fetch again. The rest holds the records
+//! that the partitions' workers have taken, and is divided by `pool`. An eighth of the share is
+//! reserved for *stored* records, which are read back from the inbox for a retry, because
+//! delivering those frees storage.
 //!
-//! Invariant: a worker never gives a record back, so a rewind repeats no record that is finished or in flight.
+//! Invariant: a worker never gives a record back, so a rewind repeats no record that is finished or
+//! in flight.
 
 mod buffer;
 mod pool;
@@ -82,7 +84,8 @@ impl Share {
         self.eighths(1)
     }
 
-    /// The size of one fetch, which is wasted when a partition is paused. A broker always returns at least one batch.
+    /// The size of one fetch, which is wasted when a partition is paused.
+    /// A broker always returns at least one batch.
     pub(crate) fn fetch_bytes(&self) -> usize {
         (self.eighths(1) / 2).clamp(64 << 10, 1 << 20)
     }

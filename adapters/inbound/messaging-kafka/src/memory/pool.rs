@@ -1,9 +1,11 @@
 //! Divides memory among the workers of a subscription's partitions.
 //!
-//! Half of the limit is split evenly, so that stuck partitions cannot take a healthy one's part. The other half goes to the
-//! partitions that are busy. If single records exhaust the limit, the partitions take turns.
+//! Half of the limit is split evenly, so that stuck partitions cannot take a healthy one's part.
+//! The other half goes to the partitions that are busy. If single records exhaust the limit, the
+//! partitions take turns.
 //!
-//! Invariant: the limit is exceeded only by the last record of a grant, and by one record each for [`MIN_HOLDERS`] partitions.
+//! Invariant: the limit is exceeded only by the last record of a grant, and by one record each for
+//! [`MIN_HOLDERS`] partitions.
 
 use crate::sync::lock;
 use std::collections::VecDeque;
@@ -57,7 +59,8 @@ impl Account {
         limit.saturating_sub(lock(&self.pool).bytes)
     }
 
-    /// The bytes that it may read ahead. They come from the busy partitions' half, so the others keep their even parts.
+    /// The bytes that it may read ahead.
+    /// They come from the busy partitions' half, so the others keep their even parts.
     pub(crate) fn room_ahead(&self, limit: usize) -> usize {
         self.free(limit / 2)
     }

@@ -1,10 +1,13 @@
-//! Empties the Kafka client's partition queues into bounded buffers, and pauses the partitions that have no room.
+//! Empties the Kafka client's partition queues into bounded buffers, and pauses the partitions that
+//! have no room.
 //!
-//! librdkafka limits only each partition's queue, and one queued record keeps its whole fetch response in memory.
-//! Paused partitions therefore take *turns*: each resumes with an allowance of bytes, which `turns` assigns.
+//! librdkafka limits only each partition's queue, and one queued record keeps its whole fetch
+//! response in memory. Paused partitions therefore take *turns*: each resumes with an allowance of
+//! bytes, which `turns` assigns.
 //!
-//! Invariant: one thread reads all queues, and never waits for a handler. A paused partition resumes with a seek to the first
-//! record that was dropped, and the client's own position means nothing until then.
+//! Invariant: one thread reads all queues, and never waits for a handler. A paused partition
+//! resumes with a seek to the first record that was dropped, and the client's own position means
+//! nothing until then.
 
 use super::Wakeup;
 use super::buffer::Buffer;
@@ -51,7 +54,8 @@ struct Partition<C: Context> {
     buffer: Arc<Mutex<Buffer>>,
     /// Wakes the partition's worker, which takes the records from `buffer`.
     ready: Arc<Notify>,
-    /// When the partition's turn began. Its allowance stays reserved until it pauses or `RESERVATION` has passed.
+    /// When the partition's turn began.
+    /// Its allowance stays reserved until it pauses or `RESERVATION` has passed.
     resumed_at: Option<Instant>,
     /// An error that arrived during a pause.
     deferred_error: Option<KafkaError>,
@@ -143,8 +147,9 @@ impl<C: Context> Prefetcher<C> {
     }
 }
 
-/// Runs one round: trims the buffers if memory is short, empties stuck ones, resumes the partitions whose turn has
-/// come, and copies queued records into the buffers. `turn` is one partition's allowance in bytes.
+/// Runs one round: trims the buffers if memory is short, empties stuck ones, resumes the partitions
+/// whose turn has come, and copies queued records into the buffers. `turn` is one partition's
+/// allowance in bytes.
 fn serve<C: Context>(client: &BaseConsumer<C>, partitions: &mut [Partition<C>]) -> KafkaResult<()> {
     let limit = client.context().shared().share.prefetched();
     let backlogs = partitions.iter().filter(|partition| partition.has_backlog()).count();
@@ -192,7 +197,8 @@ fn serve<C: Context>(client: &BaseConsumer<C>, partitions: &mut [Partition<C>]) 
     Ok(())
 }
 
-/// Commits past transaction markers and aborted records at the end of the log, which would count as lag forever.
+/// Commits past transaction markers and aborted records at the end of the log, which would count as
+/// lag forever.
 fn pass_markers<C: Context>(client: &BaseConsumer<C>, partitions: &[Partition<C>]) {
     let shared = client.context().shared();
     let Ok(positions) = client.position() else {
@@ -265,7 +271,8 @@ impl<C: Context> Partition<C> {
         if is_out_of_range {
             shared.watch.confirm_leaders(client.client(), &shared.topic, &[number], Instant::now());
         }
-        // Neither the records nor the offset errors of another cluster count. The client is about to be replaced.
+        // Neither the records nor the offset errors of another cluster count.
+        // The client is about to be replaced.
         if shared.watch.is_foreign(client.client()) {
             return Ok(0);
         }
@@ -298,7 +305,8 @@ impl<C: Context> Partition<C> {
         client.pause(&self.list(client.context().shared()))
     }
 
-    /// Frees the response to a fetch that was in flight at the pause. The client keeps it until the queue is polled.
+    /// Frees the response to a fetch that was in flight at the pause.
+    /// The client keeps it until the queue is polled.
     fn discard(&mut self) {
         while self.deferred_error.is_none()
             && let Some(result) = self.queue.poll(Duration::ZERO)

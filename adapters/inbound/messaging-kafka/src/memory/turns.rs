@@ -1,10 +1,13 @@
-//! Decides which paused partitions may fetch again, and which stuck ones must give their buffers back.
+//! Decides which paused partitions may fetch again, and which stuck ones must give their buffers
+//! back.
 //!
-//! A *turn* is the buffer space, in bytes, that a resumed partition is promised. Pausing wastes a fetch, so a few
-//! partitions get whole turns instead of all getting a little, and may exceed them while memory is spare. A partition
-//! is *stuck* if its worker has stopped taking buffered records, and *starving* if it is paused and its worker is idle.
+//! A *turn* is the buffer space, in bytes, that a resumed partition is promised. Pausing wastes a
+//! fetch, so a few partitions get whole turns instead of all getting a little, and may exceed them
+//! while memory is spare. A partition is *stuck* if its worker has stopped taking buffered records,
+//! and *starving* if it is paused and its worker is idle.
 //!
-//! Invariant: a buffer is dropped only for a worker that has nothing to do, so a dead receiver causes no traffic.
+//! Invariant: a buffer is dropped only for a worker that has nothing to do, so a dead receiver
+//! causes no traffic.
 
 use std::time::Instant;
 
@@ -17,7 +20,8 @@ pub(super) struct Usage {
     pub(super) starving_since: Option<Instant>,
 }
 
-/// The indices of the partitions that drop their buffers to refetch them later, and of those that resume.
+/// The indices of the partitions that drop their buffers to refetch them later, and of those that
+/// resume.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Changes {
     pub(super) rewind: Vec<usize>,
@@ -31,12 +35,14 @@ pub(super) fn size(limit: usize, backlogs: usize) -> usize {
     (limit / (backlogs + 1)).max(2 << 20).min(limit / 4)
 }
 
-/// The part of the `free` bytes that partitions may take beyond their turns. Room for the largest turn is left.
+/// The part of the `free` bytes that partitions may take beyond their turns.
+/// Room for the largest turn is left.
 pub(super) fn spare(limit: usize, free: usize) -> usize {
     free.saturating_sub(limit / 4)
 }
 
-/// Whether a starving partition lacks room for its turn, so that the others must give back what exceeds theirs.
+/// Whether a starving partition lacks room for its turn, so that the others must give back what
+/// exceeds theirs.
 pub(super) fn is_short(limit: usize, turn: usize, usage: &[Usage]) -> bool {
     let used: usize = usage.iter().map(|usage| usage.bytes).sum();
     let starving = usage.iter().filter(|usage| usage.starving_since.is_some()).count();

@@ -1,8 +1,10 @@
-//! Keeps a copy of the database, such as a staging clone, from joining the original's group and taking its records. A
-//! database gets a *rank*, a timestamp, when it first joins a group, and its members carry that in their client id. The
-//! lowest rank owns the group, and a copy inherits none; see [`GroupStore`].
+//! Keeps a copy of the database, such as a staging clone, from joining the original's group and
+//! taking its records. A database gets a *rank*, a timestamp, when it first joins a group, and its
+//! members carry that in their client id. The lowest rank owns the group, and a copy inherits none;
+//! see [`GroupStore`].
 //!
-//! Invariant: a consumer reads records, also for a replay, only while its database has a rank in its group.
+//! Invariant: a consumer reads records, also for a replay, only while its database has a rank in
+//! its group.
 
 mod probe;
 mod survey;
@@ -52,7 +54,8 @@ enum NotAdmitted {
 struct Ownership<'a> {
     member: &'a Member,
     store: &'a dyn GroupStore,
-    /// The client that lists the group's members, with the group's name. Detaching the database changes that name.
+    /// The client that lists the group's members, with the group's name.
+    /// Detaching the database changes that name.
     probe: Option<(String, Probe)>,
 }
 
@@ -83,7 +86,8 @@ impl From<ProbeError> for NotAdmitted {
     }
 }
 
-/// Consumes and serves replays until `stop` completes, whenever the member's database owns the group.
+/// Consumes and serves replays until `stop` completes, whenever the member's database owns the
+/// group.
 pub(crate) async fn run(member: &Member, mut stop: Stopped) -> Result<(), ConsumerError> {
     let Some(store) = member.inbox.groups() else {
         return consume(member, stop).await;
@@ -208,7 +212,8 @@ impl Ownership<'_> {
         }
     }
 
-    /// Returns when a database with precedence has joined the group. A new member usually changes the assignment.
+    /// Returns when a database with precedence has joined the group.
+    /// A new member usually changes the assignment.
     async fn inspect(&self, admission: &Admission, inspector: &Inspector) {
         let mut assignment = Vec::new();
         let mut inspected = Instant::now();
@@ -231,7 +236,8 @@ impl Ownership<'_> {
         }
     }
 
-    /// Whether the database's rank has changed. `None` if the request failed; the partitions report that outage.
+    /// Whether the database's rank has changed.
+    /// `None` if the request failed; the partitions report that outage.
     async fn is_revoked(
         &self,
         admission: &Admission,

@@ -1,11 +1,13 @@
-//! Lists a consumer group's members without joining it, to detect a copy of the database. Each member's client id has
-//! the *rank* of its database: the time at which that first joined the group.
+//! Lists a consumer group's members without joining it, to detect a copy of the database. Each
+//! member's client id has the *rank* of its database: the time at which that first joined the
+//! group.
 //!
-//! librdkafka's `DescribeConsumerGroups` frees its request twice if a broker lacks the API or the connection drops
-//! (confluentinc/librdkafka#4605), which aborts the process. The probe therefore uses the older `list_groups`.
+//! librdkafka's `DescribeConsumerGroups` frees its request twice if a broker lacks the API or the
+//! connection drops (confluentinc/librdkafka#4605), which aborts the process. The probe therefore
+//! uses the older `list_groups`.
 //!
-//! Invariant: a group counts as empty only if its coordinator has answered this principal. `list_groups` alone omits a
-//! group that the principal may not describe.
+//! Invariant: a group counts as empty only if its coordinator has answered this principal.
+//! `list_groups` alone omits a group that the principal may not describe.
 
 use crate::inspector::Inspector;
 use application_core::inbox::ports::RankedMember;
@@ -22,7 +24,8 @@ use tokio::sync::oneshot;
 const CLIENT_ID_PREFIX: &str = "countersign.";
 /// A denied group shows as a timeout and a queued error, so the first request waits only this long.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a group may be unlistable, while the brokers answer, before it is used without the check.
+/// How long a group may be unlistable, while the brokers answer, before it is used without the
+/// check.
 const UNLISTABLE_GRACE: Duration = Duration::from_mins(1);
 
 /// A client for one group, on a thread of its own. The thread ends when this is dropped.
@@ -175,7 +178,8 @@ impl Blocking {
         Ok(View { cluster: cluster.unwrap_or_default(), members })
     }
 
-    /// Fetches one committed offset, which needs Describe on the group and a coordinator that has loaded it.
+    /// Fetches one committed offset, which needs Describe on the group and a coordinator that has
+    /// loaded it.
     fn reach_coordinator(&self, client: &Client) -> KafkaResult<()> {
         let fetch = |timeout| {
             let mut partitions = TopicPartitionList::new();
@@ -191,8 +195,8 @@ impl Blocking {
     }
 }
 
-/// The cluster id and the visible members of a group that this process has joined. It needs no client of the group's own,
-/// because the caller concludes nothing from an empty list.
+/// The cluster id and the visible members of a group that this process has joined. It needs no
+/// client of the group's own, because the caller concludes nothing from an empty list.
 pub(super) async fn members(
     inspector: &Inspector,
     group: &str,

@@ -1,7 +1,9 @@
-//! Lists the members of a database's consumer groups and records them in the store. Members that belong to another
-//! database show that this one is a copy, such as a restored backup whose original is still in service.
+//! Lists the members of a database's consumer groups and records them in the store. Members that
+//! belong to another database show that this one is a copy, such as a restored backup whose
+//! original is still in service.
 //!
-//! Invariant: a survey succeeds only if each such group was inspected, or cannot be inspected with the login given.
+//! Invariant: a survey succeeds only if each such group was inspected, or cannot be inspected with
+//! the login given.
 
 use super::probe::{Members, Probe, ProbeError, View};
 use application_core::inbox::ports::{GroupCheck, GroupRole, GroupStore};
@@ -13,7 +15,8 @@ use std::time::{Duration, Instant};
 /// How long a group that could not be inspected is left alone.
 const SKIP: Duration = Duration::from_mins(1);
 
-/// Inspects several groups in parallel. It keeps Kafka clients only for groups that may be inspected again.
+/// Inspects several groups in parallel.
+/// It keeps Kafka clients only for groups that may be inspected again.
 #[doc(hidden)]
 pub struct GroupSurvey {
     topic: String,
@@ -39,8 +42,8 @@ impl GroupSurvey {
         Self { topic: topic.to_owned(), probes: BTreeMap::new(), skipped: BTreeMap::new() }
     }
 
-    /// Inspects the store's [unchecked groups](GroupStore::unchecked_groups), and records their members there. `login`
-    /// returns the connection for a group.
+    /// Inspects the store's [unchecked groups](GroupStore::unchecked_groups), and records their
+    /// members there. `login` returns the connection for a group.
     ///
     /// # Errors
     /// [`SurveyError`].

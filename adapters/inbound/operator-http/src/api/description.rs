@@ -1,4 +1,5 @@
-//! The OpenAPI 3.1 document, generated from the handlers. Parts common to all routes are added here.
+//! The OpenAPI 3.1 document, generated from the handlers.
+//! Parts common to all routes are added here.
 
 use super::paths;
 use super::view::{EventFilter, ScopeQuery};

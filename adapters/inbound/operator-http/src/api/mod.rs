@@ -1,7 +1,8 @@
 //! The operator API's routes, requests and responses.
 //!
-//! Invariant: handlers only translate, and every route declares the permissions it needs. Every request has a principal:
-//! from a token over HTTP, or the operating system user within this process.
+//! Invariant: handlers only translate, and every route declares the permissions it needs. Every
+//! request has a principal: from a token over HTTP, or the operating system user within this
+//! process.
 
 pub(crate) mod description;
 pub(crate) mod problem;

@@ -1,7 +1,8 @@
 //! Error responses (RFC 9457), each with a stable code.
 //!
-//! Invariant: an error repeats no submitted value and reveals no internals of the store or its driver. An object that the
-//! principal may not see is indistinguishable from one that does not exist.
+//! Invariant: an error repeats no submitted value and reveals no internals of the store or its
+//! driver. An object that the principal may not see is indistinguishable from one that does not
+//! exist.
 
 use super::wire::{Current, Problem};
 use application_core::operator::Denial;
@@ -260,7 +261,8 @@ impl From<StoreError> for ApiError {
                 Self::detailed(Code::NO_SUCH_STEP, format!("Nothing was changed: {cause}."))
             }
             StoreError::Unavailable(cause) => {
-                // The response hides the cause, such as a rejected password, so the log must show it.
+                // The response hides the cause, such as a rejected password, so the log must show
+                // it.
                 tracing::warn!(
                     code = "STORE_AWAY",
                     error = application_core::error_chain(&*cause),

@@ -80,7 +80,8 @@ pub(crate) fn variant<T: Copy + ToString>(
     })
 }
 
-/// Parses an optional timestamp. The schema's `date-time` format admits leap seconds that never occurred.
+/// Parses an optional timestamp.
+/// The schema's `date-time` format admits leap seconds that never occurred.
 pub(crate) fn instant(name: &str, text: Option<&str>) -> Result<Option<DatabaseInstant>, ApiError> {
     let invalid = || ApiError::invalid(format!("/{name}: must be {TIMESTAMP}"));
     text.map(|text| timestamp::parse(text).ok_or_else(invalid)).transpose()

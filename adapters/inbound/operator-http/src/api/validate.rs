@@ -1,8 +1,8 @@
 //! Validates request bodies and query strings against the published OpenAPI schemas.
 //!
-//! Invariant: all errors are reported together. Each starts with the JSON pointer of its field, says what the field
-//! accepts, and repeats no submitted value. Strings with control characters are rejected, because stores cannot keep
-//! all of them.
+//! Invariant: all errors are reported together. Each starts with the JSON pointer of its field,
+//! says what the field accepts, and repeats no submitted value. Strings with control characters are
+//! rejected, because stores cannot keep all of them.
 
 use jsonschema::Validator;
 use jsonschema::error::{ValidationError, ValidationErrorKind};
@@ -18,7 +18,8 @@ const MAX_ERRORS: usize = 20;
 const MAX_NAME: usize = 64;
 pub(crate) const TIMESTAMP: &str = "an RFC 3339 timestamp, such as 2026-01-31T03:00:00Z";
 
-/// The schemas used so far, by Rust type or action. A CLI command compiles only the one that it needs.
+/// The schemas used so far, by Rust type or action.
+/// A CLI command compiles only the one that it needs.
 static COMPILED: Mutex<BTreeMap<&str, Arc<Compiled>>> = Mutex::new(BTreeMap::new());
 
 /// A schema, ready for validation.
@@ -105,7 +106,8 @@ pub(crate) fn is_ignored<T: ToSchema>(name: &str) -> bool {
     schema["additionalProperties"] != false && schema["properties"][name].is_null()
 }
 
-/// The JSON pointer of a top-level field with a client-supplied name, escaped and truncated for display.
+/// The JSON pointer of a top-level field with a client-supplied name, escaped and truncated for
+/// display.
 pub(crate) fn pointer_to(name: &str) -> String {
     let name: String = name.chars().take(MAX_NAME).collect();
     format!("/{}", name.escape_debug())
@@ -211,7 +213,8 @@ fn keys(object: &Value) -> impl Iterator<Item = &String> {
     object.as_object().into_iter().flat_map(Map::keys)
 }
 
-/// Applies a check to every scalar. The schema has already accepted the field names, so they are safe to repeat.
+/// Applies a check to every scalar.
+/// The schema has already accepted the field names, so they are safe to repeat.
 fn check_scalars(
     value: &Value,
     pointer: &str,

@@ -1,9 +1,10 @@
-//! Console sign-in. The browser keeps the API's bearer token in a cookie, or an SSO proxy adds it to each request.
+//! Console sign-in. The browser keeps the API's bearer token in a cookie, or an SSO proxy adds it
+//! to each request.
 //!
-//! Invariant: the token is verified on every request, so a session ends when it expires and the server stores nothing.
-//! The cookie has no `__Host-` prefix, which would force `Path=/` and send the token to every service behind the same
-//! proxy. `SameSite=Strict` does not separate ports or sibling hosts, so a state-changing request must also be
-//! same-origin. The API accepts no cookies.
+//! Invariant: the token is verified on every request, so a session ends when it expires and the
+//! server stores nothing. The cookie has no `__Host-` prefix, which would force `Path=/` and send
+//! the token to every service behind the same proxy. `SameSite=Strict` does not separate ports or
+//! sibling hosts, so a state-changing request must also be same-origin. The API accepts no cookies.
 
 use super::context::{Forwarded, Params};
 use super::page::{self, ErrorPage};
@@ -49,8 +50,8 @@ pub(crate) async fn frame(request: Request, next: Next) -> Response {
     answer
 }
 
-/// Authenticates the forwarded token or the cookie. Without either, shows the sign-in page, which returns to the
-/// requested URL.
+/// Authenticates the forwarded token or the cookie.
+/// Without either, shows the sign-in page, which returns to the requested URL.
 pub(crate) async fn enter(
     State(guard): State<Arc<Guard>>,
     mut request: Request,
@@ -60,7 +61,8 @@ pub(crate) async fn enter(
     let is_forwarded = forwarded.is_some();
     let Some(token) = forwarded.or_else(|| cookies::token(request.headers())) else {
         return match request.headers().get(SITE) {
-            // A link from a chat or an alert: `SameSite=Strict` withholds the cookie until the page reloads itself.
+            // A link from a chat or an alert: `SameSite=Strict` withholds the cookie until the page
+            // reloads itself.
             Some(site) if site == "cross-site" => page::redirect(""),
             _ => sign_in_page(&guard, &wanted(request).await, None),
         };
@@ -80,8 +82,8 @@ pub(crate) async fn enter(
                 format!("The token that the SSO proxy forwarded was rejected. {}", reason.advice());
             ErrorPage::new(403, &detail).into_response()
         }
-        // The provider usually still has a session, so this needs no click. A submitted form gets the sign-in page,
-        // which shows that it was not applied.
+        // The provider usually still has a session, so this needs no click. A submitted form gets
+        // the sign-in page, which shows that it was not applied.
         Err(Reason::Expired)
             if request.method() == Method::GET && guard.authenticator.sso().is_some() =>
         {
@@ -132,7 +134,8 @@ pub(crate) async fn sign_in(
     })
 }
 
-/// The sign-in link that a development process prints. In production, a token in the URL is ignored.
+/// The sign-in link that a development process prints.
+/// In production, a token in the URL is ignored.
 pub(crate) async fn link(State(guard): State<Arc<Guard>>, params: Params) -> Response {
     let token = params.get("token").filter(|_| guard.authenticator.is_for_development());
     match token {
@@ -141,7 +144,8 @@ pub(crate) async fn link(State(guard): State<Arc<Guard>>, params: Params) -> Res
     }
 }
 
-/// Answers a GET that has produced a verified token. A long one needs several responses, so the browser posts it back.
+/// Answers a GET that has produced a verified token.
+/// A long one needs several responses, so the browser posts it back.
 pub(super) fn signed_in(guard: &Guard, token: &str, to: &str) -> Response {
     if cookies::is_last_part(token, 0, to) {
         store_token(guard, token, to, 0)
@@ -150,9 +154,11 @@ pub(super) fn signed_in(guard: &Guard, token: &str, to: &str) -> Response {
     }
 }
 
-/// Stores one part of a verified token. Redirects to the next part, and after the last to `to` if that is a console page.
+/// Stores one part of a verified token.
+/// Redirects to the next part, and after the last to `to` if that is a console page.
 fn store_token(guard: &Guard, token: &str, to: &str, part: usize) -> Response {
-    // A development process uses plain HTTP, over which some browsers do not send a `Secure` cookie.
+    // A development process uses plain HTTP, over which some browsers do not send a `Secure`
+    // cookie.
     let secure = !guard.authenticator.is_for_development()
         && guard.authenticator.sso().is_none_or(Sso::is_https);
     let cookies = cookies::store_part(token, part, secure);

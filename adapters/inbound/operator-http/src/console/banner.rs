@@ -1,7 +1,7 @@
 //! The environment and the database that every page names in its header and its title.
 //!
-//! Invariant: a visitor who is not signed in sees only the environment's name. Both are known without a query, so that error
-//! pages have them while the database is unavailable.
+//! Invariant: a visitor who is not signed in sees only the environment's name. Both are known
+//! without a query, so that error pages have them while the database is unavailable.
 
 use crate::installation::Installation;
 use application_core::operator::ports::OperatorView;

@@ -139,7 +139,8 @@ impl Params {
             .filter_map(move |(name, text)| Some((name.strip_prefix(prefix)?, text.as_str())))
     }
 
-    /// The parameters that identify a form's target: all but those that are entered in its `fields`.
+    /// The parameters that identify a form's target: all but those that are entered in its
+    /// `fields`.
     pub(crate) fn target(&self, fields: &[&str]) -> Self {
         let mut params = self.clone();
         let entered = |name: &str| fields.contains(&name) || ["key", "seen"].contains(&name);

@@ -1,5 +1,6 @@
-//! The session cookie. Browsers drop a cookie over 4 KB, and by default nginx rejects a response with over 4 KB of
-//! headers. A long token is therefore split into parts, and each response sets one.
+//! The session cookie. Browsers drop a cookie over 4 KB, and by default nginx rejects a response
+//! with over 4 KB of headers. A long token is therefore split into parts, and each response sets
+//! one.
 
 use crate::identity::TOKEN_BYTES;
 use axum::http::header::{COOKIE, SET_COOKIE};
@@ -34,7 +35,8 @@ pub(super) fn store_part(token: &str, part: usize, secure: bool) -> SetCookies {
     AppendHeaders(vec![cookie(part, value, secure), cookie(part.saturating_add(1), "", secure)])
 }
 
-/// Whether the response that stores this part ends the token, and has room for a redirect to `location`.
+/// Whether the response that stores this part ends the token, and has room for a redirect to
+/// `location`.
 pub(super) fn is_last_part(token: &str, part: usize, location: &str) -> bool {
     remainder(token, part).len() <= PART_BYTES.saturating_sub(location.len())
 }

@@ -1,7 +1,7 @@
 //! Action buttons, and the confirmation form behind each.
 //!
-//! Invariant: an action carries the version that the operator saw. A form keeps one idempotency key from its first display
-//! until it succeeds, so submitting it twice acts once.
+//! Invariant: an action carries the version that the operator saw. A form keeps one idempotency key
+//! from its first display until it succeeds, so submitting it twice acts once.
 
 use super::action::{Action, Field};
 use super::context::{Context, Form, Params};
@@ -11,7 +11,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 
-/// Each action's button with its effect, or with the reason why it is unavailable. `query` prefills the forms.
+/// Each action's button with its effect, or with the reason why it is unavailable.
+/// `query` prefills the forms.
 pub(crate) fn buttons(base_url: &str, query: &str, actions: &[Action]) -> Markup {
     let mark = if query.is_empty() { "" } else { "?" };
     let linked =
@@ -120,7 +121,8 @@ pub(crate) fn confirmation(
     }
 }
 
-/// Replaces the JSON pointer at the start of each validation error with the label of its form field.
+/// Replaces the JSON pointer at the start of each validation error with the label of its form
+/// field.
 pub(crate) fn label_errors(mut error: ErrorPage, action: &Action) -> ErrorPage {
     let fields = action.all_fields();
     for message in &mut error.0.errors {

@@ -1,7 +1,7 @@
 //! The web console.
 //!
-//! Invariant: pages read and act only through the routes of [`crate::api`], as the signed-in principal. Every page works
-//! without JavaScript, and its URL holds all of its state.
+//! Invariant: pages read and act only through the routes of [`crate::api`], as the signed-in
+//! principal. Every page works without JavaScript, and its URL holds all of its state.
 
 pub(crate) mod action;
 pub(crate) mod auth;

@@ -2,7 +2,8 @@
 
 use maud::{Markup, html};
 
-/// A page's label, and the first path segments after `/console` that belong to it. The label links to the first.
+/// A page's label, and the first path segments after `/console` that belong to it.
+/// The label links to the first.
 type Tab = (&'static str, &'static [&'static str]);
 
 const SECTIONS: &[(&str, &[Tab])] = &[

@@ -129,8 +129,8 @@ pub(crate) fn post_token(token: &str, to: &str) -> Response {
     Html(frame("Signing in", &body).into_string()).into_response()
 }
 
-/// A page that opens `to`, or reloads itself if that is empty. Unlike an HTTP redirect it starts a new same-site
-/// navigation, to which the Content-Security-Policy's `form-action` does not apply.
+/// A page that opens `to`, or reloads itself if that is empty. Unlike an HTTP redirect it starts a
+/// new same-site navigation, to which the Content-Security-Policy's `form-action` does not apply.
 pub(crate) fn redirect(to: &str) -> Response {
     let page = html! {
         (DOCTYPE)

@@ -1,5 +1,5 @@
-//! Renders a payload or a webhook's responses. Reading them is an audited action, so each page answers a form's POST
-//! and has no URL of its own.
+//! Renders a payload or a webhook's responses. Reading them is an audited action, so each page
+//! answers a form's POST and has no URL of its own.
 //!
 //! Invariant: a payload or a response body is shown as text, whatever its content type.
 

@@ -1,7 +1,8 @@
 //! The runbooks, embedded at build time and rendered from Markdown.
 //!
-//! Invariant: a runbook is static documentation with no data of this deployment. It is served without sign-in, because
-//! some runbooks explain why signing in fails. The rendered HTML needs no exception from the content security policy.
+//! Invariant: a runbook is static documentation with no data of this deployment. It is served
+//! without sign-in, because some runbooks explain why signing in fails. The rendered HTML needs no
+//! exception from the content security policy.
 
 use domain_core::inbox::TroubleClass;
 use domain_core::trouble::State as EventState;
@@ -46,7 +47,8 @@ struct Runbook {
     html: String,
 }
 
-/// A runbook's title and content, or the index's. `CODE.md` is accepted too, as the API's `runbook` field spells it.
+/// A runbook's title and content, or the index's.
+/// `CODE.md` is accepted too, as the API's `runbook` field spells it.
 pub(crate) fn find(name: Option<&str>) -> Option<(&'static str, Markup)> {
     let name = name.map_or(INDEX, |name| name.trim_end_matches(".md"));
     // Held records show their failure class, and one runbook covers them all.
@@ -64,7 +66,8 @@ pub(crate) fn link(code: &str) -> Markup {
     html! { @if let Some(url) = url(code) { a.to-runbook href=(url) { "Runbook: " (code) } } }
 }
 
-/// A link to the runbook for an event that needs an operator. `failure` starts with the failure class.
+/// A link to the runbook for an event that needs an operator.
+/// `failure` starts with the failure class.
 pub(crate) fn link_for_event(state: &str, failure: Option<&str>) -> Markup {
     match EventState::from_name(state) {
         Some(EventState::LegacyRecordedUnverified) => link("UNVERIFIED_EVENTS"),
@@ -140,7 +143,8 @@ fn render(markdown: &str) -> Runbook {
     Runbook { title, html }
 }
 
-/// The URL of a Markdown link's target, unless it is a repository file that the console does not serve.
+/// The URL of a Markdown link's target, unless it is a repository file that the console does not
+/// serve.
 fn resolve(target: &str) -> Option<String> {
     if target.starts_with("https://") {
         return Some(target.to_owned());
@@ -163,7 +167,8 @@ fn text_of(event: Event<'_>) -> Option<String> {
     }
 }
 
-/// A heading's anchor, as GitHub derives it, so that the same links work in the repository and here.
+/// A heading's anchor, as GitHub derives it, so that the same links work in the repository and
+/// here.
 fn anchor(heading: &str) -> String {
     let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
     kept.collect::<String>().to_lowercase().replace(' ', "-")

@@ -1,4 +1,5 @@
-//! The search box: finds an aggregate, event, schedule, consumer, operator action or ticket by its id.
+//! The search box: finds an aggregate, event, schedule, consumer, operator action or ticket by its
+//! id.
 
 use super::context::{Context, Params, segment, url};
 use super::page::{ErrorPage, page};
@@ -84,7 +85,8 @@ async fn direct(context: &Context, id: &str) -> Result<Vec<Match>, ErrorPage> {
     Ok(matches)
 }
 
-/// Matches an aggregate that is written with its type, an ordering key, or an object that only the audit log remembers.
+/// Matches an aggregate that is written with its type, an ordering key, or an object that only the
+/// audit log remembers.
 async fn indirect(context: &Context, text: &str) -> Result<Option<Match>, ErrorPage> {
     let blocked = blocked_aggregate(context, text).await?;
     let typed = blocked.as_deref().unwrap_or(text);
@@ -147,8 +149,8 @@ async fn audited(
     Ok((!found["rows"][0].is_null()).then(|| (name, url("/console/audit", &query[..1]))))
 }
 
-/// A resource, or null if it is malformed, hidden or missing. An outage is an error, so that it is not reported as
-/// "no match".
+/// A resource, or null if it is malformed, hidden or missing.
+/// An outage is an error, so that it is not reported as "no match".
 async fn probe(context: &Context, path: &str) -> Result<Value, ErrorPage> {
     match context.get(path).await {
         Err(error) if error.0.status < 500 => Ok(Value::Null),

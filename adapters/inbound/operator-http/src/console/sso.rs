@@ -1,8 +1,8 @@
 //! Single sign-on: the redirect to the identity provider, and the callback from it.
 //!
-//! Invariant: a callback succeeds only in the browser that began the sign-in. That browser holds the PKCE verifier in a
-//! cookie named after the `state` parameter, so several tabs can sign in at once. The cookie is `SameSite=Lax`, because
-//! the callback is a cross-site navigation.
+//! Invariant: a callback succeeds only in the browser that began the sign-in. That browser holds
+//! the PKCE verifier in a cookie named after the `state` parameter, so several tabs can sign in at
+//! once. The cookie is `SameSite=Lax`, because the callback is a cross-site navigation.
 
 use super::auth::{sign_in_page, signed_in};
 use super::context::Params;

@@ -1,7 +1,7 @@
 //! The parts that every list shares: table, filter, toolbar and pagination.
 //!
-//! On a phone each row wraps into a few lines. Cells of class `wide` are then hidden, and a cell of class `line` takes
-//! a line of its own.
+//! On a phone each row wraps into a few lines. Cells of class `wide` are then hidden, and a cell of
+//! class `line` takes a line of its own.
 
 use super::action::Action;
 use super::context::{Params, segment, url};
@@ -9,7 +9,8 @@ use super::page::quantity;
 use super::words;
 use maud::{Markup, html};
 
-/// A selected row is the parameter with this prefix and its id. The value is the version that the operator saw.
+/// A selected row is the parameter with this prefix and its id.
+/// The value is the version that the operator saw.
 pub(crate) const PREFIX: &str = "row.";
 /// The largest selection. It keeps the URL within the 8 KB that proxies commonly allow.
 pub(crate) const MAX_SELECTED: usize = 100;
@@ -19,7 +20,8 @@ pub(crate) fn table(label: &str, head: &Markup, rows: &Markup) -> Markup {
     html! { table.list aria-label=(label) { thead { tr { (head) } } tbody { (rows) } } }
 }
 
-/// A time for a column whose header names UTC. The script adds the reader's local time as a tooltip.
+/// A time for a column whose header names UTC. The script adds the reader's local time as a
+/// tooltip.
 pub(crate) fn time(at: &str) -> Markup {
     html! { time.brief datetime=(at) { (at.get(..19).unwrap_or(at).replace('T', " ")) } }
 }
@@ -45,9 +47,11 @@ pub(crate) fn checkbox(id: &str, seen: &str) -> Markup {
     html! { input type="checkbox" name={ (PREFIX) (id) } value=(seen) aria-label={ "Select " (id) }; }
 }
 
-/// The buttons above a table: `selected` for the checked rows, and `all` for everything that matches `filter`.
+/// The buttons above a table: `selected` for the checked rows, and `all` for everything that
+/// matches `filter`.
 ///
-/// Each pair is the path of the actions' forms, and the actions. It must be inside the table's form.
+/// Each pair is the path of the actions' forms, and the actions.
+/// It must be inside the table's form.
 pub(crate) fn toolbar(
     filter: &Params,
     selected: (&str, &[Action]),

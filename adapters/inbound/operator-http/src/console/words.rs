@@ -44,8 +44,8 @@ fn sentence_case(name: &str) -> String {
 
 /// JSON with one member or item per line. Other text is returned unchanged.
 ///
-/// Only whitespace between tokens changes. Parsing and printing would reorder members, drop duplicates and round
-/// numbers, any of which may be why the event failed.
+/// Only whitespace between tokens changes. Parsing and printing would reorder members, drop
+/// duplicates and round numbers, any of which may be why the event failed.
 pub(crate) fn indented(json: &str) -> String {
     if serde_json::from_str::<IgnoredAny>(json).is_err() {
         return json.to_owned();

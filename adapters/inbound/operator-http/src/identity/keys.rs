@@ -1,7 +1,8 @@
 //! Loads and caches the token issuer's public keys, from the JWKS file or URL in the profile.
 //!
-//! Invariant: keys come only from the configured source, never from a location in a token. If the source is
-//! unavailable, cached keys remain valid and requests are delayed by a few seconds at most.
+//! Invariant: keys come only from the configured source, never from a location in a token. If the
+//! source is unavailable, cached keys remain valid and requests are delayed by a few seconds at
+//! most.
 
 use super::signature::algorithms;
 use crate::remote;
@@ -17,7 +18,8 @@ use tokio::time::{Instant, timeout};
 
 /// How long keys from a URL are cached.
 const CACHE_TTL: Duration = Duration::from_secs(300);
-/// How long keys from a file are cached, and the minimum interval between reloads for an unknown key id.
+/// How long keys from a file are cached, and the minimum interval between reloads for an unknown
+/// key id.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout for loading the keys.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -154,7 +156,8 @@ async fn load(source: KeySource) -> Result<JwkSet, String> {
     };
     let mut set: JwkSet = serde_json::from_str(&text)
         .map_err(|error| format!("not a valid JWKS document: {error}"))?;
-    // A JWKS may also list encryption keys, which are less well protected and must not verify tokens.
+    // A JWKS may also list encryption keys, which are less well protected and must not verify
+    // tokens.
     set.keys.retain(|key| {
         let used = key.common.public_key_use.as_ref();
         used.is_none_or(|used| *used == PublicKeyUse::Signature)

@@ -1,6 +1,8 @@
-//! Authentication: a JWT from the deployment's issuer, or the token that a development process generated.
+//! Authentication: a JWT from the deployment's issuer, or the token that a development process
+//! generated.
 //!
-//! Invariant: a request without a valid token has no principal. The log says why a token was rejected; the API does not.
+//! Invariant: a request without a valid token has no principal.
+//! The log says why a token was rejected; the API does not.
 
 mod keys;
 mod person;
@@ -31,7 +33,8 @@ use std::sync::Arc;
 
 /// How far the issuer's clock may be ahead. There is no leeway for expiry.
 const CLOCK_SKEW_SECONDS: f64 = 60.0;
-/// Audit name prefixes reserved for local users and Countersign's processes. A token cannot claim them.
+/// Audit name prefixes reserved for local users and Countersign's processes.
+/// A token cannot claim them.
 const RESERVED_PREFIXES: [&str; 2] = ["local:", "serve:"];
 /// The size limit of a token. Lists of groups make tokens of 10 KB and more.
 pub(crate) const TOKEN_BYTES: usize = 32 * 1024;
@@ -116,7 +119,8 @@ impl Authenticator {
         self
     }
 
-    /// Loads the issuer's keys and any SSO metadata. Returns each checked profile key with its result.
+    /// Loads the issuer's keys and any SSO metadata.
+    /// Returns each checked profile key with its result.
     #[doc(hidden)]
     pub async fn preflight(&self) -> Vec<(&'static str, Result<(), String>)> {
         let Self::Tokens(tokens) = self else {
@@ -137,7 +141,8 @@ impl Authenticator {
         }
     }
 
-    /// Exchanges an authorization code for an ID token that belongs to this attempt and grants a role.
+    /// Exchanges an authorization code for an ID token that belongs to this attempt and grants a
+    /// role.
     pub(crate) async fn finish_sso(
         &self,
         code: &str,
@@ -293,7 +298,8 @@ impl Tokens {
                 excerpt(subject)
             )));
         };
-        // Users can often set an unverified address themselves, and would then approve under another name.
+        // Users can often set an unverified address themselves, and would then approve under
+        // another name.
         let unverified =
             claims.get("email_verified").is_some_and(|flag| *flag == false || *flag == "false");
         if self.name_claim == "email" && unverified {
@@ -325,7 +331,8 @@ impl Tokens {
     }
 }
 
-/// Whether these are the claims of an Amazon Cognito access token, which has `client_id` in place of `aud`.
+/// Whether these are the claims of an Amazon Cognito access token, which has `client_id` in place
+/// of `aud`.
 fn is_cognito_token_for(claims: &Claims, audiences: &[&str]) -> bool {
     let text = |name: &str| claims.get(name).and_then(Value::as_str);
     !claims.contains_key("aud")
@@ -342,8 +349,8 @@ fn names_any(claim: Option<&Value>, names: &[&str]) -> bool {
     }
 }
 
-/// The audit log's name for a subject. It holds 128 bytes of visible ASCII, while OpenID Connect allows 255 and spaces,
-/// so other bytes are percent-encoded and a long name ends in a hash.
+/// The audit log's name for a subject. It holds 128 bytes of visible ASCII, while OpenID Connect
+/// allows 255 and spaces, so other bytes are percent-encoded and a long name ends in a hash.
 fn operator_name(subject: &Value) -> Option<OperatorId> {
     let subject = match subject {
         Value::String(text) => text.clone(),
@@ -378,7 +385,8 @@ fn operator_name(subject: &Value) -> Option<OperatorId> {
     OperatorId::parse(name).ok()
 }
 
-/// Finds a claim by name or dotted path. Names may contain dots; at each level the longest matching name wins.
+/// Finds a claim by name or dotted path.
+/// Names may contain dots; at each level the longest matching name wins.
 fn claim<'a>(claims: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
     claims.get(path).or_else(|| {
         path.rmatch_indices('.')

@@ -1,5 +1,6 @@
-//! Identifies the person behind a token, so that nobody can approve their own action through a second client. `sub` is
-//! not enough: it can depend on the kind of token, and a provider with *pairwise* subjects gives each client its own.
+//! Identifies the person behind a token, so that nobody can approve their own action through a
+//! second client. `sub` is not enough: it can depend on the kind of token, and a provider with
+//! *pairwise* subjects gives each client its own.
 
 use super::{Authenticator, Claims, Tokens, claim};
 use application_core::operator::ports::identity::OperatorIdentity;
@@ -16,7 +17,8 @@ impl Tokens {
             None => claims.get("oid"),
         };
         let client = ["aud", "azp", "appid", "cid", "client_id"].map(|name| claims.get(name));
-        // Entra ID's subjects are always pairwise. A provider that cannot be asked is assumed to be like it.
+        // Entra ID's subjects are always pairwise.
+        // A provider that cannot be asked is assumed to be like it.
         let pairwise = claims.contains_key("oid")
             || match &self.sso {
                 Some(sso) => sso.has_only_pairwise_subjects().await != Ok(false),
@@ -34,7 +36,8 @@ impl Tokens {
 }
 
 impl Authenticator {
-    /// Sets the claim that identifies a person across clients. `None` selects the defaults for Entra ID and Okta.
+    /// Sets the claim that identifies a person across clients.
+    /// `None` selects the defaults for Entra ID and Okta.
     #[doc(hidden)]
     #[must_use]
     pub fn with_person_claim(mut self, claim: Option<&str>) -> Self {

@@ -8,7 +8,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Each reason is logged at most this often, so that a flood can neither fill the log nor hide another reason.
+/// Each reason is logged at most this often, so that a flood can neither fill the log nor hide
+/// another reason.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const EXCERPT_BYTES: usize = 200;
 

@@ -1,6 +1,7 @@
 //! Signatures of tokens, checked with ring.
 //!
-//! The JWT library verifies only through a process-wide provider, which belongs to the program that embeds this crate.
+//! The JWT library verifies only through a process-wide provider, which belongs to the program that
+//! embeds this crate.
 //!
 //! Invariant: this module only verifies, and supports no symmetric algorithm.
 
@@ -28,7 +29,8 @@ pub(super) fn algorithms(key: &Jwk) -> Vec<Algorithm> {
     allowed
 }
 
-/// Whether the header requires no extension (RFC 7515, section 4.1.11), apart from the default encoding of the payload.
+/// Whether the header requires no extension (RFC 7515, section 4.1.11), apart from the default
+/// encoding of the payload.
 pub(super) fn is_supported(header: &Header) -> bool {
     match (header.extras.get::<bool>("b64"), &header.crit) {
         (Ok(None | Some(true)), None) => true,

@@ -1,7 +1,8 @@
 //! The OpenID Connect authorization code flow with PKCE, towards the identity provider.
 //!
-//! Invariant: nothing about a sign-in is kept in this process, so another process, or this one after a restart, can
-//! finish it. An error quotes the provider only through [`describe_error`], which removes secrets.
+//! Invariant: nothing about a sign-in is kept in this process, so another process, or this one
+//! after a restart, can finish it. An error quotes the provider only through [`describe_error`],
+//! which removes secrets.
 
 use crate::remote;
 use application_core::inbox::consume::chain;
@@ -120,7 +121,8 @@ impl<'c> AsyncHttpClient<'c> for Http {
     }
 }
 
-/// Entra ID's v1 endpoint sends `expires_in` as a string, which the `oauth2` crate rejects. The ID token has its own expiry.
+/// Entra ID's v1 endpoint sends `expires_in` as a string, which the `oauth2` crate rejects.
+/// The ID token has its own expiry.
 fn without_expiry(body: &[u8]) -> Vec<u8> {
     let Ok(Value::Object(mut members)) = serde_json::from_slice::<Value>(body) else {
         return body.to_vec();
@@ -129,7 +131,8 @@ fn without_expiry(body: &[u8]) -> Vec<u8> {
     Value::Object(members).to_string().into_bytes()
 }
 
-/// A provider's `error` and `error_description` as one bounded line, without `secrets` or words that may be tokens.
+/// A provider's `error` and `error_description` as one bounded line, without `secrets` or words
+/// that may be tokens.
 pub(crate) fn describe_error(error: &str, description: Option<&str>, secrets: &[&str]) -> String {
     let mut text = format!("`{error:.64}` {}", description.unwrap_or_default());
     for secret in secrets.iter().filter(|secret| !secret.is_empty()) {

@@ -1,5 +1,5 @@
-//! Middleware that reads a verified token's claims: it records who takes each step of an action that needs two people,
-//! and names the limiting roles in a `BEYOND_ROLE` error.
+//! Middleware that reads a verified token's claims: it records who takes each step of an action
+//! that needs two people, and names the limiting roles in a `BEYOND_ROLE` error.
 
 use super::{Authenticator, Claims, Tokens, claim, named};
 use crate::api::{ApiError, Code};
@@ -32,7 +32,8 @@ impl VerifiedToken {
     }
 }
 
-/// Saves the operator's identity before a step of a two-person action, which then compares it with the earlier step's.
+/// Saves the operator's identity before a step of a two-person action, which then compares it with
+/// the earlier step's.
 pub(crate) async fn record_identity(
     State(operators): State<Operators>,
     request: Request,

@@ -1,8 +1,9 @@
 //! Streams session updates over Server-Sent Events and WebSocket.
 //!
-//! Invariant: a client receives every update after its starting point, in order, until the connection ends. Updates are
-//! read only when the client can accept them, so a slow client builds up no buffer. Every read is authorized again.
-//! Connections have a limited lifetime, which bounds access after a token has expired.
+//! Invariant: a client receives every update after its starting point, in order, until the
+//! connection ends. Updates are read only when the client can accept them, so a slow client builds
+//! up no buffer. Every read is authorized again. Connections have a limited lifetime, which bounds
+//! access after a token has expired.
 
 use super::Endpoint;
 use super::message::{self, Operation};
@@ -26,7 +27,8 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, 
 
 /// The polling interval of an idle session.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A WebSocket's first poll of a session after activity there. The interval doubles up to [`POLL_INTERVAL`].
+/// A WebSocket's first poll of a session after activity there.
+/// The interval doubles up to [`POLL_INTERVAL`].
 const FIRST_POLL: Duration = Duration::from_millis(25);
 /// Sessions that one WebSocket can follow. Each costs a poll.
 const SESSIONS: usize = 256;
@@ -79,7 +81,8 @@ pub(super) async fn follow(
     Ok(events.into_response())
 }
 
-/// One Server-Sent Events stream. `after` is the last update sent, and `read` has those fetched but not yet sent.
+/// One Server-Sent Events stream.
+/// `after` is the last update sent, and `read` has those fetched but not yet sent.
 struct Follower {
     endpoint: Endpoint,
     who: Principal,
@@ -113,7 +116,8 @@ impl Follower {
     }
 }
 
-/// Serves a WebSocket. Opening a session on it subscribes the client to that session's later updates.
+/// Serves a WebSocket. Opening a session on it subscribes the client to that session's later
+/// updates.
 pub(super) async fn talk(
     State(endpoint): State<Endpoint>,
     Extension(who): Extension<Principal>,
@@ -135,7 +139,8 @@ struct Talk {
     followed: BTreeMap<SessionId, Attachment>,
 }
 
-/// A session that a WebSocket follows. Each has its own schedule, so activity in one does not poll the others.
+/// A session that a WebSocket follows.
+/// Each has its own schedule, so activity in one does not poll the others.
 struct Attachment {
     /// The last update that was sent.
     sent: i64,

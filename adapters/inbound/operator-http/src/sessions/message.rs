@@ -1,6 +1,8 @@
-//! Parses and validates a session request: one CloudEvent, within the limits of DASP, the draft session protocol.
+//! Parses and validates a session request: one CloudEvent, within the limits of DASP, the draft
+//! session protocol.
 //!
-//! Invariant: ambiguous JSON is rejected before schema validation. Every other error is reported under the request's id.
+//! Invariant: ambiguous JSON is rejected before schema validation.
+//! Every other error is reported under the request's id.
 
 use application_core::sessions::{Refusal, payload};
 use domain_core::identity::CommandId;
@@ -50,7 +52,8 @@ pub(super) fn read(message: &[u8]) -> Result<(String, Result<Operation, Refusal>
     let value = json::read(message, json::MAXIMUM_DEPTH)
         .map_err(|error| Findings::from(format!("message: invalid JSON: {error}")))?;
     let id = value["requestid"].as_str();
-    // Request ids have the grammar of command ids. A reply that repeated any other would itself be invalid.
+    // Request ids have the grammar of command ids.
+    // A reply that repeated any other would itself be invalid.
     let id = id.filter(|id| CommandId::parse(*id).is_ok()).ok_or_else(|| {
         Findings::from(
             "/requestid: must be a string of 1 to 128 characters from A-Z a-z 0-9 . _ : -"

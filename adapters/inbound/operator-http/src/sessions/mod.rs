@@ -1,8 +1,9 @@
-//! Serves sessions in DASP, the draft session protocol, over HTTP POST, Server-Sent Events and WebSocket. An *update*
-//! is a numbered entry in a session's history, an *actor* is a kind of session, and its *profile* names its commands.
+//! Serves sessions in DASP, the draft session protocol, over HTTP POST, Server-Sent Events and
+//! WebSocket. An *update* is a numbered entry in a session's history, an *actor* is a kind of
+//! session, and its *profile* names its commands.
 //!
-//! Invariant: all transports make the same calls on one host, so they behave alike. Requests are authenticated before
-//! they reach this module.
+//! Invariant: all transports make the same calls on one host, so they behave alike. Requests are
+//! authenticated before they reach this module.
 
 mod live;
 mod message;
@@ -56,7 +57,8 @@ struct Endpoint {
     host: Host,
     /// One permit for each streaming client, up to `FOLLOWERS`.
     places: Arc<Semaphore>,
-    /// The last CloudEvents `source`, which identifies the database. Replies use it while the database is unavailable.
+    /// The last CloudEvents `source`, which identifies the database.
+    /// Replies use it while the database is unavailable.
     last_source: Arc<Mutex<String>>,
 }
 

@@ -1,7 +1,7 @@
 //! Renders replies and *updates*, the numbered entries of a session's history, as CloudEvents.
 //!
-//! Invariant: an update's event depends only on what was saved and on the store's identity, so it is the same live and
-//! replayed, from any process. A command's input is never disclosed.
+//! Invariant: an update's event depends only on what was saved and on the store's identity, so it
+//! is the same live and replayed, from any process. A command's input is never disclosed.
 
 use application_core::sessions::{Refusal, payload};
 use domain_core::command::{Update, UpdateKind};

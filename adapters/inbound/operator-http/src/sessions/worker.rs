@@ -19,11 +19,13 @@ impl Timer for Pause {
     }
 }
 
-/// Executes admitted commands one at a time until the future is dropped. A command that panics or exceeds `longest`
-/// loses its lease. It is then retried if it is repeatable, and otherwise reported as uncertain.
+/// Executes admitted commands one at a time until the future is dropped. A command that panics or
+/// exceeds `longest` loses its lease. It is then retried if it is repeatable, and otherwise
+/// reported as uncertain.
 pub async fn work(host: Host, longest: Duration) {
     loop {
-        // A new token each time, so that the lease of a command that panicked expires instead of being renewed.
+        // A new token each time, so that the lease of a command that panicked expires instead of
+        // being renewed.
         let worker = ClaimToken::from_random(*uuid::Uuid::new_v4().as_bytes());
         let work = AssertUnwindSafe(host.work(worker, longest, &Pause)).catch_unwind();
         match work.await {

@@ -14,7 +14,8 @@ use domain_core::inbox::Resume;
 use library_operator_api::status::{DeploymentStatus, StatusProblem};
 use maud::{Markup, html};
 
-/// Renders urgent problems (severity `page`), then those that can wait (`ticket`), then notices. Empty without any.
+/// Renders urgent problems (severity `page`), then those that can wait (`ticket`), then notices.
+/// Empty without any.
 pub(crate) fn section(who: &Principal, status: &DeploymentStatus) -> Markup {
     let mut problems = Vec::from_iter(&status.problems);
     problems.sort_by_key(|problem| problem.severity.as_deref() == Some("ticket"));
@@ -62,7 +63,8 @@ fn problem(problem: &StatusProblem, actions: &[(String, String)]) -> Markup {
     }
 }
 
-/// The labels and form URLs of the actions that help with a subscription's problem, if the principal may take them.
+/// The labels and form URLs of the actions that help with a subscription's problem, if the
+/// principal may take them.
 fn actions(
     who: &Principal,
     status: &DeploymentStatus,
@@ -145,7 +147,8 @@ fn without_commands(text: &str) -> &str {
     end.map_or(text, |end| &text[..end])
 }
 
-/// Findings are written for a log line, without a capital or a final period. A leading table name keeps its case.
+/// Findings are written for a log line, without a capital or a final period.
+/// A leading table name keeps its case.
 fn sentence(text: &str) -> String {
     let mut sentence = format!("{}.", text.trim_end_matches('.'));
     let word = text.split(' ').next().unwrap_or_default();

@@ -1,8 +1,9 @@
-//! Crash recovery of sessions: a service process is killed at each store write, and a new process takes over.
+//! Crash recovery of sessions: a service process is killed at each store write, and a new process
+//! takes over.
 //!
-//! The steps are before and after the command is stored (`admission`, `admitted`), after a worker has leased it
-//! (`dispatched`), and before and after its outcome is saved (`printed`, `ended`). A command never prints twice: if it
-//! was leased and has no outcome, it ends as `uncertain`.
+//! The steps are before and after the command is stored (`admission`, `admitted`), after a worker
+//! has leased it (`dispatched`), and before and after its outcome is saved (`printed`, `ended`). A
+//! command never prints twice: if it was leased and has no outcome, it ends as `uncertain`.
 
 use crate::sessions::client::{Events, call, message, open, print, start_request};
 use crate::sessions::printing::{LIMIT, Service, ServiceStorage, on_both_stores};
@@ -15,7 +16,8 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// If set, `run_admission` runs as the service. The value holds the database, the folder and the step to block at.
+/// If set, `run_admission` runs as the service.
+/// The value holds the database, the folder and the step to block at.
 const CHILD_SETTINGS: &str = "COUNTERSIGN_TEST_SESSIONS_CHILD";
 /// The lease after which a killed service's command is taken over.
 const LEASE: Duration = Duration::from_secs(6);
@@ -62,7 +64,8 @@ async fn serve(settings: &str) {
     let storage = ServiceStorage { folder: folder.into(), database: database.to_owned() };
     let service = Service::start(&storage).await;
     service.gate.close(step);
-    // When blocking during admission, start no worker: it would dispatch the command before the kill.
+    // When blocking during admission, start no worker: it would dispatch the command before the
+    // kill.
     if !["admission", "admitted"].contains(&step) {
         let lease = if step.is_empty() { LIMIT } else { LEASE };
         tokio::spawn(work(service.host.clone(), lease));

@@ -1,4 +1,5 @@
-//! Tests of the operator API, the console and sessions. This file tests the health pages on the local Unix socket.
+//! Tests of the operator API, the console and sessions.
+//! This file tests the health pages on the local Unix socket.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 

@@ -1,7 +1,8 @@
-//! Resolves a schema's references to other files, so that the import can copy their targets into `$defs`.
+//! Resolves a schema's references to other files, so that the import can copy their targets into
+//! `$defs`.
 //!
-//! Invariant: only relative paths are opened and nothing is fetched. Each target is copied once, so cycles end, and all
-//! files together stay within the limit of one schema.
+//! Invariant: only relative paths are opened and nothing is fetched. Each target is copied once, so
+//! cycles end, and all files together stay within the limit of one schema.
 
 use crate::to_utf8;
 use library_input::SCHEMA;
@@ -80,7 +81,8 @@ impl Bundle {
         self.current != ROOT
     }
 
-    /// Resolves a `$ref` of the current file. The error names that file, unless it is the imported one.
+    /// Resolves a `$ref` of the current file.
+    /// The error names that file, unless it is the imported one.
     pub(super) fn resolve(&mut self, reference: &str) -> Result<Target, String> {
         self.target(reference).map_err(|problem| {
             let file = self.documents[self.current].path.display();
@@ -186,7 +188,8 @@ fn anchored<'s>(schema: &'s Value, anchor: &str) -> Option<&'s Value> {
     children.find_map(|child| anchored(child, anchor))
 }
 
-/// The fragment's last step or the file's name, with a number if it is taken. It needs no escaping in a reference.
+/// The fragment's last step or the file's name, with a number if it is taken.
+/// It needs no escaping in a reference.
 fn free_name(path: &Path, fragment: &str, taken: &BTreeSet<String>) -> String {
     let file = path.file_prefix().unwrap_or_default().to_string_lossy();
     let step = fragment.rsplit('/').next().filter(|step| !step.is_empty());

@@ -1,6 +1,8 @@
-//! Converts a JSON Schema that a tool wrote (Pydantic, zod, draft-04 to 2020-12) into the dialect of contracts.
+//! Converts a JSON Schema that a tool wrote (Pydantic, zod, draft-04 to 2020-12) into the dialect
+//! of contracts.
 //!
-//! Invariant: every change is reported. The only one that makes the schema stricter is closing an object.
+//! Invariant: every change is reported.
+//! The only one that makes the schema stricter is closing an object.
 
 use super::Draft;
 use super::bundle::{Bundle, Target};
@@ -18,7 +20,8 @@ const TIME: &str = r"^([01][0-9]|2[0-3]):[0-5][0-9](:[0-6][0-9](\.[0-9]+)?)?(Z|[
 /// An ISO 8601 duration; the format `duration` allows no sign, fraction or omitted unit.
 const DURATION: &str = r"^[+-]?P([0-9.,]+[YMWD])*(T([0-9.,]+[HMS])+)?$";
 
-/// Subschemas under these keywords describe a part of their parent's object, so closing them would change its meaning.
+/// Subschemas under these keywords describe a part of their parent's object, so closing them would
+/// change its meaning.
 const PARTIAL: [&str; 7] = ["allOf", "contains", "dependentSchemas", "else", "if", "not", "then"];
 
 const USE_SAMPLE: &str = "if the file is a sample event, pass it with --sample instead of --schema";
@@ -35,7 +38,8 @@ pub(crate) fn from_schema(
     let schema = json::read(&to_utf8(file), json::MAXIMUM_DEPTH)
         .map_err(|error| Findings::from(format!("the schema is not strict JSON: {error}")))?;
     let import = |bundle| Import { open, bundle, ..Import::default() };
-    // A reference that looks like a file can name an `$id` within the schema, so other files are the second choice.
+    // A reference that looks like a file can name an `$id` within the schema, so other files are
+    // the second choice.
     let drafted = draft(&stem, schema.clone(), import(None)).or_else(|_| {
         let bundle = Bundle::new(path, file.len(), schema.clone());
         draft(&stem, schema.clone(), import(Some(bundle)))
@@ -134,7 +138,8 @@ impl Import {
         self.notes.add(at, change);
     }
 
-    /// Converts the parts of other files that references lead to, each by its own draft, and adds them to `$defs`.
+    /// Converts the parts of other files that references lead to, each by its own draft, and adds
+    /// them to `$defs`.
     fn add_parts(&mut self, root: &mut Value) -> Result<(), Findings> {
         while let Some(mut part) = self.bundle.as_mut().and_then(Bundle::next_part) {
             let at = format!("/$defs/{}", part.name);
@@ -253,7 +258,8 @@ impl Import {
         }
     }
 
-    /// Warns about rules that a model's own validator can apply more leniently than a contract does.
+    /// Warns about rules that a model's own validator can apply more leniently than a contract
+    /// does.
     fn warn(&mut self, keywords: &Keywords, at: &str) {
         let text =
             |keyword: &str| keywords.get(keyword).and_then(Value::as_str).unwrap_or_default();
@@ -293,7 +299,8 @@ impl Import {
         }
     }
 
-    /// Keeps the formats and patterns that every client checks alike and that the tools' serializers satisfy.
+    /// Keeps the formats and patterns that every client checks alike and that the tools'
+    /// serializers satisfy.
     fn strings(&mut self, keywords: &mut Keywords, at: &str) {
         let compiles = |keyword: &str, value: &Value| {
             Schema::compile(&json!({keyword: value}).to_string()).is_ok()
@@ -343,7 +350,8 @@ impl Import {
 
     /// Gives every object an explicit `additionalProperties`.
     fn close_objects(&mut self, root: &mut Value) {
-        // A definition that describes only part of an object must stay open. Each pass may find more of them.
+        // A definition that describes only part of an object must stay open.
+        // Each pass may find more of them.
         let mut parts = BTreeSet::new();
         loop {
             let before = parts.len();
@@ -425,7 +433,8 @@ fn children<'a>(schema: &'a mut Value, at: &str) -> Vec<(&'a str, String, &'a mu
     found
 }
 
-/// Follows the renamed keywords in a reference. A step after `properties` or `$defs` is a name, not a keyword.
+/// Follows the renamed keywords in a reference.
+/// A step after `properties` or `$defs` is a name, not a keyword.
 fn moved(reference: &str) -> String {
     let steps: Vec<&str> = reference.split('/').collect();
     let mut is_name = false;

@@ -1,7 +1,7 @@
 //! Drafts contracts from a Rust type, sample documents or another tool's schema.
 //!
-//! Invariant: a type that cannot be inferred is left as `{}` with a note, and `contracts check` rejects `{}` until the
-//! user replaces it.
+//! Invariant: a type that cannot be inferred is left as `{}` with a note, and `contracts check`
+//! rejects `{}` until the user replaces it.
 
 mod bundle;
 mod import;
@@ -72,5 +72,6 @@ fn document(schema: Json, definitions: Vec<(String, Json)>) -> String {
     text + "\n"
 }
 
-/// Starts a note about a schema that needs no editing. Scripts look for the other notes, which are printed after "Review".
+/// Starts a note about a schema that needs no editing.
+/// Scripts look for the other notes, which are printed after "Review".
 pub(crate) const WARNING: &str = "Warning: ";

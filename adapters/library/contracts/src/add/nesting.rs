@@ -3,7 +3,8 @@
 use crate::Findings;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
-/// The levels of brackets, type arguments and references in a file, and of types that contain each other.
+/// The levels of brackets, type arguments and references in a file, and of types that contain each
+/// other.
 pub(super) const MAXIMUM_DEPTH: usize = 128;
 
 /// The source exceeds [`MAXIMUM_DEPTH`].

@@ -1,4 +1,5 @@
-//! Collects the changes and warnings that `contracts add` reports about a schema, merging equal ones into one line.
+//! Collects the changes and warnings that `contracts add` reports about a schema, merging equal
+//! ones into one line.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
 //! Derives the schema of a Rust type's `serde_json` output.
 //!
-//! Invariant: only the type's own file is read. Types from other files are left for the user to specify.
+//! Invariant: only the type's own file is read.
+//! Types from other files are left for the user to specify.
 
 #[path = "../../../../../shared-contract/clients/derive/src/attribute.rs"]
 mod attribute;
@@ -95,7 +96,8 @@ impl Reader<'_> {
         Some(inner)
     }
 
-    /// Warns about the attributes of a type, its variants and its fields that the draft does not follow.
+    /// Warns about the attributes of a type, its variants and its fields that the draft does not
+    /// follow.
     fn warn_about_attributes(&mut self, item: &Item) {
         let parts = match item {
             Item::Struct(item) => vec![(item.ident.to_string(), &item.attrs, Some(&item.fields))],

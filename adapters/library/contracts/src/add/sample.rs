@@ -31,7 +31,8 @@ struct Inference {
     notes: Notes,
 }
 
-/// Drafts the contract `stem` from sample files of its payload. A field that is not in all of them is optional.
+/// Drafts the contract `stem` from sample files of its payload.
+/// A field that is not in all of them is optional.
 pub(crate) fn from_samples(stem: String, files: &[PathBuf], open: bool) -> Result<Draft, Findings> {
     let mut total = 0;
     let read = |file: &PathBuf| {

@@ -1,4 +1,5 @@
-//! Parses the `#[serde(…)]` attributes that change a Rust type's JSON, so that `contracts add` can derive its schema.
+//! Parses the `#[serde(…)]` attributes that change a Rust type's JSON, so that `contracts add` can
+//! derive its schema.
 
 use syn::{Attribute, LitStr, Token};
 
@@ -93,7 +94,8 @@ impl Serde {
     }
 }
 
-/// The name of an attribute that can change the JSON form, and that [`Serde::of`] does not evaluate.
+/// The name of an attribute that can change the JSON form, and that [`Serde::of`] does not
+/// evaluate.
 pub(super) fn unevaluated(attribute: &Attribute) -> Option<String> {
     let name = attribute.path().segments.last()?.ident.to_string();
     let arguments =

@@ -1,6 +1,7 @@
 //! Writes the destination and aggregate type into a contract's `.toml` file for `contracts add`.
 //!
-//! Invariant: a locked version keeps its values, and requesting others gives a warning. Other keys are left unchanged.
+//! Invariant: a locked version keeps its values, and requesting others gives a warning.
+//! Other keys are left unchanged.
 
 use super::{Draft, WARNING};
 use crate::Findings;
@@ -77,7 +78,8 @@ pub(crate) fn render(draft: &Draft, base: Option<&str>, lock: &Lock) -> Result<S
     Ok(text)
 }
 
-/// A warning for each given value that differs from the locked one, or else from that in the `previous` version's file.
+/// A warning for each given value that differs from the locked one, or else from that in the
+/// `previous` version's file.
 pub(crate) fn conflicts(draft: &Draft, lock: &Lock, previous: Option<&str>) -> Vec<String> {
     let stem = &draft.stem;
     let conflict = |(key, given): (&str, &str)| match lock.setting(stem, key) {

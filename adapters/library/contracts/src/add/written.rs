@@ -1,4 +1,5 @@
-//! Builds the schemas that `contracts add` generates, as JSON that keeps its members in a readable order.
+//! Builds the schemas that `contracts add` generates, as JSON that keeps its members in a readable
+//! order.
 
 use serde::{Serialize, Serializer};
 

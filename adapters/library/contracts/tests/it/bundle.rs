@@ -8,7 +8,8 @@ use std::fs;
 const DRAFT_07: &str = "http://json-schema.org/draft-07/schema#";
 const DRAFT_2020: &str = "https://json-schema.org/draft/2020-12/schema";
 
-/// Imports the first file. Returns the report and the schema, which is compiled without the other files.
+/// Imports the first file. Returns the report and the schema, which is compiled without the other
+/// files.
 fn import(files: &[(&str, Value)]) -> Result<(String, Schema), String> {
     let folder = tempfile::tempdir().expect("a folder");
     for (name, schema) in files {

@@ -1,5 +1,6 @@
-//! Runs `contracts add`, `check` and `lock` in a temporary directory. `add` infers a schema from a Rust type or from
-//! sample payloads. `lock` records each version in `contracts.lock`, after which a change needs a new version.
+//! Runs `contracts add`, `check` and `lock` in a temporary directory. `add` infers a schema from a
+//! Rust type or from sample payloads. `lock` records each version in `contracts.lock`, after which
+//! a change needs a new version.
 
 use contracts::command::{add_sample, add_type, check, lock};
 use contracts::{Findings, locked};

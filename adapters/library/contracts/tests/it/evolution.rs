@@ -1,5 +1,6 @@
-//! A contract can start *open* (accepting undeclared fields) or without a schema. A later version is backward
-//! compatible if it accepts all payloads of the previous one, and forward compatible if the reverse holds.
+//! A contract can start *open* (accepting undeclared fields) or without a schema. A later version
+//! is backward compatible if it accepts all payloads of the previous one, and forward compatible if
+//! the reverse holds.
 
 use contracts::command::{Direction, Origin, add, check, require_compatibility};
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! `contracts add --schema` on the unedited output of Pydantic and zod, and reformatting of locked schemas.
+//! `contracts add --schema` on the unedited output of Pydantic and zod, and reformatting of locked
+//! schemas.
 
 use contracts::command::{add_schema, check, lock};
 use contracts::{load, locked};

@@ -14,7 +14,8 @@ pub(crate) struct WriteAcl {
     pub(crate) allows: bool,
 }
 
-/// The literal, prefixed and wildcard ACLs that apply to a topic; `None` for each that does not concern writing.
+/// The literal, prefixed and wildcard ACLs that apply to a topic; `None` for each that does not
+/// concern writing.
 pub(crate) fn describe_acls<C: ClientContext>(
     client: &Client<C>,
     topic: &str,
@@ -23,8 +24,9 @@ pub(crate) fn describe_acls<C: ClientContext>(
     let topic = CString::new(topic).map_err(|_| Code::InvalidTopic)?;
     let kind = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBEACLS;
     let request = AdminRequest::new(client, kind, timeout)?;
-    // SAFETY: the name is NUL-terminated and is copied; a null principal or host matches any; without a buffer no text is
-    // written. Client, options and queue are alive, and the bindings live as long as the event.
+    // SAFETY: the name is NUL-terminated and is copied; a null principal or host matches any;
+    // without a buffer no text is written. Client, options and queue are alive, and the bindings
+    // live as long as the event.
     unsafe {
         let filter = rd_kafka_AclBindingFilter_new(
             rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC,
@@ -56,7 +58,8 @@ pub(crate) fn describe_acls<C: ClientContext>(
 /// The binding is alive.
 unsafe fn read(acl: *const rd_kafka_AclBinding_t) -> Option<WriteAcl> {
     use rd_kafka_AclOperation_t::{RD_KAFKA_ACL_OPERATION_ALL, RD_KAFKA_ACL_OPERATION_WRITE};
-    // SAFETY: guaranteed by the caller. The client replaces operations and permissions that it does not know with `UNKNOWN`.
+    // SAFETY: guaranteed by the caller.
+    // The client replaces operations and permissions that it does not know with `UNKNOWN`.
     unsafe {
         let operation = rd_kafka_AclBinding_operation(acl);
         if ![RD_KAFKA_ACL_OPERATION_WRITE, RD_KAFKA_ACL_OPERATION_ALL].contains(&operation) {

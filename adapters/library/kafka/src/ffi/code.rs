@@ -1,7 +1,8 @@
 //! Error codes that come from a broker.
 //!
-//! librdkafka passes them on unchanged, and a newer Kafka has codes that the bindings' `rd_kafka_resp_err_t` lacks. Such a
-//! value is undefined behaviour in a Rust enum, so these functions are declared again with an integer result.
+//! librdkafka passes them on unchanged, and a newer Kafka has codes that the bindings'
+//! `rd_kafka_resp_err_t` lacks. Such a value is undefined behaviour in a Rust enum, so these
+//! functions are declared again with an integer result.
 
 use rdkafka::bindings::{
     rd_kafka_ConfigResource_t, rd_kafka_error_t, rd_kafka_event_t, rd_kafka_resp_err_t,

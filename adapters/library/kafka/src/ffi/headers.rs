@@ -16,8 +16,8 @@ pub fn all_headers(message: &BorrowedMessage<'_>) -> Vec<(String, Option<Vec<u8>
         let mut name = null();
         let mut value = null();
         let mut size = 0;
-        // SAFETY: the list lives as long as the message. On success the name is NUL-terminated, and the value is null
-        // or has `size` bytes. Both are copied.
+        // SAFETY: the list lives as long as the message. On success the name is NUL-terminated, and
+        // the value is null or has `size` bytes. Both are copied.
         unsafe {
             let code = rd_kafka_header_get_all(
                 headers,

@@ -10,7 +10,8 @@ use std::time::Duration;
 /// A seek waits only for the client's own thread.
 const SEEK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A record's offset and leader epoch. With the epoch, the client detects that the log was truncated meanwhile.
+/// A record's offset and leader epoch.
+/// With the epoch, the client detects that the log was truncated meanwhile.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct Position {

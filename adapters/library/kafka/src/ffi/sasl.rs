@@ -8,7 +8,8 @@ use secrecy::ExposeSecret as _;
 use std::ffi::CString;
 use std::time::UNIX_EPOCH;
 
-/// Removes a pending refresh request from the SASL queue. The caller answers with a token or a failure.
+/// Removes a pending refresh request from the SASL queue.
+/// The caller answers with a token or a failure.
 pub(crate) fn take_token_request<C: ClientContext>(client: &Client<C>) -> bool {
     // SAFETY: the client outlives the queue handle and the event, each of which is destroyed once.
     unsafe {
@@ -37,8 +38,8 @@ pub(crate) fn set_token<C: ClientContext>(client: &Client<C>, token: &Token) -> 
     let mut pointers: Vec<_> = extensions.iter().map(|text| text.as_ptr()).collect();
     let expiry = (token.issued + token.lifetime).duration_since(UNIX_EPOCH).map_err(|_| INVALID)?;
     let expiry = i64::try_from(expiry.as_millis()).map_err(|_| INVALID)?;
-    // SAFETY: every string is NUL-terminated and outlives the call, which copies it. With a buffer size of zero no
-    // error text is written.
+    // SAFETY: every string is NUL-terminated and outlives the call, which copies it. With a buffer
+    // size of zero no error text is written.
     let code = unsafe {
         rd_kafka_oauthbearer_set_token(
             client.native_ptr(),

@@ -24,7 +24,8 @@ pub(crate) fn describe_topic_id<C: ClientContext>(
 unsafe fn read(
     description: *const rd_kafka_TopicDescription_t,
 ) -> Result<(Option<String>, i32), Code> {
-    // SAFETY: guaranteed by the caller. The id and its text are fields of the description, and the text is copied.
+    // SAFETY: guaranteed by the caller.
+    // The id and its text are fields of the description, and the text is copied.
     let ((topic, _), id) = unsafe {
         let id = rd_kafka_TopicDescription_topic_id(description);
         (topic_of(description)?, text(rd_kafka_Uuid_base64str(id)))

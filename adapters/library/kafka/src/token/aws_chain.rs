@@ -1,7 +1,8 @@
 //! Finds the AWS credentials of the process.
 //!
-//! Invariant: the first source that is configured decides. Its error is reported, and no later source is asked, because
-//! that would log in as another identity. reqsign's default chain continues after an error.
+//! Invariant: the first source that is configured decides. Its error is reported, and no later
+//! source is asked, because that would log in as another identity. reqsign's default chain
+//! continues after an error.
 
 use super::request::with_causes;
 use reqsign_aws_v4::{
@@ -20,7 +21,8 @@ impl ProvideCredential for Chain {
     type Credential = Credential;
 
     async fn provide_credential(&self, context: &Context) -> Result<Option<Credential>> {
-        // Static keys, role chains and SSO. Of their errors, reqsign drops only those that `check_profile` finds.
+        // Static keys, role chains and SSO. Of their errors, reqsign drops only those that
+        // `check_profile` finds.
         let profile = DefaultCredentialProvider::builder()
             .no_env()
             .no_web_identity()
@@ -28,7 +30,8 @@ impl ProvideCredential for Chain {
             .no_ecs()
             .no_imds();
         let web_identity = AssumeRoleWithWebIdentityCredentialProvider::default();
-        // Name, provider, and two variables that belong together: reqsign silently skips a source with only the first.
+        // Name, provider, and two variables that belong together: reqsign silently skips a source
+        // with only the first.
         let sources: [(&str, Source, Option<[&str; 2]>); 6] = [
             (
                 "environment",
@@ -161,7 +164,8 @@ mod tests {
         }
     }
 
-    /// Fetches a token where the instance has a working role. Returns the result and the ports that were called.
+    /// Fetches a token where the instance has a working role.
+    /// Returns the result and the ports that were called.
     async fn fetch(iam: &MskIam, variables: &str) -> (std::result::Result<(), String>, Vec<u16>) {
         let variables = format!(
             "AWS_EC2_METADATA_SERVICE_ENDPOINT=http://127.0.0.1:{INSTANCE} \

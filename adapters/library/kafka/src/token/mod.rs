@@ -1,10 +1,12 @@
 //! Tokens for SASL `OAUTHBEARER`.
 //!
-//! librdkafka requests a token when a client is created, after 80% of a token's lifetime, and ten seconds after a
-//! failure. A thread per client serves those requests from the SASL queue. The wrapper's `generate_oauth_token` hook
-//! cannot pass SASL extensions, runs only while the client is polled, and would delay delivery reports.
+//! librdkafka requests a token when a client is created, after 80% of a token's lifetime, and ten
+//! seconds after a failure. A thread per client serves those requests from the SASL queue. The
+//! wrapper's `generate_oauth_token` hook cannot pass SASL extensions, runs only while the client is
+//! polled, and would delay delivery reports.
 //!
-//! Invariant: a slow token provider blocks only that thread, and no error contains a token or a secret.
+//! Invariant: a slow token provider blocks only that thread, and no error contains a token or a
+//! secret.
 
 mod aws_chain;
 mod aws_context;
@@ -45,8 +47,9 @@ pub(crate) struct TokenSource {
 }
 
 impl Security {
-    /// Supplies the client inside `owner` with tokens until `owner` is dropped. Call it for every client created from
-    /// [`Connection::client_config`](crate::Connection::client_config); it does nothing for logins without tokens.
+    /// Supplies the client inside `owner` with tokens until `owner` is dropped. Call it for every
+    /// client created from [`Connection::client_config`](crate::Connection::client_config); it does
+    /// nothing for logins without tokens.
     ///
     /// # Errors
     /// The refresh thread could not be started.
@@ -87,7 +90,8 @@ impl Security {
         }
     }
 
-    /// Why this login has no valid token. librdkafka reports that only once; afterwards requests just time out.
+    /// Why this login has no valid token. librdkafka reports that only once; afterwards requests
+    /// just time out.
     pub fn token_failure(&self) -> Option<Failure> {
         let error =
             self.token_source()?.error.lock().unwrap_or_else(PoisonError::into_inner).clone()?;

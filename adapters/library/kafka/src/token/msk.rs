@@ -1,7 +1,8 @@
-//! Tokens for Amazon MSK's IAM access control: a presigned `kafka-cluster:Connect` URL in base64url.
+//! Tokens for Amazon MSK's IAM access control: a presigned `kafka-cluster:Connect` URL in
+//! base64url.
 //!
-//! reqsign finds the credentials. AWS's `aws-sigv4` signs, because reqsign presigns with `UNSIGNED-PAYLOAD` and
-//! AWS's MSK signers hash the empty body.
+//! reqsign finds the credentials. AWS's `aws-sigv4` signs, because reqsign presigns with
+//! `UNSIGNED-PAYLOAD` and AWS's MSK signers hash the empty body.
 //!
 //! Invariant: a token is refreshed before the credentials that signed it expire.
 
@@ -23,7 +24,8 @@ use url::Url;
 
 const LIFETIME: Duration = Duration::from_mins(15);
 
-/// An IAM identity from the AWS credential chain: environment, shared profile, web identity, container, instance.
+/// An IAM identity from the AWS credential chain: environment, shared profile, web identity,
+/// container, instance.
 #[derive(Debug, Clone)]
 pub struct MskIam {
     region: String,
@@ -93,7 +95,8 @@ impl MskIam {
         }
         let sts = Signer::new(context.clone(), keys, RequestSigner::new("sts", &self.region));
         AssumeRoleCredentialProvider::new(role_arn.clone(), sts)
-            // The name is part of the principal, which must not change when a connection reauthenticates.
+            // The name is part of the principal, which must not change when a connection
+            // reauthenticates.
             .with_role_session_name("countersign".to_owned())
             .with_region(self.region.clone())
             .with_regional_sts_endpoint()
@@ -174,7 +177,8 @@ mod tests {
         url::form_urlencoded::parse(query).into_owned().collect()
     }
 
-    /// Except for the user agent, aws-msk-iam-sasl-signer-python 1.0.2 produced these values from the same inputs.
+    /// Except for the user agent, aws-msk-iam-sasl-signer-python 1.0.2 produced these values from
+    /// the same inputs.
     #[tokio::test]
     async fn token_matches_the_aws_signer() {
         let now = UNIX_EPOCH + Duration::from_secs(1_798_197_068);

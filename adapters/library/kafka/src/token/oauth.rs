@@ -1,7 +1,7 @@
 //! The OAuth 2.0 client credentials grant (RFC 6749, section 4.4).
 //!
-//! Invariant: of an error response only the status and the standard error code are reported, because a description
-//! may quote the request.
+//! Invariant: of an error response only the status and the standard error code are reported,
+//! because a description may quote the request.
 
 use super::request::{Token, send, with_causes};
 use crate::login::{LoginError, credential};
@@ -42,7 +42,8 @@ impl ClientCredentials {
         (token_url, client_id.expose_secret(), client_secret.expose_secret(), scopes, extensions)
     }
 
-    /// Describes the client. The endpoint is verified with the system CAs and reached through `HTTPS_PROXY` if set.
+    /// Describes the client. The endpoint is verified with the system CAs and reached through
+    /// `HTTPS_PROXY` if set.
     ///
     /// # Errors
     /// [`LoginError::TokenUrl`] or [`LoginError::Credential`].
@@ -117,7 +118,8 @@ impl ClientCredentials {
         if !self.scopes.is_empty() {
             form.append_pair("scope", &self.scopes.join(" "));
         }
-        // Section 2.3.1 form-encodes both parts. A literal tilde also suits servers that do not decode them.
+        // Section 2.3.1 form-encodes both parts.
+        // A literal tilde also suits servers that do not decode them.
         let basic = [&self.client_id, &self.client_secret].map(|part| {
             let encoded = form_urlencoded::byte_serialize(part.expose_secret().as_bytes());
             encoded.collect::<String>().replace("%7E", "~")

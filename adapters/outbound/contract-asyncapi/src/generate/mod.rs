@@ -1,7 +1,7 @@
 //! Generates code for a bundle's subjects, filters and interactions.
 //!
-//! Invariant: the output is deterministic and has no dependencies. Its test cases come from the subject algebra that
-//! checks the contracts, not from the templates.
+//! Invariant: the output is deterministic and has no dependencies. Its test cases come from the
+//! subject algebra that checks the contracts, not from the templates.
 
 mod cases;
 mod module;

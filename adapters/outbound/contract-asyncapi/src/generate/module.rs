@@ -1,4 +1,5 @@
-//! Collects one contract's token types, subjects, filters and interactions for the Rust and TypeScript generators.
+//! Collects one contract's token types, subjects, filters and interactions for the Rust and
+//! TypeScript generators.
 
 use super::names::{module, type_name};
 use crate::model::Contract;

@@ -1,4 +1,5 @@
-//! Converts a contract's names to Rust and TypeScript identifiers. The GENERATE check reports names that collide.
+//! Converts a contract's names to Rust and TypeScript identifiers.
+//! The GENERATE check reports names that collide.
 
 use crate::code::GENERATE_NAME;
 use crate::finding::Findings;

@@ -1,5 +1,6 @@
-//! The BINDING phase of `bundle check`. A binding fills a subject parameter or payload field of an outgoing message
-//! from a source, such as an input or a literal. Every parameter and required field needs one of a compatible type.
+//! The BINDING phase of `bundle check`. A binding fills a subject parameter or payload field of an
+//! outgoing message from a source, such as an input or a literal. Every parameter and required
+//! field needs one of a compatible type.
 
 use crate::code::{
     BINDING_COMPOSED, BINDING_CORRELATION, BINDING_MISSING, BINDING_OVERLAP, BINDING_TYPE,
@@ -80,7 +81,8 @@ fn built<S>(of: &OperationRef<'_, '_>, bindings: &Bindings<S>, add: &mut Add<'_>
     }
 }
 
-/// Checks a partly bound object: each field that is required or partly bound must be bound completely.
+/// Checks a partly bound object: each field that is required or partly bound must be bound
+/// completely.
 fn descend<S>(schema: &Node<'_>, pointer: &str, bindings: &Named<S>, add: &mut Add<'_>) {
     if bindings.contains_key(pointer) {
         return;
@@ -219,7 +221,8 @@ pub(crate) fn parameter<'m>(of: &OperationRef<'m, '_>, name: &str) -> Option<&'m
     of.contract.domains.get(kind.as_str())?.as_ref().ok()
 }
 
-/// Whether the source can produce a valid token. Each actual value is checked again before it is published.
+/// Whether the source can produce a valid token.
+/// Each actual value is checked again before it is published.
 fn may_name(parts: &Parts<'_, '_>, source: &InteractionSource, domain: &Domain) -> bool {
     match source {
         InteractionSource::Literal(value) => {
@@ -252,7 +255,8 @@ fn source_of<'a>(parts: &Parts<'_, 'a>, source: &'a InteractionSource) -> Option
         InteractionSource::Context(field) => Source::context(field),
         InteractionSource::Branch(field) => match field.as_str() {
             "attempt" | "fence" => Source::Integer(1),
-            // `branchesInput` is an array with one item per branch, which holds that branch's `input`.
+            // `branchesInput` is an array with one item per branch, which holds that branch's
+            // `input`.
             "input" => {
                 let manifest = schema(parts.interaction.dispatch.branches_input.as_ref()?)?;
                 Source::Schema(destination(&manifest.get("items")?, "/input")?)

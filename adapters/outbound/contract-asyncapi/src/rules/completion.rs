@@ -1,5 +1,6 @@
-//! The COMPLETION phase of `bundle check`: validates the settings that say when an interaction has enough results,
-//! and how its unfinished branches (its requests to individual peers) are cancelled.
+//! The COMPLETION phase of `bundle check`: validates the settings that say when an interaction has
+//! enough results, and how its unfinished branches (its requests to individual peers) are
+//! cancelled.
 
 use crate::code::{COMPLETION_CANCEL, COMPLETION_MODE, COMPLETION_SUCCESS, COMPLETION_THRESHOLD};
 use crate::finding::Findings;

@@ -1,5 +1,6 @@
-//! The INTERACTION phase of `bundle check`. An interaction's audience (the eligible peers), dispatch (which of them get
-//! a request), delivery (durability and retries) and correlation (how results match requests) must be consistent.
+//! The INTERACTION phase of `bundle check`. An interaction's audience (the eligible peers),
+//! dispatch (which of them get a request), delivery (durability and retries) and correlation (how
+//! results match requests) must be consistent.
 
 use crate::code::{
     Code, INTERACTION_AUDIENCE, INTERACTION_CORRELATION, INTERACTION_DELIVERY,
@@ -15,8 +16,8 @@ use crate::rules::native::{self, Stream};
 use crate::schema::{payload, required_field};
 use domain_core::subject::{Alphabet, Domain, First, Shape};
 
-/// An interaction with its four operations. This contract sends `request` and receives `result`; `receiver` and
-/// `sender` are the peer's ends of those two.
+/// An interaction with its four operations. This contract sends `request` and receives `result`;
+/// `receiver` and `sender` are the peer's ends of those two.
 pub(crate) struct Parts<'m, 'a> {
     pub(crate) contract: &'m Contract<'a>,
     pub(crate) name: &'a str,
@@ -324,7 +325,8 @@ fn retention(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, Str
     );
     let mut found = Vec::new();
     if let (Some(request), Some(receiver)) = (&parts.request, &parts.receiver) {
-        // The name has the same placeholders as the filter, so the filter shows whether each peer has its own consumer.
+        // The name has the same placeholders as the filter, so the filter shows whether each peer
+        // has its own consumer.
         let target = parts.interaction.dispatch.target_parameter.as_deref().unwrap_or_default();
         let address = request.channel.address.unwrap_or_default().split('.');
         let position = address.into_iter().position(|token| token == format!("{{{target}}}"));

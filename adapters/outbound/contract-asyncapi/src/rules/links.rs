@@ -1,5 +1,5 @@
-//! The LINK phase of `bundle check`. A link connects one contract's send operation to another's receive operation,
-//! and both must agree on subjects and payloads.
+//! The LINK phase of `bundle check`. A link connects one contract's send operation to another's
+//! receive operation, and both must agree on subjects and payloads.
 
 use crate::code::{LINK_DIRECTION, LINK_PAYLOAD, LINK_SUBJECTS, LINK_UNPROVED};
 use crate::documents::Node;

@@ -1,8 +1,9 @@
-//! The NATIVE phase of `bundle check`: validates the JetStream configuration of each stream and consumer, and finds
-//! conflicts between the contracts of one binding, which share a NATS deployment.
+//! The NATIVE phase of `bundle check`: validates the JetStream configuration of each stream and
+//! consumer, and finds conflicts between the contracts of one binding, which share a NATS
+//! deployment.
 //!
-//! Invariant: nats-server 2.11 and 2.15 accept a configuration that passes unchanged, given enough storage and
-//! replicas.
+//! Invariant: nats-server 2.11 and 2.15 accept a configuration that passes unchanged, given enough
+//! storage and replicas.
 
 use crate::code::{NATIVE_AUTHORITY, NATIVE_CONFIG, NATIVE_FILTER, NATIVE_SUBJECTS, NATIVE_WINDOW};
 use crate::finding::Findings;
@@ -91,7 +92,8 @@ pub(crate) fn consumer<'a>(model: &Model<'a>, of: &OperationRef<'_, 'a>) -> Opti
     Consumer::of(model, of.contract, name)
 }
 
-/// The subjects that a consumer receives. Its placeholders are the parameters of the channel that is read through it.
+/// The subjects that a consumer receives.
+/// Its placeholders are the parameters of the channel that is read through it.
 pub(crate) fn filter(
     contract: &Contract<'_>,
     name: &str,
@@ -127,7 +129,8 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     }
 }
 
-/// Validates each stream's and consumer's configuration by itself (NATIVE_CONFIG and NATIVE_WINDOW).
+/// Validates each stream's and consumer's configuration by itself (NATIVE_CONFIG and
+/// NATIVE_WINDOW).
 fn fields(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
     let profile = contract.profile;
     let kinds = [
@@ -200,7 +203,8 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
     }
 }
 
-/// Returns why a consumer's name is invalid. It needs its filter's placeholder, as each value gets its own consumer.
+/// Returns why a consumer's name is invalid.
+/// It needs its filter's placeholder, as each value gets its own consumer.
 fn durable_name(contract: &Contract<'_>, consumer: &str, config: &Value) -> Option<String> {
     let names = |field| {
         let text = Stream(config).text(field);
@@ -299,7 +303,8 @@ fn names(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings
     }
 }
 
-/// Whether two names, each with at most one placeholder, can expand to the same text. A value is never empty.
+/// Whether two names, each with at most one placeholder, can expand to the same text.
+/// A value is never empty.
 fn may_equal(one: &str, other: &str) -> bool {
     let ends = |name: &'_ str| -> (usize, usize) {
         let begin = name.find('{').unwrap_or(name.len());
@@ -319,8 +324,8 @@ fn may_equal(one: &str, other: &str) -> bool {
         && one.as_bytes()[one.len() - suffix..] == other.as_bytes()[other.len() - suffix..]
 }
 
-/// NATIVE_SUBJECTS: streams must not overlap or capture system subjects. Nor may they capture a request, because the
-/// stream's acknowledgement would be its first reply.
+/// NATIVE_SUBJECTS: streams must not overlap or capture system subjects. Nor may they capture a
+/// request, because the stream's acknowledgement would be its first reply.
 fn subjects(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings) {
     let mut index = Index::default();
     let mut seen = HashMap::new();
@@ -368,7 +373,8 @@ fn subjects(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findi
     }
 }
 
-/// NATIVE_FILTER: the server accepts a filter outside the stream's subjects, but delivers nothing for it.
+/// NATIVE_FILTER: the server accepts a filter outside the stream's subjects, but delivers nothing
+/// for it.
 fn consumers(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings) {
     // The filters on each work queue, with the consumer's name.
     let mut queues: HashMap<&str, Index<&str>> = HashMap::new();

@@ -1,5 +1,6 @@
-//! The PIPELINE phase of `bundle check`. A pipeline is a sequence of steps, each of which runs an interaction or sends
-//! a message. Each step must accept the previous step's output, which an `inputAdapter` may convert first.
+//! The PIPELINE phase of `bundle check`. A pipeline is a sequence of steps, each of which runs an
+//! interaction or sends a message. Each step must accept the previous step's output, which an
+//! `inputAdapter` may convert first.
 
 use crate::code::{Code, PIPELINE_OUTPUT_UNSUPPORTED, PIPELINE_STEP, PIPELINE_TYPE};
 use crate::documents::Node;
@@ -100,8 +101,8 @@ impl<'a> Stage<'_, 'a> {
         identities[0].is_ok() && identities[0] == identities[1]
     }
 
-    /// An interaction's input is the closed object of its arguments. A token argument may be any string here, and is
-    /// checked before it is published.
+    /// An interaction's input is the closed object of its arguments. A token argument may be any
+    /// string here, and is checked before it is published.
     fn arguments(&self, interaction: &Interaction, input: Option<Node<'a>>, add: &mut Add<'_>) {
         let arguments: Vec<_> = interaction
             .inputs

@@ -1,4 +1,5 @@
-//! The RESOLVE phase of `bundle check`: reports undeclared names, broken `$ref`s, and stale or cyclic imports.
+//! The RESOLVE phase of `bundle check`: reports undeclared names, broken `$ref`s, and stale or
+//! cyclic imports.
 
 use crate::code::{RESOLVE_CYCLE, RESOLVE_IMPORT, RESOLVE_NAME, RESOLVE_REFERENCE};
 use crate::documents::{CYCLE_MESSAGE, Node, reference};
@@ -118,7 +119,8 @@ fn references<'a>(root: Node<'a>, seen: &mut HashSet<(&'a str, String)>, finding
             continue;
         }
         for (key, member) in node.members() {
-            // Skip example data, which may look like a reference. Members of `properties` can have any name.
+            // Skip example data, which may look like a reference.
+            // Members of `properties` can have any name.
             let data = ["const", "default", "enum", "example", "examples"].contains(&key);
             if nests(&member) && (names || !(data || key.starts_with("x-"))) {
                 left.push((member, !names && key == "properties"));

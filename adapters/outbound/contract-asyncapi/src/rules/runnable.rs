@@ -1,4 +1,5 @@
-//! Warns about interactions that pass `bundle check`, but that the executor cannot run, or cannot run reliably.
+//! Warns about interactions that pass `bundle check`, but that the executor cannot run, or cannot
+//! run reliably.
 
 use super::{interactions, native};
 use crate::code::{BINDING_CORRELATION, BINDING_TYPE, INTERACTION_RETENTION};
@@ -59,7 +60,8 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
     }
 }
 
-/// Explains the mismatch if a built-in aggregation adapter returns a type that its `outputSchema` forbids.
+/// Explains the mismatch if a built-in aggregation adapter returns a type that its `outputSchema`
+/// forbids.
 pub(crate) fn aggregation_mismatch(
     contract: &Contract<'_>,
     interaction: &Interaction,

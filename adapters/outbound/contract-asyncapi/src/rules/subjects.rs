@@ -1,5 +1,6 @@
-//! The TOKEN and CHANNEL phases of `bundle check`. Channel addresses and token types (the values that a `{parameter}`
-//! may take) must be valid. Two channels may share subjects only if they are in different contracts and are linked.
+//! The TOKEN and CHANNEL phases of `bundle check`. Channel addresses and token types (the values
+//! that a `{parameter}` may take) must be valid. Two channels may share subjects only if they are
+//! in different contracts and are linked.
 
 use crate::code::{
     CHANNEL_ADDRESS, CHANNEL_FILTER, CHANNEL_FOREIGN, CHANNEL_OVERLAP, CHANNEL_PARAMETERS,
@@ -68,7 +69,8 @@ fn address(contract: &Contract<'_>, name: &str, channel: &Channel<'_>, findings:
     }
 }
 
-/// Whether this is the reply channel of a request, on either the requester's or the responder's side.
+/// Whether this is the reply channel of a request, on either the requester's or the responder's
+/// side.
 fn answers(contract: &Contract<'_>, channel: &str) -> bool {
     contract.operations.iter().any(|(name, operation)| {
         let profile = contract.profile.operations.get(*name);
@@ -123,8 +125,8 @@ fn overlap(contract: &Contract<'_>, findings: &mut Findings) {
     }
 }
 
-/// Channels of two contracts may share subjects only if they are linked, directly or transitively. The LINK phase
-/// checks that their subjects are equal.
+/// Channels of two contracts may share subjects only if they are linked, directly or transitively.
+/// The LINK phase checks that their subjects are equal.
 fn foreign(model: &Model<'_>, findings: &mut Findings) {
     let mut groups = Groups::default();
     for contract in &model.contracts {

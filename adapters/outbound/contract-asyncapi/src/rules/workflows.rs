@@ -1,4 +1,5 @@
-//! The WORKFLOW phase of `bundle check`: validates Open Workflow documents and their calls, without running them.
+//! The WORKFLOW phase of `bundle check`: validates Open Workflow documents and their calls, without
+//! running them.
 
 use crate::code::{WORKFLOW_CALL, WORKFLOW_DOCUMENT};
 use crate::documents::Node;

@@ -338,8 +338,8 @@ fn rule(completion: &profile::Completion) -> Result<Rule> {
     })
 }
 
-/// A binding of a correlation field's parent would let the caller choose that field. The field then gets a binding of its
-/// own, which sorts after the parent's and so replaces the caller's value.
+/// A binding of a correlation field's parent would let the caller choose that field. The field then
+/// gets a binding of its own, which sorts after the parent's and so replaces the caller's value.
 fn request_bindings(interaction: &profile::Interaction) -> Bindings {
     let mut all = bindings(&interaction.bindings, |source| match source.clone() {
         InteractionSource::Input(name) => Binding::Input(name),

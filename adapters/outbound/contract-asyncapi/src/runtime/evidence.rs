@@ -1,8 +1,9 @@
-//! Verifies evidence: a signed list of a NATS account's users and permissions. NATS does not say who published a
-//! result, so the executor may trust the peer named in its subject only if no other user can publish there.
+//! Verifies evidence: a signed list of a NATS account's users and permissions. NATS does not say
+//! who published a result, so the executor may trust the peer named in its subject only if no other
+//! user can publish there.
 //!
-//! Invariant: the signature is verified before the document is parsed, and an [`Evidence`] exists only for permissions
-//! without violations.
+//! Invariant: the signature is verified before the document is parsed, and an [`Evidence`] exists
+//! only for permissions without violations.
 
 use super::Runtime;
 use super::permissions::User;

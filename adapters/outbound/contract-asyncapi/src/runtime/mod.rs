@@ -54,8 +54,8 @@ pub enum Error {
 }
 
 impl Bundle {
-    /// Checks the bundle and prepares the application with this id or directory. The default is the only
-    /// application, or else the only one with interactions, pipelines or requests.
+    /// Checks the bundle and prepares the application with this id or directory. The default is the
+    /// only application, or else the only one with interactions, pipelines or requests.
     ///
     /// # Errors
     /// See [`Error`].
@@ -96,7 +96,8 @@ impl Runtime {
         self.schemas.clone()
     }
 
-    /// The interactions whose shipped aggregation adapter cannot fit its output schema, each with the reason.
+    /// The interactions whose shipped aggregation adapter cannot fit its output schema, each with
+    /// the reason.
     #[doc(hidden)]
     pub fn aggregation_mismatches(&self) -> &BTreeMap<String, String> {
         &self.aggregation_mismatches
@@ -136,7 +137,8 @@ fn select<'m, 'a>(
     Err(Error::Application(all.collect::<Vec<_>>().join(", ")))
 }
 
-/// A digest of the contract's file and all files that it reaches. Artifacts are covered by the digests in those files.
+/// A digest of the contract's file and all files that it reaches.
+/// Artifacts are covered by the digests in those files.
 fn closure_digest(model: &Model<'_>, contract: &model::Contract<'_>) -> String {
     let mut digests = BTreeMap::new();
     let mut files = vec![contract.file];

@@ -1,6 +1,7 @@
 //! Validators for the payload schemas of a bundle.
 //!
-//! Invariant: a validator is self-contained, its work is bounded, and its errors contain no payload values.
+//! Invariant: a validator is self-contained, its work is bounded, and its errors contain no payload
+//! values.
 
 use crate::documents::{Node, reference};
 use crate::schema::Role;

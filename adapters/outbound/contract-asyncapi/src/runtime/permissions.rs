@@ -1,4 +1,5 @@
-//! Finds NATS permissions that would let a user forge another peer's result, or answer a request in its place.
+//! Finds NATS permissions that would let a user forge another peer's result, or answer a request in
+//! its place.
 //!
 //! Invariant: a permission that cannot be shown to be harmless is reported.
 
@@ -8,7 +9,8 @@ use domain_core::subject::{Domain, Pattern};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
-/// The JetStream API calls that configure a stream or consumer. They can make the server publish on any subject.
+/// The JetStream API calls that configure a stream or consumer.
+/// They can make the server publish on any subject.
 const CONFIGURING: [&str; 5] = [
     "STREAM.CREATE.>",
     "STREAM.UPDATE.>",

@@ -1,7 +1,9 @@
-//! For each error code of the bundle checker, one bundle fails with only that code, and a similar one passes.
+//! For each error code of the bundle checker, one bundle fails with only that code, and a similar
+//! one passes.
 //!
-//! `codes.yaml` gives them as text edits to `Plant`, a temporary copy of the example bundle: `both` is applied first,
-//! and then `fails` or `passes`. Edits under `then` are made after the bundle was signed and locked.
+//! `codes.yaml` gives them as text edits to `Plant`, a temporary copy of the example bundle: `both`
+//! is applied first, and then `fails` or `passes`. Edits under `then` are made after the bundle was
+//! signed and locked.
 
 use crate::plant::Plant;
 use outbound_contract_asyncapi::{Finding, Options, code};

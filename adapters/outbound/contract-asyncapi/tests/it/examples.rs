@@ -1,5 +1,5 @@
-//! The bundle reader accepts the official AsyncAPI 3.1.0 examples, except that they lack the NATS *profile*: the
-//! extension fields that Countersign requires in a contract.
+//! The bundle reader accepts the official AsyncAPI 3.1.0 examples, except that they lack the NATS
+//! *profile*: the extension fields that Countersign requires in a contract.
 
 use crate::plant::findings;
 use outbound_contract_asyncapi::{Bundle, code};

@@ -1,6 +1,7 @@
-//! The Rust and TypeScript code that is generated from a bundle compiles without dependencies, and passes the test
-//! cases for NATS subjects that are generated with it. `Plant` is a temporary copy of the example bundle, and the edit
-//! `["P", old, new]` replaces text in its planner application's contract.
+//! The Rust and TypeScript code that is generated from a bundle compiles without dependencies, and
+//! passes the test cases for NATS subjects that are generated with it. `Plant` is a temporary copy
+//! of the example bundle, and the edit `["P", old, new]` replaces text in its planner application's
+//! contract.
 
 use crate::plant::Plant;
 use outbound_contract_asyncapi::{Bundle, Generated, Language, Options};

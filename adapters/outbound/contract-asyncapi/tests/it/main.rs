@@ -1,4 +1,5 @@
-//! Tests checking, code generation and loading of NATS contract bundles, mostly on edited copies of the example bundle.
+//! Tests checking, code generation and loading of NATS contract bundles, mostly on edited copies of
+//! the example bundle.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod codes;

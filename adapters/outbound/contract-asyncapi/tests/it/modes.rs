@@ -1,8 +1,9 @@
-//! The bundle checker accepts the dispatch, delivery and completion modes that the example bundle does not use.
-//! Dispatch divides an operation into branches, each with one peer. Delivery sets their durability, and completion
-//! decides when enough results have arrived.
+//! The bundle checker accepts the dispatch, delivery and completion modes that the example bundle
+//! does not use. Dispatch divides an operation into branches, each with one peer. Delivery sets
+//! their durability, and completion decides when enough results have arrived.
 //!
-//! `Plant` is a temporary copy of the bundle, and `["P", old, new]` replaces text in its planner's contract.
+//! `Plant` is a temporary copy of the bundle, and `["P", old, new]` replaces text in its planner's
+//! contract.
 
 use crate::plant::Plant;
 use outbound_contract_asyncapi::Options;
@@ -28,7 +29,8 @@ fn passes(edits: &[[&str; 3]]) -> Plant {
     plant
 }
 
-/// One of several peers gets the request, so the contract needs an adapter that selects it, and an ownership lease.
+/// One of several peers gets the request, so the contract needs an adapter that selects it, and an
+/// ownership lease.
 #[test]
 fn accepts_one_eligible_dispatch() {
     passes(&[
@@ -51,7 +53,8 @@ fn accepts_one_eligible_dispatch() {
     ]);
 }
 
-/// The caller lists the branches in the argument `work`, and each request takes its payload from its own branch.
+/// The caller lists the branches in the argument `work`, and each request takes its payload from
+/// its own branch.
 #[test]
 fn declared_branches_bring_their_own_input() {
     passes(&[
@@ -66,7 +69,8 @@ fn declared_branches_bring_their_own_input() {
     ]);
 }
 
-/// Dispatch `none` only collects results. The caller supplies the operation id, and a delivery adapter is an error.
+/// Dispatch `none` only collects results.
+/// The caller supplies the operation id, and a delivery adapter is an error.
 #[test]
 fn accepts_gathering_without_a_request() {
     let plant = passes(&[
@@ -93,7 +97,8 @@ fn accepts_gathering_without_a_request() {
     assert!(findings[0].message.contains("sends no request; remove"), "{findings:?}");
 }
 
-/// In-memory delivery needs no delivery adapter or state store. Completion `none` has no results to verify or aggregate.
+/// In-memory delivery needs no delivery adapter or state store.
+/// Completion `none` has no results to verify or aggregate.
 #[test]
 fn in_memory_needs_no_adapters_and_no_results_need_no_verifier() {
     passes(&[
@@ -122,7 +127,8 @@ fn in_memory_needs_no_adapters_and_no_results_need_no_verifier() {
     ]);
 }
 
-/// If another channel's message were ignored, the operation would have none, and its message checks would pass.
+/// If another channel's message were ignored, the operation would have none, and its message checks
+/// would pass.
 #[test]
 fn operation_messages_must_belong_to_its_channel() {
     const ASK: &str = "sendAsk: {action: send, channel: {$ref: '#/channels/ask'}";

@@ -1,8 +1,10 @@
-//! Loads a bundle for the NATS executor: its definitions, its payload schemas, and its *evidence*, a signed list of
-//! NATS users' permissions that must show that no user can answer in another peer's name.
+//! Loads a bundle for the NATS executor: its definitions, its payload schemas, and its *evidence*,
+//! a signed list of NATS users' permissions that must show that no user can answer in another
+//! peer's name.
 //!
-//! `Plant` is a temporary copy of the example bundle. `[file, old, new]` replaces text in the planner's contract (`P`)
-//! or the shared schemas (`C`). The *closure digest* hashes a contract and every file that it references.
+//! `Plant` is a temporary copy of the example bundle. `[file, old, new]` replaces text in the
+//! planner's contract (`P`) or the shared schemas (`C`). The *closure digest* hashes a contract and
+//! every file that it references.
 
 use crate::plant::Plant;
 use application_core::nats::ports::Evidence as _;

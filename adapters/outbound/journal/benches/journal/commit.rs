@@ -1,8 +1,8 @@
 //! Compares group commit with the disk's raw throughput.
 //!
-//! Three workloads alternate: the journal with 64 async producers that each await their record, a raw loop that writes
-//! and syncs the batch sizes of the journal's last turn to a separate file, and a raw loop that syncs after every
-//! record.
+//! Three workloads alternate: the journal with 64 async producers that each await their record, a
+//! raw loop that writes and syncs the batch sizes of the journal's last turn to a separate file,
+//! and a raw loop that syncs after every record.
 
 use std::fs::File;
 use std::io;

@@ -1,8 +1,8 @@
-//! Benchmarks group commit, validation and replay. Run it with `cargo xtask bench journal`; the results go to
-//! `target/bench/journal.json`.
+//! Benchmarks group commit, validation and replay. Run it with `cargo xtask bench journal`; the
+//! results go to `target/bench/journal.json`.
 //!
-//! Sync latency can double from one minute to the next, so the compared workloads alternate on the same disk in turns
-//! of under a second. Ratios are medians over adjacent turns.
+//! Sync latency can double from one minute to the next, so the compared workloads alternate on the
+//! same disk in turns of under a second. Ratios are medians over adjacent turns.
 #![forbid(unsafe_code)]
 
 mod commit;

@@ -1,8 +1,9 @@
 //! The embedded broker: its file format and, with the `broker` feature, the relay's publisher.
 //!
-//! A broker file holds one event type, [`EnvelopePublished`] version 1. Consumers read it like any journal and decode
-//! each record with [`EnvelopePublished::read`]. The values that other brokers carry in the `id`, `contract-id` and
-//! `payload-version` headers are in the envelope. `tracestate` is not stored.
+//! A broker file holds one event type, [`EnvelopePublished`] version 1. Consumers read it like any
+//! journal and decode each record with [`EnvelopePublished::read`]. The values that other brokers
+//! carry in the `id`, `contract-id` and `payload-version` headers are in the envelope. `tracestate`
+//! is not stored.
 //!
 //! Invariant: envelopes are read back byte for byte.
 

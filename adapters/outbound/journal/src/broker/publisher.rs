@@ -1,7 +1,8 @@
-//! Publishes to a journal, which acts as one partition. An event is acknowledged once its record is synced.
+//! Publishes to a journal, which acts as one partition.
+//! An event is acknowledged once its record is synced.
 //!
-//! Invariant: the acknowledged events are always a prefix of the batch. A batch is appended up to its first oversized
-//! event, and a journal that has failed accepts no more records.
+//! Invariant: the acknowledged events are always a prefix of the batch. A batch is appended up to
+//! its first oversized event, and a journal that has failed accepts no more records.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -38,7 +39,8 @@ impl JournalBroker {
     /// # Errors
     /// As for [`Journal::open`].
     pub fn open(path: &Path) -> Result<Self, OpenError> {
-        // The relay already bounds in-flight events, and a record rejected for a full queue would leave a gap.
+        // The relay already bounds in-flight events, and a record rejected for a full queue would
+        // leave a gap.
         let limits = Limits { max_queued_records: usize::MAX, ..Limits::default() };
         Ok(Self::new(Journal::open(path, registry(), limits)?))
     }

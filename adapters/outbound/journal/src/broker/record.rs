@@ -7,8 +7,8 @@
 //! 7 envelope             BYTES, the exact document
 //! ```
 //!
-//! Invariant: the payload has exactly these seven values. An envelope of up to [`MAX_ENVELOPE_BYTES`] fits in a record
-//! regardless of the other values and the sequence number.
+//! Invariant: the payload has exactly these seven values. An envelope of up to
+//! [`MAX_ENVELOPE_BYTES`] fits in a record regardless of the other values and the sequence number.
 
 use std::fmt;
 
@@ -27,9 +27,10 @@ const TRACEPARENT_BYTES: usize = 55;
 
 /// Largest envelope that a broker's record holds: 811 bytes.
 ///
-/// This is 1,024 bytes minus the worst-case size of the record's six fields, the payload's other values and the length
-/// bytes. The worst case has the highest sequence number, the most distant timestamp and a traceparent. Other records
-/// have more room, but contracts are checked against a bound that always holds.
+/// This is 1,024 bytes minus the worst-case size of the record's six fields, the payload's other
+/// values and the length bytes. The worst case has the highest sequence number, the most distant
+/// timestamp and a traceparent. Other records have more room, but contracts are checked against a
+/// bound that always holds.
 pub const MAX_ENVELOPE_BYTES: usize = {
     let mut envelope = 0;
     while widest_record(envelope + 1) <= MAX_RECORD_BYTES {
@@ -53,7 +54,8 @@ const fn widest_record(envelope: usize) -> usize {
 /// One published envelope.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EnvelopePublished {
-    /// The publication time. The note and correlation ID are unset, because the envelope carries them.
+    /// The publication time. The note and correlation ID are unset, because the envelope carries
+    /// them.
     pub occurrence: Occurrence,
     /// The partition key; its text is the digest's 64 hexadecimal characters.
     pub partition_key: Sha256Digest,

@@ -1,7 +1,8 @@
 //! The `countersign journal` subcommands, which inspect a journal offline and never modify it.
 //!
-//! Each takes a shared lock and first validates the whole file, as a writer does on opening it. Only `export-valid`
-//! accepts a damaged file. The lock excludes writers: a command fails while one has the file open, and the reverse.
+//! Each takes a shared lock and first validates the whole file, as a writer does on opening it.
+//! Only `export-valid` accepts a damaged file. The lock excludes writers: a command fails while one
+//! has the file open, and the reverse.
 
 mod chain_point;
 mod error;

@@ -1,6 +1,8 @@
-//! Converts a payload from PDE, the journal's binary encoding, to JSON. Its objects have no keys and become arrays.
+//! Converts a payload from PDE, the journal's binary encoding, to JSON. Its objects have no keys
+//! and become arrays.
 //!
-//! Every PDE type stays distinguishable, except ASCII from UTF-8 strings and one type's null from another's.
+//! Every PDE type stays distinguishable, except ASCII from UTF-8 strings and one type's null from
+//! another's.
 
 use crate::pde::{Error, Float, Reader, Value as Stored};
 use serde_json::{Value, json};

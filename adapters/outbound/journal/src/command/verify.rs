@@ -1,4 +1,5 @@
-//! `journal verify` validates a whole file, and `journal head` prints its last record's sequence and checksum.
+//! `journal verify` validates a whole file, and `journal head` prints its last record's sequence
+//! and checksum.
 
 use std::io::Write;
 
@@ -15,8 +16,8 @@ use super::progress::Progress;
 pub(super) struct Arguments {
     #[command(flatten)]
     journal: JournalArgs,
-    /// Require this record, saved earlier from `journal head`. Detects whole records removed from the
-    /// end, which the hash chain cannot
+    /// Require this record, saved earlier from `journal head`. Detects whole records removed from
+    /// the end, which the hash chain cannot
     #[arg(long, value_name = "SEQUENCE:CHECKSUM")]
     expect_head: Option<ChainPoint>,
 }

@@ -1,7 +1,7 @@
 //! The possible disk contents after a power loss with one unsynced batch.
 //!
-//! Sectors are written atomically, in any order. Unwritten sectors read as zeros, because the file only grows. The
-//! sector in which the batch begins keeps its previously synced bytes.
+//! Sectors are written atomically, in any order. Unwritten sectors read as zeros, because the file
+//! only grows. The sector in which the batch begins keeps its previously synced bytes.
 
 use super::recording::Batch;
 

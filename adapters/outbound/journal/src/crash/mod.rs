@@ -1,11 +1,12 @@
 //! Simulates power loss and failed syncs, and opens every disk image that could result.
 //!
-//! [`recording`] captures the real writer's writes and syncs. [`images`] derives the possible disk contents from them.
-//! Each image then goes through the production code for opening and exporting a journal.
+//! [`recording`] captures the real writer's writes and syncs. [`images`] derives the possible disk
+//! contents from them. Each image then goes through the production code for opening and exporting a
+//! journal.
 //!
-//! Invariant: an image either opens with every acknowledged record, followed only by whole records of the one
-//! unacknowledged batch, or is rejected at the first damaged record by the layer that can detect the damage. In the
-//! second case the export still contains every acknowledged record.
+//! Invariant: an image either opens with every acknowledged record, followed only by whole records
+//! of the one unacknowledged batch, or is rejected at the first damaged record by the layer that
+//! can detect the damage. In the second case the export still contains every acknowledged record.
 
 mod images;
 mod recording;
@@ -41,7 +42,8 @@ struct OutcomeCounts {
     durability: usize,
 }
 
-/// Opens a journal from its page cache and disk contents. `disk` is `None` if direct reads are unsupported.
+/// Opens a journal from its page cache and disk contents.
+/// `disk` is `None` if direct reads are unsupported.
 fn open(cache: &[u8], disk: Option<&[u8]>) -> Result<(u64, ReadBack), Rejection> {
     let disk = disk.map(Image);
     let opened = history::check(
@@ -109,7 +111,8 @@ fn after_power_loss(written: &Recording, batch: &Batch, image: &[u8], seen: &mut
     }
 }
 
-/// The layer that must reject this damaged record, judging by its header. `None` if the frame is intact.
+/// The layer that must reject this damaged record, judging by its header.
+/// `None` if the frame is intact.
 fn expected_layer(record: &[u8]) -> Option<Layer> {
     let framed = match *record {
         [0x91, low, high, ..] => 3 + usize::from(u16::from_le_bytes([low, high])),
@@ -118,8 +121,8 @@ fn expected_layer(record: &[u8]) -> Option<Layer> {
     (framed > record.len() || framed > crate::MAX_RECORD_BYTES).then_some(Layer::Framing)
 }
 
-/// Checks a disk image after a failed sync without a reboot. The page cache holds the whole batch and marks it clean,
-/// so the next sync succeeds without writing.
+/// Checks a disk image after a failed sync without a reboot. The page cache holds the whole batch
+/// and marks it clean, so the next sync succeeds without writing.
 fn after_failed_sync(written: &Recording, batch: &Batch, disk: &[u8], seen: &mut OutcomeCounts) {
     let cache = &written.bytes[..batch.end];
     let length = cache.len() as u64;
@@ -142,7 +145,8 @@ fn every_image(written: &Recording) -> OutcomeCounts {
     let mut seen = OutcomeCounts::default();
     for batch in &written.batches {
         if !batch.synced {
-            // Every disk image below has this page cache, which is valid and holds every acknowledged record.
+            // Every disk image below has this page cache, which is valid and holds every
+            // acknowledged record.
             let (_, records) = exported(&written.bytes[..batch.end]);
             assert_eq!(records, written.ends.len() as u64);
         }

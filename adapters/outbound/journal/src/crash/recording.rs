@@ -1,7 +1,7 @@
 //! Records the real writer's writes and syncs, in order, against an in-memory disk.
 //!
-//! The writer runs to completion on the calling thread. The first batch is queued in advance and each sync queues the
-//! next, so the recording is deterministic.
+//! The writer runs to completion on the calling thread. The first batch is queued in advance and
+//! each sync queues the next, so the recording is deterministic.
 
 use std::io;
 use std::sync::{Arc, Mutex};

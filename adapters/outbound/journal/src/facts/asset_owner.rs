@@ -1,4 +1,5 @@
-//! Encodes and decodes `AssetOwnerRegistered` version 1, an example of a domain event in a journal. Its payload:
+//! Encodes and decodes `AssetOwnerRegistered` version 1, an example of a domain event in a journal.
+//! Its payload:
 //!
 //! ```text
 //! 1–4                    the occurrence
@@ -7,7 +8,8 @@
 //! 7 name                 UTF-8
 //! ```
 //!
-//! Invariant: the payload has exactly these seven values, and the owner type is stored by name, not by number.
+//! Invariant: the payload has exactly these seven values, and the owner type is stored by name, not
+//! by number.
 
 use domain_core::instant::OccurredAt;
 use uuid::Uuid;

@@ -5,10 +5,11 @@
 //! 5 target version       integer, from 1
 //! ```
 //!
-//! A journal has no file header and implicitly starts in format 1. A format change is an ordinary record in the chain.
+//! A journal has no file header and implicitly starts in format 1. A format change is an ordinary
+//! record in the chain.
 //!
-//! Invariant: a target other than [`SUPPORTED_FORMAT`] is rejected both on append and on read, so no record is read in
-//! the wrong format.
+//! Invariant: a target other than [`SUPPORTED_FORMAT`] is rejected both on append and on read, so
+//! no record is read in the wrong format.
 
 use std::num::NonZeroU64;
 

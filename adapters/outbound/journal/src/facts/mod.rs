@@ -1,4 +1,5 @@
-//! The events and codecs of a *fact journal*, which stores typed domain events instead of the relay's envelopes.
+//! The events and codecs of a *fact journal*, which stores typed domain events instead of the
+//! relay's envelopes.
 //!
 //! | event | version | values |
 //! |---|---|---|
@@ -7,8 +8,8 @@
 //!
 //! The first four values of each are the event's [`Occurrence`].
 //!
-//! Invariant: the stored format is pinned by `golden/facts.journal`, which an independent script generates. To change a
-//! payload, add a version and a codec, and keep the old codec.
+//! Invariant: the stored format is pinned by `golden/facts.journal`, which an independent script
+//! generates. To change a payload, add a version and a codec, and keep the old codec.
 
 mod asset_owner;
 mod format;

@@ -1,5 +1,6 @@
-//! Defines the type byte that starts each value in Polymorph Data Encoding (PDE), the journal's binary format. The
-//! codes follow the specification's table; the ranges in its prose are off by one.
+//! Defines the type byte that starts each value in Polymorph Data Encoding (PDE), the journal's
+//! binary format. The codes follow the specification's table; the ranges in its prose are off by
+//! one.
 //!
 //! Invariant: each constant is the first or only code of its kind; a code plus a width or length
 //! stays inside the kind's range.

@@ -1,4 +1,5 @@
-//! Writes values in Polymorph Data Encoding (PDE), the journal's binary format: a type code, a length if any, a body.
+//! Writes values in Polymorph Data Encoding (PDE), the journal's binary format: a type code, a
+//! length if any, a body.
 //!
 //! Invariant: every value is written at its minimal width; there is no way to write another.
 
@@ -113,8 +114,8 @@ impl Encoder {
         self
     }
 
-    /// Writes any value. An object's body is copied unchanged: a [`Reader`](super::Reader) has checked its bounds, and
-    /// [`check`](super::check) validates its contents.
+    /// Writes any value. An object's body is copied unchanged: a [`Reader`](super::Reader) has
+    /// checked its bounds, and [`check`](super::check) validates its contents.
     pub fn value(&mut self, value: Value<'_>) -> &mut Encoder {
         match value {
             Value::Bool(value) => self.boolean(value),
@@ -148,7 +149,8 @@ impl Encoder {
         self.bytes.extend_from_slice(body);
     }
 
-    /// Writes the type code for the number's width, and then the number. `one_byte` is the code for a width of one.
+    /// Writes the type code for the number's width, and then the number.
+    /// `one_byte` is the code for a width of one.
     fn tagged_number(&mut self, one_byte: u8, number: u64) {
         let width = code::width(number);
         self.bytes.push(one_byte + narrow(width - 1));

@@ -8,9 +8,10 @@
 //! occur. The one width that is not minimal, the two length bytes of a record's own header, belongs
 //! to the framing layer.
 //!
-//! Invariant: [`Encoder`] and [`Reader`] are inverses. Every encoded value decodes to itself, and every accepted input
-//! re-encodes byte for byte. A float keeps its width and its bits, and the body of a UTC value is not interpreted. Both
-//! may appear in a payload, whose schema defines their meaning.
+//! Invariant: [`Encoder`] and [`Reader`] are inverses. Every encoded value decodes to itself, and
+//! every accepted input re-encodes byte for byte. A float keeps its width and its bits, and the
+//! body of a UTC value is not interpreted. Both may appear in a payload, whose schema defines their
+//! meaning.
 
 pub(crate) mod code;
 mod encode;

@@ -1,7 +1,8 @@
-//! Decodes Polymorph Data Encoding (PDE), the journal's binary format. Rejects input that the encoder cannot produce.
+//! Decodes Polymorph Data Encoding (PDE), the journal's binary format.
+//! Rejects input that the encoder cannot produce.
 //!
-//! Invariant: no input makes the reader panic, allocate or read outside its slice, and the work is linear in the
-//! slice's length. Errors carry a position, never content.
+//! Invariant: no input makes the reader panic, allocate or read outside its slice, and the work is
+//! linear in the slice's length. Errors carry a position, never content.
 
 use super::{Ascii, Float, Integer, Object, Utc, Value, code};
 
@@ -176,12 +177,14 @@ impl<'a> Reader<'a> {
         if wider > 0 && bytes.last() == Some(&0) {
             return Err(ErrorKind::NotMinimal);
         }
-        // Most numbers have one or two bytes, so a loop is faster than copying into an eight-byte buffer.
+        // Most numbers have one or two bytes, so a loop is faster than copying into an eight-byte
+        // buffer.
         let number = |number, byte: &u8| number << 8 | u64::from(*byte);
         Ok(bytes.iter().rev().fold(0, number))
     }
 
-    /// Reads the body of bytes or text. `distance` is the value's type code minus the null code of its type.
+    /// Reads the body of bytes or text.
+    /// `distance` is the value's type code minus the null code of its type.
     #[inline]
     fn sized(&mut self, distance: u8) -> Result<Option<&'a [u8]>, ErrorKind> {
         match distance {

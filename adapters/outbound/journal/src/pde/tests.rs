@@ -1,4 +1,5 @@
-//! Tests the journal's binary encoding (PDE) against its specification's examples, its limits, and random values.
+//! Tests the journal's binary encoding (PDE) against its specification's examples, its limits, and
+//! random values.
 
 use proptest::prelude::*;
 

@@ -1,7 +1,9 @@
-//! Encodes a journal record in Polymorph Data Encoding (`pde`), and chains it to the previous record, the *head*.
-//! Its fields are its checksum, the head's checksum, the sequence, the event type, the version and the payload.
+//! Encodes a journal record in Polymorph Data Encoding (`pde`), and chains it to the previous
+//! record, the *head*. Its fields are its checksum, the head's checksum, the sequence, the event
+//! type, the version and the payload.
 //!
-//! Invariant: the first field, the checksum, is filled in last, with the hash of the other five exactly as encoded.
+//! Invariant: the first field, the checksum, is filled in last, with the hash of the other five
+//! exactly as encoded.
 
 use std::mem;
 
@@ -73,7 +75,8 @@ pub(crate) fn fit(
 
 /// Appends to `batch` the record that follows `head`; returns its sequence and the head after it.
 ///
-/// `payload_len` is the payload's real length. The bytes of an oversized payload may have been dropped.
+/// `payload_len` is the payload's real length.
+/// The bytes of an oversized payload may have been dropped.
 pub(crate) fn write(
     batch: &mut Vec<u8>,
     head: &ChainHead,

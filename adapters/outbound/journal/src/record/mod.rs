@@ -1,4 +1,5 @@
-//! Defines a journal record: six positional fields in Polymorph Data Encoding (PDE), in at most 1,024 bytes.
+//! Defines a journal record: six positional fields in Polymorph Data Encoding (PDE), in at most
+//! 1,024 bytes.
 //!
 //! ```text
 //! 91 LL LL                     header: object with two length bytes (little-endian), body length
@@ -10,9 +11,10 @@
 //! 90 LL … | 91 LL LL …         6 payload object, minimal width
 //! ```
 //!
-//! Invariant: the six fields fill the declared length exactly, and the record including its header is at most
-//! [`MAX_RECORD_BYTES`]. The header is *not* hashed. A corrupt length is still detected, because it truncates the sixth
-//! field, leaves trailing bytes, exceeds the limit or extends past the end of the file.
+//! Invariant: the six fields fill the declared length exactly, and the record including its header
+//! is at most [`MAX_RECORD_BYTES`]. The header is *not* hashed. A corrupt length is still detected,
+//! because it truncates the sixth field, leaves trailing bytes, exceeds the limit or extends past
+//! the end of the file.
 
 mod encode;
 mod read;

@@ -1,7 +1,8 @@
-//! Parses one journal record: first its frame (the length header), then its binary encoding (PDE), then its six fields.
+//! Parses one journal record: first its frame (the length header), then its binary encoding (PDE),
+//! then its six fields.
 //!
-//! Invariant: errors are reported in this order of layers. An oversized or truncated frame is rejected before any field
-//! is decoded, and no part of an invalid record is returned.
+//! Invariant: errors are reported in this order of layers. An oversized or truncated frame is
+//! rejected before any field is decoded, and no part of an invalid record is returned.
 
 use domain_core::hashing::Sha256Digest;
 use domain_core::journal::{ChainBreak, Link};
@@ -66,7 +67,8 @@ pub(crate) struct Parsed<'a> {
     pub(crate) payload: &'a [u8],
 }
 
-/// The size of the record that starts with `available`. `at_end` means that the source has no more bytes.
+/// The size of the record that starts with `available`.
+/// `at_end` means that the source has no more bytes.
 ///
 /// Returns `Ok(None)` if more bytes are needed.
 pub(crate) fn framed_len(available: &[u8], at_end: bool) -> Result<Option<usize>, FramingError> {
@@ -95,8 +97,8 @@ pub(crate) fn framed_len(available: &[u8], at_end: bool) -> Result<Option<usize>
     truncated(declared)
 }
 
-/// Distinguishes an interrupted write from a corrupt length. If a seemingly truncated record has all six fields, its
-/// length is corrupt, and it may have been acknowledged.
+/// Distinguishes an interrupted write from a corrupt length. If a seemingly truncated record has
+/// all six fields, its length is corrupt, and it may have been acknowledged.
 pub(crate) fn framing_fault(error: FramingError, available: &[u8]) -> Fault {
     let body = available.get(HEADER_BYTES..).unwrap_or_default();
     let mut fields = Reader::nested(body, HEADER_BYTES);
@@ -121,7 +123,8 @@ pub(crate) fn parse(record: &[u8]) -> Result<Parsed<'_>, Fault> {
     })
 }
 
-/// Parses in a single pass and accepts only canonical PDE. On failure, [`parse`] determines which fault to report.
+/// Parses in a single pass and accepts only canonical PDE. On failure, [`parse`] determines which
+/// fault to report.
 fn parse_fields(record: &[u8]) -> Result<Parsed<'_>, Fault> {
     let body = &record[HEADER_BYTES..];
     let mut fields = Reader::nested(body, HEADER_BYTES);

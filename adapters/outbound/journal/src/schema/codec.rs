@@ -6,7 +6,8 @@ use crate::record::{EventType, EventVersion};
 
 /// Reads one event in one persistent version.
 ///
-/// Keep an old version's codec for as long as files contain that version. It converts to the current [`Codec::Event`].
+/// Keep an old version's codec for as long as files contain that version.
+/// It converts to the current [`Codec::Event`].
 pub trait Codec: Send + Sync + 'static {
     /// The event's current domain type.
     type Event: Event;

@@ -27,7 +27,8 @@ pub enum Error {
         /// The version asked for.
         target: u64,
     },
-    /// A value is missing, of another type, null where it must not be, or not null where it must be.
+    /// A value is missing, of another type, null where it must not be, or not null where it must
+    /// be.
     #[error("payload field {name} must be {expected}")]
     Field {
         /// The value's name in the schema.

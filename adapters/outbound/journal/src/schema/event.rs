@@ -10,8 +10,8 @@ use uuid::Uuid;
 
 /// A domain event: a fact that has happened, as opposed to a command.
 ///
-/// Its `Debug` form is what `countersign journal dump` shows an operator. The journal itself logs no
-/// event.
+/// Its `Debug` form is what `countersign journal dump` shows an operator.
+/// The journal itself logs no event.
 pub trait Event: Any + fmt::Debug + Send + Sync {
     /// When it happened, by the domain's clock. It does not order the journal.
     fn occurred_at(&self) -> OccurredAt;
@@ -21,8 +21,8 @@ pub trait Event: Any + fmt::Debug + Send + Sync {
         None
     }
 
-    /// Groups the independently meaningful events of one workflow. It guarantees neither their number nor their
-    /// atomicity, so put inseparable facts in one event.
+    /// Groups the independently meaningful events of one workflow. It guarantees neither their
+    /// number nor their atomicity, so put inseparable facts in one event.
     fn correlation_id(&self) -> Option<Uuid> {
         None
     }

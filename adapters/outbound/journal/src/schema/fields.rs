@@ -1,4 +1,5 @@
-//! Reads a journal payload's values in order, checking each one's type. Field names are used only in errors.
+//! Reads a journal payload's values in order, checking each one's type.
+//! Field names are used only in errors.
 //!
 //! Invariant: a value is taken once, in its place, and as the one type that the schema names.
 
@@ -12,7 +13,8 @@ use crate::pde::{self, Reader, Value};
 
 /// Reads a payload's values in order.
 ///
-/// Each method reads the next value and returns [`Error`] if it has another type, or if a required value is null.
+/// Each method reads the next value and returns [`Error`] if it has another type, or if a required
+/// value is null.
 #[derive(Clone, Debug)]
 pub struct Fields<'a> {
     reader: Reader<'a>,

@@ -1,4 +1,5 @@
-//! Maps each event type and version in a journal to the codec that validates, decodes and encodes its payload.
+//! Maps each event type and version in a journal to the codec that validates, decodes and encodes
+//! its payload.
 //!
 //! Invariant: at most one codec reads an event type and version, and at most one writes an event.
 

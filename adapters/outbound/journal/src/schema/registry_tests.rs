@@ -1,4 +1,5 @@
-//! Tests that the codec registry reads every stored version of an event, writes the newest, and rejects conflicts.
+//! Tests that the codec registry reads every stored version of an event, writes the newest, and
+//! rejects conflicts.
 
 use domain_core::instant::OccurredAt;
 

@@ -19,8 +19,8 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// Iterates over the records without rehashing them, because they come straight from the encoder. Yields `None` for
-    /// bytes that the encoder cannot have written.
+    /// Iterates over the records without rehashing them, because they come straight from the
+    /// encoder. Yields `None` for bytes that the encoder cannot have written.
     pub(super) fn iter(&self) -> impl Iterator<Item = Option<Record<'_>>> {
         let mut rest = &self.bytes[..];
         let mut offset = self.before.end_offset();

@@ -1,7 +1,7 @@
 //! Selects the events that a consumer receives.
 //!
-//! Invariant: events are matched by their exact concrete type. A subscription owns its filter, so the filter cannot
-//! change after subscribing.
+//! Invariant: events are matched by their exact concrete type. A subscription owns its filter, so
+//! the filter cannot change after subscribing.
 
 use std::any::TypeId;
 

@@ -1,7 +1,7 @@
 //! The committed records that one subscription has not yet read.
 //!
-//! Invariant: the queue stays within its bounds and has no gaps. It holds either all unread records committed since it
-//! was joined, or none.
+//! Invariant: the queue stays within its bounds and has no gaps. It holds either all unread records
+//! committed since it was joined, or none.
 
 use std::collections::VecDeque;
 
@@ -42,7 +42,8 @@ pub(crate) enum Taken {
     Batch(Batch),
     /// The queue is empty.
     Nothing,
-    /// The queue had overflowed and now accepts records again. Those committed so far must be read from the file.
+    /// The queue had overflowed and now accepts records again.
+    /// Those committed so far must be read from the file.
     Rejoined,
 }
 

@@ -1,7 +1,7 @@
 //! Registers subscriptions.
 //!
-//! Invariant: every fallible step precedes the registration, so it never needs a rollback. There is no way to
-//! unsubscribe other than closing the journal.
+//! Invariant: every fallible step precedes the registration, so it never needs a rollback. There is
+//! no way to unsubscribe other than closing the journal.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,12 +17,13 @@ use crate::sync::{mpsc, thread};
 /// The options of a subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubscribeOptions {
-    /// The first record to replay, at most the next one to be appended. There is no index, so earlier records are read
-    /// and validated first, unless there is nothing to replay.
+    /// The first record to replay, at most the next one to be appended. There is no index, so
+    /// earlier records are read and validated first, unless there is nothing to replay.
     pub replay_from: Sequence,
     /// The wanted events.
     pub filter: Filter,
-    /// The in-memory backlog allowed for a slow consumer. Beyond it, records are read from the file.
+    /// The in-memory backlog allowed for a slow consumer.
+    /// Beyond it, records are read from the file.
     pub queue: QueueBounds,
 }
 
@@ -48,8 +49,8 @@ pub struct Subscription {
 impl Journal {
     /// Subscribes a consumer and returns at once; the replay runs on a thread of its own.
     ///
-    /// The consumer lives until the journal is closed or the subscription is degraded. One that holds
-    /// an `Arc` of the journal keeps it open until [`Journal::close`] is called.
+    /// The consumer lives until the journal is closed or the subscription is degraded. One that
+    /// holds an `Arc` of the journal keeps it open until [`Journal::close`] is called.
     ///
     /// # Errors
     /// [`SubscribeError`]. The consumer then receives no events.
@@ -82,8 +83,8 @@ impl Journal {
 }
 
 impl Subscription {
-    /// The last record up to which all records were applied or filtered out. Initially one less than the first record
-    /// of the replay.
+    /// The last record up to which all records were applied or filtered out. Initially one less
+    /// than the first record of the replay.
     pub fn processed_through(&self) -> u64 {
         self.published.progress(self.seat).processed_through()
     }
@@ -93,11 +94,12 @@ impl Subscription {
         self.published.progress(self.seat).state()
     }
 
-    /// Blocks until all records up to `minimum` are processed. The consumer may be further ahead by then, so this does
-    /// not give a snapshot. Do not call it from async tasks.
+    /// Blocks until all records up to `minimum` are processed. The consumer may be further ahead by
+    /// then, so this does not give a snapshot. Do not call it from async tasks.
     ///
     /// # Errors
-    /// [`BarrierError`] if the record can no longer be reached. If it has been reached, the call succeeds in any state.
+    /// [`BarrierError`] if the record can no longer be reached.
+    /// If it has been reached, the call succeeds in any state.
     pub fn barrier(&self, minimum: Sequence) -> Result<(), BarrierError> {
         let may_wait = thread::current().id() != self.worker;
         self.published.barrier(self.seat, minimum, may_wait)

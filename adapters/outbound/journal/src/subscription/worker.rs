@@ -1,9 +1,11 @@
-//! Runs one journal subscription: replays records from the file, calls the consumer's `online`, and then delivers new
-//! commits from an in-memory queue. A subscription that fails is *degraded*, and receives no more records.
+//! Runs one journal subscription: replays records from the file, calls the consumer's `online`, and
+//! then delivers new commits from an in-memory queue. A subscription that fails is *degraded*, and
+//! receives no more records.
 //!
-//! Invariant: consumer errors, panics and unreadable records all take one failure path. The cursor stays at the last
-//! processed record, the subscription is degraded, its queue is dropped, and the cause is logged once. A failure while
-//! the journal is closing is attributed to the shutdown, and the next process replays the record.
+//! Invariant: consumer errors, panics and unreadable records all take one failure path. The cursor
+//! stays at the last processed record, the subscription is degraded, its queue is dropped, and the
+//! cause is logged once. A failure while the journal is closing is attributed to the shutdown, and
+//! the next process replays the record.
 
 use std::any::Any;
 use std::convert::Infallible;
@@ -110,7 +112,8 @@ impl Worker {
         self.dispatcher.published.leave(self.dispatcher.seat);
     }
 
-    /// Replays the file, catches up with the commits made meanwhile (the *cut-over*), and then follows new ones.
+    /// Replays the file, catches up with the commits made meanwhile (the *cut-over*), and then
+    /// follows new ones.
     fn follow(&mut self) -> Result<Infallible, Halt> {
         let registration_head = self.file_through;
         self.process_through(&registration_head)?;
@@ -137,7 +140,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Processes the next records: from the file, up to `end`, if the queue lacks them, and otherwise from the queue.
+    /// Processes the next records: from the file, up to `end`, if the queue lacks them, and
+    /// otherwise from the queue.
     fn process_some(&mut self, end: u64) -> Result<(), Halt> {
         let owed = self.file_through.end_offset();
         if self.scanner.head().end_offset() < owed {
@@ -216,7 +220,8 @@ impl Dispatcher {
             return;
         }
         let before = self.published.progress(self.seat);
-        // This step is illegal only if the subscription is already degraded, and only this thread degrades it.
+        // This step is illegal only if the subscription is already degraded, and only this thread
+        // degrades it.
         _ = self.published.step(self.seat, Step::Failed);
         tracing::error!(
             consumer,

@@ -1,14 +1,15 @@
 //! The writer thread, which implements group commit.
 //!
-//! Each round drains the queue, rejects invalid records, encodes and chains the rest, writes them with one positioned
-//! write, syncs once, publishes the head and delivers the outcomes. The next batch accumulates during the sync, so disk
-//! speed sets the batch size without a timer. Producers that await each record append again as soon as they are
-//! acknowledged. The writer yields to them before taking the next batch; otherwise they would split into two groups
-//! that wait for each other's syncs.
+//! Each round drains the queue, rejects invalid records, encodes and chains the rest, writes them
+//! with one positioned write, syncs once, publishes the head and delivers the outcomes. The next
+//! batch accumulates during the sync, so disk speed sets the batch size without a timer. Producers
+//! that await each record append again as soon as they are acknowledged. The writer yields to them
+//! before taking the next batch; otherwise they would split into two groups that wait for each
+//! other's syncs.
 //!
-//! Invariant: a head is published only after its bytes are synced. A failed, short or interrupted write or sync ends
-//! the writer. Its batch becomes `Uncertain`, queued records become `Latched` and are never written, and nothing is
-//! retried, repaired or truncated.
+//! Invariant: a head is published only after its bytes are synced. A failed, short or interrupted
+//! write or sync ends the writer. Its batch becomes `Uncertain`, queued records become `Latched`
+//! and are never written, and nothing is retried, repaired or truncated.
 
 mod queue;
 
@@ -97,7 +98,8 @@ impl Writer {
         }
     }
 
-    /// Encodes the batch that follows the head. Answers rejected records, and returns the tickets of the others.
+    /// Encodes the batch that follows the head.
+    /// Answers rejected records, and returns the tickets of the others.
     fn encode(&mut self, pending: Vec<Pending>) -> (ChainHead, Vec<(Ticket, Sequence)>) {
         self.batch.clear();
         let mut head = self.head;

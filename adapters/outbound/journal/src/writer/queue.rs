@@ -1,7 +1,8 @@
-//! Queues appends for the journal's writer thread, which takes them in batches. A failed commit *latches* the queue.
+//! Queues appends for the journal's writer thread, which takes them in batches.
+//! A failed commit *latches* the queue.
 //!
-//! Invariant: the queue is bounded in both records and memory. An oversized payload is dropped immediately, and only
-//! its size is queued. A latched or closed queue accepts no more records.
+//! Invariant: the queue is bounded in both records and memory. An oversized payload is dropped
+//! immediately, and only its size is queued. A latched or closed queue accepts no more records.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
@@ -104,7 +105,8 @@ impl Queue {
 
     /// Waits for records and takes as many as one batch holds; `None` once closed and empty.
     ///
-    /// While fewer than `expected` are queued, yields to other threads for as long as more records arrive.
+    /// While fewer than `expected` are queued, yields to other threads for as long as more records
+    /// arrive.
     pub(crate) fn next_batch(&self, expected: usize) -> Option<Vec<Pending>> {
         let mut state = self.lock();
         while state.pending.is_empty() {

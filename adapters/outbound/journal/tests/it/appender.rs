@@ -1,6 +1,6 @@
-//! Helpers for the tests that crash a journal's writer. The appender is the `append_numbers` example, run as a child
-//! process: it appends in rounds, prints each committed (acknowledged) sequence number, and exits when a write or sync
-//! fails.
+//! Helpers for the tests that crash a journal's writer. The appender is the `append_numbers`
+//! example, run as a child process: it appends in rounds, prints each committed (acknowledged)
+//! sequence number, and exits when a write or sync fails.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -46,9 +46,9 @@ pub(crate) fn run_until_failure(command: &mut Command) -> AppenderExit {
     }
 }
 
-/// Checks the file that a process left, and returns its record count. The file must open with every acknowledged record
-/// and at most one round of unacknowledged ones. If its last record is incomplete, the file is first replaced by an
-/// export of its valid records.
+/// Checks the file that a process left, and returns its record count. The file must open with every
+/// acknowledged record and at most one round of unacknowledged ones. If its last record is
+/// incomplete, the file is first replaced by an export of its valid records.
 pub(crate) fn assert_acknowledged_records_survive(path: &Path, acknowledged: u64) -> u64 {
     if let Err(OpenError::History { .. }) = open(path) {
         let torn = rejection(open(path));

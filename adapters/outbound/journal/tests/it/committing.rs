@@ -1,6 +1,6 @@
-//! The journal commits appends in bounded batches, and a record is visible only after its sync. A rejected record takes no
-//! sequence number and affects no other. A `Gate` blocks the writer thread in a sync, so that a test can queue the next
-//! batch behind it.
+//! The journal commits appends in bounded batches, and a record is visible only after its sync. A
+//! rejected record takes no sequence number and affects no other. A `Gate` blocks the writer thread
+//! in a sync, so that a test can queue the next batch behind it.
 
 use std::future::Future;
 use std::pin::pin;
@@ -106,7 +106,8 @@ fn the_largest_record_is_committed_and_one_byte_more_is_not() {
 #[test]
 fn batches_are_bounded_in_records_and_bytes() {
     let dir = tempdir().expect("a directory");
-    // The limits are records per batch, bytes per batch and queued records. `batches` has the records in each write.
+    // The limits are records per batch, bytes per batch and queued records.
+    // `batches` has the records in each write.
     for (name, limits, batches) in [
         ("count", Limits::new(2, 1 << 20, 100), vec![1, 2, 2, 1]),
         ("bytes", Limits::new(100, 1_024, 100), vec![1, 3, 2]),

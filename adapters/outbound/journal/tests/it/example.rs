@@ -1,5 +1,5 @@
-//! The `owners` example appends the names in its arguments to a journal. Each new process must rebuild the whole list by
-//! replaying that file.
+//! The `owners` example appends the names in its arguments to a journal. Each new process must
+//! rebuild the whole list by replaying that file.
 
 use std::path::Path;
 use std::process::Command;

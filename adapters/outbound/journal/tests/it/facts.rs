@@ -1,6 +1,6 @@
-//! The journal's file format for its built-in event types (facts) must not change. Writing and reading them must agree with
-//! a golden file, which `golden/facts_journal.py` generates independently. The times and lengths are boundary values of the
-//! encoding.
+//! The journal's file format for its built-in event types (facts) must not change. Writing and
+//! reading them must agree with a golden file, which `golden/facts_journal.py` generates
+//! independently. The times and lengths are boundary values of the encoding.
 
 use std::fs;
 use std::path::Path;

@@ -1,6 +1,6 @@
-//! After a failed write or sync, the batch's appends are *uncertain*: they may or may not be in the file. The journal is
-//! then *latched*: this process can neither append to the file nor reopen it, and retries and repairs nothing. Hooks around
-//! the real file inject the failures.
+//! After a failed write or sync, the batch's appends are *uncertain*: they may or may not be in the
+//! file. The journal is then *latched*: this process can neither append to the file nor reopen it,
+//! and retries and repairs nothing. Hooks around the real file inject the failures.
 
 use std::fs;
 use std::io;
@@ -30,7 +30,8 @@ fn expect_latched(outcome: AppendOutcome) -> String {
     }
 }
 
-/// Asserts that this process cannot reopen the journal under any name, and that published records stay readable.
+/// Asserts that this process cannot reopen the journal under any name, and that published records
+/// stay readable.
 fn assert_latched(path: &Path, journal: Journal, published: &[(u64, i64)]) {
     assert!(journal.failure().is_some());
     expect_latched(journal.append(numbered(99)).wait());
@@ -64,7 +65,8 @@ fn as_next_process(path: &Path) -> std::path::PathBuf {
 fn a_failed_sync_makes_its_batch_uncertain_and_the_queue_latched() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
-    // Two records per batch, so that some queued records are in the failing batch and some follow it.
+    // Two records per batch, so that some queued records are in the failing batch and some follow
+    // it.
     let limits = Limits::new(2, 10_240, 100).expect("valid");
     let (gate, journal) = hooked::gated(&path, limits);
     let first = journal.append(numbered(1));
@@ -87,7 +89,8 @@ fn a_failed_sync_makes_its_batch_uncertain_and_the_queue_latched() {
         other => panic!("{other:?}"),
     }
     assert_latched(&path, journal, &[(1, 1)]);
-    // The uncertain batch did reach the file, so the next process sees it. The latched records were never written.
+    // The uncertain batch did reach the file, so the next process sees it.
+    // The latched records were never written.
     assert_eq!(contents(&as_next_process(&path)), [(1, 1), (2, 2), (3, 3)]);
 }
 

@@ -1,5 +1,6 @@
-//! A journal opens on a full disk, reports the append that does not fit as uncertain (possibly written), and keeps every
-//! acknowledged record. The disk is a small tmpfs in a private mount namespace.
+//! A journal opens on a full disk, reports the append that does not fit as uncertain (possibly
+//! written), and keeps every acknowledged record. The disk is a small tmpfs in a private mount
+//! namespace.
 
 use std::process::Command;
 
@@ -8,7 +9,8 @@ use tempfile::tempdir;
 use crate::appender::{assert_acknowledged_records_survive, example_path, run_until_failure};
 use crate::numbered;
 
-/// Copies the journal to the tmpfs, fills the remaining space, appends until that fails, and copies the journal back.
+/// Copies the journal to the tmpfs, fills the remaining space, appends until that fails, and copies
+/// the journal back.
 const SCRIPT: &str = r#"
 set -e
 mount -t tmpfs -o size=64k tmpfs "$1/full"

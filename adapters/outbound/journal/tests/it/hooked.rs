@@ -1,4 +1,5 @@
-//! Wraps a journal's real file with hooks, so that a test can record, block or fail its writes and syncs.
+//! Wraps a journal's real file with hooks, so that a test can record, block or fail its writes and
+//! syncs.
 
 use std::io;
 use std::path::Path;

@@ -1,6 +1,6 @@
-//! The journal never retries a failed write or sync. That batch's appends are uncertain (possibly written), later ones are
-//! rejected (latched), and acknowledged records survive. strace injects the error into the Nth system call (`when=N`) of a
-//! real process.
+//! The journal never retries a failed write or sync. That batch's appends are uncertain (possibly
+//! written), later ones are rejected (latched), and acknowledged records survive. strace injects
+//! the error into the Nth system call (`when=N`) of a real process.
 //!
 //! The intercepted call never runs, so the page cache keeps the earlier writes.
 

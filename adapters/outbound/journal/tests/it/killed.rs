@@ -1,8 +1,10 @@
-//! Every record that the journal has acknowledged must survive SIGKILL. A child process appends and prints each committed
-//! sequence number; the test kills it twelve times, and checks the file each time.
+//! Every record that the journal has acknowledged must survive SIGKILL. A child process appends and
+//! prints each committed sequence number; the test kills it twelve times, and checks the file each
+//! time.
 //!
-//! The page cache survives SIGKILL. This test shows that acknowledged records are in the file, and that the file either
-//! opens or has a torn tail after them. It does not show that they reached the disk; `src/crash` simulates power loss.
+//! The page cache survives SIGKILL. This test shows that acknowledged records are in the file, and
+//! that the file either opens or has a torn tail after them. It does not show that they reached the
+//! disk; `src/crash` simulates power loss.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};

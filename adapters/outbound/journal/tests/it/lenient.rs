@@ -1,4 +1,5 @@
-//! Codecs that simulate other builds: some accept payloads that this build rejects, and one writes another version.
+//! Codecs that simulate other builds: some accept payloads that this build rejects, and one writes
+//! another version.
 
 use std::sync::Arc;
 

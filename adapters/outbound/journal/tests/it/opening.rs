@@ -1,5 +1,6 @@
-//! A journal opens only a regular, intact file, for one writer at a time, and never repairs damage. An offline reader reads
-//! a file that has no writer. After a failed sync the file is latched: this process cannot open it again.
+//! A journal opens only a regular, intact file, for one writer at a time, and never repairs damage.
+//! An offline reader reads a file that has no writer. After a failed sync the file is latched: this
+//! process cannot open it again.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,5 +1,5 @@
-//! Concurrent appends to a journal get contiguous sequence numbers, in each producer's order. A concurrent reader and the
-//! closed file both show exactly the acknowledged records.
+//! Concurrent appends to a journal get contiguous sequence numbers, in each producer's order. A
+//! concurrent reader and the closed file both show exactly the acknowledged records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The journal's public API must match the checked-in snapshot. It must also lack the features that its design excludes,
-//! such as unsubscribing or recovering a failed subscription.
+//! The journal's public API must match the checked-in snapshot. It must also lack the features that
+//! its design excludes, such as unsubscribing or recovering a failed subscription.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! A journal consumer for tests, which records its calls and runs a test-defined reaction. It gets one call per event, and
-//! one `Online` call when it has caught up with the journal.
+//! A journal consumer for tests, which records its calls and runs a test-defined reaction. It gets
+//! one call per event, and one `Online` call when it has caught up with the journal.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Condvar, Mutex};

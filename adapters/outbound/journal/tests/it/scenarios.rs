@@ -1,5 +1,6 @@
-//! The acceptance scenarios of the journal's requirements, under their original names. A subscription replays the file,
-//! gets one `Online` call when it has caught up, and then follows new records.
+//! The acceptance scenarios of the journal's requirements, under their original names. A
+//! subscription replays the file, gets one `Online` call when it has caught up, and then follows
+//! new records.
 
 use std::fs;
 use std::io;
@@ -27,7 +28,8 @@ use crate::recorder::{
     Call, Hold, Recorder, await_online, events, subscribe, wait_until_processed,
 };
 
-/// After a failed sync, the append is uncertain, later ones are rejected (latched), and subscribers see none of them.
+/// After a failed sync, the append is uncertain, later ones are rejected (latched), and subscribers
+/// see none of them.
 #[test]
 fn failed_force() {
     let dir = tempdir().expect("a directory");
@@ -62,7 +64,8 @@ fn failed_force() {
     assert!(!calls.contains(&Call::Event(2, 2)), "{calls:?}");
 }
 
-/// A damaged file does not open. The error names the record and the validation layer; `Pde` is the value encoding.
+/// A damaged file does not open.
+/// The error names the record and the validation layer; `Pde` is the value encoding.
 #[test]
 fn corrupt_history() {
     let dir = tempdir().expect("a directory");
@@ -70,8 +73,8 @@ fn corrupt_history() {
     write(&path, 1..=3);
     let intact = fs::read(&path).expect("readable");
     let each = intact.len() / 3;
-    // Damages the second record: its first byte, a checksum's length, its sequence, and bytes of its name and payload
-    // that only the checksum covers.
+    // Damages the second record: its first byte, a checksum's length, its sequence, and bytes of
+    // its name and payload that only the checksum covers.
     let damages = [
         (0, 0x92, Layer::Framing),
         (3, 0x00, Layer::Pde),
@@ -158,7 +161,8 @@ fn extra_payload_value() {
     assert_eq!((refused.layer(), refused.sequence), (Layer::Schema, 1));
 }
 
-/// A format change is an ordinary record if this build supports its target format, and is rejected otherwise.
+/// A format change is an ordinary record if this build supports its target format, and is rejected
+/// otherwise.
 #[test]
 fn chained_format_event() {
     let dir = tempdir().expect("a directory");
@@ -296,7 +300,8 @@ fn append_during_readiness_callback() {
     assert_eq!(recorder.calls(), expected);
 }
 
-/// A consumer's error stops (degrades) only its own subscription, at the last record that it processed.
+/// A consumer's error stops (degrades) only its own subscription, at the last record that it
+/// processed.
 #[test]
 fn consumer_throws() {
     let dir = tempdir().expect("a directory");

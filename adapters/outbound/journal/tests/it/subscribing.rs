@@ -1,6 +1,6 @@
-//! A blocked, slow or failing consumer of a journal must not affect the writer or other consumers. A subscription replays
-//! the file, gets one `Online` call when it has caught up, and stops as `Degraded` if it fails. A `Hold` blocks a callback
-//! until the test releases it.
+//! A blocked, slow or failing consumer of a journal must not affect the writer or other consumers.
+//! A subscription replays the file, gets one `Online` call when it has caught up, and stops as
+//! `Degraded` if it fails. A `Hold` blocks a callback until the test releases it.
 
 use std::fs::File;
 use std::io;
@@ -250,7 +250,8 @@ fn a_consumer_that_is_refused_because_the_journal_closes_is_not_degraded() {
     let subscription = subscribe(&journal, &recorder);
     append(&journal, 1..=1);
     hold.await_entry();
-    // Block the writer in a callback. The journal then rejects appends, while subscriptions continue.
+    // Block the writer in a callback.
+    // The journal then rejects appends, while subscriptions continue.
     let (writer, in_callback) = Hold::new();
     journal.append_with(numbered(2), {
         let journal = Arc::clone(&journal);

@@ -1,4 +1,5 @@
-//! A property test: under any sequence of operations, a journal and its subscriptions behave like a `Vec`.
+//! A property test: under any sequence of operations, a journal and its subscriptions behave like a
+//! `Vec`.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use crate::recorder::{Call, Recorder, wait_until_processed};
 enum Operation {
     /// Appends these without waiting in between.
     Append(Vec<Append>),
-    /// Subscribes `back` records before the next one (after it, if negative), with a queue of `room` records.
+    /// Subscribes `back` records before the next one (after it, if negative), with a queue of
+    /// `room` records.
     Subscribe { back: i64, room: u64 },
     /// Closes and reopens the journal.
     Reopen,
@@ -63,7 +65,8 @@ fn hooks(mut syncs: u32) -> Hooks {
     }
 }
 
-/// Appends to both the journal and the model. Returns `false` if a failed sync has stopped (latched) the journal.
+/// Appends to both the journal and the model.
+/// Returns `false` if a failed sync has stopped (latched) the journal.
 fn append(journal: &Journal, vector: &mut Vec<i64>, appends: &[Append]) -> bool {
     let record = |append| match append {
         Append::Number(number) => numbered(number),
@@ -110,7 +113,8 @@ fn subscribe(journal: &Journal, vector: &[i64], back: i64, room: u64) -> Option<
     }
 }
 
-/// Asserts that each follower received the model's records from its starting point, and went online once.
+/// Asserts that each follower received the model's records from its starting point, and went online
+/// once.
 fn check(followers: &[Follower], vector: &[i64]) {
     for follower in followers {
         if let Ok(last) = Sequence::new(vector.len() as u64) {

@@ -1,5 +1,5 @@
-//! Sends a best-effort record straight to Kafka, without the outbox. It uses the producer that puts each record in its
-//! own batch, so that a rejected record does not fail its neighbours.
+//! Sends a best-effort record straight to Kafka, without the outbox. It uses the producer that puts
+//! each record in its own batch, so that a rejected record does not fail its neighbours.
 
 use super::{Kafka, closed};
 use crate::configuration::Role;

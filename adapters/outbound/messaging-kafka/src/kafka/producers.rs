@@ -1,9 +1,10 @@
 //! The running producers, and the assignment of lanes to them.
 //!
-//! librdkafka sends one request per partition, and a broker serves a connection's requests in turn. Many lanes are
-//! therefore spread over several producers, each with its own connections.
+//! librdkafka sends one request per partition, and a broker serves a connection's requests in turn.
+//! Many lanes are therefore spread over several producers, each with its own connections.
 //!
-//! Invariant: a lane never changes its group, so its batches change producer only when that producer is replaced.
+//! Invariant: a lane never changes its group, so its batches change producer only when that
+//! producer is replaced.
 
 use crate::configuration::Role;
 use crate::producer::Producer;
@@ -51,7 +52,8 @@ impl Producers {
         Ok(producer)
     }
 
-    /// Stops using the selected producers for new batches. Each closes when its batches in flight have completed.
+    /// Stops using the selected producers for new batches.
+    /// Each closes when its batches in flight have completed.
     pub(super) fn retire(&mut self, selected: impl Fn(Role, &Arc<Producer>) -> bool) {
         self.running.retain(|role, producer| !selected(*role, producer));
     }

@@ -1,4 +1,5 @@
-//! The adapter follows added partitions, stops a lane while its topic is missing or unsafe, and never creates a topic.
+//! The adapter follows added partitions, stops a lane while its topic is missing or unsafe, and
+//! never creates a topic.
 
 use crate::brokers::BROKER_TIMEOUT;
 use crate::harness::configuration;
@@ -60,7 +61,8 @@ async fn stops_lanes_while_a_topic_setting_is_unsafe() {
     }
 }
 
-/// The test brokers never create topics. librdkafka's mock cluster does whenever a client allows it.
+/// The test brokers never create topics. librdkafka's mock cluster does whenever a client allows
+/// it.
 #[tokio::test(flavor = "multi_thread")]
 async fn never_asks_the_broker_to_create_a_topic() {
     let cluster = MockCluster::new(1).expect("mock cluster");

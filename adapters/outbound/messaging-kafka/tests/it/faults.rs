@@ -1,5 +1,5 @@
-//! The relay under broker and topic faults. Every valid event must be published in order without operator action, and
-//! lane readiness must reflect the fault while it lasts.
+//! The relay under broker and topic faults. Every valid event must be published in order without
+//! operator action, and lane readiness must reflect the fault while it lasts.
 
 use crate::brokers::{BROKER_TIMEOUT, Brokers, ClusterLock, Listener};
 use crate::harness::{PARTITIONS, RelayHarness, TIMEOUT, configuration, plain};
@@ -45,7 +45,8 @@ async fn survives_leader_changes_and_cut_connections() {
         harness.append_during(others).await;
         brokers.resume(broker);
     }
-    // Connections are cut after a random amount of traffic, so keep appending until six have been cut.
+    // Connections are cut after a random amount of traffic, so keep appending until six have been
+    // cut.
     harness.append_during(brokers.cut_more(6)).await;
     harness.assert_delivered(brokers, &[]).await;
 }
@@ -72,7 +73,8 @@ async fn acknowledges_nothing_that_the_follower_lacks() {
 async fn stalls_below_the_minimum_in_sync_replicas_and_recovers() {
     let (brokers, _lock, mut harness) = running_relay(|_| vec![1, 2]).await;
     brokers.freeze(2);
-    // Until the follower has left the in-sync replicas, a send would time out instead of being rejected.
+    // Until the follower has left the in-sync replicas, a send would time out instead of being
+    // rejected.
     brokers.until_in_sync(&harness.topic, &[1]).await;
     harness.append(500);
     let pending = harness.pending_lanes();
@@ -241,8 +243,8 @@ async fn continues_after_a_topic_is_expanded_or_recreated() {
     harness.assert_delivered(brokers, &[]).await;
 }
 
-/// Provisioning evidence is a signed statement of a topic's settings, and a probe fails while the brokers report
-/// others. The golden file names this topic and the test cluster's id.
+/// Provisioning evidence is a signed statement of a topic's settings, and a probe fails while the
+/// brokers report others. The golden file names this topic and the test cluster's id.
 #[tokio::test(flavor = "multi_thread")]
 async fn checks_provisioning_evidence_against_the_brokers() {
     const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../library/kafka/golden");

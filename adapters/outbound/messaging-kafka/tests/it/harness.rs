@@ -1,7 +1,7 @@
 //! Runs the production relay between an in-memory store and real brokers.
 //!
-//! Each test injects its own broker faults. This harness checks the delivered events as a deduplicating consumer would
-//! see them.
+//! Each test injects its own broker faults. This harness checks the delivered events as a
+//! deduplicating consumer would see them.
 
 use crate::brokers::{BROKER_TIMEOUT, Brokers, Listener};
 use application_core::clock::{Clock, Timer};
@@ -263,8 +263,9 @@ impl RelayHarness {
         self.appended.clear();
     }
 
-    /// Drains and stops the relay. Asserts that the topic holds exactly the appended events except `missing`, each on its
-    /// key's partition and first seen in its aggregate's order. Returns the number of duplicate records.
+    /// Drains and stops the relay. Asserts that the topic holds exactly the appended events except
+    /// `missing`, each on its key's partition and first seen in its aggregate's order. Returns the
+    /// number of duplicate records.
     pub(crate) async fn assert_delivered(mut self, brokers: &Brokers, missing: &[String]) -> usize {
         self.settled_except(missing.len()).await;
         drop(self.stop.take());

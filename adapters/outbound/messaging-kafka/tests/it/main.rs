@@ -1,7 +1,7 @@
 //! The Kafka adapter on real brokers, mostly driven by the production relay.
 //!
-//! Invariant: a test fails, and is never skipped, if a broker cannot start. Delivery is verified by reading the topics
-//! with a separate consumer.
+//! Invariant: a test fails, and is never skipped, if a broker cannot start. Delivery is verified by
+//! reading the topics with a separate consumer.
 #![expect(clippy::disallowed_methods, reason = "tests sleep to prolong a fault and between polls")]
 
 mod broker_suite;

@@ -1,5 +1,6 @@
-//! A rejection that the record caused ends its batch as `Refused`, which can fail the event. One with another cause,
-//! such as the relay's clock, ends it as `Failed`, which is retried. Sending continues after a fatal producer error.
+//! A rejection that the record caused ends its batch as `Refused`, which can fail the event. One
+//! with another cause, such as the relay's clock, ends it as `Failed`, which is retried. Sending
+//! continues after a fatal producer error.
 
 use crate::harness::configuration;
 use crate::sending::event;
@@ -87,7 +88,8 @@ async fn an_invalid_record_within_a_batch_is_a_refusal() {
     assert_eq!(topic.event_ids(0), acknowledged.collect::<Vec<_>>());
 }
 
-/// With the gapless guarantee, a broker's rejection is fatal to librdkafka's producer, and a local one is not.
+/// With the gapless guarantee, a broker's rejection is fatal to librdkafka's producer, and a local
+/// one is not.
 #[tokio::test(flavor = "multi_thread")]
 async fn replaces_the_producer_after_a_fatal_error() {
     let (topic, kafka) = SharedTopic::with_low_limit().await;

@@ -32,7 +32,8 @@ fn secure(
     configuration(brokers.addresses(Listener::Safe), security, &topics)
 }
 
-/// Retries while the failure is `BrokerUnavailable`, because a busy machine can time out before the broker rejects.
+/// Retries while the failure is `BrokerUnavailable`, because a busy machine can time out before the
+/// broker rejects.
 async fn rejection(attempt: impl AsyncFn() -> Failure) -> Failure {
     for _ in 0..9 {
         let failure = attempt().await;
@@ -92,7 +93,8 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
     const CHANGED: &str = "pa55-of-the-next-month-c0de";
     let both = format!("{trusted}{}", other.pem);
     let guessed = secure(brokers, &topic, user, "guessed", trusted);
-    // A reload accepts the wrong password if validation times out. In that case, restore the correct one and retry.
+    // A reload accepts the wrong password if validation times out.
+    // In that case, restore the correct one and retry.
     let renew = async || match harness.kafka.renew(guessed.clone()).await {
         Err(refusal) => refusal,
         Ok(()) => {
@@ -141,7 +143,8 @@ async fn assert_refused_until_renewed(name: &str, certificate: fn(&Authority) ->
     let topic = brokers.topic(1, |_| vec![1]).await;
     let [(user, password), _] = USERS;
     acls::grant(brokers.controller(), user, &topic, &PRODUCER);
-    // Both CAs are trusted and the two certificates differ only in their dates, so those are the only possible cause.
+    // Both CAs are trusted and the two certificates differ only in their dates, so those are the
+    // only possible cause.
     let authority = Authority::create("the renewing authority");
     let trusted = format!("{}{}", brokers.authority.pem, authority.pem);
     let configuration = secure(brokers, &topic, user, password, &trusted);

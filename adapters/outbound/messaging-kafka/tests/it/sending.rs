@@ -1,8 +1,9 @@
 //! How a batch is sent: its records on the wire, partial sends, and the choice of producer.
 //!
-//! A batch ends as `Short` if some events were left unsent without an error. `follows` names the previous batch in
-//! flight, and `alone` selects the isolated producer. A producer's first record to a partition is sent by itself,
-//! because the broker accepts any first sequence number and could not detect a gap before it.
+//! A batch ends as `Short` if some events were left unsent without an error. `follows` names the
+//! previous batch in flight, and `alone` selects the isolated producer. A producer's first record
+//! to a partition is sent by itself, because the broker accepts any first sequence number and could
+//! not detect a gap before it.
 
 use crate::brokers::{Brokers, Listener};
 use crate::harness::configuration;
@@ -140,7 +141,8 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     let follower = sender.send(5, Some(4), false, events(4..6, 10));
     let calls = called.elapsed();
     let (whole, follower) = tokio::join!(whole, follower);
-    // A batch reaches the client only after its predecessor ends. That wait counts as send time, not broker time.
+    // A batch reaches the client only after its predecessor ends.
+    // That wait counts as send time, not broker time.
     assert!(calls + follower.send >= whole.took);
     assert!(follower.took > follower.send);
     assert_eq!((whole.offsets, whole.end), (vec![1, 2, 3], BatchOutcome::Complete));
@@ -153,7 +155,8 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     assert!((1..10).contains(&large.offsets.len()), "{:?}", large.offsets);
     let next = 6 + i64::try_from(large.offsets.len()).expect("few");
 
-    // When the client rejects a record, earlier records are acknowledged and later ones are not sent.
+    // When the client rejects a record, earlier records are acknowledged and later ones are not
+    // sent.
     let mut with_giant = events(next..next + 3, 10);
     with_giant[1] = event(next + 1, 1_100_000);
     for alone in [false, true] {

@@ -30,8 +30,8 @@ impl SharedTopic {
         Self { name, kafka }
     }
 
-    /// A topic of two partitions and an adapter whose client-side limit is higher, so that the broker rejects a record
-    /// above [`LOW_LIMIT`].
+    /// A topic of two partitions and an adapter whose client-side limit is higher, so that the
+    /// broker rejects a record above [`LOW_LIMIT`].
     pub(crate) async fn with_low_limit() -> (Self, Kafka) {
         let topic = Self::new(2, &[("max.message.bytes", &LOW_LIMIT.to_string())]).await;
         let other = Self::new(1, &[]).await;
@@ -89,7 +89,8 @@ pub(crate) fn batch(partition: i32, events: Vec<OutboxEvent>) -> Batch {
     }
 }
 
-/// Probes until the result has this class, or is a success for `None`. Brokers apply a change after they confirm it.
+/// Probes until the result has this class, or is a success for `None`.
+/// Brokers apply a change after they confirm it.
 pub(crate) async fn probe_until(kafka: &Kafka, class: Option<FailureClass>) -> Option<Failure> {
     let deadline = Instant::now() + BROKER_TIMEOUT;
     loop {

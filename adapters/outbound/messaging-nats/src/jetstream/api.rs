@@ -74,7 +74,8 @@ struct Cluster {
 }
 
 impl StreamInfo {
-    /// The limits that can explain a lost prefix. A size limit does so only while the stream is near it.
+    /// The limits that can explain a lost prefix.
+    /// A size limit does so only while the stream is near it.
     pub(super) fn cleanup(&self) -> Cleanup {
         let Self { config, state, .. } = self;
         // Discarding one large message can free more than a tenth of a small stream.
@@ -88,7 +89,8 @@ impl StreamInfo {
         }
     }
 
-    /// The sum of the limits at which old messages are discarded. It serves only to notice a change.
+    /// The sum of the limits at which old messages are discarded.
+    /// It serves only to notice a change.
     pub(super) fn size_limit(&self) -> Option<i64> {
         let sum = self.config.max_bytes.max(0).saturating_add(self.config.max_msgs.max(0));
         (self.config.discard == "old" && sum > 0).then_some(sum)
@@ -102,7 +104,8 @@ impl StreamInfo {
         }
     }
 
-    /// Identifies the stream by its creation time, which changes if it is recreated. NATS has no cluster id.
+    /// Identifies the stream by its creation time, which changes if it is recreated.
+    /// NATS has no cluster id.
     pub(super) fn identity(&self) -> TopicIdentity {
         TopicIdentity { cluster_id: None, topic_id: Some(self.created.clone()) }
     }
@@ -153,7 +156,8 @@ pub(super) async fn require_connected(connection: &Connection) -> Result<(), Fai
     })
 }
 
-/// Awaits the response to a message or an API request on `subject`. An error means that there was none.
+/// Awaits the response to a message or an API request on `subject`.
+/// An error means that there was none.
 pub(super) async fn exchange<T>(
     connection: &Connection,
     subject: &str,

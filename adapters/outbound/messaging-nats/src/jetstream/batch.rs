@@ -1,8 +1,9 @@
 //! Publishes one batch, with many ordering keys in parallel.
 //!
-//! Invariant: an event is sent only after the previous event of its key was acknowledged, because JetStream can store a
-//! message after an earlier one has failed. Only the acknowledged prefix is reported. Events of other keys may have
-//! been stored beyond it; the relay sends them again, and the stream deduplicates them.
+//! Invariant: an event is sent only after the previous event of its key was acknowledged, because
+//! JetStream can store a message after an earlier one has failed. Only the acknowledged prefix is
+//! reported. Events of other keys may have been stored beyond it; the relay sends them again, and
+//! the stream deduplicates them.
 
 use super::api;
 use super::binding::Binding;
@@ -18,7 +19,8 @@ use std::time::{Duration, Instant};
 /// The most unacknowledged publishes of one destination.
 pub const MAX_IN_FLIGHT: usize = 256;
 
-/// A batch starts no publish after this long. One key needs a round trip per event, which adds up on a slow link.
+/// A batch starts no publish after this long.
+/// One key needs a round trip per event, which adds up on a slow link.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 
 /// Returns the stream sequences of the acknowledged prefix, and the outcome of the other events.
@@ -98,7 +100,8 @@ fn chains(events: &[OutboxEvent]) -> (BTreeSet<usize>, Vec<Option<usize>>) {
     (firsts, successors)
 }
 
-/// The delivery history records one certainty for all events after the prefix, so it must cover any that may be stored.
+/// The delivery history records one certainty for all events after the prefix, so it must cover any
+/// that may be stored.
 fn incomplete(failure: Option<Failure>, may_be_stored: bool) -> BatchOutcome {
     let mut failure = match failure {
         Some(failure) => failure,

@@ -1,7 +1,7 @@
 //! Checks that a JetStream stream's settings are safe for the destination that is bound to it.
 //!
-//! Invariant: a stream is rejected if it can drop an acknowledged message for any reason but its size and age limits.
-//! A low limit is a warning, unless the profile sets a minimum.
+//! Invariant: a stream is rejected if it can drop an acknowledged message for any reason but its
+//! size and age limits. A low limit is a warning, unless the profile sets a minimum.
 
 use super::api::{StreamConfig, rejected};
 use domain_core::failure::{Failure, FailureClass};
@@ -45,7 +45,8 @@ impl Binding {
         StreamSubject { stream, subject }.to_string()
     }
 
-    /// Returns the largest message that the stream accepts, or every requirement that it does not meet.
+    /// Returns the largest message that the stream accepts, or every requirement that it does not
+    /// meet.
     pub(super) fn check(
         &self,
         config: &StreamConfig,
@@ -106,7 +107,8 @@ impl Binding {
         Err(rejected(FailureClass::DestinationChanged, reason))
     }
 
-    /// Describes settings that risk losing delivered messages. An explicit minimum in the profile silences its warning.
+    /// Describes settings that risk losing delivered messages.
+    /// An explicit minimum in the profile silences its warning.
     pub(super) fn warning(&self, config: &StreamConfig) -> Option<String> {
         let mut warnings = Vec::new();
         if let Some(age) = max_age(config).filter(|age| *age < ADVISED_AGE)

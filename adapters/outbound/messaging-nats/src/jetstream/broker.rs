@@ -1,7 +1,8 @@
-//! Implements the relay's `Broker` port on JetStream: publishes batches, and reports whether each stream is usable.
+//! Implements the relay's `Broker` port on JetStream: publishes batches, and reports whether each
+//! stream is usable.
 //!
-//! Invariant: a lane's batches run one after another, each in its own task, so a batch ends even if its future is never
-//! polled.
+//! Invariant: a lane's batches run one after another, each in its own task, so a batch ends even if
+//! its future is never polled.
 
 use super::api::{self, rejected};
 use super::binding::Bindings;
@@ -42,7 +43,8 @@ struct LatestBatch {
 }
 
 impl JetStream {
-    /// Checks the streams once, and keeps checking them. An outage is not an error; the lanes report it.
+    /// Checks the streams once, and keeps checking them.
+    /// An outage is not an error; the lanes report it.
     pub async fn start(
         connection: Connection,
         bindings: Bindings,
@@ -58,10 +60,12 @@ impl JetStream {
         }
     }
 
-    /// Switches to another connection and other bindings. In-flight batches finish on the previous ones.
+    /// Switches to another connection and other bindings.
+    /// In-flight batches finish on the previous ones.
     ///
     /// # Errors
-    /// The new connection does not reach JetStream, or does not reach a stream that is in use. Nothing changes then.
+    /// The new connection does not reach JetStream, or does not reach a stream that is in use.
+    /// Nothing changes then.
     pub async fn reload(&self, connection: Connection, bindings: Bindings) -> Result<(), Failure> {
         let current = self.monitor.state();
         let next = State::new(connection, bindings).await;
@@ -87,7 +91,8 @@ impl JetStream {
         *self.shared.lock().unwrap_or_else(PoisonError::into_inner) = destinations;
     }
 
-    /// By destination, the stream settings that risk losing delivered messages, as of the last probe.
+    /// By destination, the stream settings that risk losing delivered messages, as of the last
+    /// probe.
     pub fn warnings(&self) -> Vec<(LogicalDestinationId, String)> {
         let state = self.monitor.state();
         let warning = |id: &LogicalDestinationId| {

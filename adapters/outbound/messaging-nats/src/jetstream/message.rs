@@ -1,7 +1,9 @@
-//! Builds an event's JetStream headers: those of a Kafka record, `Nats-Msg-Id` and the ordering key. It omits
-//! `Nats-Expected-Stream`, because the server stores that header, and a stream that copies the message would reject it.
+//! Builds an event's JetStream headers: those of a Kafka record, `Nats-Msg-Id` and the ordering
+//! key. It omits `Nats-Expected-Stream`, because the server stores that header, and a stream that
+//! copies the message would reject it.
 //!
-//! Invariant: every attempt at one delivery of an event has the same `Nats-Msg-Id`, and no other message has it.
+//! Invariant: every attempt at one delivery of an event has the same `Nats-Msg-Id`, and no other
+//! message has it.
 
 use super::api::rejected;
 use application_core::relay::ports::{DeliveryGeneration, OutboxEvent};
@@ -73,7 +75,8 @@ pub(super) fn headers(
     Ok(headers)
 }
 
-/// Uses the envelope's hash, not the event id: a stream deduplicates across subjects, and two outboxes can choose one id.
+/// Uses the envelope's hash, not the event id: a stream deduplicates across subjects, and two
+/// outboxes can choose one id.
 fn message_id(event: &OutboxEvent, generation: Option<&DeliveryGeneration>) -> String {
     let mut id = Sha256Digest::from_bytes(event.envelope_sha256).to_hex();
     id.truncate(32);

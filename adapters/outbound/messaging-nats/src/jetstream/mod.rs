@@ -1,7 +1,7 @@
 //! JetStream as the outbox's broker. Start reading at [`JetStream`].
 //!
-//! To the rest of the product, a stream and subject are a topic with one partition. The stream sequence is the offset,
-//! and the stream's creation time is the topic id.
+//! To the rest of the product, a stream and subject are a topic with one partition. The stream
+//! sequence is the offset, and the stream's creation time is the topic id.
 //!
 //! Invariant: an event is delivered only when the configured stream has acknowledged it.
 

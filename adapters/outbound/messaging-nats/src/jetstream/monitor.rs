@@ -1,7 +1,7 @@
 //! The cached state of the servers and streams, which decides whether a lane can send.
 //!
-//! Invariant: a query only reads memory, and a probe's result is used only with the connection and bindings that it
-//! was made for.
+//! Invariant: a query only reads memory, and a probe's result is used only with the connection and
+//! bindings that it was made for.
 
 use super::api::{self, rejected};
 use super::binding::{Binding, Bindings};
@@ -74,7 +74,8 @@ impl Probe {
                 domain: info.domain.clone(),
             })
         };
-        // A server that is cut off from its cluster stays connected. Another relay may reach a better one.
+        // A server that is cut off from its cluster stays connected.
+        // Another relay may reach a better one.
         let outages: Option<Vec<&Failure>> = infos
             .values()
             .map(|info| info.as_ref().err())
@@ -96,7 +97,8 @@ impl Probe {
         }
     }
 
-    /// Also checks the permission to publish. The server logs each check as a violation, so it suits only a single run.
+    /// Also checks the permission to publish.
+    /// The server logs each check as a violation, so it suits only a single run.
     pub async fn check_permissions(&mut self, connection: &Connection, bindings: &Bindings) {
         for (id, binding) in bindings {
             if self.stream(id).is_ok()

@@ -1,7 +1,7 @@
 //! Reads a destination's messages from its stream, for verification.
 //!
-//! Invariant: only the stream's leader answers, and no consumer is created, so a read sees every acknowledged message
-//! and leaves nothing behind.
+//! Invariant: only the stream's leader answers, and no consumer is created, so a read sees every
+//! acknowledged message and leaves nothing behind.
 
 use super::api::{self, NO_MESSAGE, StreamInfo};
 use super::message::ORDERING_KEY;
@@ -24,7 +24,8 @@ use tokio::sync::OnceCell;
 
 const MAX_BATCH_RECORDS: usize = 1_000;
 const MAX_BATCH_BYTES: usize = 4 << 20;
-/// The most requests in flight. Their responses must fit into the server's 64 MiB buffer for a client.
+/// The most requests in flight.
+/// Their responses must fit into the server's 64 MiB buffer for a client.
 const MAX_REQUESTS: usize = 32;
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
 

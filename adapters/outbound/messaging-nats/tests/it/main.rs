@@ -15,7 +15,8 @@ use testkit::nats as server;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Creates stream `S` for `s.*` with room for `limit` messages, and a consumer for each of `s.ask` and `s.answer`.
+/// Creates stream `S` for `s.*` with room for `limit` messages, and a consumer for each of `s.ask`
+/// and `s.answer`.
 async fn prepare(nats: &Nats, replicas: usize, limit: u64) -> Connection {
     let stream = json!({"name": "S", "subjects": ["s.*"], "max_msgs": limit, "discard": "new", "num_replicas": replicas});
     assert!(nats.answer("STREAM.CREATE.S", &stream)["error"].is_null());

@@ -1,8 +1,9 @@
-//! The transport of NATS operations must report each publish and request accurately, as successful, refused or unknown. A
-//! consumer is drained up to a time once every message stored by then is acknowledged.
+//! The transport of NATS operations must report each publish and request accurately, as successful,
+//! refused or unknown. A consumer is drained up to a time once every message stored by then is
+//! acknowledged.
 //!
-//! JetStream's error codes: 10077 is a message that was not stored, here by a full stream; 10060 another stream than the
-//! expected one; 10158 a message id that is still in progress.
+//! JetStream's error codes: 10077 is a message that was not stored, here by a full stream; 10060
+//! another stream than the expected one; 10158 a message id that is still in progress.
 
 use crate::server::{Message, Nats, VERSIONS};
 use crate::{TIMEOUT, consumer, eventually, message, prepare, receive_one};

@@ -1,6 +1,6 @@
-//! A `Worker` pulls requests from a JetStream consumer, and publishes its handler's results. It retries a request whose
-//! handler fails or panics, and discards a malformed one. It keeps pulling while it is busy, because that shows the
-//! requester that it is alive.
+//! A `Worker` pulls requests from a JetStream consumer, and publishes its handler's results. It
+//! retries a request whose handler fails or panics, and discards a malformed one. It keeps pulling
+//! while it is busy, because that shows the requester that it is alive.
 
 use crate::server::{Nats, VERSIONS};
 use crate::{consumer, eventually, message, prepare, receive_one};

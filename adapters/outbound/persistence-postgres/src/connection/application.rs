@@ -1,7 +1,7 @@
 //! An application's own pool, on which its handlers run or from which their connections are copied.
 //!
-//! Connect options are only part of a session. A pool's `after_connect` hook can also set a role, a search path and an
-//! isolation level, on which row security and the handler's table names depend.
+//! Connect options are only part of a session. A pool's `after_connect` hook can also set a role, a
+//! search path and an isolation level, on which row security and the handler's table names depend.
 
 use super::Hosts;
 use sqlx::postgres::PgConnectOptions;
@@ -39,7 +39,8 @@ impl Application {
         (!Arc::ptr_eq(&previous, &current)).then(|| self.hosts())
     }
 
-    /// Warns once if a handler's transaction has other settings than one of the application's would have.
+    /// Warns once if a handler's transaction has other settings than one of the application's would
+    /// have.
     pub(super) async fn compare_once(&self, handler: &mut PgConnection) -> sqlx::Result<()> {
         let Some(pool) = lock(&self.unchecked).take() else {
             return Ok(());

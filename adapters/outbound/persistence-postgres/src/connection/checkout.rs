@@ -1,8 +1,9 @@
 //! Keeps a silent server from shrinking a pool.
 //!
 //! sqlx pings each returned connection without a timeout, and the connection keeps its place in the
-//! pool meanwhile. A [`Checkout`] gives that ping a deadline. A handler's `sqlx::Transaction` cannot
-//! be wrapped, so [`Places`] detects the places that it has lost, and the pool is then replaced.
+//! pool meanwhile. A [`Checkout`] gives that ping a deadline. A handler's `sqlx::Transaction`
+//! cannot be wrapped, so [`Places`] detects the places that it has lost, and the pool is then
+//! replaced.
 
 use sqlx::pool::PoolConnection;
 use sqlx::{PgConnection, PgPool, Postgres};

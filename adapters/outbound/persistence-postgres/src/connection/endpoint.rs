@@ -25,7 +25,8 @@ pub(super) struct Route {
 impl Endpoint {
     /// Dials `hostaddr` if it is given, and otherwise the host of `options`.
     pub(super) fn new(options: PgConnectOptions, hostaddr: Option<IpAddr>, tls: Tls) -> Self {
-        // PgBouncer rejects this startup parameter, and the server's default has been lossless since PostgreSQL 12.
+        // PgBouncer rejects this startup parameter, and the server's default has been lossless
+        // since PostgreSQL 12.
         let options = options.extra_float_digits(None).ssl_mode(tls.mode);
         if options.get_socket().is_some() || options.get_host().starts_with('/') {
             return Self { options, upstream: None, route: Mutex::default() };

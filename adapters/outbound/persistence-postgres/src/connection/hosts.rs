@@ -1,6 +1,7 @@
 //! Finds the primary among the hosts of a URL.
 //!
-//! Invariant: the selection changes only when the selected host is unreachable or read-only and another is neither.
+//! Invariant: the selection changes only when the selected host is unreachable or read-only and
+//! another is neither.
 
 use super::Endpoint;
 use super::endpoint::{setting, with_current_certificates};
@@ -61,7 +62,8 @@ impl Hosts {
         *self.selected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The time of a search in which every host uses up its timeout, and closing the probe does too.
+    /// The time of a search in which every host uses up its timeout, and closing the probe does
+    /// too.
     pub(super) fn longest_search(&self, default_timeout: Duration) -> Duration {
         let hosts = u32::try_from(self.endpoints.len()).unwrap_or(u32::MAX);
         let each = self.connect_timeout.unwrap_or(default_timeout);
@@ -95,8 +97,8 @@ impl Hosts {
         result.map_err(Fault::Unavailable)
     }
 
-    /// Connects to the primary and selects it, trying the selected host first and then the others in order. The error
-    /// gives the reason for each host.
+    /// Connects to the primary and selects it, trying the selected host first and then the others
+    /// in order. The error gives the reason for each host.
     pub(crate) async fn connect(
         &self,
         default_timeout: Duration,

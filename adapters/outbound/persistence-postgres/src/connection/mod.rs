@@ -1,6 +1,8 @@
-//! Opens connections for the relay, operators, the inbox and migrations: host selection, TLS and pooling.
+//! Opens connections for the relay, operators, the inbox and migrations: host selection, TLS and
+//! pooling.
 //!
-//! Invariant: every connection of our own is opened through an [`Endpoint`], so the same TLS rules apply to all of them.
+//! Invariant: every connection of our own is opened through an [`Endpoint`], so the same TLS rules
+//! apply to all of them.
 
 mod application;
 mod checkout;

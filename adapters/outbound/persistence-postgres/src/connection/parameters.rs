@@ -1,6 +1,7 @@
 //! Tracks which query parameters of a connection URL were used, and warns about the others.
 //!
-//! Invariant: a parameter is either taken by the code that honours it or reported. Warnings never contain a value.
+//! Invariant: a parameter is either taken by the code that honours it or reported.
+//! Warnings never contain a value.
 
 /// Parameters of libpq that are not implemented, with the consequence or the alternative.
 const UNSUPPORTED: &[(&[&str], &str)] = &[

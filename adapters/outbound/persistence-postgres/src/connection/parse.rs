@@ -1,7 +1,7 @@
 //! Parses libpq connection URLs, including host lists.
 //!
-//! Invariant: with `protected`, no connection leaves the machine without TLS. sqlx is given only the parameters it
-//! knows, because it logs the others with their values.
+//! Invariant: with `protected`, no connection leaves the machine without TLS. sqlx is given only
+//! the parameters it knows, because it logs the others with their values.
 
 use super::parameters::Parameters;
 use super::tls::{Pem, Tls};
@@ -108,7 +108,8 @@ pub(crate) fn parse(text: &str, protected: bool) -> Result<Hosts, UrlError> {
     Ok(hosts)
 }
 
-/// Replaces the host list, which is not valid in a standard URL, with `localhost` and returns it separately.
+/// Replaces the host list, which is not valid in a standard URL, with `localhost` and returns it
+/// separately.
 fn split_host_list(text: &str) -> Option<(Url, &str)> {
     let (_, rest) = text.split_once("://").filter(|(scheme, _)| is_postgresql(scheme))?;
     let (authority, tail) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
@@ -123,7 +124,8 @@ pub fn has_postgresql_scheme(text: &str) -> bool {
     text.split_once("://").is_some_and(|(scheme, _)| is_postgresql(scheme))
 }
 
-/// Accepts the schemes of libpq, JDBC and Django's URL parsers, with or without SQLAlchemy's `+driver`.
+/// Accepts the schemes of libpq, JDBC and Django's URL parsers, with or without SQLAlchemy's
+/// `+driver`.
 fn is_postgresql(scheme: &str) -> bool {
     let (name, driver) = scheme.split_once('+').unwrap_or((scheme, ""));
     let names = ["postgres", "postgresql", "jdbc:postgresql", "postgis", "pgsql", "psql"];

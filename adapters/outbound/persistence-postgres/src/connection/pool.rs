@@ -1,8 +1,9 @@
 //! A connection pool that follows the primary and the current URL.
 //!
-//! Invariant: a transaction begins only on a writable primary. Each host and URL gets a new sqlx pool, so a connection
-//! to a former primary or with former credentials is never handed out again. A read-only server may have been replaced
-//! behind its address, so its connections are renewed every few seconds.
+//! Invariant: a transaction begins only on a writable primary. Each host and URL gets a new sqlx
+//! pool, so a connection to a former primary or with former credentials is never handed out again.
+//! A read-only server may have been replaced behind its address, so its connections are renewed
+//! every few seconds.
 
 use super::application::has_snapshot_isolation;
 use super::checkout::Places;
@@ -23,20 +24,24 @@ use tokio::time::timeout;
 /// A connection that was idle for longer is pinged before it is used.
 const TRUSTED_IDLE: Duration = Duration::from_secs(1);
 
-/// An idle connection closes after this time, before common firewalls and load balancers would drop it.
+/// An idle connection closes after this time, before common firewalls and load balancers would drop
+/// it.
 pub(super) const LONGEST_IDLE: Duration = Duration::from_secs(60);
 
-/// The idle timeout of a pool that shrinks. sqlx rotates through connections, so a longer one might never expire.
+/// The idle timeout of a pool that shrinks. sqlx rotates through connections, so a longer one might
+/// never expire.
 const LONGEST_SURPLUS_IDLE: Duration = Duration::from_secs(10);
 
 /// Lets the server detect a dead client and release its locks.
 const KEEPALIVES: &str = "SET tcp_keepalives_idle = 15; SET tcp_keepalives_interval = 5; \
                           SET tcp_keepalives_count = 3; SET tcp_user_timeout = 30000";
 
-/// How often the catalog is checked for a read-only setting, and how often a read-only server's connections are renewed.
+/// How often the catalog is checked for a read-only setting, and how often a read-only server's
+/// connections are renewed.
 const READ_ONLY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Whether a new session would be read-only. `ALTER DATABASE` and `ALTER ROLE` do not affect the open ones.
+/// Whether a new session would be read-only.
+/// `ALTER DATABASE` and `ALTER ROLE` do not affect the open ones.
 const READ_ONLY_IN_CATALOG: &str = "\
     (SELECT split_part(entry, '=', 2) FROM pg_db_role_setting, unnest(setconfig) AS entry \
       WHERE starts_with(entry, 'default_transaction_read_only=') AND setrole IN (0, to_regrole(quote_ident(session_user))) \
@@ -45,13 +50,15 @@ const READ_ONLY_IN_CATALOG: &str = "\
 
 /// Connections to the primary, opened on demand.
 pub(crate) struct Pool {
-    /// The URL's hosts, and which is the primary. A store shares them with its inboxes, so they switch together.
+    /// The URL's hosts, and which is the primary.
+    /// A store shares them with its inboxes, so they switch together.
     hosts: Arc<Mutex<Arc<Hosts>>>,
     options: PgPoolOptions,
     deadline: Duration,
     state: Mutex<State>,
     read_only: Mutex<ReadOnlyWatch>,
-    /// Makes transactions queue for a few connections under light load, so that the others go idle and close.
+    /// Makes transactions queue for a few connections under light load, so that the others go idle
+    /// and close.
     turns: Option<Turns>,
     /// The embedding application's own sqlx pool, if any. Handlers may borrow its connections.
     application: Option<Arc<Application>>,
@@ -117,7 +124,8 @@ impl Pool {
         }
     }
 
-    /// A separate pool to the same primary for handlers, which may drop a connection in the middle of a statement.
+    /// A separate pool to the same primary for handlers, which may drop a connection in the middle
+    /// of a statement.
     pub(crate) fn for_handlers(&self, connections: u32) -> Self {
         let options = self.options.clone().max_connections(connections);
         Self {
@@ -172,7 +180,8 @@ impl Pool {
         Ok(self.begin_with(deadline, settings, "").await?.0)
     }
 
-    /// Like [`Self::begin`], and returns the rows of the statement `first`, which is sent in the same message.
+    /// Like [`Self::begin`], and returns the rows of the statement `first`, which is sent in the
+    /// same message.
     pub(crate) async fn begin_with(
         &self,
         deadline: Duration,
@@ -182,8 +191,8 @@ impl Pool {
         self.start(Purpose::Transaction, deadline, settings, first).await
     }
 
-    /// Runs and commits `statements` in one message, with the checks of [`Self::begin`]. They must return rows only if they
-    /// find work.
+    /// Runs and commits `statements` in one message, with the checks of [`Self::begin`]. They must
+    /// return rows only if they find work.
     pub(crate) async fn poll(&self, settings: &str, statements: &str) -> Result<Vec<PgRow>, Fault> {
         let all = format!("{statements}; COMMIT");
         let (tx, rows) = self.start(Purpose::Poll, self.deadline, settings, &all).await?;
@@ -194,7 +203,8 @@ impl Pool {
         Ok(rows)
     }
 
-    /// Whether `sql` returns a row. It skips the checks of [`Self::begin`], so a standby may answer.
+    /// Whether `sql` returns a row.
+    /// It skips the checks of [`Self::begin`], so a standby may answer.
     pub(crate) async fn probe(&self, sql: String) -> Result<bool, Fault> {
         let (hosts, index, mut tx) = self.acquire(Purpose::Poll, self.deadline).await?;
         let row = tx.connection().fetch_optional(AssertSqlSafe(sql));
@@ -304,7 +314,8 @@ impl Pool {
         if matches!(error, sqlx::Error::PoolTimedOut) {
             pool.note_timeout();
 
-            // sqlx retries a refused connection until it times out and discards the reason, which the search recovers.
+            // sqlx retries a refused connection until it times out and discards the reason, which
+            // the search recovers.
             if hosts.search(self.default_timeout()).await? != index {
                 return Err(primary_changed());
             }
@@ -324,7 +335,8 @@ impl Pool {
         Err(self.fail_over(&hosts, index, fault).await)
     }
 
-    /// Searches for the primary after a host failed before any work was done, and asks for a retry if it has moved.
+    /// Searches for the primary after a host failed before any work was done, and asks for a retry
+    /// if it has moved.
     async fn fail_over(&self, hosts: &Hosts, failed: usize, fault: Fault) -> Fault {
         if hosts.endpoints.len() == 1 {
             return fault;
@@ -397,12 +409,12 @@ fn with_release_hook(
     })
 }
 
-/// Begins the transaction and checks the server's role and backend in the same round trip. Returns whether the server's
-/// transactions are read-only by default, and the rows of `first`.
+/// Begins the transaction and checks the server's role and backend in the same round trip. Returns
+/// whether the server's transactions are read-only by default, and the rows of `first`.
 ///
-/// `is_own` is false for a connection borrowed from the application, which keeps its isolation level and skips the
-/// backend check. `prepares` is false for a poll, which leaves the statement cache alone: it has already committed, so
-/// a pooler may have changed the backend.
+/// `is_own` is false for a connection borrowed from the application, which keeps its isolation
+/// level and skips the backend check. `prepares` is false for a poll, which leaves the statement
+/// cache alone: it has already committed, so a pooler may have changed the backend.
 async fn begin(
     tx: &mut Tx,
     is_own: bool,
@@ -420,7 +432,8 @@ async fn begin(
         "{reset}BEGIN {isolation} READ WRITE; {settings}; \
          SELECT current_setting('default_transaction_read_only') = 'on' AS read_only, {catalog} AS in_catalog, {BACKEND}; {first}"
     );
-    // A new connection may reach the primary even at the same address, through DNS or a load balancer.
+    // A new connection may reach the primary even at the same address, through DNS or a load
+    // balancer.
     let demoted = |reason| Fault::Again(format!("{}: {reason}", hosts.endpoints[index]));
     let connection = tx.connection();
     let rows = connection.fetch_all(AssertSqlSafe(sql)).await.map_err(|error| {

@@ -1,10 +1,10 @@
 //! Keeps a pool's most recently used connections for its next transactions.
 //!
-//! sqlx pings a connection on every release and rotates through all of them. That adds a round trip to each of the
-//! relay's transactions, and runs them on backends with cold caches.
+//! sqlx pings a connection on every release and rotates through all of them. That adds a round trip
+//! to each of the relay's transactions, and runs them on backends with cold caches.
 //!
-//! A task that sqlx has told to connect ignores the connections that are freed meanwhile. On a server without a free slot
-//! it would wait until its timeout, so it takes whichever comes first.
+//! A task that sqlx has told to connect ignores the connections that are freed meanwhile. On a
+//! server without a free slot it would wait until its timeout, so it takes whichever comes first.
 //!
 //! Invariant: no connection is kept while a task waits for the pool, which might have no other.
 
@@ -28,7 +28,8 @@ pub(crate) struct RecentFirst {
     /// Present for our own pool of handlers' connections.
     places: Option<Arc<Places>>,
     most_kept: usize,
-    /// Limits the logins that continue after their task has taken a freed connection. `None` for an application's pool.
+    /// Limits the logins that continue after their task has taken a freed connection.
+    /// `None` for an application's pool.
     background_logins: Option<Arc<Semaphore>>,
     /// Held by the one waiting task that looks for an idle connection.
     poller: tokio::sync::Mutex<()>,
@@ -62,7 +63,8 @@ impl RecentFirst {
         })
     }
 
-    /// For one transaction on an application's pool, whose hooks must see every connection that is taken.
+    /// For one transaction on an application's pool, whose hooks must see every connection that is
+    /// taken.
     pub(super) fn borrowed(pool: PgPool) -> Arc<Self> {
         Arc::new(Self {
             pool,
@@ -150,7 +152,8 @@ impl RecentFirst {
         async move { Ok(Checkout::new(acquire(pool).await?, deadline, places)) }
     }
 
-    /// Handlers return their connections to sqlx, which notifies only the tasks that have not begun to connect.
+    /// Handlers return their connections to sqlx, which notifies only the tasks that have not begun
+    /// to connect.
     async fn next_idle(&self) -> PoolConnection<Postgres> {
         let _poller = self.poller.lock().await;
         let mut poll = interval(POLL_INTERVAL);
@@ -192,7 +195,8 @@ impl RecentFirst {
     }
 }
 
-/// sqlx retries a login to a full server. PgBouncer has no SQLSTATE for being full, so that case is retried here.
+/// sqlx retries a login to a full server.
+/// PgBouncer has no SQLSTATE for being full, so that case is retried here.
 async fn acquire(pool: PgPool) -> sqlx::Result<PoolConnection<Postgres>> {
     let limit = pool.options().get_acquire_timeout();
     let start = Instant::now();

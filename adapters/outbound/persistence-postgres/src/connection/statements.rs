@@ -1,11 +1,12 @@
 //! Keeps prepared statements correct behind a pooler in transaction mode.
 //!
-//! sqlx names statements `sqlx_s_1`, `sqlx_s_2` and so on in every connection. If a pooler that does not track them moves a
-//! connection to another backend, a name there may denote another client's statement, which runs without an error when
-//! the parameters fit. Waiting for an error is therefore not enough.
+//! sqlx names statements `sqlx_s_1`, `sqlx_s_2` and so on in every connection. If a pooler that
+//! does not track them moves a connection to another backend, a name there may denote another
+//! client's statement, which runs without an error when the parameters fit. Waiting for an error is
+//! therefore not enough.
 //!
-//! Invariant: a statement from an earlier transaction is reused only on the backend that prepared it, or through a
-//! pooler that renames statements in order to track them.
+//! Invariant: a statement from an earlier transaction is reused only on the backend that prepared
+//! it, or through a pooler that renames statements in order to track them.
 
 use super::endpoint::setting;
 use crate::columns::{Columns, scalar};
@@ -21,11 +22,13 @@ const CACHE_CAPACITY: usize = 100;
 pub(super) const BACKEND: &str =
     "pg_backend_pid() AS backend, current_setting('countersign.pooled', true) = 'on' AS pooled";
 
-/// Precedes `BEGIN`, in the same message, once statements are not reused. It frees the names for inbox handlers, whose
-/// queries are named by default, and flags the backend for processes that have not detected the pooler yet.
+/// Precedes `BEGIN`, in the same message, once statements are not reused. It frees the names for
+/// inbox handlers, whose queries are named by default, and flags the backend for processes that
+/// have not detected the pooler yet.
 pub(super) const RESET: &str = "BEGIN; SET countersign.pooled = on; DEALLOCATE ALL; COMMIT;";
 
-/// Whether prepared statements outlive a transaction. They do until a pooler is detected or declared.
+/// Whether prepared statements outlive a transaction.
+/// They do until a pooler is detected or declared.
 #[derive(Default)]
 pub(crate) struct Statements {
     pooled: AtomicBool,
@@ -53,13 +56,15 @@ pub(super) fn with_cache(options: PgConnectOptions) -> PgConnectOptions {
     if has_no_cache(&options) { options.statement_cache_capacity(CACHE_CAPACITY) } else { options }
 }
 
-/// Fails with [`Fault::Pooled`] unless the connection's cached statements are valid on the backend that `row` describes.
+/// Fails with [`Fault::Pooled`] unless the connection's cached statements are valid on the backend
+/// that `row` describes.
 pub(super) async fn verify_backend(
     connection: &mut PgConnection,
     row: &PgRow,
 ) -> Result<(), Fault> {
-    // The statement cache is the only per-connection state that sqlx exposes, so a marker statement records the backend.
-    // Preparing a cached statement needs no round trip. A full cache hides a move, which leaves detection by error.
+    // The statement cache is the only per-connection state that sqlx exposes, so a marker statement
+    // records the backend. Preparing a cached statement needs no round trip. A full cache hides a
+    // move, which leaves detection by error.
     let backend: i32 = Columns(row).get("backend")?;
     let marker = format!("SELECT /* backend {backend} */");
     let cached = connection.cached_statements_size();

@@ -1,7 +1,8 @@
 //! Verifies a server's certificate by libpq's rules.
 //!
-//! This uses OpenSSL, as libpq does, because rustls rejects certificates that are common with PostgreSQL: self-signed
-//! ones used as their own root, X.509 version 1, and a host name only in the common name.
+//! This uses OpenSSL, as libpq does, because rustls rejects certificates that are common with
+//! PostgreSQL: self-signed ones used as their own root, X.509 version 1, and a host name only in
+//! the common name.
 //!
 //! Invariant: a `sslrootcert` file is the only source of trust. Files are read for each connection.
 
@@ -262,8 +263,9 @@ fn failed(step: &'static str) -> impl FnOnce(ErrorStack) -> SetupError {
     move |cause| SetupError { step, cause }
 }
 
-/// libpq's rule: any alternative name may match, and the common name counts only if there is none of the host's own type.
-/// OpenSSL's check refuses names that libpq accepts, such as Cloud SQL's `PROJECT:INSTANCE` or an IP address as a DNS name.
+/// libpq's rule: any alternative name may match, and the common name counts only if there is none
+/// of the host's own type. OpenSSL's check refuses names that libpq accepts, such as Cloud SQL's
+/// `PROJECT:INSTANCE` or an IP address as a DNS name.
 fn names_host(certificate: &X509, host: &str, ip: Option<IpAddr>) -> bool {
     let octets = ip.map(|ip| match ip {
         IpAddr::V4(ip) => ip.octets().to_vec(),
@@ -288,7 +290,8 @@ fn names_host(certificate: &X509, host: &str, ip: Option<IpAddr>) -> bool {
     common_name.is_some_and(|name| matches_name(name.data().as_slice(), host))
 }
 
-/// A leading `*.` stands for exactly one label. Unlike libpq, this also accepts a final dot that only the host has.
+/// A leading `*.` stands for exactly one label.
+/// Unlike libpq, this also accepts a final dot that only the host has.
 fn matches_name(pattern: &[u8], host: &str) -> bool {
     let matches = |host: &str| match (pattern.strip_prefix(b"*."), host.split_once('.')) {
         (Some(domain @ [_, ..]), Some((label, rest))) => {

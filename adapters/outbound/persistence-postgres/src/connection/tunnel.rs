@@ -1,10 +1,12 @@
 //! Carries sqlx connections over a socket that this crate dials and secures.
 //!
-//! sqlx 0.9 adds `sslrootcert` to a built-in set of CAs, which depends on the Cargo features of the whole program, and
-//! accepts neither a verifier nor an open stream. Checking the certificate on a separate connection would prove nothing
-//! about the next one. So sqlx connects to a Unix socket in this process, and the bytes are forwarded from there.
+//! sqlx 0.9 adds `sslrootcert` to a built-in set of CAs, which depends on the Cargo features of the
+//! whole program, and accepts neither a verifier nor an open stream. Checking the certificate on a
+//! separate connection would prove nothing about the next one. So sqlx connects to a Unix socket in
+//! this process, and the bytes are forwarded from there.
 //!
-//! Invariant: only this process can use the socket, and nothing is forwarded before the server is verified.
+//! Invariant: only this process can use the socket, and nothing is forwarded before the server is
+//! verified.
 
 use super::tls::{Stream, Tls};
 use application_core::Cause;
@@ -82,7 +84,8 @@ impl Drop for Tunnel {
 }
 
 impl Upstream {
-    /// Sends the startup message and waits for a reply, because TLS 1.3 reports a rejected client certificate only then.
+    /// Sends the startup message and waits for a reply, because TLS 1.3 reports a rejected client
+    /// certificate only then.
     async fn connect(&self, startup: &[u8]) -> Result<BufReader<Box<dyn Stream>>, Cause> {
         let socket = match self.hostaddr {
             Some(ip) => TcpStream::connect((ip, self.port)).await?,
@@ -115,8 +118,8 @@ async fn accept(socket: UnixListener, upstream: Arc<Upstream>) {
 
 /// Empties this thread's OpenSSL error queue before each poll of `future`.
 ///
-/// OpenSSL reports a read that would block as fatal if the queue has any entry. Other libraries share the queue, and
-/// librdkafka leaves an entry there whenever it loads a CA.
+/// OpenSSL reports a read that would block as fatal if the queue has any entry. Other libraries
+/// share the queue, and librdkafka leaves an entry there whenever it loads a CA.
 async fn with_empty_error_queue<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     poll_fn(|context| {
@@ -151,7 +154,8 @@ async fn forward(mut client: UnixStream, upstream: Arc<Upstream>) -> io::Result<
 
 /// An `ErrorResponse` message that tells sqlx why the connection failed.
 fn error_response(error: &Cause) -> Vec<u8> {
-    // sqlx's pool retries cannot_connect_now as it retries a refused connection, which bridges a restart.
+    // sqlx's pool retries cannot_connect_now as it retries a refused connection, which bridges a
+    // restart.
     let code = match error.downcast_ref().map(io::Error::kind) {
         Some(io::ErrorKind::ConnectionRefused) => "57P03",
         _ => "08001",

@@ -1,8 +1,11 @@
-//! Lets the transactions of a quiet pool take turns on a few connections, so that the others time out and close.
+//! Lets the transactions of a quiet pool take turns on a few connections, so that the others time
+//! out and close.
 //!
-//! An idle process polls on many timers, which often fire together. Without turns, each such moment uses every connection.
+//! An idle process polls on many timers, which often fire together.
+//! Without turns, each such moment uses every connection.
 //!
-//! Invariant: a transaction waits for a turn no longer than [`LONGEST_WAIT`], and not at all while the pool is busy.
+//! Invariant: a transaction waits for a turn no longer than [`LONGEST_WAIT`], and not at all while
+//! the pool is busy.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -35,8 +38,8 @@ impl Turns {
         }
     }
 
-    /// Waits briefly for a turn. With `None`, the caller proceeds anyway and may open another connection. A poll
-    /// passes 0 for `transactions`, and is counted later if it finds work.
+    /// Waits briefly for a turn. With `None`, the caller proceeds anyway and may open another
+    /// connection. A poll passes 0 for `transactions`, and is counted later if it finds work.
     pub(super) async fn take(&self, transactions: u8, now: Instant) -> Turn {
         if self.count(transactions, now) > QUIET_BURST {
             return None;

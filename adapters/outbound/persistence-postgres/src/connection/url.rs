@@ -30,7 +30,8 @@ pub enum UrlError {
 impl PostgresStore {
     /// Creates a store for a URL. Connections are opened on demand.
     ///
-    /// With `protected`, `sslmode` defaults to `verify-full`, and only Unix sockets and loopback addresses may omit TLS.
+    /// With `protected`, `sslmode` defaults to `verify-full`, and only Unix sockets and loopback
+    /// addresses may omit TLS.
     ///
     /// # Errors
     /// [`UrlError`].
@@ -38,7 +39,8 @@ impl PostgresStore {
         Ok(Self::with_hosts(parse(url, protected)?, connections, Self::DEADLINE))
     }
 
-    /// One message for each parameter of the current URL that is not honoured as written. They contain no values.
+    /// One message for each parameter of the current URL that is not honoured as written.
+    /// They contain no values.
     pub fn url_warnings(&self) -> Vec<String> {
         self.pool.hosts().warnings.clone()
     }
@@ -56,7 +58,8 @@ impl PostgresStore {
         options.get_database().unwrap_or("postgres").to_owned()
     }
 
-    /// The outbox's unique id, which distinguishes databases with the same name and survives moving the database.
+    /// The outbox's unique id, which distinguishes databases with the same name and survives moving
+    /// the database.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -74,7 +77,8 @@ impl PostgresStore {
         Ok(connection.close().await?)
     }
 
-    /// Switches to another URL, for example after a password rotation. Open transactions finish on their connections.
+    /// Switches to another URL, for example after a password rotation.
+    /// Open transactions finish on their connections.
     ///
     /// # Errors
     /// [`UrlError`]; the current URL stays in use.

@@ -1,7 +1,9 @@
-//! Stores the state of the Debezium connectors that Countersign manages, and creates and drops their slots. An event is
-//! *unconfirmed* until it is seen in its topic. After a *gap*, when the connector may have skipped WAL, it is resent.
+//! Stores the state of the Debezium connectors that Countersign manages, and creates and drops
+//! their slots. An event is *unconfirmed* until it is seen in its topic. After a *gap*, when the
+//! connector may have skipped WAL, it is resent.
 //!
-//! Invariant: a slot is created only for a connector that has never had one, because a replacement would skip WAL.
+//! Invariant: a slot is created only for a connector that has never had one, because a replacement
+//! would skip WAL.
 
 use crate::PostgresStore;
 use crate::columns::Columns;
@@ -113,8 +115,8 @@ impl CdcStore for PostgresStore {
                           AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = c.name)";
         let missing = self.run_query(|| query(missing).bind(connector.id)).await?;
         for name in &missing.scalars::<String>()? {
-            // A statement of its own: a transaction that has written cannot create a slot, and one that scans a table
-            // meanwhile can fail with "buffer is not owned by resource owner".
+            // A statement of its own: a transaction that has written cannot create a slot, and one
+            // that scans a table meanwhile can fail with "buffer is not owned by resource owner".
             let create = "SELECT FROM pg_create_logical_replication_slot($1::name, 'pgoutput')";
             let create = |tx: Tx| tx.fetch_and_commit(query(create).bind(name));
             let created = self.run_for(WRITER_WAIT, create).await;

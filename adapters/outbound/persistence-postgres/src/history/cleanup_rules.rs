@@ -1,5 +1,6 @@
-//! Records a topic's retention and compaction settings over time, so that a record that Kafka deleted under them is not
-//! reported as lost. The SQL functions are in `R__5_reconciliation_rules.sql`.
+//! Records a topic's retention and compaction settings over time, so that a record that Kafka
+//! deleted under them is not reported as lost. The SQL functions are in
+//! `R__5_reconciliation_rules.sql`.
 
 use crate::columns::Columns;
 use crate::store::Statement;
@@ -16,7 +17,8 @@ pub(super) fn retention_millis(cleanup: Cleanup) -> Option<i64> {
     cleanup.retention_millis.filter(|millis| *millis < UNLIMITED_MILLIS)
 }
 
-/// Saves the cleanup rules that reconciliation has read. Compaction that the profile forbids does not explain a missing record.
+/// Saves the cleanup rules that reconciliation has read.
+/// Compaction that the profile forbids does not explain a missing record.
 pub(super) fn record_watched<'q>(
     destination: &str,
     topic: &WatchedTopic<'_>,
@@ -42,7 +44,8 @@ pub(super) fn record_watched<'q>(
         .bind(cleanup.limits_size)
 }
 
-/// Saves the cleanup rules that a verification has read, which include neither the profile nor a size limit's value.
+/// Saves the cleanup rules that a verification has read, which include neither the profile nor a
+/// size limit's value.
 pub(super) fn record_verified<'q>(
     report: &str,
     facts: &TopicFacts,

@@ -1,5 +1,6 @@
-//! Runs reconciliation, which checks that each event reached its topic and subscriptions, and lists, repairs or
-//! acknowledges its discrepancies. The logic is in `R__5_reconciliation_job.sql` and `R__5_reconciliation_results.sql`.
+//! Runs reconciliation, which checks that each event reached its topic and subscriptions, and
+//! lists, repairs or acknowledges its discrepancies. The logic is in `R__5_reconciliation_job.sql`
+//! and `R__5_reconciliation_results.sql`.
 
 use super::cleanup_rules;
 use crate::PostgresStore;
@@ -19,7 +20,8 @@ use domain_core::identity::CommandId;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// The time limit of one step, which covers all subscriptions of a destination and holds no lock that delivery needs.
+/// The time limit of one step, which covers all subscriptions of a destination and holds no lock
+/// that delivery needs.
 const STEP_DEADLINE: Duration = Duration::from_secs(60);
 /// The events that one repair resends. Its transaction locks every lane.
 const REPAIR_EVENTS: i32 = 5_000;
@@ -90,7 +92,8 @@ impl ReconciliationStore for PostgresStore {
     }
 }
 
-/// Saves the topic's identity, start offsets and retention. Returns its end offsets if they are still current.
+/// Saves the topic's identity, start offsets and retention.
+/// Returns its end offsets if they are still current.
 async fn observe_log<'t>(
     tx: &mut Tx,
     destination: &str,
@@ -169,7 +172,8 @@ pub(crate) async fn acknowledge(
     tx: &mut Tx,
     action: &Invocation,
 ) -> Result<Result<Value, Rejection>> {
-    // Waive the verifications first, because that waits for reconciliation, which locks discrepancies.
+    // Waive the verifications first, because that waits for reconciliation, which locks
+    // discrepancies.
     let waive = "SELECT ARRAY(SELECT countersign.waive_verifications($1::jsonb)) AS waived";
     let waived: Vec<String> = tx.scalar(sqlx::query(waive).bind(filter(action))).await?;
     let acknowledge = sqlx::query("SELECT * FROM countersign.acknowledge_discrepancies($1::jsonb)")

@@ -1,6 +1,8 @@
-//! Statements for republishing. `R__5_republish.sql` has the selection and the work per ordering key.
+//! Statements for republishing.
+//! `R__5_republish.sql` has the selection and the work per ordering key.
 //!
-//! Invariant: a batch commits with its progress and its audit entry, so work resumes after a crash with the next event.
+//! Invariant: a batch commits with its progress and its audit entry, so work resumes after a crash
+//! with the next event.
 
 use crate::PostgresStore;
 use crate::errors::Result;
@@ -26,7 +28,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-/// How many republished events cost as much as one item of another bulk action, which needs several statements.
+/// How many republished events cost as much as one item of another bulk action, which needs several
+/// statements.
 const EVENTS_PER_ITEM: u32 = 40;
 
 #[async_trait::async_trait]
@@ -109,14 +112,16 @@ impl Effect<Tx> for RepublishSelection {
     }
 }
 
-/// Whether [`advance`] may have work. An idle process asks this in a transaction that it needs anyway.
+/// Whether [`advance`] may have work.
+/// An idle process asks this in a transaction that it needs anyway.
 pub(crate) async fn any_active(tx: &mut Tx) -> Result<bool> {
     let active = "SELECT FROM countersign.outbox_republish r JOIN countersign.outbox_bulk b USING (bulk_id) \
                    WHERE NOT r.finished AND b.state <> 'PREVIEWED' LIMIT 1";
     tx.exists(sqlx::query(active)).await
 }
 
-/// Runs one batch of a republish, and returns the number of events that it processed, or 1 for other progress.
+/// Runs one batch of a republish, and returns the number of events that it processed, or 1 for
+/// other progress.
 pub(crate) async fn advance(store: &PostgresStore, items: u32) -> Result<u32, StoreError> {
     let started = Instant::now();
     let processed = store
@@ -126,8 +131,8 @@ pub(crate) async fn advance(store: &PostgresStore, items: u32) -> Result<u32, St
         })
         .await?;
     if processed > 0 {
-        // The batch locked every lane and invalidated the relay's fetches. `next_batch_at` keeps other processes out
-        // of this gap.
+        // The batch locked every lane and invalidated the relay's fetches. `next_batch_at` keeps
+        // other processes out of this gap.
         #[expect(
             clippy::disallowed_methods,
             reason = "a pause in proportion to how long the locks were held"

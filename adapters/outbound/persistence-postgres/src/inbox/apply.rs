@@ -1,5 +1,6 @@
-//! Applies a batch of consumed events, and classifies its failure. Transient database errors are retried. If a handler
-//! rolled the transaction back, its event is held instead, because a retry could repeat later writes that committed.
+//! Applies a batch of consumed events, and classifies its failure. Transient database errors are
+//! retried. If a handler rolled the transaction back, its event is held instead, because a retry
+//! could repeat later writes that committed.
 
 use super::batch::{Batch, BatchError, transaction_limit};
 use super::handle::PostgresInbox;
@@ -14,7 +15,8 @@ use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// How often a batch is retried after its handler lost the connection. Beyond that, the handler is the likely cause.
+/// How often a batch is retried after its handler lost the connection.
+/// Beyond that, the handler is the likely cause.
 const RECONNECTS: u32 = 2;
 
 /// `no_active_sql_transaction`, as from a savepoint after the transaction has ended.
@@ -71,7 +73,8 @@ pub(super) async fn apply(
         }
         let code = guard::database_error(&*cause).and_then(|error| error.code());
         let in_autocommit = (code.as_deref() == Some(NO_TRANSACTION)).then_some(Ended::Autocommit);
-        // A replacement transaction is rolled back, so its events can be retried singly to find the handler at fault.
+        // A replacement transaction is rolled back, so its events can be retried singly to find the
+        // handler at fault.
         if let Some(ended) = cause.downcast_ref().copied().or(in_autocommit)
             && (ended != Ended::Replaced || events.len() == 1)
             && hold_unchecked(inbox, ended, &batch.unchecked)
@@ -121,7 +124,8 @@ fn note_commit(inbox: &PostgresInbox, event: &Received) {
     }
 }
 
-/// Marks the events whose writes may have committed without their inbox rows. Returns whether there are any.
+/// Marks the events whose writes may have committed without their inbox rows.
+/// Returns whether there are any.
 fn hold_unchecked(inbox: &PostgresInbox, ended: Ended, unchecked: &[&Received]) -> bool {
     let (events, reason) = match (ended, unchecked) {
         (_, []) => return false,
@@ -142,7 +146,8 @@ fn hold_unchecked(inbox: &PostgresInbox, ended: Ended, unchecked: &[&Received]) 
     true
 }
 
-/// Counts a handler's failure against the event, unless the database is unavailable or appends are frozen.
+/// Counts a handler's failure against the event, unless the database is unavailable or appends are
+/// frozen.
 async fn classify_handler_failure(inbox: &PostgresInbox, reason: String) -> ApplyError {
     let gate = "SELECT admission = 'FROZEN' FROM countersign.outbox_gate";
     let gate = inbox.store.run_query(|| sqlx::query(gate)).await;

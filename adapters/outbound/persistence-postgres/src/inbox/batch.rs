@@ -1,7 +1,7 @@
 //! One attempt to apply a batch of events in one transaction.
 //!
-//! Invariant: a handler can commit only when its event is alone in the transaction, so that no other event's inbox row
-//! commits without its effects.
+//! Invariant: a handler can commit only when its event is alone in the transaction, so that no
+//! other event's inbox row commits without its effects.
 
 use super::forgotten;
 use super::handle::PostgresInbox;
@@ -42,7 +42,8 @@ impl From<sqlx::Error> for BatchError {
     }
 }
 
-/// A row of `standing.sql`: the first stored record of an event's ordering key, if any, and the event's inbox row.
+/// A row of `standing.sql`: the first stored record of an event's ordering key, if any, and the
+/// event's inbox row.
 struct EventStatus<'r> {
     partition: Option<i32>,
     record_offset: Option<i64>,
@@ -77,7 +78,8 @@ impl<'e> Batch<'e> {
         }
     }
 
-    /// Inserts the inbox rows, runs the handlers and commits. Only a timeout in the second step is a handler failure.
+    /// Inserts the inbox rows, runs the handlers and commits.
+    /// Only a timeout in the second step is a handler failure.
     pub(super) async fn apply(&mut self) -> Result<Vec<Answer>, BatchError> {
         let inbox = self.inbox;
         let limit = transaction_limit(self.inbox);
@@ -140,7 +142,8 @@ impl<'e> Batch<'e> {
                 answer
             };
             answers.push(answer);
-            // A check costs a round trip. One per contract finds a handler that always ends its transaction.
+            // A check costs a round trip.
+            // One per contract finds a handler that always ends its transaction.
             if answers.len() < events.len()
                 && answer == Answer::Applied
                 && checked_contracts.insert(&event.contract_id)
@@ -148,8 +151,9 @@ impl<'e> Batch<'e> {
                 self.check_guard(&mut tx).await?;
             }
         }
-        // The retention cutoff is read after the inserts, because an event may have looked new only because a concurrent
-        // cleanup deleted its inbox row. The statement shares a message with the guard's, so it cannot have parameters.
+        // The retention cutoff is read after the inserts, because an event may have looked new only
+        // because a concurrent cleanup deleted its inbox row. The statement shares a message with
+        // the guard's, so it cannot have parameters.
         let cutoff = format!(
             "SELECT (extract(epoch FROM before) * 1000)::bigint FROM countersign.inbox_forgotten \
               WHERE consumer_id = convert_from(decode('{}', 'hex'), 'UTF8') AND effect_generation = {}",
@@ -172,7 +176,8 @@ impl<'e> Batch<'e> {
         Ok((tx, answers))
     }
 
-    /// Confirms that the original transaction is open. Our own writes need that, or they could commit by themselves.
+    /// Confirms that the original transaction is open.
+    /// Our own writes need that, or they could commit by themselves.
     async fn check_guard(&mut self, tx: &mut Tx) -> Result<(), BatchError> {
         if !self.unchecked.is_empty() {
             let checked = self.guard.release_before(tx, guard::DECLARE).await;
@@ -191,7 +196,8 @@ impl<'e> Batch<'e> {
         Ok(tx)
     }
 
-    /// Handles an event without a new inbox row: a duplicate, one behind a held record, or a stored one being retried.
+    /// Handles an event without a new inbox row: a duplicate, one behind a held record, or a stored
+    /// one being retried.
     async fn settle(
         &mut self,
         mut tx: Tx,
@@ -280,13 +286,15 @@ fn timed_out(inbox: &PostgresInbox) -> BatchError {
     BatchError::Handler(format!("the handler timed out after {:?}", inbox.handler_timeout).into())
 }
 
-/// Whether a deferred constraint or trigger has failed the commit. The handler's writes caused that.
+/// Whether a deferred constraint or trigger has failed the commit.
+/// The handler's writes caused that.
 fn is_deferred_failure(error: &sqlx::Error) -> bool {
     let code = error.as_database_error().and_then(|error| error.code());
     code.is_some_and(|code| matches!(&code[..2], "22" | "23" | "3F" | "42" | "CS" | "P0"))
 }
 
-/// Inserts inbox rows for the events that are new and not blocked by a held record. Returns their tenants and ids.
+/// Inserts inbox rows for the events that are new and not blocked by a held record.
+/// Returns their tenants and ids.
 async fn insert_new<'e>(
     tx: &mut store::Tx,
     inbox: &PostgresInbox,

@@ -1,5 +1,6 @@
-//! Stores a consumer's checkpoints (the next offset of each partition), where it starts, and its moves between topics.
-//! Here an *epoch* changes with each database restart, failover or restore. The rules are in `R__5_checkpoints.sql`.
+//! Stores a consumer's checkpoints (the next offset of each partition), where it starts, and its
+//! moves between topics. Here an *epoch* changes with each database restart, failover or restore.
+//! The rules are in `R__5_checkpoints.sql`.
 
 use super::handle::PostgresInbox;
 use crate::errors::Fault;
@@ -16,7 +17,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// The time limit for moving a subscription to another topic, which rewrites every stored record of the old one.
+/// The time limit for moving a subscription to another topic, which rewrites every stored record of
+/// the old one.
 const MOVE_DEADLINE: Duration = Duration::from_secs(60);
 
 #[async_trait::async_trait]
@@ -26,7 +28,8 @@ impl CheckpointStore for PostgresInbox {
     }
 
     async fn start_state(&self, topic: &str) -> Result<StartState, StoreError> {
-        // A webhook subscription has exactly one topic, so a row for another topic means that it has started there.
+        // A webhook subscription has exactly one topic, so a row for another topic means that it
+        // has started there.
         let find = "SELECT EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1 AND (topic = $2 OR $3)), \
                            EXISTS (SELECT FROM countersign.inbox_awaited_topic WHERE consumer_id = $1 AND topic = $2)";
         let find = || {

@@ -1,8 +1,10 @@
-//! Delivers events to an endpoint outside the database, such as a webhook. Each event is *screened* (is it a duplicate,
-//! or blocked behind an earlier record of its key?), then sent, and then recorded in the inbox.
+//! Delivers events to an endpoint outside the database, such as a webhook. Each event is *screened*
+//! (is it a duplicate, or blocked behind an earlier record of its key?), then sent, and then
+//! recorded in the inbox.
 //!
-//! Invariant: no connection is held while the endpoint works. Concurrent deliveries share their transactions (group
-//! commit), so one connection serves any concurrency. A process has at most one attempt in flight for each event id.
+//! Invariant: no connection is held while the endpoint works. Concurrent deliveries share their
+//! transactions (group commit), so one connection serves any concurrency. A process has at most one
+//! attempt in flight for each event id.
 
 use super::handle::PostgresInbox;
 use super::{forgotten, holds};
@@ -19,8 +21,8 @@ use tokio::sync::{Notify, mpsc, oneshot};
 /// The most requests that share a transaction.
 const GROUP: usize = 256;
 
-/// An event's tenant, id, content hash and twin hash (which covers its key and type). The content hash alone is not
-/// enough: outside an envelope, different events can have equal values.
+/// An event's tenant, id, content hash and twin hash (which covers its key and type). The content
+/// hash alone is not enough: outside an envelope, different events can have equal values.
 type Identity = (Option<TenantId>, EventId, [u8; 32], Option<Vec<u8>>);
 
 pub(super) struct Forwarder {
@@ -33,7 +35,8 @@ pub(super) struct Forwarder {
     attempt_ended: Notify,
 }
 
-/// Makes other attempts with the same event id wait, so that they are screened after this one is recorded.
+/// Makes other attempts with the same event id wait, so that they are screened after this one is
+/// recorded.
 struct Reservation<'a> {
     forwarder: &'a Forwarder,
     id: (Option<TenantId>, EventId),
@@ -105,7 +108,8 @@ impl Forwarder {
         let recorded = self.submit(inbox, event, Step::Record).await?;
         lock(&self.unrecorded).remove(&identity);
         match recorded {
-            // Another process delivered other content under this id meanwhile, so the receiver may have dropped this one.
+            // Another process delivered other content under this id meanwhile, so the receiver may
+            // have dropped this one.
             Screening::Rejected(failure) => Err(ApplyError::Failed(failure).into()),
             _ => Ok(Answer::Applied),
         }
@@ -204,7 +208,8 @@ async fn transact(
             };
         }
     }
-    // Retry conflicting rows once: only a second statement sees the transactions that the first one waited for.
+    // Retry conflicting rows once: only a second statement sees the transactions that the first one
+    // waited for.
     for _ in 0..2 {
         if !delivered.is_empty() {
             let record = inbox.query(include_str!("sql/delivered.sql"));

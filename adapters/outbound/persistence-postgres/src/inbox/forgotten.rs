@@ -1,4 +1,5 @@
-//! Decides whether an event that the inbox does not know may have been applied before a cleanup deleted its row.
+//! Decides whether an event that the inbox does not know may have been applied before a cleanup
+//! deleted its row.
 
 use application_core::inbox::ports::{Consumer, Received};
 use domain_core::inbox::{Trouble, TroubleClass};
@@ -6,14 +7,15 @@ use sqlx::Postgres;
 use sqlx::postgres::PgArguments;
 use sqlx::query::Query;
 
-/// Whether a record is as old as the deleted rows. `forgotten_before` is in milliseconds since the Unix epoch.
+/// Whether a record is as old as the deleted rows.
+/// `forgotten_before` is in milliseconds since the Unix epoch.
 pub(super) fn is_old(event: &Received, forgotten_before: Option<i64>) -> bool {
     let timestamp = event.record.timestamp;
     timestamp.is_some() && timestamp <= forgotten_before
 }
 
-/// A query that returns a row if the subscription has never passed the event's offset. That proves the event new only
-/// if its id is its offset, so there is no query otherwise.
+/// A query that returns a row if the subscription has never passed the event's offset. That proves
+/// the event new only if its id is its offset, so there is no query otherwise.
 pub(super) fn never_read<'q>(
     consumer: &'q Consumer,
     event: &'q Received,

@@ -1,5 +1,6 @@
-//! Keeps a copy of the database, such as a restored backup, out of the original's Kafka consumer groups, where it would
-//! take the original's records (`R__5_copies.sql`). Also lists unserved subscriptions (`R__5_retirement.sql`).
+//! Keeps a copy of the database, such as a restored backup, out of the original's Kafka consumer
+//! groups, where it would take the original's records (`R__5_copies.sql`). Also lists unserved
+//! subscriptions (`R__5_retirement.sql`).
 
 use crate::PostgresStore;
 use crate::errors::Fault;
@@ -53,8 +54,8 @@ impl GroupStore for PostgresStore {
 }
 
 impl PostgresStore {
-    /// Like [`GroupStore::refusal`]. Unless the database is refused, it also notes that the database is in service, which
-    /// guards it against `outbox detach`.
+    /// Like [`GroupStore::refusal`]. Unless the database is refused, it also notes that the
+    /// database is in service, which guards it against `outbox detach`.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -72,8 +73,9 @@ impl PostgresStore {
         .await
     }
 
-    /// Moves a subscription to `group` if its `group-prefix` has changed. Returns the former group instead, unless that is
-    /// `vacated`, its members have stopped reporting and this database is no copy.
+    /// Moves a subscription to `group` if its `group-prefix` has changed. Returns the former group
+    /// instead, unless that is `vacated`, its members have stopped reporting and this database is
+    /// no copy.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -95,7 +97,8 @@ impl PostgresStore {
         Ok(self.run_query(change).await?.scalar()?)
     }
 
-    /// Whether there is a group that this database has not joined, and in which its original could appear.
+    /// Whether there is a group that this database has not joined, and in which its original could
+    /// appear.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -105,7 +108,8 @@ impl PostgresStore {
         Ok(self.run_query(|| sqlx::query(exists)).await?.scalar()?)
     }
 
-    /// The subscriptions that have stored records and no process, each with its number of records up to 10,000.
+    /// The subscriptions that have stored records and no process, each with its number of records
+    /// up to 10,000.
     ///
     /// # Errors
     /// [`StoreError`].

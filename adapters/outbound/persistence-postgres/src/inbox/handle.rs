@@ -32,14 +32,16 @@ pub struct PostgresInbox {
     pub(super) drain_timeout: Duration,
     /// Whether an event's handler owns its transaction, and so may commit it.
     pub(super) may_commit: Arc<dyn Fn(&Received) -> bool + Send + Sync>,
-    /// The contracts whose handlers have issued COMMIT themselves. Each of their events gets its own transaction.
+    /// The contracts whose handlers have issued COMMIT themselves.
+    /// Each of their events gets its own transaction.
     pub(super) committing: Arc<Mutex<HashSet<ContractId>>>,
     /// Events that must be held instead of retried, because their writes may have committed.
     pub(super) pending_holds: Arc<PendingHolds>,
     /// Takes the place of the handler and its pool.
     pub(super) forwarder: Option<Arc<Forwarder>>,
     pub(super) most_stored: i64,
-    /// The epoch in which the consumer resumed its partitions. A restart, failover or restore changes it, and writes are then rejected.
+    /// The epoch in which the consumer resumed its partitions. A restart, failover or restore
+    /// changes it, and writes are then rejected.
     pub(super) epoch: Arc<Mutex<Option<DatabaseEpoch>>>,
     /// Whether the subscription was paused when its state was last read.
     pub(super) is_paused: Arc<AtomicBool>,
@@ -76,7 +78,8 @@ impl PostgresInbox {
         self
     }
 
-    /// How long a batch keeps starting handlers. It leaves most of the drain timeout for the last call and the commit.
+    /// How long a batch keeps starting handlers.
+    /// It leaves most of the drain timeout for the last call and the commit.
     pub(super) fn batch_time(&self) -> Duration {
         (self.handler_timeout / 4).min(self.drain_timeout / 5)
     }
@@ -130,8 +133,9 @@ impl PostgresStore {
         }
     }
 
-    /// The inbox of a consumer that sends events to an endpoint. It uses only this store's connections, and holds none
-    /// while the endpoint works. An event whose acceptance was not recorded, as after a crash, is sent again.
+    /// The inbox of a consumer that sends events to an endpoint. It uses only this store's
+    /// connections, and holds none while the endpoint works. An event whose acceptance was not
+    /// recorded, as after a crash, is sent again.
     pub fn forwarding_inbox(
         &self,
         consumer: Consumer,

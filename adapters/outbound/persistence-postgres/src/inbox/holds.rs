@@ -1,4 +1,5 @@
-//! Stores records that a consumer cannot apply, and reads them back after an operator has released them.
+//! Stores records that a consumer cannot apply, and reads them back after an operator has released
+//! them.
 
 use super::handle::PostgresInbox;
 use crate::columns::Columns;
@@ -9,7 +10,8 @@ use application_core::operator::ports::rows::Decoded;
 use domain_core::inbox::Trouble;
 use std::sync::Arc;
 
-/// The statement that stores a failed record, or one blocked behind it, unless the storage limit is reached.
+/// The statement that stores a failed record, or one blocked behind it, unless the storage limit is
+/// reached.
 pub(super) fn store<'q>(
     inbox: &'q PostgresInbox,
     record: &'q Record,

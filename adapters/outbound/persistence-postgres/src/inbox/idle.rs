@@ -1,5 +1,6 @@
-//! Runs the heartbeat: one query a second that tells all of a store's consumers whether they have stored records or
-//! replays to process, so that idle ones need not poll. The task starts on demand and ends when no consumer uses it.
+//! Runs the heartbeat: one query a second that tells all of a store's consumers whether they have
+//! stored records or replays to process, so that idle ones need not poll. The task starts on demand
+//! and ends when no consumer uses it.
 
 use super::handle::PostgresInbox;
 use crate::PostgresStore;

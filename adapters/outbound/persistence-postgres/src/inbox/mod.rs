@@ -1,8 +1,9 @@
 //! The inbox: events are applied in batches, each in one transaction that the handler shares.
 //!
-//! Invariant: inbox rows are inserted before any effect, so two transactions that see an event for the first
-//! time meet at the primary key. Nothing is committed after a statement failed, even if the handler ignored the error,
-//! and no event is acknowledged after a handler has rolled its inbox row back.
+//! Invariant: inbox rows are inserted before any effect, so two transactions that see an event for
+//! the first time meet at the primary key. Nothing is committed after a statement failed, even if
+//! the handler ignored the error, and no event is acknowledged after a handler has rolled its inbox
+//! row back.
 
 mod apply;
 mod batch;

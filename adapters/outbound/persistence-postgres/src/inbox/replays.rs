@@ -1,5 +1,5 @@
-//! The consumer's side of replays. It first counts a requested replay's records for the operator's preview, and then
-//! reports its progress once an operator has started it.
+//! The consumer's side of replays. It first counts a requested replay's records for the operator's
+//! preview, and then reports its progress once an operator has started it.
 
 use super::handle::PostgresInbox;
 use crate::columns::Columns;
@@ -11,7 +11,8 @@ use application_core::operator::ports::rows::Decoded;
 use domain_core::identity::CommandId;
 use serde_json::Value;
 
-/// The next replay to count. Untried replays come first, and failed ones follow in random order so that none starves.
+/// The next replay to count. Untried replays come first, and failed ones follow in random order so
+/// that none starves.
 pub(super) async fn uncounted(
     tx: Tx,
     inbox: &PostgresInbox,
@@ -40,7 +41,8 @@ pub(super) async fn running(
     rows.first(|row| read(row, inbox))
 }
 
-/// Deletes the held records of cancelled reprocessing replays, which no consumer will retry. Returns their number.
+/// Deletes the held records of cancelled reprocessing replays, which no consumer will retry.
+/// Returns their number.
 pub(crate) async fn discard_cancelled_holds(tx: &mut Tx, consumer: &str) -> Result<u64, Fault> {
     let held = "DELETE FROM countersign.inbox_hold h USING countersign.inbox_replay r \
                  WHERE r.consumer_id = $1 AND r.effect_generation > 0 AND r.state = 'CANCELLED' \

@@ -1,4 +1,5 @@
-//! Stores consumed records that failed, with their next retry time, in `inbox_hold`, and reads back those that are due.
+//! Stores consumed records that failed, with their next retry time, in `inbox_hold`, and reads back
+//! those that are due.
 
 use super::handle::PostgresInbox;
 use super::holds;

@@ -1,7 +1,8 @@
 //! A consumer's topic incarnation and checkpoints.
 //!
-//! An *incarnation* is a cluster id and a topic id; offsets are meaningful only within one. Each member *attaches*
-//! before it reads, which compares the incarnation that it observes with the stored one:
+//! An *incarnation* is a cluster id and a topic id; offsets are meaningful only within one. Each
+//! member *attaches* before it reads, which compares the incarnation that it observes with the
+//! stored one:
 //!
 //! | State | Observed | Transition | Outcome |
 //! |---|---|---|---|
@@ -13,10 +14,12 @@
 //! | stopped | the stored cluster id | clears `found_cluster_id`: attached | `Ready` |
 //! | accepted | the accepted cluster id | replaces the incarnation (`cluster_changed`): attached | `Ready` |
 //!
-//! An operator's `subscriptions reset` moves a stopped subscription to accepted. Replacing the incarnation discards the
-//! checkpoints, cancels the replays that were counted in the old one, and moves stored records to negative offsets.
+//! An operator's `subscriptions reset` moves a stopped subscription to accepted. Replacing the
+//! incarnation discards the checkpoints, cancels the replays that were counted in the old one, and
+//! moves stored records to negative offsets.
 //!
-//! Invariant: members attach under the subscription's row lock, so a change is applied and audited once.
+//! Invariant: members attach under the subscription's row lock, so a change is applied and audited
+//! once.
 
 use super::handle::PostgresInbox;
 use crate::errors::Fault;
@@ -253,7 +256,8 @@ impl Subscription<'_> {
                 return Ok(AttachOutcome::ClusterChanged(known.cluster_id.unwrap_or_default()));
             }
         };
-        // Also runs without a change: a member that noticed one late may have stored into a partition that is gone.
+        // Also runs without a change: a member that noticed one late may have stored into a
+        // partition that is gone.
         let origin = action.map(|_| known).unwrap_or_default();
         let rekey = self
             .query(include_str!("sql/rekey_holds.sql"))

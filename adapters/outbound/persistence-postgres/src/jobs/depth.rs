@@ -1,6 +1,7 @@
 //! Measures the backlog.
 //!
-//! Invariant: the cost is bounded by the number of lanes and adopted tables, whatever the size of the backlog.
+//! Invariant: the cost is bounded by the number of lanes and adopted tables, whatever the size of
+//! the backlog.
 
 use crate::PostgresStore;
 use application_core::jobs::ports::{Depth, Waiting};

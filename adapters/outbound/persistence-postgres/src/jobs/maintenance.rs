@@ -1,6 +1,7 @@
 //! Background maintenance that a process runs beside the relay, once a second.
 //!
-//! Invariant: each call does a bounded amount of work, and any number of processes may call at once.
+//! Invariant: each call does a bounded amount of work, and any number of processes may call at
+//! once.
 
 use crate::PostgresStore;
 use application_core::health::{AppendObstacle, LaneHead};

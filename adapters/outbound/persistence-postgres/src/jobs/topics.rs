@@ -1,7 +1,9 @@
-//! Records each destination's cluster and topic id, and tracks partition handovers. Adding partitions moves keys, so a
-//! *handover* keeps the new lanes closed until consumers have read the old partitions to their end offsets.
+//! Records each destination's cluster and topic id, and tracks partition handovers. Adding
+//! partitions moves keys, so a *handover* keeps the new lanes closed until consumers have read the
+//! old partitions to their end offsets.
 //!
-//! Invariant: a handover is created in the transaction that creates its lanes, so they are never open before it.
+//! Invariant: a handover is created in the transaction that creates its lanes, so they are never
+//! open before it.
 
 use crate::PostgresStore;
 use crate::columns::Columns;

@@ -1,4 +1,5 @@
-//! Waits for the long transactions that block a migration, without requesting a lock: appends would queue behind it.
+//! Waits for the long transactions that block a migration, without requesting a lock: appends would
+//! queue behind it.
 
 use super::connection::Connection;
 use crate::PostgresStore;
@@ -15,8 +16,9 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct Blockers(BTreeMap<String, String>);
 
 impl Blockers {
-    /// Keeps the blockers of the running step's latest lock wait, because a lock timeout names neither the lock nor its holder.
-    /// It needs a second connection. Without one, the step is only retried.
+    /// Keeps the blockers of the running step's latest lock wait, because a lock timeout names
+    /// neither the lock nor its holder. It needs a second connection. Without one, the step is only
+    /// retried.
     #[expect(clippy::disallowed_methods, reason = "a lock wait can only be polled")]
     pub(super) async fn watch(&mut self, store: &PostgresStore) -> Infallible {
         loop {
@@ -31,8 +33,9 @@ impl Blockers {
         }
     }
 
-    /// Pauses for a second, and then until the blockers have ended or the deadline has passed. Returns whether one outlasted
-    /// the pause, which is the only sign of a long transaction: another user's start time is hidden.
+    /// Pauses for a second, and then until the blockers have ended or the deadline has passed.
+    /// Returns whether one outlasted the pause, which is the only sign of a long transaction:
+    /// another user's start time is hidden.
     #[expect(clippy::disallowed_methods, reason = "the blockers can only be polled")]
     pub(super) async fn wait(
         &mut self,

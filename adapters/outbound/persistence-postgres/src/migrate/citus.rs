@@ -1,7 +1,8 @@
 //! The guard that makes Citus commit a user's transaction in two phases.
 //!
-//! Citus does not count the coordinator's plain tables as participants. A transaction that writes to one worker therefore
-//! commits there first, and can then fail on the coordinator. Triggers add a write to an empty table that Citus does count.
+//! Citus does not count the coordinator's plain tables as participants. A transaction that writes
+//! to one worker therefore commits there first, and can then fail on the coordinator. Triggers add
+//! a write to an empty table that Citus does count.
 //!
 //! Invariant: a database without Citus gets none of these objects.
 

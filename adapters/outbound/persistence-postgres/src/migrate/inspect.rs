@@ -27,7 +27,8 @@ pub struct Platform {
     pub warning: Option<String>,
     /// Whether commits are acknowledged before their WAL is flushed (`synchronous_commit = off`).
     pub asynchronous_commit: bool,
-    /// The connections that the server, the database and the user's role allow, whichever is lowest.
+    /// The connections that the server, the database and the user's role allow, whichever is
+    /// lowest.
     pub connection_limit: u32,
     /// The roles that an installed outbox lacks, because `migrate` could not create them.
     #[doc(hidden)]
@@ -59,8 +60,8 @@ impl PostgresStore {
         Ok(platform)
     }
 
-    /// Whether this release's migrations, or those of a later release, have all been applied, and no layout 1 outbox
-    /// waits to be imported.
+    /// Whether this release's migrations, or those of a later release, have all been applied, and
+    /// no layout 1 outbox waits to be imported.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -91,7 +92,8 @@ impl PostgresStore {
         Ok(self.inspect_schema().await?.0)
     }
 
-    /// Whether the outbox's tables exist, and the finding for a missing Citus guard. Without Citus, that is one query.
+    /// Whether the outbox's tables exist, and the finding for a missing Citus guard.
+    /// Without Citus, that is one query.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -130,10 +132,12 @@ impl PostgresStore {
         .await
     }
 
-    /// Checks for damage from a restore or upgrade, such as a sequence that is behind the stored events.
+    /// Checks for damage from a restore or upgrade, such as a sequence that is behind the stored
+    /// events.
     ///
     /// # Errors
-    /// [`StoreError::Refused`] names the damage. The relay sends nothing until `migrate` has repaired it.
+    /// [`StoreError::Refused`] names the damage.
+    /// The relay sends nothing until `migrate` has repaired it.
     pub async fn check_consistency(&self) -> Result<(), StoreError> {
         self.run(async |mut tx| {
             tx.simple("SELECT countersign.check_consistency()").await?;

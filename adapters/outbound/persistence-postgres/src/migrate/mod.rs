@@ -1,8 +1,8 @@
 //! Brings a database to this release's schema from any earlier, partial or restored state.
 //!
-//! Invariant: each step inspects the database and changes it in one transaction, under one lock and without session
-//! state. Runs may therefore overlap, be killed, or pass through a pooler. A current database is not written to, and
-//! the definitions of a later release are left alone.
+//! Invariant: each step inspects the database and changes it in one transaction, under one lock and
+//! without session state. Runs may therefore overlap, be killed, or pass through a pooler. A
+//! current database is not written to, and the definitions of a later release are left alone.
 
 mod blockers;
 mod citus;
@@ -50,16 +50,18 @@ enum Task<'a> {
 }
 
 impl PostgresStore {
-    /// Brings tables, functions, roles, privileges and sequences up to date, and imports a layout 1 outbox if the
-    /// database has one. Requires the schema's owner.
+    /// Brings tables, functions, roles, privileges and sequences up to date, and imports a layout 1
+    /// outbox if the database has one. Requires the schema's owner.
     ///
     /// # Errors
-    /// [`StoreError`]. Completed steps stay applied; an unsupported server is rejected before the first one.
+    /// [`StoreError`]. Completed steps stay applied; an unsupported server is rejected before the
+    /// first one.
     pub async fn migrate(&self) -> Result<(), StoreError> {
         self.migrate_reporting(|_| ()).await
     }
 
-    /// Like [`migrate`](Self::migrate), and passes a description of each committed change and long wait to `report`.
+    /// Like [`migrate`](Self::migrate), and passes a description of each committed change and long
+    /// wait to `report`.
     ///
     /// # Errors
     /// As [`migrate`](Self::migrate).
@@ -155,8 +157,9 @@ async fn step(connection: &mut Connection, task: Task<'_>, may_queue: bool) -> s
     connection.begin().await?;
     connection.run(include_str!("begin.sql")).await?;
     if !may_queue {
-        // Give up quickly, because a long transaction may hold the lock. `may_queue` allows a longer wait once two
-        // attempts in a row were blocked only by short transactions or autovacuum.
+        // Give up quickly, because a long transaction may hold the lock. `may_queue` allows a
+        // longer wait once two attempts in a row were blocked only by short transactions or
+        // autovacuum.
         connection.run("SET LOCAL lock_timeout = '200ms'").await?;
     }
     if let Task::Layout1(from) = task {
@@ -175,8 +178,9 @@ async fn step(connection: &mut Connection, task: Task<'_>, may_queue: bool) -> s
     }
     let history = "SELECT version, encode(checksum, 'hex') FROM countersign.migration";
     let history: Vec<(i64, String)> = connection.all(history).await?;
-    // When a schema with only the deduplication tables (`receipts`) is extended, all migrations up to theirs share one
-    // transaction. Otherwise an earlier release would take those tables as proof that their migration was applied.
+    // When a schema with only the deduplication tables (`receipts`) is extended, all migrations up
+    // to theirs share one transaction. Otherwise an earlier release would take those tables as
+    // proof that their migration was applied.
     let has_receipts = "SELECT WHERE to_regclass('countersign.inbox_receipt') IS NOT NULL";
     let extends_receipts = history.is_empty() && !connection.run(has_receipts).await?.is_empty();
     let mut changes = Vec::new();

@@ -1,6 +1,8 @@
-//! Installs only the *receipts*: the tables and functions with which a service that has no outbox deduplicates events.
+//! Installs only the *receipts*: the tables and functions with which a service that has no outbox
+//! deduplicates events.
 //!
-//! Invariant: its tables and functions are cut from the migration files, so that a full migration can keep them.
+//! Invariant: its tables and functions are cut from the migration files, so that a full migration
+//! can keep them.
 
 use super::connection::Connection;
 use super::script::{prelude, statement};
@@ -14,7 +16,8 @@ pub(super) const VERSION: i64 = 21;
 
 const FUNCTIONS: [&str; 5] = ["purge_receipts", "receive", "refuse", "fail_commit", "try_receive"];
 
-/// A `DO` statement that installs or repairs the receipts. It leaves a full schema, or that of a later release, alone.
+/// A `DO` statement that installs or repairs the receipts.
+/// It leaves a full schema, or that of a later release, alone.
 #[doc(hidden)]
 pub fn receipts_script() -> String {
     let prelude = prelude();
@@ -59,7 +62,8 @@ fn definition(name: &str) -> String {
 }
 
 impl PostgresStore {
-    /// Whether the schema has the receipts and never had an outbox. It reads only the catalog, which needs no privilege.
+    /// Whether the schema has the receipts and never had an outbox.
+    /// It reads only the catalog, which needs no privilege.
     pub(crate) async fn is_receipts_only(&self) -> bool {
         let probe = "SELECT relname::text FROM pg_class \
                       WHERE relnamespace = to_regnamespace('countersign') AND relname = 'inbox_receipt' \

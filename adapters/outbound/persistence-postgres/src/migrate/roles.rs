@@ -1,7 +1,8 @@
-//! Grants the `countersign_*` roles, and runs migrations on a server where they do not exist and cannot be created.
+//! Grants the `countersign_*` roles, and runs migrations on a server where they do not exist and
+//! cannot be created.
 //!
-//! Invariant: the migration files and their checksums are the same everywhere. A grant to a missing role goes to the
-//! schema's owner instead, who has that privilege already.
+//! Invariant: the migration files and their checksums are the same everywhere. A grant to a missing
+//! role goes to the schema's owner instead, who has that privilege already.
 
 use crate::PostgresStore;
 use application_core::store::StoreError;
@@ -30,7 +31,8 @@ pub(super) fn execute(sql: &str) -> String {
 }
 
 impl PostgresStore {
-    /// Whether both stores reach one database, by whichever route. A copy has the same ids, but does not share its locks.
+    /// Whether both stores reach one database, by whichever route.
+    /// A copy has the same ids, but does not share its locks.
     ///
     /// # Errors
     /// [`StoreError`].

@@ -1,7 +1,8 @@
 //! The migrations as one SQL statement, for other migration tools to run.
 //!
-//! Invariant: the statement writes the same history as `migrate`, so that either can follow the other. It applies only
-//! what is missing, and restores the caller's settings, because the tool continues in the same transaction.
+//! Invariant: the statement writes the same history as `migrate`, so that either can follow the
+//! other. It applies only what is missing, and restores the caller's settings, because the tool
+//! continues in the same transaction.
 
 use super::roles;
 use super::source::{CATALOG_DIGEST, LATEST_VERSION, REPEATABLE, VERSIONED, repeatable_digest};
@@ -9,7 +10,8 @@ use super::source::{CATALOG_DIGEST, LATEST_VERSION, REPEATABLE, VERSIONED, repea
 /// The number of this release's latest migration.
 pub const SCHEMA_VERSION: i64 = LATEST_VERSION;
 
-/// A `DO` statement that brings an empty database, or the schema of any earlier release, up to date.
+/// A `DO` statement that brings an empty database, or the schema of any earlier release, up to
+/// date.
 pub fn migration_script() -> String {
     let mut steps = prelude();
     for (migration, version) in VERSIONED.iter().zip(1..) {
@@ -60,7 +62,8 @@ pub(super) fn prelude() -> String {
     execute(&lines.join("\n"))
 }
 
-/// A `DO` statement that checks the server, runs the PL/pgSQL `body` and restores the caller's settings.
+/// A `DO` statement that checks the server, runs the PL/pgSQL `body` and restores the caller's
+/// settings.
 pub(super) fn statement(body: &str) -> String {
     format!(
         "DO $countersign$

@@ -1,7 +1,8 @@
 //! The migration files that are compiled into this release. `build.rs` lists them.
 //!
-//! Invariant: a versioned migration never changes once released. A release that edits a repeatable migration also adds
-//! a versioned one, which is how earlier releases know to leave the newer definitions alone.
+//! Invariant: a versioned migration never changes once released. A release that edits a repeatable
+//! migration also adds a versioned one, which is how earlier releases know to leave the newer
+//! definitions alone.
 
 use domain_core::hashing::Sha256Digest;
 use sqlx::SqlSafeStr as _;
@@ -17,11 +18,12 @@ pub(super) struct Versioned {
 /// The numbered files, in order.
 pub(super) const VERSIONED: &[Versioned] = include!(concat!(env!("OUT_DIR"), "/versioned.rs"));
 
-/// The `R__` files in name order: the current functions and privileges, applied together whenever the database differs
-/// from them.
+/// The `R__` files in name order: the current functions and privileges, applied together whenever
+/// the database differs from them.
 pub(super) const REPEATABLE: &str = include!(concat!(env!("OUT_DIR"), "/repeatable.rs"));
 
-/// The markers that were released before [`Versioned::marker`] derived them. A new migration needs no entry.
+/// The markers that were released before [`Versioned::marker`] derived them.
+/// A new migration needs no entry.
 const RELEASED_MARKERS: &[(&str, Option<&str>)] = &[
     ("0001_outbox", Some("outbox_waiting")),
     ("0002_append", Some("is_token")),
@@ -67,9 +69,9 @@ impl Versioned {
         &self.name["0000_".len()..]
     }
 
-    /// A relation or function that shows the migration was applied when its history row is missing, as after a
-    /// schema-only restore: the first table that it creates without `IF NOT EXISTS`. A migration without a marker must
-    /// be safe to repeat.
+    /// A relation or function that shows the migration was applied when its history row is missing,
+    /// as after a schema-only restore: the first table that it creates without `IF NOT EXISTS`. A
+    /// migration without a marker must be safe to repeat.
     pub(super) fn marker(&self) -> Option<&'static str> {
         match RELEASED_MARKERS.iter().find(|(name, _)| *name == self.name) {
             Some((_, marker)) => *marker,
@@ -77,10 +79,12 @@ impl Versioned {
         }
     }
 
-    /// The SQL to run, which tolerates the objects of a receipts-only schema. `packaged/template.sql` makes the same edits.
+    /// The SQL to run, which tolerates the objects of a receipts-only schema.
+    /// `packaged/template.sql` makes the same edits.
     pub(super) fn statements(&self) -> String {
         let edits: &[(&str, &str)] = match self.name {
-            // The schema exists by now, and this statement would demand CREATE on the database regardless.
+            // The schema exists by now, and this statement would demand CREATE on the database
+            // regardless.
             "0001_outbox" => &[("CREATE SCHEMA IF NOT EXISTS countersign;", "")],
             "0002_append" => &[("CREATE FUNCTION refuse", "CREATE OR REPLACE FUNCTION refuse")],
             "0021_client_support" => &[

@@ -1,4 +1,5 @@
-//! Stores each NATS operation as a summary row and a log of entries, which executors on several machines can share.
+//! Stores each NATS operation as a summary row and a log of entries, which executors on several
+//! machines can share.
 //!
 //! Invariant: the operation's row is written first. Its lock orders the entries, and its revision
 //! decides which of two concurrent commits is saved.
@@ -23,7 +24,8 @@ const INSERT: &str = "
            (operation_id, invocation, name, closure_digest, state, revision, created_ms, updated_ms, due_ms)
     VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9) ON CONFLICT DO NOTHING";
 
-/// If another transaction takes the invocation concurrently, the unique index makes this one repeat.
+/// If another transaction takes the invocation concurrently, the unique index makes this one
+/// repeat.
 const UPDATE: &str = "
     UPDATE countersign.interaction_operation
        SET invocation = $2, name = $3, closure_digest = $4, state = $5, revision = $6,

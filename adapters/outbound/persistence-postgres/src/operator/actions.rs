@@ -1,4 +1,5 @@
-//! Dispatches each kind of operator action (`ActionKind`) to the function that applies it in the open transaction.
+//! Dispatches each kind of operator action (`ActionKind`) to the function that applies it in the
+//! open transaction.
 
 use super::{
     compensation, copies, pauses, retired_contracts, retirement, retries, scheduled, subscriptions,

@@ -7,7 +7,8 @@ use domain_core::audit::{AuditEntry, AuditRow};
 use domain_core::identity::EventId;
 use sqlx::QueryBuilder;
 
-/// Appends an entry. Call it as late as possible: it blocks other audit writers until the transaction ends.
+/// Appends an entry. Call it as late as possible: it blocks other audit writers until the
+/// transaction ends.
 pub(crate) async fn write(tx: &mut Tx, entry: &AuditEntry) -> Result<()> {
     let audit = sqlx::query(include_str!("sql/audit.sql"))
         .bind(&entry.operator)
@@ -48,7 +49,8 @@ pub(super) async fn read(
     found.each(|row| rows::audit(row, "acted_micros"))
 }
 
-/// Audits the access and runs `read`, which returns the event's envelope. Audits nothing if there is none.
+/// Audits the access and runs `read`, which returns the event's envelope.
+/// Audits nothing if there is none.
 pub(super) async fn read_document(
     mut tx: Tx,
     read: &'static str,

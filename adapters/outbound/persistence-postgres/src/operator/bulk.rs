@@ -1,5 +1,5 @@
-//! Stores bulk actions, which apply one operator decision to many events or held records. A preview fixes the items,
-//! and a background job processes them in pages, at up to `rate` a second.
+//! Stores bulk actions, which apply one operator decision to many events or held records. A preview
+//! fixes the items, and a background job processes them in pages, at up to `rate` a second.
 
 use super::{bulk_holds, identities, view};
 use crate::errors::Result;

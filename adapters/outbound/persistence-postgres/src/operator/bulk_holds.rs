@@ -1,4 +1,5 @@
-//! Selects the held records for a bulk retry or skip. Approval, pacing and progress are in `bulk.rs`.
+//! Selects the held records for a bulk retry or skip.
+//! Approval, pacing and progress are in `bulk.rs`.
 //!
 //! Invariant: only previewed records are touched, and only in their previewed version.
 
@@ -14,7 +15,8 @@ use domain_core::inbox::Resume;
 use domain_core::trouble::Disposition;
 use serde_json::{Value, json};
 
-/// Saves the matching records, or only those `listed`, as the bulk action's items, and adds the counts to `outcome`.
+/// Saves the matching records, or only those `listed`, as the bulk action's items, and adds the
+/// counts to `outcome`.
 pub(super) async fn select(
     tx: &mut Tx,
     id: &CommandId,
@@ -22,7 +24,8 @@ pub(super) async fn select(
     listed: Option<&[String]>,
     mut outcome: Value,
 ) -> Result<Applied> {
-    // With no destinations or tenants at the top level, the decision is hidden from limited principals.
+    // With no destinations or tenants at the top level, the decision is hidden from limited
+    // principals.
     let filter = json!({ "records": selection.filter() });
     let create = sqlx::query(bulk::CREATE)
         .bind(id.as_str())

@@ -1,7 +1,8 @@
-//! Validates compensations, and previews the bulk action that replaces invalid or expired events. `R__5_compensation.sql`
-//! has the replacement itself.
+//! Validates compensations, and previews the bulk action that replaces invalid or expired events.
+//! `R__5_compensation.sql` has the replacement itself.
 //!
-//! Invariant: payloads and published schemas never change, so an event that was validated at the preview stays valid.
+//! Invariant: payloads and published schemas never change, so an event that was validated at the
+//! preview stays valid.
 
 use super::{audit, bulk};
 use crate::columns::from_row;
@@ -22,9 +23,11 @@ use std::time::{Duration, Instant};
 
 /// The most failed events in one preview.
 const MAX_EVENTS: i32 = 200_000;
-/// The most expired events in one preview. It also limits their successors: expired events parked behind them.
+/// The most expired events in one preview.
+/// It also limits their successors: expired events parked behind them.
 const MAX_EXPIRED: i32 = 50_000;
-/// How long a preview validates. Other operator actions wait meanwhile, and time out after nine seconds.
+/// How long a preview validates.
+/// Other operator actions wait meanwhile, and time out after nine seconds.
 const MAX_TIME: Duration = Duration::from_secs(5);
 const PAGE_EVENTS: usize = 1_000;
 const PAGE_BYTES: i64 = 8 << 20;
@@ -46,8 +49,9 @@ from_row!(Version: payload_version, destination, aggregate_type, tombstone, sche
 /// All versions of a contract, with their compiled schemas.
 struct Versions(BTreeMap<i32, (Version, Result<Schema, String>)>);
 
-/// An event of an older contract version that may need replacing. Either it has `failed` validation, or it is still
-/// pending or parked and could fail once the relay checks it. `maybe_sent` means that consumers may already have it.
+/// An event of an older contract version that may need replacing. Either it has `failed`
+/// validation, or it is still pending or parked and could fail once the relay checks it.
+/// `maybe_sent` means that consumers may already have it.
 struct Candidate {
     event_position: i64,
     failed: bool,
@@ -77,7 +81,8 @@ struct Selected<'c> {
     unsuitable: BTreeMap<&'static str, u64>,
 }
 
-/// Whether the relay will accept an event's payload. The transaction must have audited the compensation.
+/// Whether the relay will accept an event's payload.
+/// The transaction must have audited the compensation.
 pub(super) async fn is_valid(tx: &mut Tx, id: &EventId) -> Result<bool> {
     let find = "SELECT position, contract_id FROM countersign.outbox_status WHERE event_id = $1";
     let find = sqlx::query(find).bind(id.as_str());
@@ -93,7 +98,8 @@ pub(super) async fn is_valid(tx: &mut Tx, id: &EventId) -> Result<bool> {
     }))
 }
 
-/// Creates the bulk action `id` and selects its events, without replacing any yet. Returns their counts.
+/// Creates the bulk action `id` and selects its events, without replacing any yet.
+/// Returns their counts.
 pub(super) async fn preview(
     tx: &mut Tx,
     id: &CommandId,
@@ -215,8 +221,9 @@ async fn select_invalid(
     Ok(Ok(outcome))
 }
 
-/// Audits the preview, which `envelopes_to_validate` requires before it returns payloads. To keep the lock order, it
-/// first locks the `command_session` row under which all operator actions are recorded.
+/// Audits the preview, which `envelopes_to_validate` requires before it returns payloads. To keep
+/// the lock order, it first locks the `command_session` row under which all operator actions are
+/// recorded.
 async fn audit_selection(
     tx: &mut Tx,
     id: &CommandId,
@@ -241,7 +248,8 @@ async fn create(
         Filter { class: Some(class), contract: contract.parse().ok(), ..Filter::default() };
     let mut filter = filter.facts();
     filter["toVersion"] = target.into();
-    // Release 0.1.1 would reject every item of this action. It skips a bulk action whose filter has `republish`.
+    // Release 0.1.1 would reject every item of this action.
+    // It skips a bulk action whose filter has `republish`.
     filter["republish"] = Value::Null;
     let create = sqlx::query(bulk::CREATE)
         .bind(id.as_str())
@@ -335,7 +343,8 @@ impl<'c> Selected<'c> {
         let own = event.payload_version;
         let obstacle = match event.payload() {
             None => CORRUPT,
-            // The event is valid under its own version, so the relay will deliver it and it needs no replacement.
+            // The event is valid under its own version, so the relay will deliver it and it needs
+            // no replacement.
             Some(payload) if !candidate.failed && versions.check(own, payload).is_ok() => return,
             Some(_) if candidate.maybe_sent => MAYBE_SENT,
             Some(_) if versions.route(own) != versions.route(target) => OTHER_ROUTE,
@@ -350,7 +359,8 @@ impl<'c> Selected<'c> {
         *self.unsuitable.entry(obstacle).or_insert(0) += 1;
     }
 
-    /// Explains why events were left out. The text is stored permanently, so it names fields but quotes no error.
+    /// Explains why events were left out.
+    /// The text is stored permanently, so it names fields but quotes no error.
     fn describe_excluded(&self, versions: &Versions, target: i32) -> Vec<String> {
         let mut phrases = Vec::new();
         if !self.invalid.is_empty() {

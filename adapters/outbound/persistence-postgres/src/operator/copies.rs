@@ -1,5 +1,6 @@
-//! Resolves a conflict between a database and its copy, such as a restored backup. `claim` makes this database own the
-//! consumer groups, and `detach` makes a copy independent of its original. The SQL is in `R__5_copies.sql`.
+//! Resolves a conflict between a database and its copy, such as a restored backup. `claim` makes
+//! this database own the consumer groups, and `detach` makes a copy independent of its original.
+//! The SQL is in `R__5_copies.sql`.
 
 use crate::errors::Result;
 use crate::store::Tx;
@@ -16,7 +17,8 @@ pub(super) async fn claim(tx: &mut Tx) -> Result<Result<Value, Rejection>> {
     })
 }
 
-/// `confirm` is the store id, with which an operator overrides the protection of a database that is in service.
+/// `confirm` is the store id, with which an operator overrides the protection of a database that is
+/// in service.
 pub(super) async fn detach(tx: &mut Tx, confirm: Option<&str>) -> Result<Result<Value, Rejection>> {
     let status = "SELECT left(store_id::text, 8) AS id, countersign.is_in_service() AS in_service \
                     FROM countersign.outbox_gate";

@@ -1,4 +1,5 @@
-//! Locks and updates one event for an operator action, such as a requeue, skip, compensation or legal hold.
+//! Locks and updates one event for an operator action, such as a requeue, skip, compensation or
+//! legal hold.
 
 use super::view;
 use crate::errors::Result;
@@ -9,7 +10,8 @@ use domain_core::identity::EventId;
 #[async_trait::async_trait]
 impl EventTransaction for Tx {
     async fn lock_event(&mut self, id: &EventId) -> Result<Option<StoredEvent>> {
-        // The lane lock keeps the relay out. An unverified event has no lane yet, so all lanes are locked.
+        // The lane lock keeps the relay out.
+        // An unverified event has no lane yet, so all lanes are locked.
         let lock = "SELECT FROM countersign.outbox_event_lane e JOIN countersign.outbox_lane l \
                     ON l.lane BETWEEN coalesce(e.lane, 0) AND coalesce(e.lane, 2147483647) \
                  WHERE e.event_id = $1 ORDER BY l.lane FOR NO KEY UPDATE OF l";

@@ -13,7 +13,8 @@ use serde_json::json;
 use sqlx::AssertSqlSafe;
 use std::time::Duration;
 
-/// Locks every lane in ascending order, and invalidates the events that relays have fetched from them (L6).
+/// Locks every lane in ascending order, and invalidates the events that relays have fetched from
+/// them (L6).
 const ALL_LANES: &str = "WITH locked AS MATERIALIZED (SELECT lane FROM countersign.outbox_lane ORDER BY lane FOR NO KEY UPDATE) \
                          UPDATE countersign.outbox_lane l SET revision = revision + 1 FROM locked WHERE l.lane = locked.lane";
 
@@ -117,7 +118,8 @@ pub(super) async fn await_duplicate(tx: &mut Tx, id: &CommandId) -> Result<bool>
     Ok(true)
 }
 
-/// Waits for open transactions that have appended, and blocks new appends. Returns `false` on timeout.
+/// Waits for open transactions that have appended, and blocks new appends.
+/// Returns `false` on timeout.
 pub(crate) async fn block_appends(tx: &mut Tx, wait: Duration) -> Result<bool> {
     // Zero would disable the timeout.
     let millis = wait.as_millis().max(1);

@@ -1,4 +1,5 @@
-//! Records the token identities behind operators' names, so that nobody can approve their own request under an alias.
+//! Records the token identities behind operators' names, so that nobody can approve their own
+//! request under an alias.
 
 use crate::errors::Result;
 use crate::store::Tx;
@@ -27,7 +28,8 @@ pub(super) async fn compare(tx: &mut Tx, one: &str, other: &str) -> Result<Optio
     tx.scalar(compare.bind(one).bind(other)).await
 }
 
-/// Returns `operator` if it and `earlier` may be one person, so that the two-person rule rejects them; else `earlier`.
+/// Returns `operator` if it and `earlier` may be one person, so that the two-person rule rejects
+/// them; else `earlier`.
 pub(crate) async fn resolve<'n>(
     tx: &mut Tx,
     earlier: &'n str,

@@ -1,4 +1,5 @@
-//! Previews a bulk action on an explicit list of events or held records. It is rejected unless every item matches.
+//! Previews a bulk action on an explicit list of events or held records.
+//! It is rejected unless every item matches.
 
 use super::view::texts;
 use super::{bulk, bulk_holds};
@@ -42,7 +43,8 @@ impl Effect<Tx> for ListedSelection {
                 bulk_holds::select(tx, id, &ALL_HELD_RECORDS, listed, self.arguments()).await?
             }
         };
-        // `Ok(None)` means that another request has this command id, which the caller's duplicate check reports.
+        // `Ok(None)` means that another request has this command id, which the caller's duplicate
+        // check reports.
         let outcome = selected.ok().flatten();
         let complete = outcome.filter(|outcome| outcome["matched"] == targets.len());
         Ok(complete.ok_or_else(|| {

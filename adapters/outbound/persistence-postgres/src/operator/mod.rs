@@ -1,4 +1,5 @@
-//! Operator actions and queries. [`execute`] holds the rules; these modules hold the statements and the lock order.
+//! Operator actions and queries.
+//! [`execute`] holds the rules; these modules hold the statements and the lock order.
 //!
 //! Invariant: locks are taken in the order gate, lanes, deliveries, operator session, audit log.
 
@@ -114,7 +115,8 @@ impl OperatorStore for PostgresStore {
 
     async fn advance(&self, most: u32) -> Result<u32, StoreError> {
         let step = self.run(async |mut tx| {
-            // Every relay polls here, and a refused statement would be an error in the server's log.
+            // Every relay polls here, and a refused statement would be an error in the server's
+            // log.
             let allowed = "SELECT WHERE has_table_privilege('countersign.outbox_bulk', 'SELECT') \
                               AND has_any_column_privilege('countersign.outbox_bulk', 'UPDATE')";
             if !tx.exists(sqlx::query(allowed)).await? {
@@ -197,7 +199,8 @@ async fn perform(
         (&known, action)
     {
         let mut wait = *wait;
-        // `Busy` would be wrong while a duplicate may still commit. Waiting for it uses up the timeout.
+        // `Busy` would be wrong while a duplicate may still commit.
+        // Waiting for it uses up the timeout.
         if gate::await_duplicate(&mut tx, id).await? {
             wait = Duration::ZERO;
             known = commands::known(&mut tx, &command).await?;

@@ -72,8 +72,9 @@ fn read(row: Columns<'_>) -> Decoded<ReplayStatus> {
     })
 }
 
-/// Creates a replay, which the consumer counts but does not start. Reprocessing takes an unused effect generation. If
-/// two requests take the same one, a unique index makes the later transaction retry.
+/// Creates a replay, which the consumer counts but does not start. Reprocessing takes an unused
+/// effect generation. If two requests take the same one, a unique index makes the later transaction
+/// retry.
 pub(super) async fn request(
     tx: &mut Tx,
     id: &CommandId,

@@ -1,4 +1,5 @@
-//! Retires a contract version, so that appends of it fail, or reinstates it. See `R__2_retired_contracts.sql`.
+//! Retires a contract version, so that appends of it fail, or reinstates it.
+//! See `R__2_retired_contracts.sql`.
 
 use crate::PostgresStore;
 use crate::errors::Result;

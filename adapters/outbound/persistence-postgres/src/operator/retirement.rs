@@ -1,4 +1,5 @@
-//! Retires a subscription that no process serves, optionally transferring its stored records (`R__5_retirement.sql`).
+//! Retires a subscription that no process serves, optionally transferring its stored records
+//! (`R__5_retirement.sql`).
 
 use crate::errors::Result;
 use crate::store::Tx;

@@ -1,4 +1,5 @@
-//! Lets an operator retry consumed records that are in backoff at once, or hold one. Each key keeps its order.
+//! Lets an operator retry consumed records that are in backoff at once, or hold one.
+//! Each key keeps its order.
 
 use super::holds::named;
 use crate::errors::Result;

@@ -1,4 +1,5 @@
-//! Lists, cancels and releases scheduled events, which enter the outbox when they are due. See `R__5_scheduling.sql`.
+//! Lists, cancels and releases scheduled events, which enter the outbox when they are due.
+//! See `R__5_scheduling.sql`.
 
 use super::audit;
 use crate::PostgresStore;

@@ -15,11 +15,13 @@ use domain_core::command::{Command, Update, UpdateKind};
 use domain_core::identity::CommandId;
 use std::time::Duration;
 
-/// Extra time for an action that changes many rows, such as the preview of a bulk action with a million items.
+/// Extra time for an action that changes many rows, such as the preview of a bulk action with a
+/// million items.
 pub(crate) const SELECTING: Duration = Duration::from_secs(20);
 
 impl PostgresStore {
-    /// Runs an action in a transaction of its own, which may take `extra` time beyond the store's deadline.
+    /// Runs an action in a transaction of its own, which may take `extra` time beyond the store's
+    /// deadline.
     pub(crate) async fn run_action<E: Effect<Tx>>(
         &self,
         extra: Duration,

@@ -15,8 +15,9 @@ use std::time::Duration;
 
 pub(crate) const PUBLISH_CONTRACT: &str = "SELECT countersign.publish_contract_as($1, $2, $3, $4, $5, $6 * interval '1 second', $7, $8, $9, $10)";
 
-/// Rejects added partitions while a subscription is paused. New events wait until the consumers have read the earlier
-/// ones (the *handover*), so a paused one would stop the destination for all of them.
+/// Rejects added partitions while a subscription is paused. New events wait until the consumers
+/// have read the earlier ones (the *handover*), so a paused one would stop the destination for all
+/// of them.
 async fn require_unpaused(tx: &mut Tx, destination: &str) -> Result<(), Fault> {
     let paused = sqlx::query(include_str!("sql/paused_readers.sql")).bind(destination);
     match tx.scalar::<Option<String>>(paused).await? {
@@ -77,7 +78,8 @@ impl Catalog for PostgresStore {
 }
 
 impl PostgresStore {
-    /// [`Catalog::publish_formatted`], which also sets the options of the destinations that have an entry in `options`.
+    /// [`Catalog::publish_formatted`], which also sets the options of the destinations that have an
+    /// entry in `options`.
     ///
     /// # Errors
     /// [`StoreError::Refused`] for a change that is not allowed. Nothing is published then.
@@ -137,8 +139,8 @@ impl PostgresStore {
     /// [`Catalog::publish`] without consumer groups to wait for.
     ///
     /// # Errors
-    /// [`StoreError::Refused`] for a change to a published contract, or to a binding that still has pending events.
-    /// Nothing is published then.
+    /// [`StoreError::Refused`] for a change to a published contract, or to a binding that still has
+    /// pending events. Nothing is published then.
     pub async fn publish(
         &self,
         destinations: &[Destination],

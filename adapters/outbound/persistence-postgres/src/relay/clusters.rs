@@ -1,5 +1,5 @@
-//! Lists, refuses and accepts a destination's Kafka clusters. A destination is served on one cluster, so that relays
-//! with different broker addresses cannot split its events.
+//! Lists, refuses and accepts a destination's Kafka clusters. A destination is served on one
+//! cluster, so that relays with different broker addresses cannot split its events.
 
 use crate::PostgresStore;
 use crate::columns::from_row;
@@ -40,7 +40,8 @@ impl PostgresStore {
         .await
     }
 
-    /// Refuses a cluster for a destination, with an audit row, because `worker` serves it on another one.
+    /// Refuses a cluster for a destination, with an audit row, because `worker` serves it on
+    /// another one.
     ///
     /// # Errors
     /// [`StoreError`].

@@ -1,8 +1,9 @@
-//! Decides whether each of the relay's writes is accepted (`Done`), has lost its lane's lease (`Fenced`), or is based
-//! on an outdated fetch (`Stale`). Operator actions increment a lane's *revision* to invalidate earlier fetches.
+//! Decides whether each of the relay's writes is accepted (`Done`), has lost its lane's lease
+//! (`Fenced`), or is based on an outdated fetch (`Stale`). Operator actions increment a lane's
+//! *revision* to invalidate earlier fetches.
 //!
-//! Invariant: a write that has already committed is done, whichever worker owns the lane now. Any other write needs the
-//! lease and, if it is based on a fetch, that fetch's revision (L2, L6, L8).
+//! Invariant: a write that has already committed is done, whichever worker owns the lane now. Any
+//! other write needs the lease and, if it is based on a fetch, that fetch's revision (L2, L6, L8).
 
 use super::literal::bytea_text;
 use crate::columns::from_row;
@@ -61,8 +62,8 @@ pub(super) fn verdict(entry: &LaneWrite, lanes: &HashMap<i32, Locked>) -> WriteO
     }
 }
 
-/// The row that would prove that an earlier call committed the write. A fenced `Open` stays fenced, because a batch
-/// must not be sent without the lease.
+/// The row that would prove that an earlier call committed the write. A fenced `Open` stays fenced,
+/// because a batch must not be sent without the lease.
 pub(super) fn evidence(entry: &LaneWrite, verdict: WriteOutcome) -> Option<([u8; 16], Phase)> {
     match (entry, verdict) {
         (LaneWrite::Open { window, .. }, WriteOutcome::Stale) => Some((*window, Phase::Opened)),

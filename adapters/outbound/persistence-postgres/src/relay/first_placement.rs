@@ -1,6 +1,7 @@
 //! Moves events that were appended under an assumed partition count to their real partitions.
 //!
-//! Invariant: the newest events move first, and new lanes wait for the old ones, so stopping anywhere keeps the order.
+//! Invariant: the newest events move first, and new lanes wait for the old ones, so stopping
+//! anywhere keeps the order.
 
 use crate::PostgresStore;
 use application_core::store::StoreError;
@@ -9,13 +10,15 @@ use application_core::store::StoreError;
 const BATCH: i64 = 5_000;
 
 impl PostgresStore {
-    /// Reassigns a destination's pending events to its current partitions, unless a relay has sent any of its events.
+    /// Reassigns a destination's pending events to its current partitions, unless a relay has sent
+    /// any of its events.
     ///
     /// # Errors
     /// [`StoreError`]. Events that were not moved are delivered to the partition that they had.
     pub async fn place_unsent_events(&self, destination: &str) -> Result<(), StoreError> {
         let step = async |mut tx: crate::store::Tx| {
-            // Waits for a batch that is being opened, and invalidates the events that a relay has fetched.
+            // Waits for a batch that is being opened, and invalidates the events that a relay has
+            // fetched.
             let lock =
                 "UPDATE countersign.outbox_lane SET revision = revision + 1 WHERE destination = $1";
             tx.execute(sqlx::query(lock).bind(destination)).await?;

@@ -1,7 +1,9 @@
-//! Decodes the wire format of a stored event, for the relay and for verification. A *layout* is a format combined with
-//! custom headers or a registry schema. Each is loaded once and cached for the life of the process.
+//! Decodes the wire format of a stored event, for the relay and for verification. A *layout* is a
+//! format combined with custom headers or a registry schema. Each is loaded once and cached for the
+//! life of the process.
 //!
-//! Invariant: a layout's name is a hash of its content, so a cached layout is valid in every database and after a restore.
+//! Invariant: a layout's name is a hash of its content, so a cached layout is valid in every
+//! database and after a restore.
 
 use crate::columns::{Columns, from_row};
 use crate::errors::Fault;
@@ -38,7 +40,8 @@ impl Encoder for InvalidSchema {
     }
 }
 
-/// The layouts by name. They are never freed; there is one for each published revision that an event has used.
+/// The layouts by name. They are never freed; there is one for each published revision that an
+/// event has used.
 fn layouts() -> MutexGuard<'static, BTreeMap<String, &'static Layout>> {
     static LAYOUTS: Mutex<BTreeMap<String, &'static Layout>> = Mutex::new(BTreeMap::new());
     LAYOUTS.lock().unwrap_or_else(PoisonError::into_inner)

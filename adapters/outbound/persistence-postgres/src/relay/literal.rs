@@ -1,4 +1,5 @@
-//! SQL literals, for calls that share a message with `BEGIN` or `COMMIT` and therefore cannot have parameters.
+//! SQL literals, for calls that share a message with `BEGIN` or `COMMIT` and therefore cannot have
+//! parameters.
 //!
 //! Invariant: no value can end its literal, whatever the session's settings are.
 

@@ -31,7 +31,8 @@ use std::sync::PoisonError;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// After this long without events, a cheaper probe precedes each fetch. That costs the next event one more round trip.
+/// After this long without events, a cheaper probe precedes each fetch.
+/// That costs the next event one more round trip.
 const IDLE_AFTER: Duration = Duration::from_mins(1);
 
 #[async_trait::async_trait]

@@ -1,4 +1,5 @@
-//! Stores *pins*: the registry schema and id that `contracts publish` fixed for encoding each contract version.
+//! Stores *pins*: the registry schema and id that `contracts publish` fixed for encoding each
+//! contract version.
 //!
 //! Invariant: a pin never changes, so the first of two concurrent publications decides.
 
@@ -20,8 +21,8 @@ struct PinRow<'r> {
 from_row!(PinRow<'r>: contract_id, payload_version, schema_id, definition);
 
 impl PostgresStore {
-    /// Lets the relay and verification render the schema registry formats. Without this, the relay leaves their
-    /// destinations to other processes.
+    /// Lets the relay and verification render the schema registry formats. Without this, the relay
+    /// leaves their destinations to other processes.
     #[must_use]
     pub fn with_encoders(mut self, encoders: Encoders) -> Self {
         self.encoders = Some(encoders);

@@ -1,13 +1,15 @@
-//! Fetches the pending events of a worker's lanes, in two statements. [`super::short_queue`] is tried first. A *lane* is the queue of one topic partition,
-//! and a *position* is an event's sequence number in the outbox.
+//! Fetches the pending events of a worker's lanes, in two statements. [`super::short_queue`] is
+//! tried first. A *lane* is the queue of one topic partition, and a *position* is an event's
+//! sequence number in the outbox.
 //!
-//! 1. `read_lanes()` scans the head of each lane's queue and returns positions and sizes. A lane that still has
-//!    prefetched positions skips this step.
+//! 1. `read_lanes()` scans the head of each lane's queue and returns positions and sizes. A lane
+//!    that still has prefetched positions skips this step.
 //! 2. `read_events.sql` loads the envelopes of the events that fit into the next batch.
 //!
-//! Invariant: the first statement's snapshot alone decides which events are pending. The second may see a later one,
-//! which is safe: envelopes are immutable, and any action that requeues or pauses events in between changes the lane's
-//! [`Revision`], so that the write that precedes sending the batch is rejected as stale.
+//! Invariant: the first statement's snapshot alone decides which events are pending. The second may
+//! see a later one, which is safe: envelopes are immutable, and any action that requeues or pauses
+//! events in between changes the lane's [`Revision`], so that the write that precedes sending the
+//! batch is rejected as stale.
 
 use super::formats::{FormatRow, load_layouts};
 use super::literal::integers;
@@ -28,14 +30,15 @@ use std::time::Duration;
 /// The envelope bytes that all lanes of one fetch share.
 const MAX_FETCH_BYTES: usize = 16 << 20;
 
-/// A lane's last event may exceed its share of `MAX_FETCH_BYTES`. At this total, other lanes wait for the next fetch.
+/// A lane's last event may exceed its share of `MAX_FETCH_BYTES`.
+/// At this total, other lanes wait for the next fetch.
 const MAX_TOTAL_BYTES: usize = 20 << 20;
 
 /// The envelope bytes of one lane. Larger batches use more memory and drain no faster.
 const MAX_LANE_BYTES: usize = 256 << 10;
 
-/// Positions at most this far apart are loaded by one range scan, since skipping a few rows is cheaper than another
-/// index lookup.
+/// Positions at most this far apart are loaded by one range scan, since skipping a few rows is
+/// cheaper than another index lookup.
 const MAX_RANGE_GAP: i64 = 8;
 
 /// The pending events at the head of one lane, without those in flight.
@@ -45,8 +48,8 @@ struct LaneHead<'a> {
     events: Vec<EventRef>,
 }
 
-/// One lane's scan: an array element for each pending event. `last_position` and `last_digest` identify the last event,
-/// to detect a failover that has lost it and reused its position.
+/// One lane's scan: an array element for each pending event. `last_position` and `last_digest`
+/// identify the last event, to detect a failover that has lost it and reused its position.
 struct LaneRow {
     lane: i32,
     revision: i64,
@@ -166,7 +169,8 @@ fn lane_heads<'a>(
     Ok(heads)
 }
 
-/// Loads each selected event into the element of `lanes` that its index names, and returns the wire formats.
+/// Loads each selected event into the element of `lanes` that its index names, and returns the wire
+/// formats.
 async fn load_events(
     tx: &mut Tx,
     encoders: Option<Encoders>,
@@ -186,7 +190,8 @@ async fn load_events(
     load_layouts(tx, encoders, &rows).await?;
     for row in &rows {
         let position: i64 = Columns(row).get("position")?;
-        // Two lanes can select one position: after a failover, one of them may have prefetched it from the old primary.
+        // Two lanes can select one position: after a failover, one of them may have prefetched it
+        // from the old primary.
         let first = positions.partition_point(|other| *other < position);
         let same_position = |(event, _): &&(EventRef, usize)| event.position == position;
         for (event, index) in selected[first..].iter().take_while(same_position) {
@@ -197,13 +202,15 @@ async fn load_events(
     Ok(formats)
 }
 
-/// The number of queue rows to scan. In-flight events count, because they stay queued until they are settled.
+/// The number of queue rows to scan.
+/// In-flight events count, because they stay queued until they are settled.
 fn scan_limit(request: &FetchRequest) -> i32 {
     let rows = request.under_way.len() + request.records as usize + request.ahead as usize;
     i32::try_from(rows).unwrap_or(i32::MAX)
 }
 
-/// How many events go into the next batch. The last one may exceed `max_bytes`, so that a large event is still sent.
+/// How many events go into the next batch.
+/// The last one may exceed `max_bytes`, so that a large event is still sent.
 fn batch_length(events: &[EventRef], max_events: u32, max_bytes: usize) -> usize {
     let mut bytes = 0;
     let fits = |event: &&EventRef| {

@@ -1,7 +1,7 @@
 //! Fetches a few pending events in one round trip, which is the usual case under light traffic.
 //!
-//! The message has no parameters, so its rows are text and each envelope doubles in size. A longer queue is therefore left to
-//! [`super::read`].
+//! The message has no parameters, so its rows are text and each envelope doubles in size. A longer
+//! queue is therefore left to [`super::read`].
 //!
 //! Invariant: the result is either all that `read` would return from the same snapshot, or nothing.
 

@@ -1,5 +1,6 @@
-//! Limits a process to the topic verifications of the destinations that its relay serves. Another service, or a refused
-//! process, would read the wrong cluster or lack the ACLs, and report events as missing.
+//! Limits a process to the topic verifications of the destinations that its relay serves. Another
+//! service, or a refused process, would read the wrong cluster or lack the ACLs, and report events
+//! as missing.
 
 use crate::PostgresStore;
 use application_core::history::ports::verification::{ClaimedVerification, VerificationQueue};

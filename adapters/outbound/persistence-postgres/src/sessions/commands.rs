@@ -1,7 +1,8 @@
-//! Stores idempotent commands as *updates*: the numbered entries of a session, from acceptance to outcome.
+//! Stores idempotent commands as *updates*: the numbered entries of a session, from acceptance to
+//! outcome.
 //!
-//! Invariant: a unique key decides which of several identical submissions is admitted. The others read its saved
-//! result.
+//! Invariant: a unique key decides which of several identical submissions is admitted.
+//! The others read its saved result.
 
 use crate::PostgresStore;
 use crate::errors::{Fault, Result};
@@ -188,7 +189,8 @@ impl CommandStore for PostgresStore {
     }
 }
 
-/// Admits a command unless its id is in use. Locks the session, so a concurrent duplicate waits for this transaction.
+/// Admits a command unless its id is in use.
+/// Locks the session, so a concurrent duplicate waits for this transaction.
 pub(crate) async fn admit(tx: &mut Tx, command: &Command) -> Result<Receipt> {
     let lock = "SELECT FROM countersign.command_session WHERE session = $1 FOR NO KEY UPDATE";
     let lock = sqlx::query(lock).bind(command.session.as_str());
@@ -229,8 +231,8 @@ pub(crate) async fn outcome(tx: &mut Tx, command: &CommandId) -> Result<Option<U
     tx.fetch(outcome).await?.first(rows::update)
 }
 
-/// Appends an update and returns its sequence number. `None` means that the session is full or a concurrent transaction
-/// wrote the update first; the caller must then roll back.
+/// Appends an update and returns its sequence number. `None` means that the session is full or a
+/// concurrent transaction wrote the update first; the caller must then roll back.
 pub(crate) async fn append(
     tx: &mut Tx,
     session: &SessionId,

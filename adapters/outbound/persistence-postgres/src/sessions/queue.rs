@@ -1,7 +1,7 @@
 //! Sessions that are created on demand, and the queue of their commands.
 //!
-//! Invariant: a transaction that locks both locks the session before the pending command. No row is locked while a
-//! handler runs, so its session keeps admitting commands, cancellations included.
+//! Invariant: a transaction that locks both locks the session before the pending command. No row is
+//! locked while a handler runs, so its session keeps admitting commands, cancellations included.
 
 use crate::PostgresStore;
 use crate::columns::{Columns, scalar};
@@ -61,14 +61,15 @@ impl PostgresSessions {
         self
     }
 
-    /// Whether a lease covers a whole attempt instead of being renewed. A transaction that reads from one snapshot
-    /// cannot settle a command whose row was updated after it began.
+    /// Whether a lease covers a whole attempt instead of being renewed. A transaction that reads
+    /// from one snapshot cannot settle a command whose row was updated after it began.
     async fn leases_whole_attempts(&self) -> Result<bool> {
         let find = || self.handlers.has_snapshot_isolation();
         self.snapshot_isolation.get_or_try_init(find).await.copied()
     }
 
-    /// Returns when this process has admitted a command, so that its worker need not wait for the next poll.
+    /// Returns when this process has admitted a command, so that its worker need not wait for the
+    /// next poll.
     pub async fn submitted(&self) {
         self.submitted.notified().await;
     }
@@ -94,7 +95,8 @@ impl PostgresSessions {
                 self.store_error(classify(error))
             }
         };
-        // This fails if the handler ignored a failed statement, where COMMIT would silently roll back.
+        // This fails if the handler ignored a failed statement, where COMMIT would silently roll
+        // back.
         let row = timeout(deadline, settle.persistent(false).fetch_one(&mut *tx))
             .await
             .unwrap_or_else(|_| Err(late()));
@@ -256,7 +258,8 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
     }
 
     async fn begin(&self, limit: Duration) -> Result<HandlerTx, StoreError> {
-        // The executor enforces the limit first. These free the locks of a process that has stopped responding.
+        // The executor enforces the limit first.
+        // These free the locks of a process that has stopped responding.
         let millis = limit.saturating_add(Duration::from_secs(1)).as_millis();
         let millis = i32::try_from(millis).unwrap_or(i32::MAX);
         let settings = format!(

@@ -1,4 +1,5 @@
-//! `countersign.append`, compared with the golden vectors and with the Rust implementation in the core.
+//! `countersign.append`, compared with the golden vectors and with the Rust implementation in the
+//! core.
 
 use crate::test_db::{Login, TestDatabase, run};
 use domain_core::envelope::Envelope;
@@ -258,7 +259,8 @@ fn rolling_back_to_a_savepoint_discards_its_event() {
     });
 }
 
-/// A client that rejects an event calls `countersign.refuse`, so that a caller that ignores the error cannot commit.
+/// A client that rejects an event calls `countersign.refuse`, so that a caller that ignores the
+/// error cannot commit.
 #[test]
 fn a_client_side_rejection_aborts_the_transaction() {
     run(async |test_db| {
@@ -286,7 +288,8 @@ fn a_client_side_rejection_aborts_the_transaction() {
     });
 }
 
-/// Inbox retention relies on the longest requeue horizon, so publishing through plain SQL must respect it too.
+/// Inbox retention relies on the longest requeue horizon, so publishing through plain SQL must
+/// respect it too.
 #[test]
 fn rejects_a_requeue_horizon_above_the_maximum() {
     run(async |test_db| {

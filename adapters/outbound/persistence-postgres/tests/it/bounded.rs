@@ -4,8 +4,9 @@ use crate::bulk::blocks;
 use crate::test_db::{Login, run};
 use sqlx::{AssertSqlSafe, Executor as _};
 
-/// Statements to complete with a row source. In order, they add: inbox receipts; held records, half of them behind one
-/// failed record; failed events; parked events with a key each; paused keys; and events parked behind the first event.
+/// Statements to complete with a row source. In order, they add: inbox receipts; held records, half
+/// of them behind one failed record; failed events; parked events with a key each; paused keys; and
+/// events parked behind the first event.
 const SEED_ROWS: [&str; 6] = [
     "INSERT INTO countersign.inbox_consumption SELECT 'a', 0, 'system', n, '' FROM ",
     "INSERT INTO countersign.inbox_hold (consumer_id, effect_generation, topic, partition, \
@@ -65,7 +66,8 @@ fn ten_times_the_rows_at_most_doubles_the_blocks_read() {
             }
             owner.execute("VACUUM ANALYZE").await.expect("vacuumed");
             for ((name, sql), before) in statements.iter().zip(&mut before) {
-                // DDL in any database can reset this backend's catalog cache, and refilling it reads blocks too.
+                // DDL in any database can reset this backend's catalog cache, and refilling it
+                // reads blocks too.
                 let mut now = u64::MAX;
                 for _ in 0..5 {
                     now = now.min(blocks(&mut owner, sql).await);

@@ -1,6 +1,7 @@
-//! The SQL that client libraries build on: a schema's identity (a hash that ignores formatting), jsonb payloads, and
-//! `countersign.receive`, which returns whether an event is new to a consumer. SQLSTATE CS001 is an invalid argument,
-//! CS020 a known id with other content, and CS021 an event so old that its receipt may have been purged.
+//! The SQL that client libraries build on: a schema's identity (a hash that ignores formatting),
+//! jsonb payloads, and `countersign.receive`, which returns whether an event is new to a consumer.
+//! SQLSTATE CS001 is an invalid argument, CS020 a known id with other content, and CS021 an event
+//! so old that its receipt may have been purged.
 
 use crate::test_db::{Login, TestDatabase, run};
 use serde_json::Value;
@@ -144,7 +145,8 @@ fn old_receipts_are_purged_and_their_events_are_not_applied_again() {
                    SELECT consumer, '', 'old-' || n, sha256('a'), now() - interval '61 days'
                      FROM generate_series(1, 300) AS n, unnest('{billing,mail}'::text[]) AS consumer";
         owner.execute(old).await.expect("inserted");
-        // Only some calls purge old receipts. 5,000 calls make about 78 purges, and the 300 receipts need two.
+        // Only some calls purge old receipts. 5,000 calls make about 78 purges, and the 300
+        // receipts need two.
         let traffic = "SELECT countersign.receive('billing', 'new-' || n, 'a') FROM generate_series(1, 5000) AS n";
         session.execute(traffic).await.expect("received");
         let left =

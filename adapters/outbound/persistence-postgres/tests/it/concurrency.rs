@@ -26,7 +26,8 @@ const BLOCKED_AGGREGATE: &str = "
     SELECT min(position), 'EXHAUSTED', 'NOT_ACCEPTED', 'RECORD_REFUSED', 'no', 'shop.order.placed', 'shop-events', 'system', 'a'
       FROM countersign.outbox_event";
 
-/// A requeue releases a bounded number of parked events. The rest follow in batches, ahead of newer events.
+/// A requeue releases a bounded number of parked events.
+/// The rest follow in batches, ahead of newer events.
 #[test]
 fn releases_many_parked_events_in_batches_and_in_order() {
     run(async |test_db| {
@@ -299,7 +300,8 @@ pub(crate) async fn add_partitions(operator: &PostgresStore) {
     published.expect("published");
 }
 
-/// An event that is requeued while the old lanes drain must not be overtaken by a later event of its aggregate.
+/// An event that is requeued while the old lanes drain must not be overtaken by a later event of
+/// its aggregate.
 #[test]
 fn an_aggregate_keeps_its_order_while_partitions_are_added() {
     run(async |test_db| {
@@ -386,7 +388,8 @@ fn lanes_are_locked_in_one_order() {
     });
 }
 
-/// An event whose contract row is missing must still be failed or parked, and not treated as delivered.
+/// An event whose contract row is missing must still be failed or parked, and not treated as
+/// delivered.
 #[test]
 fn a_removed_contract_loses_no_event() {
     run(async |test_db| {
@@ -420,7 +423,8 @@ fn a_removed_contract_loses_no_event() {
     });
 }
 
-/// Delivery history is kept for twice the retention period, and for as long as one of its events is.
+/// Delivery history is kept for twice the retention period, and for as long as one of its events
+/// is.
 #[test]
 fn delivery_history_outlives_its_events() {
     run(async |test_db| {

@@ -44,8 +44,9 @@ async fn a_prepared_append_outlives_a_crash() {
     assert_eq!(freeze(&store, true, Duration::from_secs(20)).await, Ok(()));
 }
 
-/// A promoted standby can have the same events and lane revision, yet lack a failure or operator action that a fetch saw.
-/// Using that fetch could park events behind nothing, or send them past a held event.
+/// A promoted standby can have the same events and lane revision, yet lack a failure or operator
+/// action that a fetch saw. Using that fetch could park events behind nothing, or send them past a
+/// held event.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fetch_from_before_a_server_restart_is_stale() {
     let mut server = Server::start("another").await;

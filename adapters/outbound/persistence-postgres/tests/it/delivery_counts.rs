@@ -1,5 +1,6 @@
-//! Each process (member) of a subscription saves running totals of applied events and failed attempts per minute.
-//! The history sums the members over 60 minutes, with the current one at index 59, and older counts are deleted.
+//! Each process (member) of a subscription saves running totals of applied events and failed
+//! attempts per minute. The history sums the members over 60 minutes, with the current one at index
+//! 59, and older counts are deleted.
 
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::inbox::ports::{CheckpointStore as _, DeliveryCount};

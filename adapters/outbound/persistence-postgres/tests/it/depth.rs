@@ -1,4 +1,5 @@
-//! The backlog counts behind the outbox metrics. Counting stops at 10,000 events per lane, but the oldest age is exact.
+//! The backlog counts behind the outbox metrics.
+//! Counting stops at 10,000 events per lane, but the oldest age is exact.
 
 use crate::relay::{Worker, append};
 use crate::test_db::{Login, run};

@@ -1,5 +1,6 @@
-//! At every isolation level, no append commits after a freeze or under an outdated epoch or binding. It fails with
-//! SQLSTATE CS002 (frozen), or with 40001 (serialization failure) if its snapshot is too old to show the change.
+//! At every isolation level, no append commits after a freeze or under an outdated epoch or
+//! binding. It fails with SQLSTATE CS002 (frozen), or with 40001 (serialization failure) if its
+//! snapshot is too old to show the change.
 
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::operator::ports::{
@@ -140,8 +141,8 @@ fn concurrent_identical_commands_all_succeed() {
 const DRAIN: &str = "WITH gone AS (DELETE FROM countersign.outbox_waiting RETURNING position)
                      INSERT INTO sent SELECT position FROM gone";
 
-/// Writers append while the publication authority switches between CDC and polling. An event must have been queued
-/// exactly if it has a lane, which events appended under CDC do not.
+/// Writers append while the publication authority switches between CDC and polling. An event must
+/// have been queued exactly if it has a lane, which events appended under CDC do not.
 #[test]
 fn every_event_belongs_to_the_authority_of_its_commit() {
     run(async |test_db| {

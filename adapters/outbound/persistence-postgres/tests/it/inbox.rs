@@ -160,7 +160,8 @@ fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
     });
 }
 
-/// After a failed statement, COMMIT silently rolls back. A deferred constraint fails only at COMMIT.
+/// After a failed statement, COMMIT silently rolls back.
+/// A deferred constraint fails only at COMMIT.
 #[test]
 fn a_handler_that_ignores_an_error_commits_nothing() {
     crate::test_db::run(async |test_db| {
@@ -196,8 +197,8 @@ fn a_handler_that_ignores_an_error_commits_nothing() {
         let good = subject.with(good);
         let applied = good.apply(&one).await.expect("applied");
         assert_eq!(applied, [Answer::Applied], "the failed attempts left no receipt");
-        // Here the next statement is the inbox's own lookup of a duplicate. Its error must count as a handler failure,
-        // because a database error would make the batch retry forever.
+        // Here the next statement is the inbox's own lookup of a duplicate. Its error must count as
+        // a handler failure, because a database error would make the batch retry forever.
         let batch = [Arc::new(event("e-2", "k", 2)), Arc::clone(&one[0])];
         let refused = subject.with(ignores).apply(&batch).await;
         let refused = refused.expect_err("refused");
@@ -205,7 +206,8 @@ fn a_handler_that_ignores_an_error_commits_nothing() {
     });
 }
 
-/// The freeze may have caused the failure. Also checks that a failure's reason omits the offending value.
+/// The freeze may have caused the failure.
+/// Also checks that a failure's reason omits the offending value.
 #[test]
 fn a_handler_failure_during_a_freeze_counts_as_an_outage() {
     crate::test_db::run(async |test_db| {
@@ -280,7 +282,8 @@ fn each_handler_gets_its_whole_timeout() {
         let subject = Subject::new(test_db).await;
         let inbox = subject.with(sleeper());
         let inbox = inbox.with_handler_timeout(Duration::from_secs(3));
-        // Together they take longer than the limit. A slow machine may end the batch after the first.
+        // Together they take longer than the limit.
+        // A slow machine may end the batch after the first.
         let events = [("300", 1), ("2990", 2)].map(|(id, offset)| Arc::new(event(id, "k", offset)));
         let mut outcomes = Vec::new();
         while outcomes.len() < events.len() {

@@ -1,4 +1,5 @@
-//! PostgreSQL passes the conformance suite for storing NATS operations, and only the executor's role can read them.
+//! PostgreSQL passes the conformance suite for storing NATS operations, and only the executor's
+//! role can read them.
 
 use crate::test_db::{Login, run};
 use application_core::nats::ports::InteractionStore as _;

@@ -4,7 +4,8 @@ use crate::test_db::{Login, run};
 use sqlx::PgConnection;
 use sqlx::postgres::PgDatabaseError;
 
-/// Appends a payload. Returns the error's list of invalid arguments, or `None` if the event was stored.
+/// Appends a payload. Returns the error's list of invalid arguments, or `None` if the event was
+/// stored.
 async fn findings(session: &mut PgConnection, contract: &str, payload: &str) -> Option<String> {
     let append = sqlx::query("SELECT countersign.append($1, 'a', $2::text)");
     let error = append.bind(contract).bind(payload).execute(session).await.err()?;
@@ -25,7 +26,8 @@ fn checks_the_size_before_parsing_and_reports_deep_nesting() {
         let mut append =
             async |contract, payload: String| findings(&mut business, contract, &payload).await;
         let placed = "shop.order.placed";
-        // 4,096 bytes is the largest payload that is parsed directly. The next is parsed in a PL/pgSQL exception block.
+        // 4,096 bytes is the largest payload that is parsed directly.
+        // The next is parsed in a PL/pgSQL exception block.
         for levels in [2_045, 2_046] {
             assert_eq!(append(placed, nested(levels)).await, None);
         }

@@ -1,5 +1,6 @@
-//! Maintenance truncates an emptied partition of the queue table without blocking a parallel `pg_dump`, and even under
-//! constant short reads. A migration waits only for the sessions that lock a table that it changes.
+//! Maintenance truncates an emptied partition of the queue table without blocking a parallel
+//! `pg_dump`, and even under constant short reads. A migration waits only for the sessions that
+//! lock a table that it changes.
 
 use crate::test_db::{Login, TestDatabase, run};
 use sqlx::{Executor as _, PgConnection};

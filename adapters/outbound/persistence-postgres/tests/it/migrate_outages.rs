@@ -60,7 +60,8 @@ impl Proxied {
         let ended = timeout(LIMIT, async { tokio::join!(command, outage) }).await;
         let (result, ()) = ended.expect("the command ends");
 
-        // A backend that was silenced during its login would block every DROP DATABASE for a minute.
+        // A backend that was silenced during its login would block every DROP DATABASE for a
+        // minute.
         self.proxy.cut().await;
         self.proxy.restore().await;
 

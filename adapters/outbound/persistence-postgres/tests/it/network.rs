@@ -1,4 +1,5 @@
-//! The store behind a TCP proxy: timeouts on dead connections, commits with an unknown outcome, and round trip counts.
+//! The store behind a TCP proxy: timeouts on dead connections, commits with an unknown outcome, and
+//! round trip counts.
 
 use crate::connection::{apply, inbox};
 use crate::relay::{Worker, append};
@@ -116,7 +117,8 @@ fn recovers_from_a_dead_connection_and_a_lost_commit_response() {
         let reads = worker.read(&lanes).await.expect("over a new connection");
         assert_eq!(reads.iter().map(|read| read.events.len()).sum::<usize>(), 10);
 
-        // The commit succeeds but its response is lost. Repeating the write is idempotent and reveals the outcome.
+        // The commit succeeds but its response is lost.
+        // Repeating the write is idempotent and reveals the outcome.
         let entries: Vec<_> = reads.iter().flat_map(|read| worker.batch_writes(read)).collect();
         proxy.set(Mode::LosesCommit);
         let unknown = worker.write(&entries).await;
@@ -159,7 +161,8 @@ async fn counted_worker(test_db: &TestDatabase) -> (Proxy, Worker) {
 fn a_cycle_takes_three_round_trips_unless_the_queue_is_long() {
     run(async |test_db| {
         let (proxy, mut worker) = counted_worker(test_db).await;
-        // The last two cases have a long queue. Many events in flight let the store predict that and save a round trip.
+        // The last two cases have a long queue.
+        // Many events in flight let the store predict that and save a round trip.
         for (events, in_flight, round_trips) in [(3, 0, 3), (3, 1, 3), (300, 100, 5), (300, 0, 6)] {
             append(test_db, events).await;
             let request = |lane| FetchRequest {

@@ -1,6 +1,7 @@
-//! Imports a polled table: an existing outbox table that the application's own poller published. A late batch must cost
-//! under 25% more than an early one, and comparing the table with the imported rows must not spill payloads to disk.
-//! Costs are in blocks, which do not depend on the machine's load.
+//! Imports a polled table: an existing outbox table that the application's own poller published. A
+//! late batch must cost under 25% more than an early one, and comparing the table with the imported
+//! rows must not spill payloads to disk. Costs are in blocks, which do not depend on the machine's
+//! load.
 
 use crate::test_db::{Login, run};
 use serde_json::{Value, json};

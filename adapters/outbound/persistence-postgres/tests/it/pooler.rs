@@ -1,4 +1,5 @@
-//! The store and the inbox behind a pooler in transaction mode, where each transaction may get a different backend.
+//! The store and the inbox behind a pooler in transaction mode, where each transaction may get a
+//! different backend.
 
 use crate::connection::apply;
 use crate::relay::{Worker, append};
@@ -98,7 +99,8 @@ fn relays_every_event_through_a_pooler_without_errors() {
         let (mut worker, other) = (Worker::new(store()), Worker::new(store()));
         let (lanes, mut delivered) = (worker.lanes().await, 0);
         while delivered < 3_000 {
-            // Both clients share the backends, and use the same names for different prepared statements.
+            // Both clients share the backends, and use the same names for different prepared
+            // statements.
             let (delivery, read, maintained) =
                 tokio::join!(worker.deliver_once(), other.read(&lanes), other.store.tidy());
             read.expect("a database response");
@@ -137,7 +139,8 @@ async fn ledger(test_db: &TestDatabase) -> (i64, i64) {
     totals.fetch_one(&mut test_db.session(Login::Owner).await).await.expect("totals")
 }
 
-/// Runs `sql` as a named statement. The first call waits for the second, so both server connections are used.
+/// Runs `sql` as a named statement.
+/// The first call waits for the second, so both server connections are used.
 fn handler(
     sql: &'static str,
     calls: &watch::Sender<u32>,
@@ -215,7 +218,8 @@ fn a_handler_reads_a_custom_type_without_a_statement_cache() {
     });
 }
 
-/// Both handlers' statements get the same name and parameters, each on its own backend, so a mix-up raises no error.
+/// Both handlers' statements get the same name and parameters, each on its own backend, so a mix-up
+/// raises no error.
 #[test]
 fn handler_never_runs_another_clients_prepared_statement() {
     run(async |test_db| {

@@ -1,5 +1,5 @@
-//! Prefetching: a fetch also lists the positions after its batch. That list comes from one snapshot, and is valid
-//! until the lane's revision changes.
+//! Prefetching: a fetch also lists the positions after its batch. That list comes from one
+//! snapshot, and is valid until the lane's revision changes.
 
 use crate::relay::Worker;
 use crate::test_db::{Login, TestDatabase, run};
@@ -92,7 +92,8 @@ fn prefetched_events_load_without_scanning_the_queue() {
     });
 }
 
-/// The second change simulates a restore that keeps the fetched events and reuses a prefetched event's position.
+/// The second change simulates a restore that keeps the fetched events and reuses a prefetched
+/// event's position.
 #[test]
 fn prefetched_events_are_stale_after_an_action_or_restore() {
     for change in [

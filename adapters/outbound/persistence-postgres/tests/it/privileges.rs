@@ -192,7 +192,8 @@ fn a_forged_row_fails_its_seal_and_leaves_the_log_readable() {
     });
 }
 
-/// `SECURITY DEFINER` functions ignore the caller's search path, and no function is granted to `PUBLIC`.
+/// `SECURITY DEFINER` functions ignore the caller's search path, and no function is granted to
+/// `PUBLIC`.
 #[test]
 fn privileged_functions_pin_their_search_path() {
     run(async |test_db| {

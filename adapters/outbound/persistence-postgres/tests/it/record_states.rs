@@ -1,6 +1,7 @@
-//! Loads snapshots from the subscription simulation into `inbox_hold`, and checks that PostgreSQL's counts, lists and
-//! health figures equal the simulation's. A stored record is `Retrying` (in backoff), `Held` (waiting for an operator),
-//! `Released` (retried by an operator) or `Queued` (behind another record of its key).
+//! Loads snapshots from the subscription simulation into `inbox_hold`, and checks that PostgreSQL's
+//! counts, lists and health figures equal the simulation's. A stored record is `Retrying` (in
+//! backoff), `Held` (waiting for an operator), `Released` (retried by an operator) or `Queued`
+//! (behind another record of its key).
 
 #[expect(dead_code, reason = "only the samples are used here")]
 #[path = "../../../../../application-core/conformance/tests/it/sim"]
@@ -49,7 +50,8 @@ impl SampleDatabase {
         Self { owner, operator: test_db.store(Login::Operator), inbox }
     }
 
-    /// Loads the store so that `now` is the present, and returns its health. All statements share one timestamp.
+    /// Loads the store so that `now` is the present, and returns its health.
+    /// All statements share one timestamp.
     async fn load(&mut self, store: &Store, now: Duration) -> Value {
         let age = |at: Duration| now.as_micros() as i64 - at.as_micros() as i64;
         let rows = store.keys.iter().flat_map(|(key, rows)| rows.iter().map(move |row| (key, row)));
@@ -126,7 +128,8 @@ impl SampleDatabase {
     }
 }
 
-/// A store with `keys` records, each of its own key, that were held after an HTTP 422, `interval` apart.
+/// A store with `keys` records, each of its own key, that were held after an HTTP 422, `interval`
+/// apart.
 fn held(keys: usize, interval: Duration) -> Store {
     let row = |key: usize| Row {
         event: key,

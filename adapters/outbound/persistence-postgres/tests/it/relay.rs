@@ -1,4 +1,5 @@
-//! The relay's leases, fetches and writes, and the [`Worker`] that other tests use in place of a relay.
+//! The relay's leases, fetches and writes, and the [`Worker`] that other tests use in place of a
+//! relay.
 
 mod plans;
 mod truncation;
@@ -76,7 +77,8 @@ impl Worker {
         reads.iter().map(positions).collect()
     }
 
-    /// Runs one relay cycle that parks blocked events. Returns the delivered positions and the number of parked events.
+    /// Runs one relay cycle that parks blocked events.
+    /// Returns the delivered positions and the number of parked events.
     pub(crate) async fn relay(&mut self) -> (Vec<i64>, usize) {
         let lanes = self.lanes().await;
         let (mut sent, mut parked) = (Vec::new(), 0);
@@ -163,7 +165,8 @@ fn a_transaction_with_many_events_is_relayed_in_order() {
     });
 }
 
-/// The first of a process's two workers leases only its half of the lanes, so that none moves right after the start.
+/// The first of a process's two workers leases only its half of the lanes, so that none moves right
+/// after the start.
 #[test]
 fn workers_that_start_together_share_from_the_start() {
     run(async |test_db| {
@@ -190,7 +193,8 @@ fn workers_that_start_together_share_from_the_start() {
     });
 }
 
-/// A backend that waits for a lock does not notice that its client has left, so each poll would leak a session.
+/// A backend that waits for a lock does not notice that its client has left, so each poll would
+/// leak a session.
 #[test]
 fn a_poll_blocked_by_a_lock_times_out_on_the_server() {
     run(async |test_db| {
@@ -242,8 +246,8 @@ fn new_lanes_start_when_the_old_ones_are_empty() {
     });
 }
 
-/// A failover or restore can lose the latest commits. New events then reuse their positions, so the relay's earlier
-/// fetches must not apply to them.
+/// A failover or restore can lose the latest commits. New events then reuse their positions, so the
+/// relay's earlier fetches must not apply to them.
 #[test]
 fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
     run(async |test_db| {

@@ -1,4 +1,5 @@
-//! The store keeps working on a newer release's schema, as during an upgrade, and reports an older one as not migrated.
+//! The store keeps working on a newer release's schema, as during an upgrade, and reports an older
+//! one as not migrated.
 
 use crate::test_db::{ADD_COLUMNS, Login, run};
 use application_core::operator::ports::{AuditFilter, OperatorView as _};

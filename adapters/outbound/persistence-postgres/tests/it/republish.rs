@@ -1,5 +1,6 @@
-//! A republish resends each ordering key from its first selected event through its latest, ahead of pending events, so
-//! that an old event is never a key's last record. Also covers its approval, its rate, and races with retention.
+//! A republish resends each ordering key from its first selected event through its latest, ahead of
+//! pending events, so that an old event is never a key's last record. Also covers its approval, its
+//! rate, and races with retention.
 
 use crate::gate::action_context;
 use crate::relay::Worker;
@@ -75,7 +76,8 @@ impl Outbox {
         row.unwrap_or_else(|error| panic!("{sql}: {error}")).get(0)
     }
 
-    /// Appends one event per character, which is its aggregate's id. An upper-case aggregate has the tenant `acme`.
+    /// Appends one event per character, which is its aggregate's id.
+    /// An upper-case aggregate has the tenant `acme`.
     async fn append(&mut self, aggregates: &str) {
         let append = "SELECT append('shop.order.placed', id, '{}', event_id => 'e-' || $2 + n, \
                                     tenant_id => CASE WHEN id = upper(id) THEN 'acme' END) \
@@ -207,7 +209,8 @@ fn resends_a_key_from_its_first_match_through_its_latest_ahead_of_live_events() 
         assert_eq!(republish.filter, second.filter);
         assert_eq!(outbox.batch().await, 0, "a preview sends nothing");
 
-        // After the preview, 5 is erased, 8 and 9 are delivered, and 10 is fetched but not yet sent.
+        // After the preview, 5 is erased, 8 and 9 are delivered, and 10 is fetched but not yet
+        // sent.
         outbox.sql("DELETE FROM outbox_event WHERE position = 5").await;
         outbox.deliver("aa").await;
         outbox.append("a").await;
@@ -302,8 +305,8 @@ fn needs_a_second_operator_past_the_horizon_and_restarts_the_deadline() {
         let lanes = outbox.worker.lanes().await;
         let fetched = outbox.worker.read(&lanes).await.expect("fetched");
         outbox.worker.exhaust_first(&fetched[0]).await;
-        // Events 1 and 3 are past the horizon of 168 hours, and event 2 is just within it. A parked row at position 0
-        // pauses aggregate `a`, so its republished events are parked first.
+        // Events 1 and 3 are past the horizon of 168 hours, and event 2 is just within it. A parked
+        // row at position 0 pauses aggregate `a`, so its republished events are parked first.
         let age = "UPDATE outbox_event SET created_at = now() - interval '1 hour' * CASE position WHEN 2 THEN 167 ELSE 200 END; \
                    INSERT INTO outbox_parked SELECT partition_key_text, 0, true FROM outbox_event WHERE position = 1";
         outbox.sql(age).await;

@@ -1,5 +1,6 @@
-//! `countersign.resend` queues delivered events again, and `rebind` moves pending ones to the current lanes after
-//! partitions were added. Neither updates `outbox_event`, and retention must not delete an event that is queued again.
+//! `countersign.resend` queues delivered events again, and `rebind` moves pending ones to the
+//! current lanes after partitions were added. Neither updates `outbox_event`, and retention must
+//! not delete an event that is queued again.
 
 use crate::relay::{Worker, append, scalar};
 use crate::test_db::{Login, TestDatabase, destinations, run};
@@ -107,7 +108,8 @@ fn retention_keeps_events_pending_in_any_lane_or_never_acknowledged() {
     run(async |test_db| {
         deliver(test_db, 3).await;
         append(test_db, 1).await;
-        // Event 4 leaves the queue without being sent. Event 2 is queued again in another lane (`#` is XOR).
+        // Event 4 leaves the queue without being sent.
+        // Event 2 is queued again in another lane (`#` is XOR).
         let damage = "DELETE FROM countersign.outbox_waiting; \
                       INSERT INTO countersign.outbox_waiting \
                       SELECT 0, lane # 1, 1, position FROM countersign.outbox_event WHERE position = 2";

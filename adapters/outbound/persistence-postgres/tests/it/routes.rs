@@ -1,6 +1,6 @@
-//! An event can enter the outbox by several *routes*: `append`, `append_many`, a schedule, or a row of an adopted
-//! (Debezium) table. They do not share one INSERT or one copy of the partitioner, so this checks that all store the
-//! same rows.
+//! An event can enter the outbox by several *routes*: `append`, `append_many`, a schedule, or a row
+//! of an adopted (Debezium) table. They do not share one INSERT or one copy of the partitioner, so
+//! this checks that all store the same rows.
 
 use crate::scheduling::{execute, text};
 use crate::test_db::{Login, run};
@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 const RELEASE: &str = "SELECT release_scheduled()";
-/// Every column of the event and its queue row. Values that depend on the position or the clock are checked and omitted.
+/// Every column of the event and its queue row.
+/// Values that depend on the position or the clock are checked and omitted.
 const ROWS: &str = r#"
     SELECT jsonb_build_object(
         'event', to_jsonb(e) - '{position,created_at,aggregate_sequence,aggregate_event_index,envelope_bytes,envelope_sha256}'::text[],
@@ -92,7 +93,8 @@ fn every_route_stores_the_same_rows() {
                 "SELECT publish_binding('shop-events', 't-{format}', 7, {limit}, 'optional', '{format}', NULL)"
             )
         };
-        // Escaped, this body exceeds the destination's limit, and an adopted row then takes a path of its own.
+        // Escaped, this body exceeds the destination's limit, and an adopted row then takes a path
+        // of its own.
         let quotes = "\"".repeat(3000);
         let large = [
             adoption_routes(&quotes),

@@ -1,6 +1,6 @@
-//! Scheduled events stay consistent under concurrent schedules, cancels, appends and contract changes. A *schedule key*
-//! is a caller's name for one scheduled event: scheduling under it again replaces that event. `release_scheduled` moves
-//! the due events to the outbox.
+//! Scheduled events stay consistent under concurrent schedules, cancels, appends and contract
+//! changes. A *schedule key* is a caller's name for one scheduled event: scheduling under it again
+//! replaces that event. `release_scheduled` moves the due events to the outbox.
 
 use crate::test_db::{Login, TestDatabase, run};
 use sqlx::postgres::PgDatabaseError;
@@ -43,7 +43,8 @@ fn by_id(id: &str) -> String {
     format!("SELECT countersign.schedule(now(), {EVENT}, event_id => '{id}')")
 }
 
-/// Runs `second` at an isolation level while `first` is uncommitted, and commits `first` once `second` waits for it.
+/// Runs `second` at an isolation level while `first` is uncommitted, and commits `first` once
+/// `second` waits for it.
 async fn race(
     test_db: &TestDatabase,
     first: &str,

@@ -1,4 +1,5 @@
-//! Settling a batch of ten events must not scan the whole queue, even with a query plan that was made for an empty one.
+//! Settling a batch of ten events must not scan the whole queue, even with a query plan that was
+//! made for an empty one.
 
 use crate::relay::{Worker, append, scalar};
 use crate::test_db::{Login, run};

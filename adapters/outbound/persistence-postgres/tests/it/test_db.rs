@@ -1,6 +1,7 @@
 //! Gives each test its own database, copied from a template on the shared server.
 //!
-//! Invariant: a test touches no other database, and each component runs with only its own role's privileges.
+//! Invariant: a test touches no other database, and each component runs with only its own role's
+//! privileges.
 
 use application_core::relay::ports::PublishedContract;
 use conformance::fixture::{CONTRACTS, DESTINATIONS, HORIZON, SENSITIVITY};
@@ -11,7 +12,8 @@ use sqlx::postgres::{PgConnectOptions, PgConnection};
 use std::time::Duration;
 use testkit::wait::within;
 
-/// Adds a column to every table, as a later release might. The template includes it, so the tests cover that case.
+/// Adds a column to every table, as a later release might.
+/// The template includes it, so the tests cover that case.
 pub(crate) const ADD_COLUMNS: &str = "
     DO $$ DECLARE one regclass; BEGIN
         FOR one IN SELECT oid FROM pg_class WHERE relnamespace = 'countersign'::regnamespace AND relkind IN ('r', 'p')
@@ -109,7 +111,8 @@ impl TestDatabase {
 
     /// A store that connects as this user.
     pub(crate) fn store(&self, login: Login) -> PostgresStore {
-        // A long deadline, because some tests share the eight connections among fifty concurrent calls.
+        // A long deadline, because some tests share the eight connections among fifty concurrent
+        // calls.
         PostgresStore::with_deadline(self.options(login), 8, Duration::from_mins(1))
     }
 }

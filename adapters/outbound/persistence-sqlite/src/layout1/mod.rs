@@ -1,7 +1,8 @@
 //! Imports layout 1, the tables of the first prototype, when a file that has them is opened.
 //!
-//! Invariant: the import is part of the transaction that creates the current tables, so a crash or a mismatch leaves the
-//! file as the old release wrote it. Ids, envelopes, hashes and keys do not change.
+//! Invariant: the import is part of the transaction that creates the current tables, so a crash or
+//! a mismatch leaves the file as the old release wrote it. Ids, envelopes, hashes and keys do not
+//! change.
 
 use crate::errors::{Fault, Result};
 use crate::operator::audit;

@@ -1,4 +1,5 @@
-//! The audit log, in which each row's hash covers the previous row. SQLite's single writer serializes the appends.
+//! The audit log, in which each row's hash covers the previous row.
+//! SQLite's single writer serializes the appends.
 
 use crate::SqliteStore;
 use crate::columns::Columns;

@@ -1,4 +1,5 @@
-//! Stores bulk actions, which apply one operator decision to a previewed set of events, at up to `rate` a second.
+//! Stores bulk actions, which apply one operator decision to a previewed set of events, at up to
+//! `rate` a second.
 
 use super::{Tx, view};
 use crate::columns::{Columns, fetch};

@@ -1,4 +1,5 @@
-//! Reads and updates one event for an operator action, such as a requeue, skip, compensation or legal hold.
+//! Reads and updates one event for an operator action, such as a requeue, skip, compensation or
+//! legal hold.
 
 use super::{Tx, view};
 use crate::errors::Result;

@@ -1,7 +1,8 @@
-//! Pauses delivery, and updates the *gate*: the row with the epoch, its authority and whether appends are frozen.
+//! Pauses delivery, and updates the *gate*: the row with the epoch, its authority and whether
+//! appends are frozen.
 //!
-//! Invariant: the gate changes only while no open transaction has appended (A6), because such a transaction holds
-//! SQLite's only write lock.
+//! Invariant: the gate changes only while no open transaction has appended (A6), because such a
+//! transaction holds SQLite's only write lock.
 
 use super::Tx;
 use crate::columns::Columns;
@@ -64,7 +65,8 @@ impl ControlTransaction for Tx<'_> {
 }
 
 impl Tx<'_> {
-    /// If `changed`, increments the lane's revision, so that the relay must fetch again (L6). Returns `changed`.
+    /// If `changed`, increments the lane's revision, so that the relay must fetch again (L6).
+    /// Returns `changed`.
     async fn invalidate_fetches_if(&mut self, changed: bool) -> Result<bool> {
         if changed {
             let invalidate = sqlx::query("UPDATE outbox_lane SET revision = revision + 1");

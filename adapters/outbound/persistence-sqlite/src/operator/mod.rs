@@ -1,6 +1,7 @@
 //! Operator actions and queries. [`execute`] holds the rules; these modules hold the statements.
 //!
-//! Invariant: a transaction holds SQLite's only write lock from its start, so no other locks are needed.
+//! Invariant: a transaction holds SQLite's only write lock from its start, so no other locks are
+//! needed.
 
 pub(crate) mod audit;
 mod bulk;

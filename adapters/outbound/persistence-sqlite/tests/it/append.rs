@@ -27,7 +27,8 @@ impl Event for OrderPlaced {
 }
 
 const GOOD: OrderPlaced = OrderPlaced { total: 42.5 };
-/// NaN is serialized as null, which violates the schema, so the append fails before it reaches the database.
+/// NaN is serialized as null, which violates the schema, so the append fails before it reaches the
+/// database.
 const BAD: OrderPlaced = OrderPlaced { total: f64::NAN };
 
 fn run<F: Future<Output = ()>>(test: impl FnOnce(TestDatabase) -> F) {

@@ -1,4 +1,5 @@
-//! SQLite passes the conformance suite for storing NATS operations, and several executors can create its file at once.
+//! SQLite passes the conformance suite for storing NATS operations, and several executors can
+//! create its file at once.
 
 use outbound_persistence_sqlite::{SqliteInteractions, SqliteStore};
 

@@ -1,4 +1,5 @@
-//! Grouping failed events by cause scans at most 10,000 of them, and sets `more` if it stopped there.
+//! Grouping failed events by cause scans at most 10,000 of them, and sets `more` if it stopped
+//! there.
 
 use crate::database::run;
 use application_core::operator::ports::OperatorView as _;

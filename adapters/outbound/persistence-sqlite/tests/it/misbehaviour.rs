@@ -1,6 +1,7 @@
-//! The handler of event `x` misbehaves in each known way, such as committing the inbox's transaction or ignoring an
-//! error. Every other event of the batch must have exactly one row in `effect`. Event `x` must either be applied once,
-//! or be left for an operator (`Stored`) with at most one row.
+//! The handler of event `x` misbehaves in each known way, such as committing the inbox's
+//! transaction or ignoring an error. Every other event of the batch must have exactly one row in
+//! `effect`. Event `x` must either be applied once, or be left for an operator (`Stored`) with at
+//! most one row.
 
 use application_core::inbox::ports::{ApplyError, Handler, Inbox as _};
 use conformance::suite::inbox::{consumer, event};
@@ -31,7 +32,8 @@ async fn every_event_is_applied_once_or_not_acknowledged() {
         let inbox = store.inbox(consumer("a"), handler, 100);
         let inbox = inbox.with_handler_timeout(Duration::from_secs(2));
 
-        // Like a consumer, apply events singly after a failure, and give an event up after its second failure.
+        // Like a consumer, apply events singly after a failure, and give an event up after its
+        // second failure.
         let ids = ["a", "b", "c", "x", "d", "e", "f"];
         let events =
             Vec::from_iter(ids.iter().zip(0..).map(|(id, at)| Arc::new(event(id, id, at))));

@@ -1,6 +1,7 @@
 //! Reads Avro's binary encoding as JSON.
 //!
-//! Invariant: nothing is allocated for a declared length, and every value adds to the limited output.
+//! Invariant: nothing is allocated for a declared length, and every value adds to the limited
+//! output.
 
 use super::{Kind, Logical, Schema, Type};
 use crate::error::BodyError;
@@ -19,7 +20,8 @@ impl Schema {
     pub(crate) fn decode(&self, body: &[u8]) -> Result<String, BodyError> {
         let mut reader = Reader { types: &self.types, rest: body, output: Output::for_body(body) };
         match &self.types[0] {
-            // Confluent's serializer writes such a value, which is usually a key, without its length.
+            // Confluent's serializer writes such a value, which is usually a key, without its
+            // length.
             root if matches!(root.kind, Kind::Bytes) => reader.binary(body.len(), root.logical)?,
             _ => reader.value(0, 0)?,
         }

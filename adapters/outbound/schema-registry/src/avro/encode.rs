@@ -16,7 +16,8 @@ const MAX_DEFAULT_VALUES: usize = 1 << 22;
 struct Writer<'a> {
     types: &'a [Type],
     body: &'a mut Vec<u8>,
-    /// Whether a field's default is being written. Defaults use underlying types, Latin-1 bytes and untagged unions.
+    /// Whether a field's default is being written.
+    /// Defaults use underlying types, Latin-1 bytes and untagged unions.
     in_default: bool,
     default_values: usize,
     depth: usize,
@@ -24,7 +25,8 @@ struct Writer<'a> {
 
 type Written = Result<(), EncodeError>;
 
-/// The error for a value that breaks a rule. Each enclosing value extends its pointer with [`within`].
+/// The error for a value that breaks a rule.
+/// Each enclosing value extends its pointer with [`within`].
 fn mismatch(rule: impl Into<String>) -> EncodeError {
     EncodeError::Avro { pointer: String::new(), rule: rule.into() }
 }

@@ -1,6 +1,7 @@
 //! Compares two schemas by the schema resolution rules of Avro's specification.
 //!
-//! It is stricter where resolution succeeds but changes a value: for logical types, enum defaults, and bytes as strings.
+//! It is stricter where resolution succeeds but changes a value: for logical types, enum defaults,
+//! and bytes as strings.
 
 use super::names::split;
 use super::{Field, Kind, Logical, Schema, Type};

@@ -1,4 +1,5 @@
-//! Converts Avro's logical types, such as decimals and timestamps, to and from JSON strings, and derives their schemas.
+//! Converts Avro's logical types, such as decimals and timestamps, to and from JSON strings, and
+//! derives their schemas.
 //!
 //! Invariant: a value that the type cannot hold exactly is rejected.
 
@@ -11,7 +12,8 @@ use time::format_description::well_known::Rfc3339;
 
 /// A decimal with more digits is treated as bytes. Go's patterns allow no longer repetition.
 const MAX_PRECISION: usize = 1_000;
-/// Patterns for a year and for a leap year. `NANOSECOND_YEARS` has only the years that fit in 64 bits of nanoseconds.
+/// Patterns for a year and for a leap year.
+/// `NANOSECOND_YEARS` has only the years that fit in 64 bits of nanoseconds.
 const YEARS: [&str; 2] =
     ["[0-9]{4}", "[0-9]{2}(?:0[48]|[2468][048]|[13579][26])|(?:[02468][048]|[13579][26])00"];
 const NANOSECOND_YEARS: [&str; 2] = [
@@ -63,7 +65,8 @@ fn time_pattern(digits: u32) -> String {
 }
 
 impl Logical {
-    /// Whether every stored value of the `writer`'s logical type means the same under the `reader`'s.
+    /// Whether every stored value of the `writer`'s logical type means the same under the
+    /// `reader`'s.
     pub(super) fn is_read_as(writer: Option<Self>, reader: Option<Self>) -> bool {
         match (writer, reader) {
             (Some(Self::Decimal(writer)), Some(Self::Decimal(reader))) => {
@@ -75,7 +78,8 @@ impl Logical {
         }
     }
 
-    /// `None` also for an unknown or invalid logical type, which Avro's specification says to ignore.
+    /// `None` also for an unknown or invalid logical type, which Avro's specification says to
+    /// ignore.
     pub(super) fn of(definition: &Value, kind: &Kind) -> Option<Self> {
         Some(match (definition["logicalType"].as_str()?, kind) {
             ("decimal", Kind::Bytes | Kind::Fixed(_)) => Self::Decimal(Decimal::of(definition)?),
@@ -138,7 +142,8 @@ impl Logical {
         }
     }
 
-    /// The prefix and suffix that complete a temporal value to an RFC 3339 time, and the nanoseconds of its unit.
+    /// The prefix and suffix that complete a temporal value to an RFC 3339 time, and the
+    /// nanoseconds of its unit.
     fn temporal(self) -> Option<(&'static str, &'static str, i128)> {
         let unit = |digits: u32| 10_i128.pow(9 - digits);
         match self {
@@ -194,7 +199,8 @@ impl Decimal {
 
     fn json_schema(self, kind: &Kind) -> Value {
         let Self { mut precision, scale, zeros } = self;
-        // A registry accepts more digits than a fixed type can hold. One bit is the sign, and log10(2) > 0.3010299.
+        // A registry accepts more digits than a fixed type can hold.
+        // One bit is the sign, and log10(2) > 0.3010299.
         if let Kind::Fixed(size) = kind {
             precision = precision.min((size * 8).saturating_sub(1) * 3_010_299 / 10_000_000);
         }

@@ -1,6 +1,7 @@
 //! Avro schemas, compiled into a graph of types.
 //!
-//! Invariant: the graph depends on the schema's text alone, so no library upgrade changes an event's bytes.
+//! Invariant: the graph depends on the schema's text alone, so no library upgrade changes an
+//! event's bytes.
 
 mod contract;
 mod decode;
@@ -60,7 +61,8 @@ enum Kind {
     Enum(Vec<String>),
     Array(usize),
     Map(usize),
-    /// If two branches share a JSON type, a value other than null is written as `{"BRANCH": value}`.
+    /// If two branches share a JSON type, a value other than null is written as
+    /// `{"BRANCH": value}`.
     Union {
         branches: Vec<usize>,
         is_tagged: bool,

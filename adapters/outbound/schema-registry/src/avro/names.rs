@@ -19,12 +19,13 @@ struct Names<'a> {
 #[derive(Default)]
 struct Outline {
     defined: BTreeSet<String>,
-    /// The full name that each short name would have, where the document has not completed that type before.
+    /// The full name that each short name would have, where the document has not completed that
+    /// type before.
     used_early: Vec<String>,
 }
 
-/// A self-contained copy of `root`, in which each named type of `documents` is defined at its first use. Every definition
-/// has its namespace, and every other use has the full name.
+/// A self-contained copy of `root`, in which each named type of `documents` is defined at its first
+/// use. Every definition has its namespace, and every other use has the full name.
 pub(crate) fn inline(root: &Value, documents: &[Value]) -> Result<Value, SchemaError> {
     let mut names = Names::default();
     let mut outlines = Vec::from_iter(documents.iter().map(|_| Outline::default()));
@@ -38,7 +39,8 @@ pub(crate) fn inline(root: &Value, documents: &[Value]) -> Result<Value, SchemaE
             let is_in = |outline: &Outline| outline.defined.contains(name);
             let short = split(name).1;
             let comes_later = is_in(outline) || last.is_some_and(|last| is_in(&outlines[last]));
-            // Avro's Java parser takes the type without a namespace, and its specification the other.
+            // Avro's Java parser takes the type without a namespace, and its specification the
+            // other.
             if comes_later && names.definitions.contains_key(short) {
                 return Err(SchemaError(format!(
                     "the Avro name {short} is ambiguous, because parsers read it as {name} or as the type without a \

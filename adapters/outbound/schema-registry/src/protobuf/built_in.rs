@@ -1,5 +1,5 @@
-//! The files that Confluent's registry has built in, so that serializers register no reference for them. They are
-//! declared from their published field numbers.
+//! The files that Confluent's registry has built in, so that serializers register no reference for
+//! them. They are declared from their published field numbers.
 
 /// Each file's name without `.proto`, and its declarations. Its directory is its package.
 const FILES: [(&str, &str); 19] = [

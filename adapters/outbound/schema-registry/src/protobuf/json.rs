@@ -1,6 +1,7 @@
 //! Writes a message in Protobuf's JSON mapping.
 //!
-//! Invariant: the library never serializes an `Any`. It would fail on an unknown packed type, and restart its depth limit.
+//! Invariant: the library never serializes an `Any`.
+//! It would fail on an unknown packed type, and restart its depth limit.
 
 use super::ANY;
 use super::contract::well_known;
@@ -39,7 +40,8 @@ pub(super) fn decode(descriptor: MessageDescriptor, body: &[u8]) -> Result<Strin
         writer.message(message, 0)?;
         Ok(writer.output.finish())
     };
-    // Filled-in defaults can be many times larger than the record, and the standard mapping lets us omit them.
+    // Filled-in defaults can be many times larger than the record, and the standard mapping lets us
+    // omit them.
     write(false).or_else(|_| write(true))
 }
 
@@ -50,7 +52,8 @@ impl Writer<'_> {
         match message
             .serialize_with_options(&mut serde_json::Serializer::new(&mut output), &self.options)
         {
-            // The library writes maps in a random order, and a receiver's inbox compares the bytes of a redelivered body.
+            // The library writes maps in a random order, and a receiver's inbox compares the bytes
+            // of a redelivered body.
             Ok(()) if has_unordered_map(message) => sorted(&output.finish())
                 .map(|json| json.get().to_owned())
                 .map_err(|_| BodyError::Invalid("its JSON form cannot be sorted")),

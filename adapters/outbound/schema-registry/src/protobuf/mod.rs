@@ -1,6 +1,8 @@
-//! Converts between JSON and Protobuf. Confluent's *message indexes* precede each body and select its type in the file.
+//! Converts between JSON and Protobuf.
+//! Confluent's *message indexes* precede each body and select its type in the file.
 //!
-//! Invariant: fields and map entries are sorted, so that verification gets the same bytes when it encodes again.
+//! Invariant: fields and map entries are sorted, so that verification gets the same bytes when it
+//! encodes again.
 
 mod built_in;
 mod contract;
@@ -27,7 +29,8 @@ pub(crate) struct Schema {
     file: FileDescriptor,
     /// The entry types of `map<>` fields, which message indexes do not count.
     implied: BTreeSet<String>,
-    /// The event's message and its index in the file, or why there is none. Decoding does not need it.
+    /// The event's message and its index in the file, or why there is none.
+    /// Decoding does not need it.
     event: Result<(usize, MessageDescriptor), SchemaError>,
 }
 

@@ -48,7 +48,8 @@ pub(super) fn compile(
     Ok((file.expect("it was just compiled"), implied))
 }
 
-/// Before compilation, only an implied entry type has `map_entry` set. A declared one has an uninterpreted option.
+/// Before compilation, only an implied entry type has `map_entry` set.
+/// A declared one has an uninterpreted option.
 fn implied_entries(scope: &str, messages: &[DescriptorProto], found: &mut BTreeSet<String>) {
     for message in messages {
         let name = format!("{scope}.{}", message.name());

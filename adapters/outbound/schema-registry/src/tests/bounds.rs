@@ -1,10 +1,12 @@
-//! Whatever a derived contract accepts can be encoded: every scalar type, with values at and beyond its bounds.
+//! Whatever a derived contract accepts can be encoded: every scalar type, with values at and beyond
+//! its bounds.
 
 use super::Case;
 use application_core::wire::{Encoder as _, RegistrySchema, SchemaType};
 use serde_json::json;
 
-/// A validator reads a number below -2^63 as a double, so the first one that it can reject is about 1,024 lower.
+/// A validator reads a number below -2^63 as a double, so the first one that it can reject is about
+/// 1,024 lower.
 const NUMBERS: &str = "0 -0 -0.0 1 -1 1.0 1.5 1e2 1e-2 2147483647 2147483648 -2147483648 -2147483649 2147483647.0 \
     4294967295 4294967296 9007199254740991.0 9007199254740993 9007199254740993.0 1e18 -1e18 1e19 9223372036854775807 \
     9223372036854775808 -9223372036854775808 -9223372036854777857 18446744073709551615 18446744073709551616 \

@@ -1,6 +1,8 @@
-//! Compares the codecs with Apache Avro for Java and Google's Protobuf for Python, on generated schemas and values.
+//! Compares the codecs with Apache Avro for Java and Google's Protobuf for Python, on generated
+//! schemas and values.
 //!
-//! The programs in `xtask/testkit/registry` generate the cases and judge the results. This module answers their requests.
+//! The programs in `xtask/testkit/registry` generate the cases and judge the results.
+//! This module answers their requests.
 
 use crate::codec::Codec;
 use crate::{contract_of, incompatibilities};
@@ -41,7 +43,8 @@ fn encode((codec, contract): &(Codec, Schema), payload: &str) -> Result<String, 
     Ok(hex::encode(body))
 }
 
-/// The oracle prints the seed of each schema that fails. `COUNTERSIGN_SIM_FIRST` sets the first seed.
+/// The oracle prints the seed of each schema that fails.
+/// `COUNTERSIGN_SIM_FIRST` sets the first seed.
 fn compare(oracle: &str, schemas: u32) {
     let first_seed = std::env::var("COUNTERSIGN_SIM_FIRST").unwrap_or_else(|_| "1".to_owned());
     let mut child = Command::new(RUN)

@@ -5,7 +5,8 @@ use super::{Metrics, lock};
 use std::ops::Range;
 
 impl Metrics {
-    /// Replaces the certificates. Each has its profile key, and its validity period in Unix seconds.
+    /// Replaces the certificates.
+    /// Each has its profile key, and its validity period in Unix seconds.
     #[doc(hidden)]
     pub fn set_certificates<'a>(
         &self,

@@ -47,7 +47,8 @@ impl Observer for ConsumerMetrics {
 }
 
 impl Metrics {
-    /// Records a subscription's lag and held records. `held` is `None` while the database is unavailable.
+    /// Records a subscription's lag and held records.
+    /// `held` is `None` while the database is unavailable.
     pub fn set_consumer(&self, consumer: &str, lag: u64, held: Option<u64>) {
         let _registry = lock(&self.registry);
         let labels = [(CONSUMER, consumer)];

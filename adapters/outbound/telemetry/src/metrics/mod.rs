@@ -1,7 +1,7 @@
 //! The metrics of one process, in Prometheus's text format.
 //!
-//! Invariant: label values come from the profile or from this program, never from an event. A value that the database did
-//! not provide is omitted rather than left stale.
+//! Invariant: label values come from the profile or from this program, never from an event. A value
+//! that the database did not provide is omitted rather than left stale.
 
 mod cdc;
 mod certificates;

@@ -1,7 +1,7 @@
 //! Metric names, descriptions and labels.
 //!
-//! Invariant: `docs/reference/metrics.md` lists exactly these. Names follow OpenTelemetry's conventions in Prometheus
-//! spelling; the encoder appends `_total` to counters.
+//! Invariant: `docs/reference/metrics.md` lists exactly these. Names follow OpenTelemetry's
+//! conventions in Prometheus spelling; the encoder appends `_total` to counters.
 
 /// A metric's name and description.
 pub(super) type Metric = (&'static str, &'static str);

@@ -8,7 +8,8 @@ use super::{Metrics, lock};
 use application_core::operator::ports::reconciliation::Account;
 
 impl Metrics {
-    /// Replaces the gauges. An account that is not checked has none, because a zero would read as a result.
+    /// Replaces the gauges. An account that is not checked has none, because a zero would read as a
+    /// result.
     pub(super) fn set_accounts(&self, accounts: &[Account]) {
         let _registry = lock(&self.registry);
         self.clear(&RECONCILIATION_GAUGES);

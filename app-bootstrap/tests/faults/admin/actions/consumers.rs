@@ -1,9 +1,11 @@
-//! Actions that add, rename or remove a webhook subscription, or make its receiver fail. `webhooks[0]` holds failed
-//! records, `webhooks[1]` dead-letters them, and `webhooks[2]` is the added one. A subscription need not receive its
-//! `excused` events, and may receive its `late` ones out of order.
+//! Actions that add, rename or remove a webhook subscription, or make its receiver fail.
+//! `webhooks[0]` holds failed records, `webhooks[1]` dead-letters them, and `webhooks[2]` is the
+//! added one. A subscription need not receive its `excused` events, and may receive its `late` ones
+//! out of order.
 //!
-//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
-//! `usize` argument is a random number with which an action picks its target.
+//! The randomized administration test runs these actions under load, and then checks that every
+//! event is accounted for. The `usize` argument is a random number with which an action picks its
+//! target.
 
 use crate::admin::application::{Ids, PAID, PLACED, aggregate};
 use crate::admin::operator::retire;
@@ -32,7 +34,8 @@ pub(super) async fn rename_subscription(system: &mut SystemUnderTest, _: usize) 
     system.former_names.insert(old.clone(), Some(name.clone()));
     system.while_stopped(async |_| {}).await;
     if system.oracle_state.topic_has_changed {
-        // The new name cannot find the stored records in the topic, so they wait for their transfer.
+        // The new name cannot find the stored records in the topic, so they wait for their
+        // transfer.
         let received = Ids::from_iter(system.webhooks[0].received());
         let unreceived = &system.writers.submitted() - &received;
         system.webhooks[0].late.extend(unreceived);
@@ -64,7 +67,8 @@ pub(super) fn can_redeploy(system: &SystemUnderTest, contracts: usize) -> bool {
     system.is_delivering() && system.webhooks.get(2).is_some_and(is_ready)
 }
 
-/// Adds a contract in a rolling deploy. Its events are owed from the start of the first new process.
+/// Adds a contract in a rolling deploy.
+/// Its events are owed from the start of the first new process.
 pub(super) async fn add_contract(system: &mut SystemUnderTest, _: usize) {
     start_replica(system, &[PLACED, PAID]).await;
     let paid = format!("SELECT event_id FROM written WHERE contract = '{PAID}'");
@@ -75,7 +79,8 @@ pub(super) async fn add_contract(system: &mut SystemUnderTest, _: usize) {
 
 /// Removes a contract in a rolling deploy.
 pub(super) async fn remove_contract(system: &mut SystemUnderTest, _: usize) {
-    // A stored record of a removed contract is held for an operator, and a restore could bring one back.
+    // A stored record of a removed contract is held for an operator, and a restore could bring one
+    // back.
     system.backup = None;
     let own_rows = format!("WHERE consumer_id = '{}'", system.webhooks[2].name);
     let is_drained = format!("NOT EXISTS (SELECT FROM countersign.inbox_hold {own_rows})");
@@ -105,7 +110,8 @@ async fn stop_old_replicas(system: &mut SystemUnderTest) {
     }
 }
 
-/// The SQL condition that the added subscription has an open filter with this many contracts on its current topic.
+/// The SQL condition that the added subscription has an open filter with this many contracts on its
+/// current topic.
 fn has_open_filter(system: &SystemUnderTest, contracts: usize) -> String {
     format!(
         "EXISTS (SELECT FROM countersign.inbox_filter JOIN countersign.inbox_subscription USING (consumer_id, topic, topic_id)
@@ -158,7 +164,8 @@ pub(super) async fn heal_receivers(system: &mut SystemUnderTest, _: usize) {
     }
 }
 
-/// Waits until the first subscription holds a record. Returns the ids of the record and of its event.
+/// Waits until the first subscription holds a record.
+/// Returns the ids of the record and of its event.
 pub(super) async fn held_record(system: &SystemUnderTest) -> (String, String) {
     let query = format!(
         "SELECT concat_ws(':', consumer_id, topic, partition, record_offset), event_id FROM countersign.inbox_hold

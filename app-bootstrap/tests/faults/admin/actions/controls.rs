@@ -1,7 +1,8 @@
 //! An operator pauses a subscription, or holds or skips a record that is retrying.
 //!
-//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
-//! `usize` argument is a random number with which an action picks its target.
+//! The randomized administration test runs these actions under load, and then checks that every
+//! event is accounted for. The `usize` argument is a random number with which an action picks its
+//! target.
 
 use super::processes::kill_process;
 use crate::admin::application::aggregate;
@@ -10,7 +11,8 @@ use crate::admin::webhook::Behaviour;
 use crate::app::eventually;
 use testkit::service::billing::REASON;
 
-/// Pauses a webhook or the Rust consumer, kills a process if `pick` is odd, and unpauses once records are waiting.
+/// Pauses a webhook or the Rust consumer, kills a process if `pick` is odd, and unpauses once
+/// records are waiting.
 pub(super) async fn pause_subscription(system: &mut SystemUnderTest, pick: usize) {
     // A pending handover would wait for it.
     system.await_delivery().await;
@@ -32,7 +34,8 @@ pub(super) async fn pause_subscription(system: &mut SystemUnderTest, pick: usize
     system.await_delivery().await;
 }
 
-/// Waits until the subscription is paused with at least this many unread records, and returns their number.
+/// Waits until the subscription is paused with at least this many unread records, and returns their
+/// number.
 async fn wait_until_paused(system: &SystemUnderTest, name: &str, least: u64) -> u64 {
     eventually(&format!("{name} is paused"), async || {
         let mut lines = system.query("subscriptions list").into_iter();
@@ -52,7 +55,8 @@ pub(super) async fn skip_retrying(system: &mut SystemUnderTest, pick: usize) {
     system.webhooks[0].excused.insert(event);
 }
 
-/// Makes an aggregate fail at the first subscription, runs a command on its retrying record, and returns the event's id.
+/// Makes an aggregate fail at the first subscription, runs a command on its retrying record, and
+/// returns the event's id.
 async fn resolve_retrying(system: &mut SystemUnderTest, pick: usize, command: &[&str]) -> String {
     system.webhooks[0].behave(Behaviour::FailOn(aggregate(pick)));
     let name = &system.webhooks[0].name;

@@ -1,7 +1,8 @@
 //! Actions that back up, restore or fail over the database, or change its clock.
 //!
-//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
-//! `usize` argument is a random number with which an action picks its target.
+//! The randomized administration test runs these actions under load, and then checks that every
+//! event is accounted for. The `usize` argument is a random number with which an action picks its
+//! target.
 
 use crate::admin::database::Sql;
 use crate::admin::oracle::{assert_no_page, settle};
@@ -19,7 +20,8 @@ pub(super) async fn back_up(system: &mut SystemUnderTest, pick: usize) {
     system.backup = Some((backup, system.losses.repaired));
 }
 
-/// Takes parallel dumps of a healthy deployment whose relays are trying to truncate a partition that a long reader pins.
+/// Takes parallel dumps of a healthy deployment whose relays are trying to truncate a partition
+/// that a long reader pins.
 pub(super) async fn dump_in_parallel(system: &mut SystemUnderTest, _: usize) {
     settle(system).await;
     let mut reader = system.sql.0.begin().await.unwrap();
@@ -83,8 +85,9 @@ pub(super) async fn promote_standby(system: &mut SystemUnderTest, _: usize) {
 /// Sets the database's clock ten minutes ahead, or corrects it.
 pub(super) async fn step_clock(system: &mut SystemUnderTest, _: usize) {
     let offset = 600 - system.database.clock_offset;
-    // Unlike a real clock, libfaketime's stays cached in each backend for up to two seconds. Lease renewals wait for that,
-    // or a backend could store a deadline by the old clock after a relay has corrected them all.
+    // Unlike a real clock, libfaketime's stays cached in each backend for up to two seconds. Lease
+    // renewals wait for that, or a backend could store a deadline by the old clock after a relay
+    // has corrected them all.
     let mut transaction = system.sql.0.begin().await.unwrap();
     let lock = sqlx::raw_sql("LOCK countersign.outbox_worker IN EXCLUSIVE MODE");
     lock.execute(&mut *transaction).await.unwrap();

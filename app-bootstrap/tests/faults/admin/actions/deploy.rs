@@ -1,7 +1,8 @@
 //! A deploy whose events fail validation, and their bulk compensation by two running processes.
 //!
-//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
-//! `usize` argument is a random number with which an action picks its target.
+//! The randomized administration test runs these actions under load, and then checks that every
+//! event is accounted for. The `usize` argument is a random number with which an action picks its
+//! target.
 
 use crate::admin::application::{Ids, PAYLOAD, PLACED};
 use crate::admin::system::SystemUnderTest;
@@ -30,7 +31,8 @@ pub(super) async fn bad_deploy(system: &mut SystemUnderTest, _: usize) {
     system.run_audited(&format!("bulk compensate {NOTED} --to-version 2 --key {name}"));
     approve_bulk(&system.app, &name).await;
     system.run_audited(&format!("bulk apply {name}"));
-    // From now on the test expects each compensating event instead of the invalid one that it replaced.
+    // From now on the test expects each compensating event instead of the invalid one that it
+    // replaced.
     let replace = format!(
         "UPDATE written SET event_id = s.event_id FROM countersign.outbox_status s
           WHERE written.aggregate = '{name}' AND s.head::json ->> 'causationId' = written.event_id"

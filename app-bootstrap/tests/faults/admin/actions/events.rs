@@ -1,7 +1,8 @@
 //! Operator actions on events and stored records.
 //!
-//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
-//! `usize` argument is a random number with which an action picks its target.
+//! The randomized administration test runs these actions under load, and then checks that every
+//! event is accounted for. The `usize` argument is a random number with which an action picks its
+//! target.
 
 use super::consumers::{held_record, reject_aggregate};
 use crate::admin::application::{Ids, aggregate};

@@ -1,9 +1,10 @@
 //! The actions that the generator picks from.
 //!
-//! To add one, write `async fn NAME(system: &mut SystemUnderTest, pick: usize)` and add it to [`ACTIONS`]. `pick` is a
-//! random number with which the action chooses its target.
+//! To add one, write `async fn NAME(system: &mut SystemUnderTest, pick: usize)` and add it to
+//! [`ACTIONS`]. `pick` is a random number with which the action chooses its target.
 //!
-//! Invariant: an action returns only after it has seen its effect, and it updates the model in [`SystemUnderTest`].
+//! Invariant: an action returns only after it has seen its effect, and it updates the model in
+//! [`SystemUnderTest`].
 
 mod consumers;
 mod controls;
@@ -40,7 +41,8 @@ macro_rules! actions {
     };
 }
 
-/// Each action with its weight and precondition. Those that end a fault weigh more, so that faults do not last.
+/// Each action with its weight and precondition.
+/// Those that end a fault weigh more, so that faults do not last.
 pub(super) const ACTIONS: &[Action] = actions! {
     database::back_up, 12, |system| system.backup.is_none();
     database::restore, 6, |system| system.backup.is_some();

@@ -1,7 +1,9 @@
-//! Processes that are started beside production: on a clone of its database, on another cluster or for another service.
+//! Processes that are started beside production: on a clone of its database, on another cluster or
+//! for another service.
 //!
-//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
-//! `usize` argument is a random number with which an action picks its target.
+//! The randomized administration test runs these actions under load, and then checks that every
+//! event is accounted for. The `usize` argument is a random number with which an action picks its
+//! target.
 
 use crate::admin::application::{PAYLOAD, PLACED};
 use crate::admin::database::Sql;

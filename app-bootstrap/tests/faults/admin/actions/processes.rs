@@ -1,7 +1,8 @@
 //! Stops, kills and starts processes.
 //!
-//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
-//! `usize` argument is a random number with which an action picks its target.
+//! The randomized administration test runs these actions under load, and then checks that every
+//! event is accounted for. The `usize` argument is a random number with which an action picks its
+//! target.
 
 use crate::admin::system::SystemUnderTest;
 

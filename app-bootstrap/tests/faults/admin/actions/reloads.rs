@@ -1,9 +1,11 @@
-//! Credentials and addresses that stop working before the profile gets their replacements. No process restarts.
+//! Credentials and addresses that stop working before the profile gets their replacements.
+//! No process restarts.
 //!
 //! Invariant: each action ends with the original values, which backups and later profiles assume.
 //!
-//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
-//! `usize` argument is a random number with which an action picks its target.
+//! The randomized administration test runs these actions under load, and then checks that every
+//! event is accounted for. The `usize` argument is a random number with which an action picks its
+//! target.
 
 use crate::admin::system::SystemUnderTest;
 use crate::app::{eventually, seen_by};
@@ -34,7 +36,8 @@ pub(super) async fn move_brokers(system: &mut SystemUnderTest, _: usize) {
     reload(system, &moved, &original).await;
 }
 
-/// Moves a receiver to another URL, where an old server answers 503 on open connections after it was replaced.
+/// Moves a receiver to another URL, where an old server answers 503 on open connections after it
+/// was replaced.
 pub(super) async fn replace_receiver(system: &mut SystemUnderTest, pick: usize) {
     let receiver = system.webhooks[pick % system.webhooks.len()].receiver.address;
     let old = Receiver::start(Duration::ZERO);

@@ -1,8 +1,9 @@
-//! Actions that lose events on purpose, to prove that reconciliation alone reports the loss. Each replaces the SQL function
-//! of a safeguard with a stub, or deletes a row by hand.
+//! Actions that lose events on purpose, to prove that reconciliation alone reports the loss. Each
+//! replaces the SQL function of a safeguard with a stub, or deletes a row by hand.
 //!
-//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
-//! `usize` argument is a random number with which an action picks its target.
+//! The randomized administration test runs these actions under load, and then checks that every
+//! event is accounted for. The `usize` argument is a random number with which an action picks its
+//! target.
 
 use super::neighbours::{Staging, start_stray_relay};
 use super::{database, processes, topics};
@@ -11,7 +12,8 @@ use crate::admin::oracle;
 use crate::admin::system::SystemUnderTest;
 use crate::app::eventually;
 
-/// Restores a backup with unread events, which are consumed after it, while commits outrank checkpoints.
+/// Restores a backup with unread events, which are consumed after it, while commits outrank
+/// checkpoints.
 pub(super) async fn restore_without_checkpoints(system: &mut SystemUnderTest, _: usize) {
     disable(system, "inbox_lost_progress", "SELECT false").await;
     processes::stop_consumers(system, 0).await;
@@ -22,7 +24,8 @@ pub(super) async fn restore_without_checkpoints(system: &mut SystemUnderTest, _:
     system.expect_loss().await;
 }
 
-/// Lets a clone consume in production's groups. Checkpoints are disabled too, or production would read its records again.
+/// Lets a clone consume in production's groups.
+/// Checkpoints are disabled too, or production would read its records again.
 pub(super) async fn clone_without_detection(system: &mut SystemUnderTest, _: usize) {
     disable(system, "is_rival", "SELECT false").await;
     disable(system, "inbox_lost_progress", "SELECT false").await;
@@ -111,7 +114,8 @@ async fn disable(system: &mut SystemUnderTest, function: &str, body: &str) {
     system.sql.execute(&replace).await;
 }
 
-/// Appends an event of an aggregate that the writers do not use, in one transaction with other statements.
+/// Appends an event of an aggregate that the writers do not use, in one transaction with other
+/// statements.
 async fn append(system: &SystemUnderTest, event: &str, statements: &str) {
     system.writers.note(event);
     let append = format!(

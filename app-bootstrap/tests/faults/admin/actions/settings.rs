@@ -1,7 +1,8 @@
 //! Server and topic settings that are wrong for a while.
 //!
-//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
-//! `usize` argument is a random number with which an action picks its target.
+//! The randomized administration test runs these actions under load, and then checks that every
+//! event is accounted for. The `usize` argument is a random number with which an action picks its
+//! target.
 
 use crate::admin::application::LEDGER;
 use crate::admin::kafka::positions;
@@ -10,7 +11,8 @@ use crate::admin::system::SystemUnderTest;
 use crate::app::eventually;
 use std::ops::Range;
 
-/// Makes the server read-only by default, as a provider does when the disk fills up, and writable again.
+/// Makes the server read-only by default, as a provider does when the disk fills up, and writable
+/// again.
 pub(super) async fn make_read_only(system: &mut SystemUnderTest, _: usize) {
     for (value, is_reported) in [("on", true), ("DEFAULT", false)] {
         let set = format!("ALTER SYSTEM SET default_transaction_read_only = {value}");
@@ -20,7 +22,8 @@ pub(super) async fn make_read_only(system: &mut SystemUnderTest, _: usize) {
     }
 }
 
-/// Lowers the retention to a minute, expires the consumed records, and raises it again. None of that may page.
+/// Lowers the retention to a minute, expires the consumed records, and raises it again.
+/// None of that may page.
 pub(super) async fn shorten_retention(system: &mut SystemUnderTest, _: usize) {
     settle(system).await;
     let logs = system.kafka.offsets(&system.app.topic).await;
@@ -56,8 +59,8 @@ pub(super) async fn shorten_retention(system: &mut SystemUnderTest, _: usize) {
     system.backup = None;
 }
 
-/// Waits until every consumer has saved offsets past these records. One that has all its events may still have
-/// duplicates or other contracts' records to read, and deleting those is a truncation.
+/// Waits until every consumer has saved offsets past these records. One that has all its events may
+/// still have duplicates or other contracts' records to read, and deleting those is a truncation.
 async fn await_checkpoints(system: &SystemUnderTest, logs: &[Range<i64>]) {
     let webhooks = system.webhooks.iter().map(|webhook| webhook.name.as_str());
     for consumer in webhooks.chain([LEDGER]) {

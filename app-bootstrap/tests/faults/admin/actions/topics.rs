@@ -1,8 +1,9 @@
-//! Actions that recreate, purge, grow or replace the topic, or change a consumer group's offsets. `expect_loss` allows the
-//! product to report the events so far as missing.
+//! Actions that recreate, purge, grow or replace the topic, or change a consumer group's offsets.
+//! `expect_loss` allows the product to report the events so far as missing.
 //!
-//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
-//! `usize` argument is a random number with which an action picks its target.
+//! The randomized administration test runs these actions under load, and then checks that every
+//! event is accounted for. The `usize` argument is a random number with which an action picks its
+//! target.
 
 use crate::admin::kafka::positions;
 use crate::admin::system::{PROFILE, SystemUnderTest};
@@ -18,7 +19,8 @@ pub(super) async fn recreate_topic(system: &mut SystemUnderTest, _: usize) {
     system.expect_loss().await;
 }
 
-/// Purges the topic. The oracle still expects every event in it, so the product must report them for repair.
+/// Purges the topic. The oracle still expects every event in it, so the product must report them
+/// for repair.
 pub(super) async fn truncate_topic(system: &mut SystemUnderTest, _: usize) {
     let topic = &system.app.topic;
     let before = system.kafka.offsets(topic).await;

@@ -1,6 +1,6 @@
-//! Reconciliation reports an event as missing only if it has evidence. With compaction, CDC or adopted rows, an absent
-//! event can be `undecidable` instead, and an unreadable topic is `NOT_CHECKED`. An event that may still arrive is `in
-//! transit`.
+//! Reconciliation reports an event as missing only if it has evidence. With compaction, CDC or
+//! adopted rows, an absent event can be `undecidable` instead, and an unreadable topic is
+//! `NOT_CHECKED`. An event that may still arrive is `in transit`.
 
 use super::subscriptions::{fall_behind, move_offset};
 use super::{
@@ -31,8 +31,8 @@ async fn billing_counts(app: &TestApp) -> String {
     query_column(app, counts).await.remove(0)
 }
 
-/// The group's offset is moved past nine unread events. Seven are the last of their key, which compaction never
-/// deletes, so they are missing. The other two, e-3 and e-4, are undecidable.
+/// The group's offset is moved past nine unread events. Seven are the last of their key, which
+/// compaction never deletes, so they are missing. The other two, e-3 and e-4, are undecidable.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
     let app = app().await;
@@ -43,7 +43,8 @@ async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
     let relay = app.serve_profile(RELAY_ONLY);
     await_row_count(&app, "outbox_waiting", 0).await;
     assert_eq!(relay.stop().await, Some(0));
-    // Make e-4 look like a row of an adopted Debezium table. Its record may lack the event id, so it is undecidable.
+    // Make e-4 look like a row of an adopted Debezium table.
+    // Its record may lack the event id, so it is undecidable.
     let adopted =
         "UPDATE countersign.outbox_event SET wire_format = 'record' WHERE event_id = 'e-4'";
     sql(&app, adopted).await;
@@ -57,8 +58,8 @@ async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
     assert_eq!(billing_counts(&app).await, "0 in transit, 2 undecidable, 7 missing");
 }
 
-/// Under CDC, a Debezium connector publishes instead of the relay. Its events are in transit until they are confirmed
-/// in the topic, and one that the inbox then lacks is only undecidable.
+/// Under CDC, a Debezium connector publishes instead of the relay. Its events are in transit until
+/// they are confirmed in the topic, and one that the inbox then lacks is only undecidable.
 #[tokio::test(flavor = "multi_thread")]
 async fn waits_for_a_connector_and_never_reports_its_events_as_missing() {
     let app = app().await;
@@ -112,8 +113,8 @@ impl TopicDescriber for Denied {
 async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
     let app = app().await;
     reconcile(&app).await;
-    // Simulate a database restart, after which reconciliation requests a verification: a comparison of the topic's
-    // records with the outbox.
+    // Simulate a database restart, after which reconciliation requests a verification: a comparison
+    // of the topic's records with the outbox.
     let restart = "UPDATE countersign.outbox_account SET server = 'another'";
     sql(&app, restart).await;
     reconcile(&app).await;
@@ -136,7 +137,8 @@ async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
         assert_eq!(states.await, ["PENDING"], "{change}");
     }
 
-    // Simulate a process that was killed during a verification. Another must take over before the 90-second lease ends.
+    // Simulate a process that was killed during a verification.
+    // Another must take over before the 90-second lease ends.
     let killed = "UPDATE countersign.outbox_verification \
                      SET state = 'RUNNING', run = 1, worker = -1, lease_until = clock_timestamp() + interval '90 seconds'";
     sql(&app, killed).await;
@@ -157,7 +159,8 @@ impl application_core::clock::Timer for FirstPause {
     }
 }
 
-/// The verifier sleeps only when no request is due, so all 40 have had an attempt by its first sleep.
+/// The verifier sleeps only when no request is due, so all 40 have had an attempt by its first
+/// sleep.
 #[tokio::test(flavor = "multi_thread")]
 async fn attempts_forty_verifications_without_a_pause() {
     let app = TestApp::ready().await;

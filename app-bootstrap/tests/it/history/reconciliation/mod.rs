@@ -1,6 +1,7 @@
-//! Reconciliation reports each committed event that did not reach its topic or a subscription as a discrepancy, which
-//! an operator repairs or acknowledges. It keeps an account, a row of `outbox_account`, for each destination and each
-//! subscription. The account's watermark is the position below which it has examined every event.
+//! Reconciliation reports each committed event that did not reach its topic or a subscription as a
+//! discrepancy, which an operator repairs or acknowledges. It keeps an account, a row of
+//! `outbox_account`, for each destination and each subscription. The account's watermark is the
+//! position below which it has examined every event.
 
 mod limits;
 mod quiet;
@@ -148,8 +149,8 @@ async fn reports_and_repairs_a_deleted_queue_row() {
     assert_eq!(again.status.code(), Some(EXIT_REJECTED));
 }
 
-/// An open transaction keeps reconciliation from examining e-2 to e-4, so retention deletes those three unchecked. It
-/// keeps the missing e-1 until an operator acknowledges the discrepancy.
+/// An open transaction keeps reconciliation from examining e-2 to e-4, so retention deletes those
+/// three unchecked. It keeps the missing e-1 until an operator acknowledges the discrepancy.
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_keeps_missing_events_and_counts_unchecked_ones() {
     let app = app().await;
@@ -181,7 +182,8 @@ async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
                UPDATE countersign.outbox_event SET created_at = created_at - interval '11 minutes'";
     let stalls = "SELECT stall FROM countersign.reconciliation_status() WHERE stall IS NOT NULL";
     sql(&app, &append_events_sql(1, 1)).await;
-    // An account is FULL when it waits for 10,000 events, and its next event is more than ten minutes old.
+    // An account is FULL when it waits for 10,000 events, and its next event is more than ten
+    // minutes old.
     let fill = "INSERT INTO countersign.outbox_account (destination, consumer_id, checked_below, in_transit) \
                 VALUES ('shop-events', '', 0, ARRAY(SELECT generate_series(-10000::bigint, -1)))";
     sql(&app, fill).await;

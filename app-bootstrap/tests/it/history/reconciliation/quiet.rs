@@ -1,5 +1,6 @@
-//! Reconciliation reports no discrepancy (missing event) for an event that a subscription was never meant to apply,
-//! such as one that was dead-lettered, erased, filtered out or sent before its start.
+//! Reconciliation reports no discrepancy (missing event) for an event that a subscription was never
+//! meant to apply, such as one that was dead-lettered, erased, filtered out or sent before its
+//! start.
 
 use super::subscriptions::{fall_behind, move_offset};
 use super::{app, append_events_sql, await_reconciled, move_topic, open_writer, status};
@@ -10,7 +11,8 @@ use crate::wire::{add_contract, append, sql, wait_for};
 use sqlx::Executor as _;
 use testkit::snapshot::Snapshot;
 
-/// Copies each new discrepancy to `public.alarm`, so that the test also sees one that is resolved moments later.
+/// Copies each new discrepancy to `public.alarm`, so that the test also sees one that is resolved
+/// moments later.
 async fn log_alarms(app: &TestApp) {
     let log = "CREATE TABLE public.alarm (text text); \
                CREATE FUNCTION public.alarm() RETURNS trigger LANGUAGE plpgsql AS \
@@ -48,9 +50,9 @@ async fn accounts_for_dead_letters_tenants_and_open_transactions_in_two_processe
     assert_no_alarm(&app).await;
 }
 
-/// The subscription starts at offset 3, and passes the event `filtered` before it lists that event's contract.
-/// Reconciliation must judge each event by the start and the contracts that applied at its offset, so none of those
-/// four is missing.
+/// The subscription starts at offset 3, and passes the event `filtered` before it lists that
+/// event's contract. Reconciliation must judge each event by the start and the contracts that
+/// applied at its offset, so none of those four is missing.
 #[tokio::test(flavor = "multi_thread")]
 async fn accounts_for_a_late_start_and_a_widened_filter() {
     let app = app().await;
@@ -58,7 +60,8 @@ async fn accounts_for_a_late_start_and_a_widened_filter() {
     add_contract(&app, "shop.order.paid", "");
     app.run(&["contracts", "publish"]);
     let billing = Billing::subscribe(&app, "").await;
-    // An open transaction keeps reconciliation from examining any event until the contract filter has changed.
+    // An open transaction keeps reconciliation from examining any event until the contract filter
+    // has changed.
     let mut writer = open_writer(&app, 99).await;
     sql(&app, &append_events_sql(1, 3)).await;
     let _relay = app.serve_profile(RELAY_ONLY);
@@ -101,7 +104,8 @@ async fn accounts_for_an_erasure_and_a_restore_of_the_watermark() {
     await_reconciled(&app, 2).await;
     assert_eq!(serving.stop().await, Some(0));
 
-    // The topic now has the erased event, and two events that the restored database will send again.
+    // The topic now has the erased event, and two events that the restored database will send
+    // again.
     backup.restore().await;
     let _serving = app.serve_fast();
     // Wait until the topic has been verified.
@@ -132,8 +136,8 @@ async fn accounts_for_a_topic_move_with_unread_events_after_the_clock_was_set_ba
     assert_no_alarm(&app).await;
 }
 
-/// A subscription that is created after a move reads only the new topic, so the three events in the old topic are not
-/// missing for it.
+/// A subscription that is created after a move reads only the new topic, so the three events in the
+/// old topic are not missing for it.
 #[tokio::test(flavor = "multi_thread")]
 async fn owes_a_new_subscription_nothing_from_before_a_move() {
     let app = app().await;
@@ -142,7 +146,8 @@ async fn owes_a_new_subscription_nothing_from_before_a_move() {
     let serving = app.serve_fast();
     await_reconciled(&app, 1).await;
     assert_eq!(serving.stop().await, Some(0));
-    // Pretend that the relay last observed the old topic before it sent the events, so they could be in either topic.
+    // Pretend that the relay last observed the old topic before it sent the events, so they could
+    // be in either topic.
     let unseen = "UPDATE countersign.outbox_topic SET last_seen_tick = first_seen_tick";
     sql(&app, unseen).await;
     move_topic(&app).await;
@@ -188,9 +193,10 @@ async fn a_removed_contract_is_not_owed_after_the_topic_is_recreated() {
     await_row_count(&app, "outbox_waiting", 0).await;
     await_row_count(&app, "outbox_topic", 1).await;
     serving.stop().await;
-    // Simulate a recreated topic. The event got offset 0 after the relay last observed the old topic, so it could be in
-    // either one. `inbox_filter` is the history of the subscription's contracts: it read the event's contract only up
-    // to offset 9 of the old topic (row 1), and dropped it before the recreation (rows 2 and 3).
+    // Simulate a recreated topic. The event got offset 0 after the relay last observed the old
+    // topic, so it could be in either one. `inbox_filter` is the history of the subscription's
+    // contracts: it read the event's contract only up to offset 9 of the old topic (row 1), and
+    // dropped it before the recreation (rows 2 and 3).
     let history = "SET search_path = countersign;
         UPDATE outbox_topic SET topic_id = 'old', first_seen_tick = 1, last_seen_tick = 3;
         INSERT INTO outbox_topic (destination, incarnation, topic, topic_id) SELECT destination, 2, topic, 'new' FROM outbox_topic;

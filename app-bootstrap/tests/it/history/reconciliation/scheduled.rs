@@ -1,8 +1,10 @@
-//! A restore can bring back a scheduled event that was replaced and sent after the backup. In every wire format,
-//! reconciliation reports the sent record as `UNEXPLAINED`, unless it equals the restored event.
+//! A restore can bring back a scheduled event that was replaced and sent after the backup. In every
+//! wire format, reconciliation reports the sent record as `UNEXPLAINED`, unless it equals the
+//! restored event.
 //!
-//! A record and an event with the same id are compared by the envelope's hash or, in formats without an envelope, by
-//! their sequence and `occurredAt`. That time defaults to the due time, so rescheduling an event changes it.
+//! A record and an event with the same id are compared by the envelope's hash or, in formats
+//! without an envelope, by their sequence and `occurredAt`. That time defaults to the due time, so
+//! rescheduling an event changes it.
 
 use super::{app, await_discrepancies, discrepancies};
 use crate::inbox::topics::fixture::{await_row_count, query_column};
@@ -10,15 +12,16 @@ use crate::wire::{PAYLOAD, sql, wait_for};
 use std::collections::BTreeSet;
 use testkit::snapshot::Snapshot;
 
-/// The backup has three scheduled events. `same` is then sent unchanged. The other two are replaced and sent an hour
-/// early: `id` keeps its id with another `occurredAt`, and the one under the schedule key `key` gets a new id.
+/// The backup has three scheduled events. `same` is then sent unchanged. The other two are replaced
+/// and sent an hour early: `id` keeps its id with another `occurredAt`, and the one under the
+/// schedule key `key` gets a new id.
 async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
     let app = app().await;
     let topic = format!("topic = \"{}\"", app.topic);
     app.edit(&topic, &format!("{topic}\nformat = \"{format}\""));
     app.run(&["contracts", "publish"]);
-    // The aggregate id `a","time":"` imitates a structured CloudEvent's `time` member, which the comparison finds by
-    // text search. It must not be mistaken for the real one.
+    // The aggregate id `a","time":"` imitates a structured CloudEvent's `time` member, which the
+    // comparison finds by text search. It must not be mistaken for the real one.
     let event = format!(r#"'shop.order.placed', 'a","time":"', '{PAYLOAD}'"#);
     let schedule = |time| {
         format!(
@@ -26,7 +29,8 @@ async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
                     countersign.schedule_by_key('key', {time}, {event})"
         )
     };
-    // Reconcile once to save the server's start time and a table's file path. A change in them reveals the restore.
+    // Reconcile once to save the server's start time and a table's file path.
+    // A change in them reveals the restore.
     sql(&app, "SELECT countersign.reconcile('shop-events', false, 10)").await;
     sql(&app, &schedule("now() + interval '1 hour'")).await;
     sql(&app, &format!("SELECT countersign.schedule(now(), {event}, event_id => 'same')")).await;

@@ -1,5 +1,5 @@
-//! `outbox verify` judges a deleted record by the retention and compaction settings that the topic had at the time. A
-//! later change of settings turns no expired record into a missing one.
+//! `outbox verify` judges a deleted record by the retention and compaction settings that the topic
+//! had at the time. A later change of settings turns no expired record into a missing one.
 
 use super::verdicts::{VERIFY, backdate_deliveries, delete_before, deliver};
 use super::{app, append_events_sql, await_discrepancies, ids};
@@ -23,8 +23,9 @@ async fn assert_no_verification(app: &TestApp) {
     assert_eq!(reports.await, [""; 0]);
 }
 
-/// The events are eight days old. The first 25 are deleted under Kafka's default retention of seven days, so they count
-/// as expired, even in a recreated topic. The next three are deleted under a retention of 30 days, so they are missing.
+/// The events are eight days old. The first 25 are deleted under Kafka's default retention of seven
+/// days, so they count as expired, even in a recreated topic. The next three are deleted under a
+/// retention of 30 days, so they are missing.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_longer_retention_applies_only_to_later_deletions() {
     let app = app().await;
@@ -71,8 +72,9 @@ async fn a_declared_retention_explains_expired_records_and_no_others() {
     await_discrepancies(&app, "NOT_IN_TOPIC", &ids(11..=12)).await;
 }
 
-/// With an empty `cleanup.policy`, Kafka deletes nothing and `retention.ms` has no effect. `preflight` therefore does
-/// not warn of the short retention, and two deleted records are missing despite their age.
+/// With an empty `cleanup.policy`, Kafka deletes nothing and `retention.ms` has no effect.
+/// `preflight` therefore does not warn of the short retention, and two deleted records are missing
+/// despite their age.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_cleanup_policy_is_accepted_and_explains_no_deletion() {
     let app = app().await;
@@ -117,8 +119,9 @@ async fn a_removed_size_limit_and_former_compaction_explain_their_deletions() {
     );
 }
 
-/// The former age limit of seven days explains e-1 to e-5, and the former limit of ten messages explains e-6 to e-10.
-/// The last purge deletes e-11 to e-20, which are within both current limits, so they are missing.
+/// The former age limit of seven days explains e-1 to e-5, and the former limit of ten messages
+/// explains e-6 to e-10. The last purge deletes e-11 to e-20, which are within both current limits,
+/// so they are missing.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_streams_former_limits_explain_their_deletions_but_no_purge() {
     let shop = JetStreamApp::ready(1).await;

@@ -1,5 +1,5 @@
-//! If a subscription's offset passes a published event that it never applied, reconciliation reports the event as
-//! `NOT_CONSUMED` until it arrives.
+//! If a subscription's offset passes a published event that it never applied, reconciliation
+//! reports the event as `NOT_CONSUMED` until it arrives.
 
 use super::{
     app, append_events_sql, await_discrepancies, await_finding, await_reconciled, discrepancies,

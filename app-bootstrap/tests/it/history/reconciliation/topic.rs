@@ -1,5 +1,6 @@
-//! After a failover, a restore or a recreation, reconciliation compares the topic with the outbox. A record without an
-//! event is `UNEXPLAINED`, and a delivered event without a record is `NOT_IN_TOPIC`.
+//! After a failover, a restore or a recreation, reconciliation compares the topic with the outbox.
+//! A record without an event is `UNEXPLAINED`, and a delivered event without a record is
+//! `NOT_IN_TOPIC`.
 
 use super::{
     app, append_events_sql, await_discrepancies, await_finding, await_reconciled, discrepancies,

@@ -1,6 +1,6 @@
-//! A delivered event that is absent from its topic is reported as `NOT_IN_TOPIC`, unless retention, compaction or a
-//! move explains that. A topic "owes" the events that it is expected to contain. Topics have Kafka's default retention
-//! of seven days.
+//! A delivered event that is absent from its topic is reported as `NOT_IN_TOPIC`, unless retention,
+//! compaction or a move explains that. A topic "owes" the events that it is expected to contain.
+//! Topics have Kafka's default retention of seven days.
 
 use super::{app, append_events_sql, await_discrepancies, await_reconciled, ids, move_topic};
 use crate::EXIT_UNHEALTHY;
@@ -34,7 +34,8 @@ pub(super) async fn backdate_deliveries(app: &TestApp, by: &str) {
     sql(app, &age).await;
 }
 
-/// Moves the destination to a new topic, and copies there each of records 1 to `count` whose number `keeps` accepts.
+/// Moves the destination to a new topic, and copies there each of records 1 to `count` whose number
+/// `keeps` accepts.
 async fn move_to_mirror(app: &mut TestApp, count: usize, keeps: impl Fn(u32) -> bool) {
     let records = read(app, &app.topic, count);
     app.topic = move_topic(app).await;
@@ -51,8 +52,8 @@ pub(super) async fn delete_before(app: &TestApp, offset: i64) {
     app.kafka().delete_before(0, offset).await;
 }
 
-/// Some verifications cover only the last ten minutes. After a recreation, all stored events must be verified,
-/// including the 50 from half an hour ago.
+/// Some verifications cover only the last ten minutes. After a recreation, all stored events must
+/// be verified, including the 50 from half an hour ago.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recreated_topic_owes_its_older_events_too() {
     let app = app().await;
@@ -67,13 +68,14 @@ async fn a_recreated_topic_owes_its_older_events_too() {
     assert!(app.run(&VERIFY).contains(" 60  found"));
 }
 
-/// A loss that `outbox verify` finds becomes a discrepancy and makes `status` unhealthy. Once it is acknowledged,
-/// another verification still fails, but does not reopen it.
+/// A loss that `outbox verify` finds becomes a discrepancy and makes `status` unhealthy. Once it is
+/// acknowledged, another verification still fails, but does not reopen it.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operators_verification_counts_unless_it_was_acknowledged() {
     let app = app().await;
     deliver(&app, &append_events_sql(1, 5)).await;
-    // Make e-3 differ from its record. The topic's offsets are unchanged, so only `outbox verify` finds this.
+    // Make e-3 differ from its record.
+    // The topic's offsets are unchanged, so only `outbox verify` finds this.
     sql(
         &app,
         "UPDATE countersign.outbox_event SET envelope_sha256 = sha256('') WHERE event_id = 'e-3'",
@@ -89,8 +91,9 @@ async fn an_operators_verification_counts_unless_it_was_acknowledged() {
     await_status_problems(&app, &[]).await;
 }
 
-/// Age explains the first deletion and the size limit explains the second, so neither starts a verification. The third
-/// empties the partition, which a size limit never does, so e-16 to e-30 are reported.
+/// Age explains the first deletion and the size limit explains the second, so neither starts a
+/// verification. The third empties the partition, which a size limit never does, so e-16 to e-30
+/// are reported.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_the_topic_only_for_a_deletion_that_no_setting_explains() {
     let app = app().await;
@@ -112,7 +115,8 @@ async fn reads_the_topic_only_for_a_deletion_that_no_setting_explains() {
     assert_eq!(query_column(&app, verifications).await, ["1"]);
 }
 
-/// A new topic that has some of the events from before the move counts as a mirror, and is expected to have all 60.
+/// A new topic that has some of the events from before the move counts as a mirror, and is expected
+/// to have all 60.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renamed_mirror_owes_the_records_that_it_lacks() {
     let mut app = app().await;
@@ -133,7 +137,8 @@ async fn age_and_compaction_explain_records_missing_from_a_mirror() {
     deliver(&app, &append_events_sql(1, 20)).await;
     backdate_deliveries(&app, "8 days").await;
     deliver(&app, &append_events_sql(21, 121).replace("'order-' || n", "'hot-' || n % 10")).await;
-    // Copy one record for each of the ten keys. e-121 is newer than its key's copy, so compaction cannot explain it.
+    // Copy one record for each of the ten keys. e-121 is newer than its key's copy, so compaction
+    // cannot explain it.
     move_to_mirror(&mut app, 121, |number| (111..=120).contains(&number)).await;
     alter_topic(&app, &[("cleanup.policy", "compact,delete")]).await;
     let _serving = app.serve_fast();
@@ -143,8 +148,8 @@ async fn age_and_compaction_explain_records_missing_from_a_mirror() {
     await_discrepancies(&app, "NOT_IN_TOPIC", &ids([121])).await;
 }
 
-/// While the topic has six of the ten earlier events, it counts as a mirror that lacks four. Once it has none, all ten
-/// count as sent to another topic.
+/// While the topic has six of the ten earlier events, it counts as a mirror that lacks four. Once
+/// it has none, all ten count as sent to another topic.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_owes_earlier_events_only_if_it_has_some() {
     let app = app().await;
@@ -160,8 +165,8 @@ async fn a_new_cluster_owes_earlier_events_only_if_it_has_some() {
     assert!(report.contains("\"otherTopic\":10"), "{report}");
 }
 
-/// Two outboxes publish to one topic, so each finds records for which it has no event. `shared-topic = true` stops
-/// those from being reported.
+/// Two outboxes publish to one topic, so each finds records for which it has no event.
+/// `shared-topic = true` stops those from being reported.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shard_can_declare_its_topic_as_shared() {
     let (app, other) = (app().await, TestApp::migrated().await);
@@ -185,9 +190,9 @@ async fn a_shard_can_declare_its_topic_as_shared() {
     await_status_problems(&app, &[]).await;
 }
 
-/// Another producer may have deleted a key with a tombstone that Kafka has since removed, which looks the same as a
-/// loss. The absent e-1 and e-2 are therefore unknown, but only if they are older than `delete.retention.ms` and the
-/// topic is the original one.
+/// Another producer may have deleted a key with a tombstone that Kafka has since removed, which
+/// looks the same as a loss. The absent e-1 and e-2 are therefore unknown, but only if they are
+/// older than `delete.retention.ms` and the topic is the original one.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
     let app = app().await;
@@ -217,7 +222,8 @@ async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
     assert!(!unchecked().contains("without usable evidence"));
     assert_eq!(reconciled(&app).await, ["e-1", "e-2", "e-5"]);
 
-    // Events already reported as missing stay listed, even if a later verification counts them as unknown.
+    // Events already reported as missing stay listed, even if a later verification counts them as
+    // unknown.
     backdate_deliveries(&app, "2 days").await;
     let json = app.output(&[&VERIFY[..], &["--json"]].concat()).stdout;
     assert!(String::from_utf8(json).unwrap().contains(r#""unknown":2"#));

@@ -1,5 +1,6 @@
-//! A subscription tolerates a broker that changes the letter case of its host name or is slow to log clients in, and
-//! does not blame the database for a Kafka error. `Gateway` is a proxy that edits the broker's responses.
+//! A subscription tolerates a broker that changes the letter case of its host name or is slow to
+//! log clients in, and does not blame the database for a Kafka error. `Gateway` is a proxy that
+//! edits the broker's responses.
 
 use crate::app::TestApp;
 use crate::receiver::Receiver;
@@ -30,8 +31,8 @@ async fn a_change_of_letter_case_replaces_no_client() {
     assert!(!log.contains("replacing a Kafka client") && !log.contains("partitions revoked"));
 }
 
-/// A new subscription reads its group's offsets at startup, which can need several connections in turn. Each login
-/// takes 3.5 seconds here, and their total must not make that read time out.
+/// A new subscription reads its group's offsets at startup, which can need several connections in
+/// turn. Each login takes 3.5 seconds here, and their total must not make that read time out.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_subscriptions_start_although_three_logins_exceed_the_timeout() {
     const FIND_COORDINATOR: i16 = 10;
@@ -39,7 +40,8 @@ async fn new_subscriptions_start_although_three_logins_exceed_the_timeout() {
     let advertised = Gateway::to(&app.brokers).await;
     let listed = advertised.sibling(&app.brokers).await;
     app.edit(&app.brokers, &listed.address.to_string());
-    // A client closes its first connection once it has the metadata. Whether this response arrives before that is a race.
+    // A client closes its first connection once it has the metadata.
+    // Whether this response arrives before that is a race.
     listed.edit(|key, response| {
         if key == FIND_COORDINATOR {
             response.clear();

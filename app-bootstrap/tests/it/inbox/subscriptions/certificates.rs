@@ -1,5 +1,5 @@
-//! `preflight` tries a TLS handshake with a webhook's receiver, and explains what is wrong with a certificate. The
-//! `openssl` command writes the certificates and plays the receiver.
+//! `preflight` tries a TLS handshake with a webhook's receiver, and explains what is wrong with a
+//! certificate. The `openssl` command writes the certificates and plays the receiver.
 
 use crate::app::TestApp;
 use crate::receiver::Receiver;
@@ -20,7 +20,8 @@ const VERSION_1: &str = "
     old() { openssl req -x509 -config /dev/null -key key.pem -subj /CN=old -out old.pem \"$@\"; }
     old -x509v1 || old";
 
-/// Runs `prepare`, starts a server with these options, and returns the verdict and output of `preflight`.
+/// Runs `prepare`, starts a server with these options, and returns the verdict and output of
+/// `preflight`.
 async fn preflight(prepare: &str, server: &str, files: &[(&str, &str)]) -> (bool, String) {
     let (app, [port]) = (TestApp::ready().await, testkit::ports::reserve());
     let made = Command::new("bash")

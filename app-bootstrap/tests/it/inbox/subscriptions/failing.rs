@@ -1,6 +1,6 @@
-//! `status` and the process report the same findings for a failing subscription. Ten keys that fail for 5 minutes, or
-//! one record that is retried for an hour, raise a ticket. Ten keys that fail for 15 minutes page if a quarter of the
-//! recent records are stuck.
+//! `status` and the process report the same findings for a failing subscription. Ten keys that fail
+//! for 5 minutes, or one record that is retried for an hour, raise a ticket. Ten keys that fail for
+//! 15 minutes page if a quarter of the recent records are stuck.
 
 use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
@@ -33,8 +33,8 @@ async fn set_failure_age_and_status(app: &TestApp, minutes: u32, status: u16) {
     sql(app, &update).await;
 }
 
-/// Every third request fails, so 12 of the 36 keys are in backoff, which is more than a quarter. The test then changes
-/// the age and HTTP status of their failures to cross each threshold.
+/// Every third request fails, so 12 of the 36 keys are in backoff, which is more than a quarter.
+/// The test then changes the age and HTTP status of their failures to cross each threshold.
 #[tokio::test(flavor = "multi_thread")]
 async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
     let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
@@ -44,7 +44,8 @@ async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
     append(&app, "order", 36, 36).await;
     let _serving = app.serve_fast();
     await_subscription(&app, json!({"retrying": 12, "unread": 0})).await;
-    // The thresholds count from a record's failure, so a record that was only stored long ago raises nothing.
+    // The thresholds count from a record's failure, so a record that was only stored long ago
+    // raises nothing.
     sql(&app, "UPDATE countersign.inbox_hold SET stored_at = stored_at - interval '2 hours';
                  UPDATE countersign.inbox_consumption SET applied_at = applied_at - interval '2 hours'").await;
     await_findings(&app, &[]).await;
@@ -62,7 +63,8 @@ async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
     let status = await_findings(&app, &["SUBSCRIPTION_FAILING"]).await;
     assert_eq!(status["problems"][0]["severity"], "page");
 
-    // After 37 more successes, the 12 stuck records are less than a quarter, so the page becomes a ticket.
+    // After 37 more successes, the 12 stuck records are less than a quarter, so the page becomes a
+    // ticket.
     sql(&app, "UPDATE countersign.inbox_hold SET stored_at = now()").await;
     receiver.answer(|_, _| "200 OK");
     append(&app, "more", 37, 37).await;
@@ -71,7 +73,8 @@ async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
     run_audited(&app, "subscriptions pause billing");
     await_subscription(&app, json!({"state": "PAUSED"})).await;
     await_findings(&app, &["SUBSCRIPTION_PAUSED"]).await;
-    // After an unpause, the thresholds count from zero again, although the 12 records are still stored.
+    // After an unpause, the thresholds count from zero again, although the 12 records are still
+    // stored.
     receiver.stalled.send_replace(true);
     run_audited(&app, "subscriptions unpause billing");
     await_subscription(&app, json!({"state": "ACTIVE", "retrying": 12})).await;
@@ -80,9 +83,9 @@ async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
     await_row_count(&app, "inbox_hold", 0).await;
 }
 
-/// Each fault has its own finding, which ends with the fault: a missing privilege to clean up the inbox, a dead letter
-/// within the last hour, and a signing secret that is not Base64. A reload also names the changed settings that need a
-/// restart.
+/// Each fault has its own finding, which ends with the fault: a missing privilege to clean up the
+/// inbox, a dead letter within the last hour, and a signing secret that is not Base64. A reload
+/// also names the changed settings that need a restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_failed_cleanup_dead_letters_and_refused_secrets() {
     let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
@@ -115,8 +118,8 @@ async fn reports_failed_cleanup_dead_letters_and_refused_secrets() {
     serving.logged("need a restart changes=\"relay.batch-size,subscriptions.shipping\"").await;
 }
 
-/// The runtime directory is below a regular file, so the process cannot create its socket. The missing JWKS file is
-/// reported once a request has a token that needs it.
+/// The runtime directory is below a regular file, so the process cannot create its socket. The
+/// missing JWKS file is reported once a request has a token that needs it.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_a_missing_socket_and_missing_token_keys() {
     let (app, [port]) = (TestApp::ready().await, testkit::ports::reserve());

@@ -1,5 +1,5 @@
-//! A subscription reaches a receiver that requires mutual TLS under a private CA, without a restart. A changed
-//! `group-prefix` moves it to a new consumer group at the same position.
+//! A subscription reaches a receiver that requires mutual TLS under a private CA, without a
+//! restart. A changed `group-prefix` moves it to a new consumer group at the same position.
 
 use crate::app::TestApp;
 use crate::history::verify::use_least_privilege;

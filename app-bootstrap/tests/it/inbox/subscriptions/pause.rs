@@ -1,5 +1,6 @@
-//! A paused subscription or Rust consumer finishes its requests in flight, and then delivers nothing until it is
-//! unpaused. It warns before the topic's retention can delete its unread records.
+//! A paused subscription or Rust consumer finishes its requests in flight, and then delivers
+//! nothing until it is unpaused. It warns before the topic's retention can delete its unread
+//! records.
 
 use super::failing::await_findings;
 use crate::app::TestApp;
@@ -83,7 +84,8 @@ async fn pauses_a_rust_consumer_and_warns_of_retention() {
     await_findings(&app, &["SUBSCRIPTION_PAUSED"]).await;
     revenue.stop().await;
 
-    // The position is now at the start of a log that a size limit may have shortened. A new session checks at once.
+    // The position is now at the start of a log that a size limit may have shortened.
+    // A new session checks at once.
     app.kafka().configure(&[("retention.bytes", "10000000000")]).await;
     run_audited(&app, "subscriptions unpause revenue");
     let revenue = Revenue::start(&app, configuration(&app));
@@ -132,8 +134,9 @@ async fn warns_when_unread_records_are_half_as_old_as_the_retention() {
     revenue.stop().await;
 }
 
-/// A handover to added partitions waits for the subscription, so a pause can block publishing. Reconciliation is FULL
-/// when it waits for 10,000 events, which is no stall while the subscription is paused or catching up.
+/// A handover to added partitions waits for the subscription, so a pause can block publishing.
+/// Reconciliation is FULL when it waits for 10,000 events, which is no stall while the subscription
+/// is paused or catching up.
 #[tokio::test(flavor = "multi_thread")]
 async fn warns_of_a_handover_and_explains_a_full_account() {
     let app = TestApp::ready().await;

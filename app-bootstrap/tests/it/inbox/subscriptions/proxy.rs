@@ -1,5 +1,5 @@
-//! Forwarded record headers with `_` or `.` in their names reach the Python client intact, through nginx and gunicorn
-//! with their default settings.
+//! Forwarded record headers with `_` or `.` in their names reach the Python client intact, through
+//! nginx and gunicorn with their default settings.
 
 use crate::inbox::external::Reader;
 use crate::wire::consumers::wait_for_offset;

@@ -1,5 +1,5 @@
-//! An operator lists, holds and skips stored records, and previews their republish. A stored record is a row of
-//! `inbox_hold`: it is held, is in backoff, or waits behind another record of its key.
+//! An operator lists, holds and skips stored records, and previews their republish. A stored record
+//! is a row of `inbox_hold`: it is held, is in backoff, or waits behind another record of its key.
 
 use super::pause::assert_rejected;
 use crate::app::{TestApp, eventually};
@@ -21,9 +21,9 @@ fn list(app: &TestApp, flags: &str) -> Vec<Value> {
     printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// An operator holds one record and skips another while their retries are in flight, and the failures of those retries
-/// must not undo either action. The seven requests are four failures and one success for each event that was not
-/// skipped.
+/// An operator holds one record and skips another while their retries are in flight, and the
+/// failures of those retries must not undo either action. The seven requests are four failures and
+/// one success for each event that was not skipped.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight() {
     let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
@@ -47,7 +47,8 @@ async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight() {
     receiver.stalled.send_replace(false);
     receiver.accepts(1).await;
     await_row_count(&app, "inbox_hold WHERE jsonb_array_length(failures) = 2", 1).await;
-    // When a circuit breaker opens, it releases held records like this. An operator's hold must survive that.
+    // When a circuit breaker opens, it releases held records like this.
+    // An operator's hold must survive that.
     sql(&app, "UPDATE countersign.inbox_hold SET trouble = NULL, reason = NULL WHERE trouble = 'HANDLER_FAILED'").await;
     await_subscription(&app, json!({"held": 1, "retrying": 0, "stored": 2})).await;
     assert_eq!(audit_details(&app, "hold_record").await[0]["record"], held);
@@ -102,9 +103,10 @@ async fn filters_and_counts_beyond_the_first_thousand() {
     assert!(status.contains("Held records of subscription shipping"), "{status}");
 }
 
-/// `billing` starts after the first four events, and then applies later events of three of their aggregates. A
-/// republish would give it those aggregates' older events last, so the preview warns. `complete` has applied
-/// everything, and `order-3` has no later event, so neither causes a warning.
+/// `billing` starts after the first four events, and then applies later events of three of their
+/// aggregates. A republish would give it those aggregates' older events last, so the preview warns.
+/// `complete` has applied everything, and `order-3` has no later event, so neither causes a
+/// warning.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_republish_warns_a_subscription_that_has_only_later_events() {
     let app = TestApp::ready().await;

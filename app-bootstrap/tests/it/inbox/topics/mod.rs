@@ -1,6 +1,6 @@
-//! A subscription reads a recreated topic from its start, and stops at a truncated log until an operator intervenes.
-//! When partitions are added, the relay waits until the consumer groups have read the old ones; this handover keeps
-//! each key's order.
+//! A subscription reads a recreated topic from its start, and stops at a truncated log until an
+//! operator intervenes. When partitions are added, the relay waits until the consumer groups have
+//! read the old ones; this handover keeps each key's order.
 
 mod operation;
 mod recovery;
@@ -56,7 +56,8 @@ async fn commit(app: &TestApp, group: &str, next: i64) {
     eventually("the commit", async || tool.commit(&offset(app, next), CommitMode::Sync).ok()).await;
 }
 
-/// Delivers 5 events, then stops the subscription and relays 10 more. Returns the relay and the group.
+/// Delivers 5 events, then stops the subscription and relays 10 more.
+/// Returns the relay and the group.
 async fn fall_behind(app: &TestApp, billing: &Billing) -> (Serving, String) {
     let serving = app.serve();
     app.append(0..5).await;
@@ -124,8 +125,9 @@ async fn keeps_held_records_when_a_recreated_topic_reuses_their_offsets() {
     await_row_count(&app, "inbox_hold", 0).await;
 }
 
-/// Ten unread events are lost with the old topic, and are listed until they are resent. The group's offset 5 belongs to
-/// the old topic, so the subscription must ignore it and deliver all eight events of the new one.
+/// Ten unread events are lost with the old topic, and are listed until they are resent. The group's
+/// offset 5 belongs to the old topic, so the subscription must ignore it and deliver all eight
+/// events of the new one.
 #[tokio::test(flavor = "multi_thread")]
 async fn lists_events_lost_with_a_topic_and_ignores_a_stale_commit() {
     let app = app(1).await;
@@ -144,8 +146,9 @@ async fn lists_events_lost_with_a_topic_and_ignores_a_stale_commit() {
     await_row_count(&app, "inbox_missed_event", 0).await;
 }
 
-/// Both invalid records have the same content and offset 0, but in different topics of one name, so their dead letters
-/// need different ids. The replay is cancelled because its offsets refer to the old topic.
+/// Both invalid records have the same content and offset 0, but in different topics of one name, so
+/// their dead letters need different ids. The replay is cancelled because its offsets refer to the
+/// old topic.
 #[tokio::test(flavor = "multi_thread")]
 async fn recreation_cancels_replays_and_changes_dead_letter_ids() {
     let app = app(1).await;
@@ -174,8 +177,9 @@ async fn recreation_cancels_replays_and_changes_dead_letter_ids() {
     assert!(app.run(&["replay", "list"]).contains("CANCELLED"));
 }
 
-/// The subscription is at offset 5 when the records before 12 are deleted. Its consumer group is deleted too, so only
-/// the checkpoint in the database reveals the gap. A reset accepts the loss and delivers the remaining three records.
+/// The subscription is at offset 5 when the records before 12 are deleted. Its consumer group is
+/// deleted too, so only the checkpoint in the database reveals the gap. A reset accepts the loss
+/// and delivers the remaining three records.
 #[tokio::test(flavor = "multi_thread")]
 async fn stops_at_a_truncated_log_until_reset_even_if_the_commit_expired() {
     let app = app(1).await;
@@ -203,9 +207,9 @@ async fn stops_at_a_truncated_log_until_reset_even_if_the_commit_expired() {
     );
 }
 
-/// The group's offset is set to 17 in a log of 15 records, which looks like a log that lost its end. The subscription
-/// must stay stopped when the log grows to 20, because it would otherwise skip records. Moving the offset back to 5
-/// resumes it.
+/// The group's offset is set to 17 in a log of 15 records, which looks like a log that lost its
+/// end. The subscription must stay stopped when the log grows to 20, because it would otherwise
+/// skip records. Moving the offset back to 5 resumes it.
 #[tokio::test(flavor = "multi_thread")]
 async fn stays_stopped_when_a_short_log_regrows_and_audits_a_moved_offset() {
     let app = app(1).await;
@@ -244,16 +248,17 @@ async fn keeps_order_when_partitions_are_added() {
 
     let _serving = app.serve();
     billing.receives(200).await;
-    // A running subscription finds the partitions long before librdkafka's default refresh of 300 seconds.
+    // A running subscription finds the partitions long before librdkafka's default refresh of 300
+    // seconds.
     grow(&app, 12).await;
     app.append(0..20).await;
     billing.receives(220).await;
     billing.assert_order();
 }
 
-/// `consumer-groups` names a group outside Countersign that handovers must wait for. Partitions are added twice, which
-/// splits the events into runs of four, three and two. The group's commit releases the second run, and `force-handover`
-/// releases the third.
+/// `consumer-groups` names a group outside Countersign that handovers must wait for. Partitions are
+/// added twice, which splits the events into runs of four, three and two. The group's commit
+/// releases the second run, and `force-handover` releases the third.
 #[tokio::test(flavor = "multi_thread")]
 async fn waits_for_a_declared_group_until_it_commits_or_the_handover_is_forced() {
     let app = app(1).await;

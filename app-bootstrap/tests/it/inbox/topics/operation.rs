@@ -1,5 +1,6 @@
-//! A subscription's lag counts each unread or stored record once; a stored record is one in `inbox_hold`. Operators can
-//! retry or skip held records in bulk, read their failed attempts and replay one contract, within their permissions.
+//! A subscription's lag counts each unread or stored record once; a stored record is one in
+//! `inbox_hold`. Operators can retry or skip held records in bulk, read their failed attempts and
+//! replay one contract, within their permissions.
 
 use super::fixture::{
     Billing, REASON, audit_details, await_row_count, await_subscription, query_column, run_audited,
@@ -105,8 +106,8 @@ async fn lag_counts_stored_records_but_no_markers_or_other_contracts() {
     billing.receives(1).await;
 }
 
-/// The request in flight keeps the committed offset at 0, so the held record at offset 1 is both stored and past that
-/// offset. The lag must be 2, not 3.
+/// The request in flight keeps the committed offset at 0, so the held record at offset 1 is both
+/// stored and past that offset. The lag must be 2, not 3.
 #[tokio::test(flavor = "multi_thread")]
 async fn lag_counts_a_record_stored_past_the_committed_offset_once() {
     let app = app(1).await;
@@ -173,8 +174,8 @@ async fn replays_one_contract_version() {
     );
 }
 
-/// A filter that selects nothing is rejected. A bulk action changes only the records that are still as its preview saw
-/// them, and a bulk skip needs a second operator's approval.
+/// A filter that selects nothing is rejected. A bulk action changes only the records that are still
+/// as its preview saw them, and a bulk skip needs a second operator's approval.
 #[tokio::test(flavor = "multi_thread")]
 async fn retries_and_skips_held_records_in_bulk() {
     let app = app(1).await;
@@ -288,14 +289,16 @@ async fn failed_attempts_need_the_payload_permission_and_are_audited() {
     assert_eq!(audit_details(&app, "denied").await.len(), 6);
 }
 
-/// A broker that reports no topic id, or briefly the former one, must not count as another recreation. After the real
-/// recreation, partition 1 no longer exists, so its held records are retried through partition 0. The two different
-/// records at offset 0 are both kept, and the repeated one is stored once.
+/// A broker that reports no topic id, or briefly the former one, must not count as another
+/// recreation. After the real recreation, partition 1 no longer exists, so its held records are
+/// retried through partition 0. The two different records at offset 0 are both kept, and the
+/// repeated one is stored once.
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_records_survive_missing_ids_stale_metadata_and_fewer_partitions() {
     let app = app(1).await;
     let inbox = inbox(&app, "billing");
-    // Reports the topic's id and partition count. The revision increases when the inbox sees a recreated topic.
+    // Reports the topic's id and partition count.
+    // The revision increases when the inbox sees a recreated topic.
     let revision = async |topic_id: Option<&str>, partitions| {
         let observed = TopicIdentity {
             cluster_id: Some("c".to_owned()),

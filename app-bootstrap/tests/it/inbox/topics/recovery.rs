@@ -1,6 +1,6 @@
-//! A subscription loses and reorders no event when its database is restored or its destination moves. After a restore
-//! it rewinds to the database's checkpoint, `inbox_partition.next_offset`. After a move it finishes the previous topic
-//! first.
+//! A subscription loses and reorders no event when its database is restored or its destination
+//! moves. After a restore it rewinds to the database's checkpoint, `inbox_partition.next_offset`.
+//! After a move it finishes the previous topic first.
 
 use super::fixture::{
     Billing, RELAY_ONLY, audit_details, await_row_count, await_subscription, run_audited,
@@ -49,8 +49,8 @@ async fn make_retries_due(app: &TestApp) {
     testkit::postgres::execute(&app.url, due).await;
 }
 
-/// After the backup, three events are stored for a retry and Kafka's offset moves to 4. The restore deletes those rows,
-/// so the subscription must rewind to its checkpoint, 1, and read them again.
+/// After the backup, three events are stored for a retry and Kafka's offset moves to 4. The restore
+/// deletes those rows, so the subscription must rewind to its checkpoint, 1, and read them again.
 #[tokio::test(flavor = "multi_thread")]
 async fn posts_events_whose_backoff_was_lost_in_a_restore() {
     let app = app(1).await;
@@ -107,8 +107,9 @@ async fn posts_lost_retries_before_later_events_after_a_failover_under_a_running
     billing.assert_order();
 }
 
-/// The SQL function `previous_topics` tells a subscription which topics to finish first. When it returns none, the
-/// three events in the old topic stay unread, and only the one in the new topic arrives.
+/// The SQL function `previous_topics` tells a subscription which topics to finish first. When it
+/// returns none, the three events in the old topic stay unread, and only the one in the new topic
+/// arrives.
 #[tokio::test(flavor = "multi_thread")]
 async fn ignores_the_previous_topic_when_the_rule_is_disabled_in_sql() {
     let app = app(1).await;
@@ -130,8 +131,9 @@ async fn ignores_the_previous_topic_when_the_rule_is_disabled_in_sql() {
     assert_eq!(billing.ids().len(), 1);
 }
 
-/// Aggregates 1 and 2 are in backoff, so only the three events of aggregate 3 arrive at first. The four stored records
-/// of the old topic move with the subscription, and two from the new topic wait behind them.
+/// Aggregates 1 and 2 are in backoff, so only the three events of aggregate 3 arrive at first. The
+/// four stored records of the old topic move with the subscription, and two from the new topic wait
+/// behind them.
 #[tokio::test(flavor = "multi_thread")]
 async fn posts_unread_and_stored_events_in_order_after_a_topic_move() {
     let app = app(3).await;

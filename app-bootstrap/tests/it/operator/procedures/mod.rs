@@ -1,5 +1,6 @@
-//! Following a runbook's steps in their printed order resolves its incident. Each test stages one incident, pastes the
-//! runbook's code blocks into a shell, and performs the steps that are given only in prose.
+//! Following a runbook's steps in their printed order resolves its incident. Each test stages one
+//! incident, pastes the runbook's code blocks into a shell, and performs the steps that are given
+//! only in prose.
 
 mod terminal;
 
@@ -36,8 +37,9 @@ fn accepted(receiver: &Receiver) -> usize {
     receiver.requests().iter().filter(|it| it.accepted).count()
 }
 
-/// The restore undoes a legal hold, a skip and an erasure, so the runbook must have them repeated before `serve`
-/// starts. `b-lost` was committed and delivered after the backup, so its record is reported as unexplained.
+/// The restore undoes a legal hold, a skip and an erasure, so the runbook must have them repeated
+/// before `serve` starts. `b-lost` was committed and delivered after the backup, so its record is
+/// reported as unexplained.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_sends_no_erased_or_skipped_event() {
     let app = TestApp::ready().await;
@@ -146,7 +148,8 @@ async fn a_renamed_subscription_delivers_each_event_once() {
     await_subscription(&app, json!({"name": "invoicing"})).await;
 }
 
-/// With `is_old`, the lost events are past their requeue horizon, so that `republish` needs a second operator.
+/// With `is_old`, the lost events are past their requeue horizon, so that `republish` needs a
+/// second operator.
 async fn restore_deleted_topic(is_old: bool) {
     let app = TestApp::ready().await;
     let mut terminal = Terminal::open(&app).await;
@@ -237,8 +240,8 @@ async fn refused_production_is_claimed_and_its_copy_is_detached() {
     billing.receives(3).await;
 }
 
-/// Recreating the schema empties the inbox. The subscription starts at its former group's offsets, so the twelve old
-/// events are not delivered again.
+/// Recreating the schema empties the inbox. The subscription starts at its former group's offsets,
+/// so the twelve old events are not delivered again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recreated_schema_delivers_nothing_again() {
     let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));

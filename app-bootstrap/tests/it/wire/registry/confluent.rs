@@ -1,6 +1,7 @@
-//! Publishing pins a contract to a registry's schema id, and refuses a schema with a rule that Countersign cannot
-//! apply, such as encryption. These tests use mocks, because Apicurio, the registry of the other tests, lacks these
-//! features of Confluent's. The mocks follow `SubjectsResource.java`, `RuleSet.java` and `getSchemaKeyUsingContexts` in
+//! Publishing pins a contract to a registry's schema id, and refuses a schema with a rule that
+//! Countersign cannot apply, such as encryption. These tests use mocks, because Apicurio, the
+//! registry of the other tests, lacks these features of Confluent's. The mocks follow
+//! `SubjectsResource.java`, `RuleSet.java` and `getSchemaKeyUsingContexts` in
 //! `AbstractSchemaRegistry.java`.
 
 use super::{PUBLISH, REGISTER, add_destination, add_version, run, use_mock, use_mock_with};
@@ -38,9 +39,9 @@ fn rules(kind: &str) -> Value {
     ]})
 }
 
-/// The referenced `Currency` schema is version 1 in the registry that the contract was copied from, but version 2 in
-/// production. Publishing must find it by its text and pin id 2. Id 1 refers to an older enum there, so `preflight`
-/// reports it.
+/// The referenced `Currency` schema is version 1 in the registry that the contract was copied from,
+/// but version 2 in production. Publishing must find it by its text and pin id 2. Id 1 refers to an
+/// older enum there, so `preflight` reports it.
 #[tokio::test(flavor = "multi_thread")]
 async fn matches_a_reference_by_its_text_in_another_registry() {
     let (app, (set_production, is_production)) = (TestApp::migrated().await, switch());
@@ -85,8 +86,8 @@ async fn matches_a_reference_by_its_text_in_another_registry() {
     assert!(preflight(&app).contains("id 1 no longer names"));
 }
 
-/// An encryption rule makes `contracts add` and a version's first publishing fail. If the rule appears after the
-/// version was pinned, publishing still succeeds and `preflight` warns.
+/// An encryption rule makes `contracts add` and a version's first publishing fail. If the rule
+/// appears after the version was pinned, publishing still succeeds and `preflight` warns.
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_a_new_pin_with_a_rule_and_names_the_rule_of_an_old_one() {
     let (app, (set_rule, has_rule)) = (TestApp::migrated().await, switch());
@@ -127,9 +128,9 @@ async fn registering_fails_if_the_pinned_id_names_another_schema() {
     assert_fails(&app, &REGISTER, "is sent with schema id 1");
 }
 
-/// Each schema's only field names its case. Id 1 must be looked up under the topic's subject, which selects the
-/// registry's context (namespace), and id 4 is found only at the second attempt. A rule that transforms data holds its
-/// record (id 2), but one that only checks data does not (id 3).
+/// Each schema's only field names its case. Id 1 must be looked up under the topic's subject, which
+/// selects the registry's context (namespace), and id 4 is found only at the second attempt. A rule
+/// that transforms data holds its record (id 2), but one that only checks data does not (id 3).
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_contexts_guids_and_late_schemas_and_holds_encrypted_records() {
     let reader = Reader::new("id = 'offset'").await;
@@ -149,7 +150,8 @@ async fn reads_contexts_guids_and_late_schemas_and_holds_encrypted_records() {
         Some(json!({"schema": record(field, "int"), "ruleSet": rules}))
     })
     .await;
-    // A value is byte 0 and a 4-byte schema id, or byte 1 and a GUID. The last byte is the Avro integer 1.
+    // A value is byte 0 and a 4-byte schema id, or byte 1 and a GUID. The last byte is the Avro
+    // integer 1.
     for id in 1..=4 {
         reader.send(&[b'0' + id], Some(&[0, 0, 0, 0, id, 2]), &[]).await;
     }
@@ -194,9 +196,9 @@ async fn warns_of_a_logical_type_that_it_ignores() {
     );
 }
 
-/// A registration goes to the registry's leader, and a lookup to any replica (`registerOrForward` in
-/// `KafkaSchemaRegistry.java`). The mock answers no lookup, so the id and the rules must come from the registration's
-/// response.
+/// A registration goes to the registry's leader, and a lookup to any replica (`registerOrForward`
+/// in `KafkaSchemaRegistry.java`). The mock answers no lookup, so the id and the rules must come
+/// from the registration's response.
 #[tokio::test(flavor = "multi_thread")]
 async fn pins_a_registered_schema_that_the_replicas_do_not_have_yet() {
     let (app, (set_rule, has_rule)) = (TestApp::migrated().await, switch());

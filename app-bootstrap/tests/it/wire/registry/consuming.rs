@@ -1,5 +1,5 @@
-//! A subscription decodes records with the schema registry, and delivers them as JSON. It waits during a registry
-//! outage, and holds only the records that cannot be decoded.
+//! A subscription decodes records with the schema registry, and delivers them as JSON. It waits
+//! during a registry outage, and holds only the records that cannot be decoded.
 
 use super::{PUBLISH, add_destination, add_version, use_mock, values};
 use crate::app::TestApp;

@@ -1,5 +1,5 @@
-//! `contracts check` judges a new version of an Avro or Protobuf contract by that format's own compatibility rules. A
-//! locked version that the registry refuses can be withdrawn.
+//! `contracts check` judges a new version of an Avro or Protobuf contract by that format's own
+//! compatibility rules. A locked version that the registry refuses can be withdrawn.
 
 use super::{REGISTER, add_destination, add_version, run, use_mock_with};
 use crate::app::TestApp;

@@ -1,6 +1,7 @@
-//! With `key-format = 'registry'`, a subscription decodes a record's key and uses it as the aggregate id. Such a key is
-//! a zero byte, a 4-byte schema id and the encoded value. The framing follows `DualSchemaIdDeserializer.java`, and a
-//! key of type `bytes` follows `AbstractKafkaAvroSerializer.java`.
+//! With `key-format = 'registry'`, a subscription decodes a record's key and uses it as the
+//! aggregate id. Such a key is a zero byte, a 4-byte schema id and the encoded value. The framing
+//! follows `DualSchemaIdDeserializer.java`, and a key of type `bytes` follows
+//! `AbstractKafkaAvroSerializer.java`.
 
 use super::use_mock_with;
 use crate::history::erasure::erase;
@@ -42,9 +43,9 @@ fn aggregate_ids(bodies: &[Value]) -> Vec<String> {
     bodies.into_iter().map(id).collect()
 }
 
-/// Without the setting, the aggregate id is the key's SHA-256. With it, a record or message becomes JSON, a string its
-/// text, and bytes Base64 (`raw` is `cmF3`); a key without a schema id is unchanged. The last key is truncated, so its
-/// record is held.
+/// Without the setting, the aggregate id is the key's SHA-256. With it, a record or message becomes
+/// JSON, a string its text, and bytes Base64 (`raw` is `cmF3`); a key without a schema id is
+/// unchanged. The last key is truncated, so its record is held.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tombstone_names_its_entity_only_after_opting_in() {
     let reader = Reader::new("id = 'offset'").await;
@@ -80,8 +81,8 @@ async fn a_tombstone_names_its_entity_only_after_opting_in() {
     await_row_count(app, held, 1).await;
 }
 
-/// The keys decode to `c-7` and `ac-7`, and each has two stored records. Erasing `c-7` must leave the other key's
-/// records, although its bytes contain `c-7` too.
+/// The keys decode to `c-7` and `ac-7`, and each has two stored records. Erasing `c-7` must leave
+/// the other key's records, although its bytes contain `c-7` too.
 #[tokio::test(flavor = "multi_thread")]
 async fn erases_stored_records_by_their_decoded_key() {
     let reader = Reader::new(DECODING).await;

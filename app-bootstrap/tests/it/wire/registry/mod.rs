@@ -19,7 +19,8 @@ use testkit::tcp_proxy::TcpProxy;
 const PUBLISH: [&str; 2] = ["contracts", "publish"];
 const REGISTER: [&str; 3] = ["contracts", "publish", "--register"];
 
-/// Adds a destination that is named after its format, and returns its topic, which has one partition.
+/// Adds a destination that is named after its format, and returns its topic, which has one
+/// partition.
 async fn add_destination(app: &TestApp, format: &str) -> String {
     let topic = format!("{}.{format}", app.topic);
     app.create_topic(&topic, 1).await;
@@ -61,7 +62,8 @@ fn values(app: &TestApp, topic: &str, count: usize) -> Vec<Vec<u8>> {
     tokio::task::block_in_place(|| (0..count).map(next).collect())
 }
 
-/// Configures a mock registry that requires a login, and has version 1 of the Avro schema as id 1 and a recursive one as id 2.
+/// Configures a mock registry that requires a login, and has version 1 of the Avro schema as id 1
+/// and a recursive one as id 2.
 async fn use_mock(app: &TestApp) -> TcpProxy {
     let schema = std::fs::read_to_string(app.path().join(write_schema(app, "avro", 1))).unwrap();
     let recursive = r#"{"type": "record", "name": "Node", "fields": [{"name": "next", "type": ["null", "Node"]}]}"#;

@@ -1,4 +1,5 @@
-//! The registry client presents the profile's client certificate, and explains a missing or unusable key.
+//! The registry client presents the profile's client certificate, and explains a missing or
+//! unusable key.
 
 use super::{add_destination, use_registry};
 use crate::app::TestApp;

@@ -1,5 +1,6 @@
-//! Confluent's deserializers can read the relay's Avro, Protobuf and JSON Schema records. `contracts publish` pins each
-//! schema's registry id in the database, so the relay needs no registry.
+//! Confluent's deserializers can read the relay's Avro, Protobuf and JSON Schema records.
+//! `contracts publish` pins each schema's registry id in the database, so the relay needs no
+//! registry.
 
 use super::{
     PUBLISH, REGISTER, add_destination, add_version, contract, run, use_mock, use_registry, values,
@@ -50,7 +51,8 @@ async fn a_confluent_consumer_of_version_1_reads_two_versions_of_each_format() {
     let results = convert(&app, &url, &requests);
     // Avro and Protobuf readers drop version 2's new field. The JSON Schema reader keeps it.
     assert_eq!(json!(results[..6]), json!([old, old, old, new, old, old]));
-    // After the five-byte prefix with the schema id, the relay's Protobuf bytes equal those of Confluent's serializer.
+    // After the five-byte prefix with the schema id, the relay's Protobuf bytes equal those of
+    // Confluent's serializer.
     assert_eq!(results[6].as_array().unwrap()[5..], requests[5]["value"].as_array().unwrap()[5..]);
 }
 

@@ -1,6 +1,7 @@
-//! Each event reaches another service's webhook once and in its aggregate's order, although relays are killed. The test
-//! combines features that other files test alone: Avro, scheduled events, a header taken from the payload and the
-//! `crc32` partitioner. It runs in the release tier, the slow tests that precede a release.
+//! Each event reaches another service's webhook once and in its aggregate's order, although relays
+//! are killed. The test combines features that other files test alone: Avro, scheduled events, a
+//! header taken from the payload and the `crc32` partitioner. It runs in the release tier, the slow
+//! tests that precede a release.
 
 use super::{REGISTER, add_version, run, use_registry};
 use crate::app::{LIMIT, PARTITIONS, TestApp, consumer};
@@ -33,8 +34,8 @@ async fn each_event_takes_effect_once_and_in_order() {
         sql(&shop, r#"SELECT countersign.append('shop.avro', 'a' || n % 10, '{"item": "tea"}'),
                              countersign.schedule(now() + n * interval '10 ms', 'shop.avro', 'a' || n % 10, '{"item": "tea"}')
                         FROM generate_series(1, 150) AS n"#).await;
-        // Kill a relay once this round's scheduled events have begun to move to the outbox. Here, only they have an
-        // event index above zero.
+        // Kill a relay once this round's scheduled events have begun to move to the outbox. Here,
+        // only they have an event index above zero.
         wait_for(
             &shop,
             "EXISTS (SELECT FROM countersign.outbox_event WHERE aggregate_event_index > 0) \
@@ -43,7 +44,8 @@ async fn each_event_takes_effect_once_and_in_order() {
         .await;
         relays[round % 2].kill();
         relays[round % 2] = shop.serve_fast();
-        // Let them all move before the next round, because an append during a move has no defined order.
+        // Let them all move before the next round, because an append during a move has no defined
+        // order.
         await_row_count(&shop, "outbox_scheduled", 0).await;
     }
     wait_until_delivered(&shop).await;
@@ -54,7 +56,8 @@ async fn each_event_takes_effect_once_and_in_order() {
     for app in [&shop, &reader.app] {
         await_status_problems(app, &[]).await;
     }
-    // Group both sides by aggregate. The stable sort keeps the arrival order, which must be the outbox's.
+    // Group both sides by aggregate.
+    // The stable sort keeps the arrival order, which must be the outbox's.
     let mut bodies = bodies.lock().unwrap().clone();
     bodies.sort_by_key(|body| body["aggregate"]["id"].to_string());
     let stored = "SELECT event_id FROM countersign.outbox_event ORDER BY countersign.envelope_term(envelope_bytes), position";

@@ -1,6 +1,6 @@
-//! On a topic with several schema types, a subscription passes each record's type name to its receiver and can filter
-//! by it, also inside an Avro union. A value is a zero byte, a 4-byte schema id from `use_bank_schemas` and the body. A
-//! record in Apicurio's own framing is held.
+//! On a topic with several schema types, a subscription passes each record's type name to its
+//! receiver and can filter by it, also inside an Avro union. A value is a zero byte, a 4-byte
+//! schema id from `use_bank_schemas` and the body. A record in Apicurio's own framing is held.
 
 use super::{PUBLISH, add_destination, run, use_mock_with, values};
 use crate::app::TestApp;
@@ -64,8 +64,8 @@ async fn always_passes_the_schemas_type_name() {
     assert_eq!(metadata, schema_types(&["bank.Deposited", "bank.Withdrawn", "Bank%20note"]));
 }
 
-/// Only `bank.Withdrawn` is mapped. The first three values are `bank.Deposited`, so they are skipped, including the
-/// corrupt one and the one inside a union.
+/// Only `bank.Withdrawn` is mapped. The first three values are `bank.Deposited`, so they are
+/// skipped, including the corrupt one and the one inside a union.
 #[tokio::test(flavor = "multi_thread")]
 async fn maps_and_filters_by_the_schemas_type_name() {
     let settings = "id = 'offset'\ntype-from = 'schema'\ncontracts = ['bank.out']\ntypes = ['bank.Withdrawn=bank.out']";
@@ -77,8 +77,8 @@ async fn maps_and_filters_by_the_schemas_type_name() {
     );
 }
 
-/// A Protobuf `Any` field that is not set is omitted. If the schema does not define its packed type, here `a/B`, the
-/// receiver gets the type's URL and the bytes in Base64.
+/// A Protobuf `Any` field that is not set is omitted. If the schema does not define its packed
+/// type, here `a/B`, the receiver gets the type's URL and the bytes in Base64.
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_an_unset_and_an_unknown_any() {
     let unknown = b"\0\0\0\0\x04\0\x0a\x08\x0a\x03a/B\x12\x01\xff";
@@ -101,9 +101,9 @@ async fn finds_the_id_inside_a_union_and_keeps_the_body() {
     );
 }
 
-/// The record is held because there is no `id` rule. Its retry needs no registry, and `unions = 'unwrap'` removes the
-/// type's name from the payload, although the id pointer still sees it. The setting cannot be removed, because a
-/// redelivered record would then have another body.
+/// The record is held because there is no `id` rule. Its retry needs no registry, and
+/// `unions = 'unwrap'` removes the type's name from the payload, although the id pointer still sees
+/// it. The setting cannot be removed, because a redelivered record would then have another body.
 #[tokio::test(flavor = "multi_thread")]
 async fn unwraps_a_stored_record_after_an_opt_in_that_is_kept() {
     let reader = Reader::new("# settings").await;
@@ -161,8 +161,9 @@ async fn publishes_two_contracts_under_one_union() {
     );
 }
 
-/// Apicurio's serializers put the schema id in a header, or write it with eight bytes. The first three records are held
-/// with advice for the producer. The fourth has that header too, but its value is plain JSON, so it is not held.
+/// Apicurio's serializers put the schema id in a header, or write it with eight bytes. The first
+/// three records are held with advice for the producer. The fourth has that header too, but its
+/// value is plain JSON, so it is not held.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hold_names_apicurios_framing() {
     let reader = Reader::new("id = 'offset'\nkey-format = 'registry'").await;
@@ -209,8 +210,8 @@ async fn maps_filters_and_identifies_a_framed_cloud_event() {
     assert_eq!(metadata[0]["countersign-ce-source"], "/bank");
 }
 
-/// If `contracts` lists `external.record`, a structured CloudEvent with a schema id counts as an ordinary record. It
-/// arrives whole and gets its id from its offset, so both copies are delivered.
+/// If `contracts` lists `external.record`, a structured CloudEvent with a schema id counts as an
+/// ordinary record. It arrives whole and gets its id from its offset, so both copies are delivered.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_framed_cloud_event_under_the_default_contract_keeps_its_id_and_body() {
     let (event, framed) = framed_cloud_event("1", "Paid");

@@ -1,4 +1,5 @@
-//! Store cases: a repeated operator action takes effect once, and actions and payload reads are audited.
+//! Store cases: a repeated operator action takes effect once, and actions and payload reads are
+//! audited.
 
 use super::event_in;
 use crate::suite::helpers::{action_context, command, commit_one, dispose, event_details, request};
@@ -11,8 +12,8 @@ use domain_core::permission::Permission;
 use domain_core::trouble::{Disposition, State};
 use serde_json::json;
 
-/// Fifty identical concurrent commands act once and all get the same outcome. Reusing the id for another command is a
-/// conflict, but a rejected command does not use up its id.
+/// Fifty identical concurrent commands act once and all get the same outcome. Reusing the id for
+/// another command is a conflict, but a rejected command does not use up its id.
 pub async fn concurrent_identical_commands_act_once(subject: &dyn StoreSubject) {
     let event = event_in(subject, 1, State::Exhausted).await;
     let (id, context, acts) = (command(), action_context(), subject.acts().await);
@@ -43,7 +44,8 @@ pub async fn concurrent_identical_commands_act_once(subject: &dyn StoreSubject) 
     assert_eq!(subject.acts().await, acts + 1);
 }
 
-/// The audit log records the operator, action and reason in an unbroken hash chain, which extends its earlier exports.
+/// The audit log records the operator, action and reason in an unbroken hash chain, which extends
+/// its earlier exports.
 pub async fn audit_log_is_an_unbroken_chain(subject: &dyn StoreSubject) {
     let event = event_in(subject, 1, State::Exhausted).await;
     let all = AuditFilter::default();

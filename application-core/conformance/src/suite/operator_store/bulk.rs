@@ -1,4 +1,5 @@
-//! Store cases for bulk actions: the preview, the approval, the pause after the first (canary) events, and the rate.
+//! Store cases for bulk actions: the preview, the approval, the pause after the first (canary)
+//! events, and the rate.
 
 use crate::suite::helpers::{
     Worker, action_context, command, commit, dispose, event_details, park,
@@ -11,8 +12,9 @@ use domain_core::identity::{CommandId, OperatorId};
 use domain_core::trouble::{Disposition, State};
 use std::time::{Duration, Instant};
 
-/// A selection has no effect until it is applied, and a destructive one needs a second person's approval. The action
-/// pauses after its canary events, and skips events that changed since they were selected.
+/// A selection has no effect until it is applied, and a destructive one needs a second person's
+/// approval. The action pauses after its canary events, and skips events that changed since they
+/// were selected.
 pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubject) {
     let mut appends: Vec<_> = (0..6).map(|n| Append::order(&format!("a-{n}"))).collect();
     appends.push(Append::order("a-0"));

@@ -121,7 +121,8 @@ pub async fn filters_and_pages_failed_events(subject: &dyn StoreSubject) {
     }
 }
 
-/// An ordering key is blocked by a failed event or by a pause. Each is listed once, by its first event.
+/// An ordering key is blocked by a failed event or by a pause.
+/// Each is listed once, by its first event.
 pub async fn lists_blocked_keys_by_their_first_event(subject: &dyn StoreSubject) {
     let aggregates = ["a", "b", "a", "b", "c", "a"].map(Append::order);
     let events = commit(subject, &aggregates).await;

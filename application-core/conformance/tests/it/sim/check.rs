@@ -1,5 +1,5 @@
-//! The final check of a simulated relay run (a history). It compares the fake broker's log and the store with the events
-//! that the writers committed.
+//! The final check of a simulated relay run (a history). It compares the fake broker's log and the
+//! store with the events that the writers committed.
 
 use super::history::{Committed, History, order_key, scopes};
 use application_core::operator::ports::OperatorView as _;
@@ -20,7 +20,8 @@ pub(crate) fn is_resolved(state: State) -> bool {
     matches!(state, State::DeliveryRecorded | State::Skipped | State::Compensated)
 }
 
-/// Checks that no event was lost, invented or stuck, and that a deduplicating consumer would see each key in order.
+/// Checks that no event was lost, invented or stuck, and that a deduplicating consumer would see
+/// each key in order.
 pub(crate) fn everything(history: &History) -> Result<(), String> {
     let business = history.business.lock().expect("one thread");
     let known: HashMap<_, _> =

@@ -1,4 +1,5 @@
-//! Runs futures in an order that the seed determines. Virtual time advances when no task is runnable.
+//! Runs futures in an order that the seed determines.
+//! Virtual time advances when no task is runnable.
 
 use application_core::clock::{Clock, Timer};
 use domain_core::instant::MonotonicInstant;

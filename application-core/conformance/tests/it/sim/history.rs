@@ -1,6 +1,6 @@
-//! One seeded run (a history) of three relays, three writers and an operator on the fake store and broker. For five virtual
-//! seconds, relays crash or freeze and their calls fail. Afterwards every event must be resolved, and `check.rs` verifies
-//! the broker's log.
+//! One seeded run (a history) of three relays, three writers and an operator on the fake store and
+//! broker. For five virtual seconds, relays crash or freeze and their calls fail. Afterwards every
+//! event must be resolved, and `check.rs` verifies the broker's log.
 
 use super::check;
 use super::executor::{Executor, SimEnv};

@@ -1,6 +1,6 @@
-//! Runs the consumer's delivery by key in virtual time, against a simulated topic, receiver and database. [`play`] records
-//! a violation if an event overtakes another of its key, a concurrency limit is exceeded, or an offset is committed past an
-//! event that is neither accepted nor stored.
+//! Runs the consumer's delivery by key in virtual time, against a simulated topic, receiver and
+//! database. [`play`] records a violation if an event overtakes another of its key, a concurrency
+//! limit is exceeded, or an offset is committed past an event that is neither accepted nor stored.
 
 use super::executor::{Executor, SimEnv};
 use application_core::clock::Timer as _;

@@ -1,7 +1,8 @@
-//! A deterministic simulation of relays, writers, operators and faults, in virtual time on one thread. One run is a
-//! *history*.
+//! A deterministic simulation of relays, writers, operators and faults, in virtual time on one
+//! thread. One run is a *history*.
 //!
-//! Invariant: a seed always produces the same history. Nothing here uses the real clock, threads or system randomness.
+//! Invariant: a seed always produces the same history.
+//! Nothing here uses the real clock, threads or system randomness.
 
 mod check;
 mod executor;

@@ -1,5 +1,6 @@
-//! The relay simulation's wrappers around the store, broker and contracts. They inject delays and failures, and record a
-//! violation if a relay writes without its lease, fails a valid event, or sends a blocked event or an unopened batch.
+//! The relay simulation's wrappers around the store, broker and contracts. They inject delays and
+//! failures, and record a violation if a relay writes without its lease, fails a valid event, or
+//! sends a blocked event or an unopened batch.
 
 use super::executor::SimEnv;
 use super::history::Bug;
@@ -216,8 +217,8 @@ pub(crate) struct WatchedBroker {
 impl Broker for WatchedBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let positions: Vec<_> = batch.events.iter().map(|event| event.position).collect();
-        // A relay without the lease cannot know that an event is blocked. A pipelined batch is sent only if its
-        // predecessor completes.
+        // A relay without the lease cannot know that an event is blocked. A pipelined batch is sent
+        // only if its predecessor completes.
         let knows = batch.follows.is_none() && self.store.owns(batch.lane.number, self.token);
         if knows && positions.iter().any(|event| self.store.kept_back(*event)) {
             let name = &self.name;

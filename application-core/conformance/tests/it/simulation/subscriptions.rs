@@ -1,7 +1,9 @@
-//! A subscription never strands an event that its receiver would accept, and pages exactly while it is stuck.
+//! A subscription never strands an event that its receiver would accept, and pages exactly while it
+//! is stuck.
 //!
-//! The tests run in virtual time. Five failing keys open the circuit breaker, which then sends only probes. It gives up a
-//! probe, by dead-lettering it, only if the answer is 422 and a later event of its key is waiting.
+//! The tests run in virtual time. Five failing keys open the circuit breaker, which then sends only
+//! probes. It gives up a probe, by dead-lettering it, only if the answer is 422 and a later event
+//! of its key is waiting.
 
 use super::{SEEDS_FOR_A_BUG, seeds};
 use crate::sim::liveness::plan::{Bug, Event, Failure, Incident, Plan};

@@ -1,7 +1,9 @@
-//! The cutover steps that wait for a Kafka administrator to move the Write ACLs from the old publisher to the new one.
+//! The cutover steps that wait for a Kafka administrator to move the Write ACLs from the old
+//! publisher to the new one.
 //!
-//! Invariant: the grant is requested only after the revocation is verified, and counts only while the revocation holds.
-//! Both come after the freeze has ended, so a slow change delays events and rejects none.
+//! Invariant: the grant is requested only after the revocation is verified, and counts only while
+//! the revocation holds. Both come after the freeze has ended, so a slow change delays events and
+//! rejects none.
 
 use super::{StepResult, Switch, require};
 use crate::debezium::cutover::{Outcome, Step, StepError};

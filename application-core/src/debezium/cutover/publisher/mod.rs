@@ -1,8 +1,9 @@
-//! The cutovers between the relay and the managed CDC connector, and the steps that both directions share.
+//! The cutovers between the relay and the managed CDC connector, and the steps that both directions
+//! share.
 //!
-//! Invariant: the epoch changes only while appends are frozen and the old publisher has drained or stopped, so each event
-//! has one publisher. A sentinel, which is a test event, then proves that the new one works. Sentinels have their own
-//! topic, which no consumer reads.
+//! Invariant: the epoch changes only while appends are frozen and the old publisher has drained or
+//! stopped, so each event has one publisher. A sentinel, which is a test event, then proves that
+//! the new one works. Sentinels have their own topic, which no consumer reads.
 
 mod acl;
 mod ports;
@@ -48,7 +49,8 @@ type StepResult = Result<Outcome, StepError>;
 pub struct Options {
     /// Whether to leave a connector that cannot drain, and resend the events that it missed.
     pub recover: bool,
-    /// The connector's Kafka principal. If set, the cutover prints and verifies the changes to the Write ACLs.
+    /// The connector's Kafka principal.
+    /// If set, the cutover prints and verifies the changes to the Write ACLs.
     pub connector_principal: Option<String>,
     /// How long appends may stay frozen before the switch.
     pub freeze_limit_seconds: u64,
@@ -153,7 +155,8 @@ impl Switch {
         Ok(Outcome::Waiting(text))
     }
 
-    /// The connector's status. Fails if events may be missing from its stream, since it can then never catch up.
+    /// The connector's status. Fails if events may be missing from its stream, since it can then
+    /// never catch up.
     async fn intact_connector(&self) -> Result<CdcStatus, StepError> {
         let status = self.cdc.status(PRODUCTION).await?;
         let missing = || StepError::Failed("there is no managed connector".to_owned());
@@ -203,7 +206,8 @@ impl Switch {
         Ok(lsn)
     }
 
-    /// Waits until Connect's committed offset and the slot are both past a sentinel, and it is confirmed in its topic.
+    /// Waits until Connect's committed offset and the slot are both past a sentinel, and it is
+    /// confirmed in its topic.
     async fn await_connector(&self, cx: &Context<'_>, sentinel: &str) -> StepResult {
         let boundary = self.boundary(cx, sentinel).await?;
         let status = self.intact_connector().await?;
@@ -254,7 +258,8 @@ fn wait_for(done: bool, what: &str) -> Outcome {
     if done { Outcome::Done } else { Outcome::Waiting(format!("waiting for {what}")) }
 }
 
-/// Reports that a step is waiting, with the codes of the connector's findings, which may explain why.
+/// Reports that a step is waiting, with the codes of the connector's findings, which may explain
+/// why.
 fn waiting(what: &str, status: &CdcStatus) -> Outcome {
     let codes = status.findings.iter().map(|finding| finding.code);
     Outcome::Waiting(match codes.collect::<Vec<_>>().join(", ").as_str() {

@@ -1,4 +1,5 @@
-//! The ports for switching between the relay and CDC. A sentinel is a test event that proves that a publisher works.
+//! The ports for switching between the relay and CDC. A sentinel is a test event that proves that a
+//! publisher works.
 
 use crate::audit::ActionContext;
 use crate::debezium::cutover::{CutoverGate, StepError, Ticket};
@@ -35,7 +36,8 @@ pub struct Sentinel {
     pub earlier_pending: bool,
 }
 
-/// Switches the epoch and keeps the sentinels. Each method is one transaction, and MAY fail with any [`StoreError`].
+/// Switches the epoch and keeps the sentinels.
+/// Each method is one transaction, and MAY fail with any [`StoreError`].
 #[async_trait::async_trait]
 pub trait SwitchStore: CutoverGate {
     /// The current facts.
@@ -44,14 +46,15 @@ pub trait SwitchStore: CutoverGate {
     /// Publishes the sentinel contract unless it exists.
     async fn publish_sentinel_contract(&self) -> Result<(), StoreError>;
 
-    /// Appends a sentinel for the current publisher unless it exists, even while appends are frozen.
+    /// Appends a sentinel for the current publisher unless it exists, even while appends are
+    /// frozen.
     async fn append_sentinel(&self, ticket: Ticket, event_id: &str) -> Result<(), StoreError>;
 
     /// A sentinel, if it exists.
     async fn sentinel(&self, event_id: &str) -> Result<Option<Sentinel>, StoreError>;
 
-    /// Starts the next epoch, appends its sentinel and commits the cutover. Returns `false`, and changes nothing, unless
-    /// appends are frozen and the relay is drained.
+    /// Starts the next epoch, appends its sentinel and commits the cutover. Returns `false`, and
+    /// changes nothing, unless appends are frozen and the relay is drained.
     async fn switch(
         &self,
         ticket: Ticket,

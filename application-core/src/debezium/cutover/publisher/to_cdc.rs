@@ -1,7 +1,9 @@
-//! The steps that move publishing from the relay to the CDC connector. A sentinel is a test event for a publisher.
+//! The steps that move publishing from the relay to the CDC connector.
+//! A sentinel is a test event for a publisher.
 //!
-//! Invariant: the connector's publication matches only events of the epoch that this cutover starts. The slot and the
-//! connector can therefore be ready before the freeze without publishing anything.
+//! Invariant: the connector's publication matches only events of the epoch that this cutover
+//! starts. The slot and the connector can therefore be ready before the freeze without publishing
+//! anything.
 
 use super::{
     BLOCKED, CATCH_UP, PRODUCTION, StepResult, Switch, TO_CDC, acl, first_sentinel, require,
@@ -126,7 +128,8 @@ impl ToCdc {
         if facts.pending {
             return Ok(wait_for(false, "the relay to drain"));
         }
-        // Check the connector again while an abort is still possible: a resumed run may come long after its start.
+        // Check the connector again while an abort is still possible: a resumed run may come long
+        // after its start.
         let status = self.0.intact_connector().await?;
         let held = self.0.options.connector_principal.is_some();
         Ok(if held || status.is_streaming() {

@@ -1,8 +1,10 @@
-//! The steps that move publishing from the CDC connector back to the relay. A sentinel is a test event for a publisher.
-//! Normally the connector drains first. With `recover`, it is stopped at once and the events that it missed are resent.
+//! The steps that move publishing from the CDC connector back to the relay. A sentinel is a test
+//! event for a publisher. Normally the connector drains first. With `recover`, it is stopped at
+//! once and the events that it missed are resent.
 //!
-//! Invariant: the connector is stopped before the relay's epoch starts. Its events are either all confirmed in their
-//! topics by then, or the missing ones are queued for the relay before appends resume, so that they are sent first.
+//! Invariant: the connector is stopped before the relay's epoch starts. Its events are either all
+//! confirmed in their topics by then, or the missing ones are queued for the relay before appends
+//! resume, so that they are sent first.
 
 use super::{
     CATCH_UP, PRODUCTION, StepResult, Switch, TO_CDC, TO_POLLING, acl, first_sentinel, require,
@@ -151,7 +153,8 @@ impl Procedure for ToPolling {
 }
 
 impl ToPolling {
-    /// Freezes appends once the connector is streaming, or for a recovery stopped. That may have changed between runs.
+    /// Freezes appends once the connector is streaming, or for a recovery stopped.
+    /// That may have changed between runs.
     async fn freeze(&self, cx: &Context<'_>) -> StepResult {
         let ready = if self.0.options.recover {
             self.fence(cx).await?
@@ -176,7 +179,8 @@ impl ToPolling {
         }
     }
 
-    /// Stops the connector. If Connect is unreachable, an unused slot shows that the connector reads nothing.
+    /// Stops the connector. If Connect is unreachable, an unused slot shows that the connector
+    /// reads nothing.
     async fn fence(&self, cx: &Context<'_>) -> StepResult {
         let Some(status) = self.0.cdc.status(PRODUCTION).await? else {
             return Ok(Outcome::Done);
@@ -195,7 +199,8 @@ impl ToPolling {
         }
     }
 
-    /// Starts the connector again, unless it has a data gap: Debezium would silently replace a lost slot.
+    /// Starts the connector again, unless it has a data gap: Debezium would silently replace a lost
+    /// slot.
     async fn restart(&self) -> StepResult {
         let status = self.0.cdc.status(PRODUCTION).await?;
         if status.is_some_and(|status| status.gap().is_none()) {
@@ -204,7 +209,8 @@ impl ToPolling {
         Ok(Outcome::Done)
     }
 
-    /// Removes the connector. Its slot retains WAL, so that is dropped even if Kafka Connect stays unreachable.
+    /// Removes the connector. Its slot retains WAL, so that is dropped even if Kafka Connect stays
+    /// unreachable.
     async fn retire(&self, cx: &Context<'_>) -> StepResult {
         let error = match self.0.cdc.retire(PRODUCTION).await {
             Err(CdcError::Connect(error)) => error,
@@ -222,7 +228,8 @@ impl ToPolling {
         cx.progress(left).await.map(|()| Outcome::Done)
     }
 
-    /// Queues the events that the connector missed. The cutover's approval covers those past their requeue horizon.
+    /// Queues the events that the connector missed.
+    /// The cutover's approval covers those past their requeue horizon.
     async fn backfill(&self, cx: &Context<'_>) -> StepResult {
         let mut action = cx.action().clone();
         let approval = || ActReference::parse(format!("cutover-{}", cx.id())).ok();

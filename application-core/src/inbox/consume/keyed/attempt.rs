@@ -1,6 +1,8 @@
-//! Makes one attempt to deliver a record. If it fails, stores the record for a retry, holds it or dead-letters it.
+//! Makes one attempt to deliver a record.
+//! If it fails, stores the record for a retry, holds it or dead-letters it.
 //!
-//! Invariant: a task finishes only after its record is applied, stored or acknowledged by the dead-letter topic.
+//! Invariant: a task finishes only after its record is applied, stored or acknowledged by the
+//! dead-letter topic.
 
 use super::{BUSY_POLL, Ended, IDLE_POLL, Item, Keyed};
 use crate::inbox::consume::ports::{Observation, Reading, chain, unsubscribed};
@@ -10,7 +12,8 @@ use domain_core::inbox::schedule::{FailureKind, Origin, Outcome, Retry, Task};
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use std::time::Duration;
 
-/// The only status that blames the event beyond doubt. A receiver with the wrong secret responds with 400 or 401.
+/// The only status that blames the event beyond doubt.
+/// A receiver with the wrong secret responds with 400 or 401.
 const UNPROCESSABLE: u16 = 422;
 
 impl Keyed {
@@ -58,7 +61,8 @@ impl Keyed {
             ApplyError::Failed(failure) => (failure, FailureKind::Rejected),
         };
         self.consume.observer.attempt_failed();
-        // Other classes describe the record itself: the receiver was not asked, and a retry cannot help.
+        // Other classes describe the record itself: the receiver was not asked, and a retry cannot
+        // help.
         let mut retry = None;
         if failure.class == TroubleClass::HandlerFailed {
             let kind = response.as_ref().map_or(kind, |response| response.kind);
@@ -66,7 +70,8 @@ impl Keyed {
                 let mut shared = self.shared();
                 let verdict = shared.scheduler.failed(task, kind, &failure, self.now());
                 let is_current = !shared.scheduler.is_leftover(task);
-                // A leftover started before the last outage ended, so its failure is reported only if it throttles.
+                // A leftover started before the last outage ended, so its failure is reported only
+                // if it throttles.
                 if is_current || matches!(kind, FailureKind::Throttled(_)) {
                     shared.last_failure.clone_from(&failure.reason);
                     shared.is_rejecting = kind == FailureKind::Rejected;
@@ -111,7 +116,8 @@ impl Keyed {
         Ok(Err(ApplyError::Failed(failure).into()))
     }
 
-    /// Dead-letters a failed record that has no retry left or keeps the circuit open. Returns whether it did.
+    /// Dead-letters a failed record that has no retry left or keeps the circuit open.
+    /// Returns whether it did.
     async fn dead_letter(
         &self,
         task: &Task<Item>,
@@ -140,8 +146,9 @@ impl Keyed {
         Ok(is_sent)
     }
 
-    /// Whether to dead-letter a probe (a trial request while the circuit breaker is open) that got a 422. The next
-    /// record of its key can then be tried, so that a poison message does not keep the circuit open.
+    /// Whether to dead-letter a probe (a trial request while the circuit breaker is open) that got
+    /// a 422. The next record of its key can then be tried, so that a poison message does not keep
+    /// the circuit open.
     async fn gives_up_probe(
         &self,
         task: &Task<Item>,
@@ -181,7 +188,8 @@ impl Keyed {
         Ok(Outcome::Stored)
     }
 
-    /// Repeats a store call until the store answers. An outage of the store counts against no event.
+    /// Repeats a store call until the store answers.
+    /// An outage of the store counts against no event.
     async fn persist<T, F>(&self, partition: i32, call: impl Fn() -> F) -> Result<T, StoreError>
     where
         F: Future<Output = Result<T, StoreError>>,

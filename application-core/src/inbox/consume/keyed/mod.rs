@@ -1,7 +1,9 @@
-//! Delivers a subscription's keys in parallel, each in order. The domain's `Scheduler` decides what to send; this file
-//! feeds it records, fetched from the broker or stored in the database for a retry, and runs the tasks that it starts.
+//! Delivers a subscription's keys in parallel, each in order. The domain's `Scheduler` decides what
+//! to send; this file feeds it records, fetched from the broker or stored in the database for a
+//! retry, and runs the tasks that it starts.
 //!
-//! Invariant: a partition's tasks run inside that partition's future, so dropping the future cancels exactly those.
+//! Invariant: a partition's tasks run inside that partition's future, so dropping the future
+//! cancels exactly those.
 
 mod attempt;
 mod stall;
@@ -39,8 +41,9 @@ pub trait Feed: Send + Sync {
     /// Everything before this offset is finished.
     fn finished(&self, offset: i64);
 
-    /// Returns up to `limit` next records without waiting, although the partition's buffer is full. The feed MUST limit
-    /// the memory that they take. If it returns any, a pending [`fetch`](Self::fetch) is cancelled.
+    /// Returns up to `limit` next records without waiting, although the partition's buffer is full.
+    /// The feed MUST limit the memory that they take. If it returns any, a pending
+    /// [`fetch`](Self::fetch) is cancelled.
     #[doc(hidden)]
     fn read_ahead(&self, _limit: usize) -> Vec<Record> {
         Vec::new()
@@ -58,8 +61,8 @@ pub trait Feed: Send + Sync {
         usize::MAX
     }
 
-    /// Reports the bytes of the unfinished fetched and stored records. Returns whether the memory budget keeps further
-    /// fetched records waiting.
+    /// Reports the bytes of the unfinished fetched and stored records. Returns whether the memory
+    /// budget keeps further fetched records waiting.
     #[doc(hidden)]
     fn holds(&self, _fetched: usize, _stored: usize) -> bool {
         false
@@ -76,13 +79,14 @@ pub struct Keyed {
 
 struct Shared {
     scheduler: Scheduler<Item>,
-    /// Each partition's dispatched tasks and waker. Any partition may dispatch a task, but only its own runs it.
+    /// Each partition's dispatched tasks and waker.
+    /// Any partition may dispatch a task, but only its own runs it.
     mailboxes: BTreeMap<Assignment, (Vec<Task<Item>>, Waker)>,
     last_failure: String,
     /// Whether `last_failure` was the receiver's rejection of an event.
     is_rejecting: bool,
-    /// Partitions with an attempt that got no response since the last success. They are reported as stalled even if too
-    /// few keys have failed to open the circuit.
+    /// Partitions with an attempt that got no response since the last success. They are reported as
+    /// stalled even if too few keys have failed to open the circuit.
     unanswered: BTreeSet<Assignment>,
     /// When each partition last reported a failure of the store, until that report is withdrawn.
     store_failed_at: BTreeMap<i32, Duration>,
@@ -102,8 +106,9 @@ struct Ended {
     will_retry: bool,
 }
 
-/// One partition's work in progress. `fetch` reads from the broker, `load` reads the stored records that are due, and
-/// `alarm` wakes the future at its next deadline. Once it is `draining`, only the `tasks` in flight continue.
+/// One partition's work in progress. `fetch` reads from the broker, `load` reads the stored records
+/// that are due, and `alarm` wakes the future at its next deadline. Once it is `draining`, only the
+/// `tasks` in flight continue.
 struct Run<'a> {
     keyed: &'a Keyed,
     assignment: Assignment,
@@ -186,7 +191,8 @@ impl Keyed {
 }
 
 impl Run<'_> {
-    /// One round of work. It asks for another round instead of looping, so that it cannot monopolize its thread.
+    /// One round of work. It asks for another round instead of looping, so that it cannot
+    /// monopolize its thread.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StoreError>> {
         let keyed = self.keyed;
         keyed

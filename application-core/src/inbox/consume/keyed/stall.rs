@@ -1,7 +1,8 @@
-//! Reports why a partition is stalled, such as an open circuit breaker or full storage, and clears the report later.
+//! Reports why a partition is stalled, such as an open circuit breaker or full storage, and clears
+//! the report later.
 //!
-//! Invariant: a receiver's stall is reported only while the partition has a record to send. The store is asked about that
-//! only during a stall, and the report stays if it does not answer.
+//! Invariant: a receiver's stall is reported only while the partition has a record to send. The
+//! store is asked about that only during a stall, and the report stays if it does not answer.
 
 use super::{Run, Shared};
 use crate::inbox::consume::ports::Observation;
@@ -13,10 +14,11 @@ use futures_util::future::BoxFuture;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// The shortest time between two queries. The polls for stored records wake the partition often enough.
+/// The shortest time between two queries.
+/// The polls for stored records wake the partition often enough.
 const QUERY_INTERVAL: Duration = Duration::from_secs(2);
-/// A store failure counts as over if it has not recurred for this long. The retried attempt cannot show that,
-/// because it may wait minutes for the receiver.
+/// A store failure counts as over if it has not recurred for this long. The retried attempt cannot
+/// show that, because it may wait minutes for the receiver.
 const STORE_FAILS_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -58,7 +60,8 @@ impl Run<'_> {
         };
         drop(shared);
 
-        // Ask the store whether records are still waiting, because an operator may have held or skipped them.
+        // Ask the store whether records are still waiting, because an operator may have held or
+        // skipped them.
         if (reason.is_some() && !has_records || store_check.is_some_and(|at| at <= now))
             && self.stall.query.is_none()
             && self.stall.next_query <= now
@@ -79,8 +82,9 @@ impl Run<'_> {
         store_check.filter(|_| self.stall.query.is_none()).map(|at| at.max(self.stall.next_query))
     }
 
-    /// Polls the running query, and clears a store failure if the query succeeds [`STORE_FAILS_WITHIN`] or more after it.
-    /// Returns the time from which a remaining failure can be cleared.
+    /// Polls the running query, and clears a store failure if the query succeeds
+    /// [`STORE_FAILS_WITHIN`] or more after it. Returns the time from which a remaining failure can
+    /// be cleared.
     fn poll_store_recovery(
         &mut self,
         context: &mut Context<'_>,

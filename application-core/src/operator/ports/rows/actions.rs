@@ -47,7 +47,8 @@ pub fn update<'r>(row: impl Row<'r>) -> Decoded<Update> {
     })
 }
 
-/// An audit row. A malformed hash becomes one that fails verification, so that the rows around it stay readable.
+/// An audit row. A malformed hash becomes one that fails verification, so that the rows around it
+/// stay readable.
 pub fn audit<'r>(row: impl Row<'r>, time_column: &str) -> Decoded<AuditRow> {
     let seal: &[u8] = row.get("seal")?;
     Ok(AuditRow {

@@ -44,7 +44,8 @@ pub fn event<'r>(row: impl Row<'r>, id: &EventId) -> Decoded<StoredEvent> {
     })
 }
 
-/// A page of events. `further` is where a bounded scan stopped; if nothing matched, it is in a row with no event id.
+/// A page of events. `further` is where a bounded scan stopped; if nothing matched, it is in a row
+/// with no event id.
 pub fn page<'r>(rows: impl Iterator<Item = impl Row<'r>>, limit: u32) -> Decoded<Page> {
     let mut rows = rows.peekable();
     let further: Option<i64> = rows.peek().map_or(Ok(None), |row| row.get("further"))?;

@@ -1,6 +1,7 @@
 //! Decodes query results into the ports' types, for SQL stores that use the same column names.
 //!
-//! Invariant: a value that cannot be decoded is [`InvalidData`], never a default. Times are microseconds since 1970.
+//! Invariant: a value that cannot be decoded is [`InvalidData`], never a default.
+//! Times are microseconds since 1970.
 
 mod actions;
 mod events;
@@ -16,7 +17,8 @@ use std::str::FromStr;
 /// The result of decoding.
 pub type Decoded<T> = Result<T, InvalidData>;
 
-/// Reads columns of one type. A store implements it once, generically, for a wrapper of its driver's row.
+/// Reads columns of one type.
+/// A store implements it once, generically, for a wrapper of its driver's row.
 pub trait Column<T> {
     /// The value of a column.
     ///

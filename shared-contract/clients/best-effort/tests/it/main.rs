@@ -1,5 +1,6 @@
-//! The best-effort publisher sends an event straight to Kafka, without an outbox. It builds the record as the relay
-//! would, reports and counts each outcome, and never sends a rejected event later.
+//! The best-effort publisher sends an event straight to Kafka, without an outbox. It builds the
+//! record as the relay would, reports and counts each outcome, and never sends a rejected event
+//! later.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use countersign::Event;

@@ -46,7 +46,8 @@ impl<E: Serialize> Received<E> {
         }
     }
 
-    /// Like [`builder`](Self::builder), for any contract version and any JSON object, which is not validated.
+    /// Like [`builder`](Self::builder), for any contract version and any JSON object, which is not
+    /// validated.
     pub fn builder_for(contract: &str, version: i32, payload: E) -> ReceivedBuilder<E> {
         ReceivedBuilder {
             payload,
@@ -104,7 +105,8 @@ impl<E: Serialize> ReceivedBuilder<E> {
         self
     }
 
-    /// Sets when the event occurred. The default is the start of the year 2000, so that equal builders give equal content.
+    /// Sets when the event occurred.
+    /// The default is the start of the year 2000, so that equal builders give equal content.
     pub fn occurred_at(mut self, time: impl Into<SystemTime>) -> Self {
         let form = format_description!(
             "[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z"

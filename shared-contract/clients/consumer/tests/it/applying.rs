@@ -1,12 +1,13 @@
-//! The consumer applies each event once and in its key's order, and commits an offset only afterwards. An effect is the
-//! row that the test's handler inserts for an event.
+//! The consumer applies each event once and in its key's order, and commits an offset only
+//! afterwards. An effect is the row that the test's handler inserts for an event.
 
 use crate::fixture::{ConsumerFixture, document, eventually, record_effect};
 use sqlx::Executor as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Batches and single records give the same effects. The offset follows them, and a graceful stop causes no redelivery.
+/// Batches and single records give the same effects.
+/// The offset follows them, and a graceful stop causes no redelivery.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn applies_once_in_order_before_committing_offsets() {
     let fixture = ConsumerFixture::new().await;
@@ -39,7 +40,8 @@ async fn applies_once_in_order_before_committing_offsets() {
     fixture.assert_order().await;
 }
 
-/// Duplicates have no effect, whether they come from the relay, a crash before the offset commit, or a new group.
+/// Duplicates have no effect, whether they come from the relay, a crash before the offset commit,
+/// or a new group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn duplicates_have_no_effect() {
     let fixture = ConsumerFixture::new().await;
@@ -61,7 +63,8 @@ async fn duplicates_have_no_effect() {
     assert_eq!(fixture.effects().await, ["a-1", "a-2", "a-3"]);
 }
 
-/// A requeue can resend an event for 30 days, and the topic then keeps that record for its own retention period.
+/// A requeue can resend an event for 30 days, and the topic then keeps that record for its own
+/// retention period.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inbox_rows_outlive_the_requeue_horizon_and_the_topic_retention() {
     let fixture = ConsumerFixture::new().await;
@@ -114,7 +117,8 @@ async fn waits_for_an_unavailable_database() {
     consumer.stop().await;
 }
 
-/// A slow handler blocks neither group membership nor other partitions. Stopping rolls its work back.
+/// A slow handler blocks neither group membership nor other partitions.
+/// Stopping rolls its work back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_handler_does_not_block_other_partitions() {
     let fixture = ConsumerFixture::new().await;

@@ -1,5 +1,5 @@
-//! With `Consumer::by_key`, a failing event is stored and retried with the later events of its key, while other keys
-//! and the offset advance.
+//! With `Consumer::by_key`, a failing event is stored and retried with the later events of its key,
+//! while other keys and the offset advance.
 
 use crate::fixture::{ConsumerFixture, record_effect};
 use countersign_consumer::{Consumer, Later, Policy};

@@ -1,5 +1,5 @@
-//! An envelope's dead letter keeps its trace context, but no unknown header. If the dead-letter topic rejects a record,
-//! the record is held.
+//! An envelope's dead letter keeps its trace context, but no unknown header. If the dead-letter
+//! topic rejects a record, the record is held.
 
 use crate::fixture::{ConsumerFixture, LIMIT, document, eventually};
 use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};

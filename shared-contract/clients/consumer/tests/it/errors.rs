@@ -1,5 +1,5 @@
-//! A held record's reason names the handler's actual error, also through `anyhow`, and contains no data values. A
-//! `Later` error is retried instead.
+//! A held record's reason names the handler's actual error, also through `anyhow`, and contains no
+//! data values. A `Later` error is retried instead.
 
 use crate::fixture::{ConsumerFixture, OrderPlaced};
 use anyhow::Context as _;
@@ -42,7 +42,8 @@ async fn fail(tx: &mut Transaction, key: &str, calls: &AtomicU32) -> anyhow::Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_error_has_its_own_cause_with_and_without_anyhow() {
-    // Five failing keys would open the circuit breaker, which holds no event until another one succeeds.
+    // Five failing keys would open the circuit breaker, which holds no event until another one
+    // succeeds.
     let groups = [(&CAUSES[..3], "later"), (&CAUSES[3..], "wrapped")];
     let cases = groups.map(|group| [(group, true), (group, false)]);
     for ((causes, postponed), through_anyhow) in cases.concat() {

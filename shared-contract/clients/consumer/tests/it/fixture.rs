@@ -1,4 +1,5 @@
-//! The fixture of these tests: a database with an inbox and a table of effects, a topic, and consumers.
+//! The fixture of these tests: a database with an inbox and a table of effects, a topic, and
+//! consumers.
 
 pub(crate) use testkit::environment;
 pub(crate) use testkit::wait::{LIMIT, eventually};
@@ -84,7 +85,8 @@ impl ConsumerFixture {
             producer: config.create().unwrap(),
         };
         fixture.create_topic(&fixture.topic, partitions).await;
-        // A leader appears in the metadata before it accepts records. The retry of a first batch would follow the second.
+        // A leader appears in the metadata before it accepts records.
+        // The retry of a first batch would follow the second.
         eventually("every leader answers", async || {
             let client = fixture.producer.client();
             let answers =

@@ -1,7 +1,7 @@
 //! The consumer against real Kafka and PostgreSQL servers.
 //!
-//! A missing server fails a test instead of skipping it. Each test has its own database, topic and groups, and asserts
-//! on their committed state.
+//! A missing server fails a test instead of skipping it. Each test has its own database, topic and
+//! groups, and asserts on their committed state.
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 #![expect(clippy::disallowed_methods, reason = "polling needs a sleep")]
 

@@ -1,5 +1,5 @@
-//! Rebalances lose and reorder no event, and a stopping member leaves its group promptly. A consumer that cannot write
-//! its inbox stops without committing an offset.
+//! Rebalances lose and reorder no event, and a stopping member leaves its group promptly. A
+//! consumer that cannot write its inbox stops without committing an offset.
 
 use crate::fixture::{ConsumerFixture, LIMIT, RunningConsumer, eventually};
 use crate::log;
@@ -53,7 +53,8 @@ async fn an_eager_rebalance_loses_and_reorders_nothing() {
     members_come_and_go(true).await;
 }
 
-/// A member that stops gracefully releases its partitions without waiting for its session to time out.
+/// A member that stops gracefully releases its partitions without waiting for its session to time
+/// out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopped_member_releases_its_partitions() {
     let fixture = ConsumerFixture::new().await;

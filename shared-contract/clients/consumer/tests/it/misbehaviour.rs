@@ -1,6 +1,6 @@
-//! A handler may misuse its transaction, for example by committing it, ignoring a failed statement, panicking or
-//! hanging. Each event must still be applied once, or be held with its cause. The test runs every `Misbehaviour` with
-//! owned and borrowed transactions, in batches and by key.
+//! A handler may misuse its transaction, for example by committing it, ignoring a failed statement,
+//! panicking or hanging. Each event must still be applied once, or be held with its cause. The test
+//! runs every `Misbehaviour` with owned and borrowed transactions, in batches and by key.
 
 use crate::fixture::{ConsumerFixture, document, environment, eventually};
 use crate::log;
@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use testkit::misbehaviour::{Error, Misbehaviour};
 
-/// One batch for each misbehaviour, in a partition and under a contract of its own. Only `x` misbehaves.
+/// One batch for each misbehaviour, in a partition and under a contract of its own.
+/// Only `x` misbehaves.
 const BATCH: [&str; 7] = ["a", "b", "c", "x", "d", "e", "f"];
 
 #[derive(Debug, Clone, Copy)]

@@ -1,5 +1,5 @@
-//! A consumer with `moved_from` finishes the previous topic before the new one and keeps its held records, so each key
-//! stays in order.
+//! A consumer with `moved_from` finishes the previous topic before the new one and keeps its held
+//! records, so each key stays in order.
 
 use crate::fixture::{ConsumerFixture, record_effect};
 use countersign_consumer::Consumer;

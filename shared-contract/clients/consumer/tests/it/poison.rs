@@ -1,4 +1,5 @@
-//! A record that cannot be applied is held or dead-lettered, and never lost. A held record blocks only its own key.
+//! A record that cannot be applied is held or dead-lettered, and never lost.
+//! A held record blocks only its own key.
 
 use crate::fixture::{ConsumerFixture, LIMIT, document, eventually};
 use application_core::operator::ports::{Hold, OperatorAction, Refusal, ResumeRequest};
@@ -101,7 +102,8 @@ async fn classifies_each_kind_of_poison_record() {
     assert!(fixture.holds().await.is_empty());
 }
 
-/// Other producers can send headers that are not valid database text, and keys too large for an index.
+/// Other producers can send headers that are not valid database text, and keys too large for an
+/// index.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holds_records_with_binary_headers_or_huge_keys() {
     let fixture = ConsumerFixture::new().await;
@@ -169,7 +171,8 @@ async fn holds_a_record_if_the_dead_letter_topic_is_missing() {
     consumer.stop().await;
 }
 
-/// If retention has deleted the next offset, the partition stalls and reports an incident instead of skipping ahead.
+/// If retention has deleted the next offset, the partition stalls and reports an incident instead
+/// of skipping ahead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_offsets_stall_the_partition_and_raise_an_incident() {
     let fixture = ConsumerFixture::new().await;

@@ -1,5 +1,6 @@
-//! With `Consumer::with_pool`, handlers get the role, search path and isolation level of the application's pool.
-//! `Consumer::new` opens separate connections, and warns about each setting that differs.
+//! With `Consumer::with_pool`, handlers get the role, search path and isolation level of the
+//! application's pool. `Consumer::new` opens separate connections, and warns about each setting
+//! that differs.
 
 use crate::fixture::{ConsumerFixture, OrderPlaced, eventually, record_effect};
 use crate::log;
@@ -7,7 +8,8 @@ use countersign_consumer::{Consumer, Received};
 use sqlx::postgres::{PgConnectOptions, PgPoolOptions};
 use sqlx::{AssertSqlSafe, Executor as _, PgPool};
 
-/// A user who owns both tables, and a pool whose sessions act as a role that row security applies to.
+/// A user who owns both tables, and a pool whose sessions act as a role that row security applies
+/// to.
 async fn tenant_pool(fixture: &ConsumerFixture) -> PgPool {
     let name = &fixture.topic;
     let setup = format!(

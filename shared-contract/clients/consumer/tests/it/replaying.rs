@@ -1,5 +1,6 @@
-//! A replay is first counted and then started by an operator. It applies only the events that the inbox lacks, unless
-//! it reprocesses them under a new effect generation, which the last argument of `TestReplay::new` selects.
+//! A replay is first counted and then started by an operator. It applies only the events that the
+//! inbox lacks, unless it reprocesses them under a new effect generation, which the last argument
+//! of `TestReplay::new` selects.
 
 use crate::fixture::{ConsumerFixture, eventually};
 use application_core::inbox::ports::{OffsetRange, ReplayRequest, ReplayScope, ReplayStatus};
@@ -75,8 +76,8 @@ impl<'s> TestReplay<'s> {
     }
 }
 
-/// A replay applies a skipped event once its cause is fixed, and applies no other event twice. The live group's offsets
-/// do not move.
+/// A replay applies a skipped event once its cause is fixed, and applies no other event twice. The
+/// live group's offsets do not move.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replay_applies_only_missing_events() {
     let fixture = ConsumerFixture::new().await;
@@ -117,7 +118,8 @@ async fn replay_applies_only_missing_events() {
     second.stop().await;
 }
 
-/// A replay under a new effect generation needs a second person's approval, and then applies each event once more.
+/// A replay under a new effect generation needs a second person's approval, and then applies each
+/// event once more.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reprocessing_needs_a_second_approver() {
     let fixture = ConsumerFixture::new().await;
@@ -215,7 +217,8 @@ async fn concurrent_replays_get_distinct_generations() {
     assert_eq!(generations, [1, 2, 3, 4, 5, 6]);
 }
 
-/// Every step of a reprocessing replay needs the `Destroy` permission, and approval needs a count first.
+/// Every step of a reprocessing replay needs the `Destroy` permission, and approval needs a count
+/// first.
 #[tokio::test]
 async fn reprocessing_needs_the_destroy_permission() {
     let fixture = ConsumerFixture::new().await;
@@ -254,7 +257,8 @@ async fn reprocessing_needs_the_destroy_permission() {
     assert!(waits_for.contains("a running consumer named notes"));
 }
 
-/// A failed count reports its cause and does not block other replays. A start time can be arbitrarily early.
+/// A failed count reports its cause and does not block other replays.
+/// A start time can be arbitrarily early.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_count_blocks_neither_replays_nor_consumption() {
     let fixture = ConsumerFixture::new().await;
@@ -317,7 +321,8 @@ async fn held_record_does_not_block_other_replays() {
     consumer.stop().await;
 }
 
-/// Cancelling a replay discards the holds of its generation, because no consumer would ever process them.
+/// Cancelling a replay discards the holds of its generation, because no consumer would ever process
+/// them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cancelling_a_replay_discards_its_holds() {
     let fixture = ConsumerFixture::new().await;

@@ -1,6 +1,6 @@
-//! The consumer saves a checkpoint in the database before it commits an offset, and stamps the commit's metadata. If a
-//! restore leaves the checkpoint behind its own commit, it rewinds. It honours a commit from Kafka's tools or an
-//! earlier release.
+//! The consumer saves a checkpoint in the database before it commits an offset, and stamps the
+//! commit's metadata. If a restore leaves the checkpoint behind its own commit, it rewinds. It
+//! honours a commit from Kafka's tools or an earlier release.
 
 use crate::fixture::{
     ConsumerFixture, OrderPlaced, PARTITIONS, RunningConsumer, eventually, record_effect,

@@ -1,4 +1,5 @@
-//! A consumer reports a wrong password or a missing ACL, and needs no restart once the ACL is granted.
+//! A consumer reports a wrong password or a missing ACL, and needs no restart once the ACL is
+//! granted.
 
 use crate::brokers::{Brokers, Listener, USERS};
 use crate::fixture::{ConsumerFixture, PARTITIONS};
@@ -28,8 +29,8 @@ fn secure(
     configuration
 }
 
-/// With a wrong password or missing ACLs, a consumer reads nothing and reports the cause. It resumes automatically once
-/// the ACLs are granted.
+/// With a wrong password or missing ACLs, a consumer reads nothing and reports the cause. It
+/// resumes automatically once the ACLs are granted.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_authentication_and_acl_failures_and_recovers() {
     let (brokers, _lock) = Brokers::exclusive().await;
@@ -63,7 +64,8 @@ async fn reports_authentication_and_acl_failures_and_recovers() {
     change(&["--add", "--consumer", "--group", &topic]).await;
     fixture.await_applied(1).await;
     consumer.await_partitions(usize::try_from(PARTITIONS).unwrap()).await;
-    // Another database sees this member with the group's ACLs alone. Without them, it does not take the group for empty.
+    // Another database sees this member with the group's ACLs alone.
+    // Without them, it does not take the group for empty.
     let copy = ConsumerFixture::at(fixture.brokers.clone()).await;
     let group = [topic.clone()];
     for ((user, password), is_refused) in [(stranger, false), ((user, password), true)] {

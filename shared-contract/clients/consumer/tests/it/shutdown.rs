@@ -1,5 +1,5 @@
-//! A stopping consumer commits each finished handler call with its offset, and leaves the rest of its backlog. It waits
-//! up to `drain_timeout` for a running call.
+//! A stopping consumer commits each finished handler call with its offset, and leaves the rest of
+//! its backlog. It waits up to `drain_timeout` for a running call.
 
 use crate::fixture::{ConsumerFixture, OrderPlaced, record_effect};
 use countersign_consumer::{Consumer, Received};

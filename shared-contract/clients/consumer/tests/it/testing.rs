@@ -1,5 +1,5 @@
-//! Users can test a handler without Kafka: the builder makes an event, and `TestInbox` validates, deduplicates and
-//! applies it.
+//! Users can test a handler without Kafka: the builder makes an event, and `TestInbox` validates,
+//! deduplicates and applies it.
 
 use crate::fixture::{ConsumerFixture, OrderPlaced};
 use crate::log;
@@ -41,7 +41,8 @@ async fn delivers_through_the_inbox_and_calls_the_handler_in_a_span() {
         },
     );
     let inbox = TestInbox::new(consumer).unwrap();
-    // `None` expects an error: a reused id with another payload, an invalid payload, and a failing handler.
+    // `None` expects an error: a reused id with another payload, an invalid payload, and a failing
+    // handler.
     for (id, contract, total, expected) in [
         ("e-1", "shop.order.placed", json!(1), Some(Delivery::Applied)),
         ("e-1", "shop.order.placed", json!(1), Some(Delivery::Duplicate)),

@@ -8,7 +8,8 @@ use sqlx::{Connection as _, Executor as _};
 const SCHEMA: &str = r#"{"$schema": "https://json-schema.org/draft/2020-12/schema", "type": "object",
     "properties": {"pages": {"type": "integer"}}, "additionalProperties": false}"#;
 
-/// No other test appends this contract in autocommit mode, because the warning is logged once per process.
+/// No other test appends this contract in autocommit mode, because the warning is logged once per
+/// process.
 #[derive(Serialize)]
 struct VisitEnded {
     pages: u8,

@@ -1,5 +1,6 @@
-//! `check_contracts` tells an application at startup which of its contract versions are unpublished, edited or retired.
-//! A retired version is not reported if the application also has a usable one.
+//! `check_contracts` tells an application at startup which of its contract versions are
+//! unpublished, edited or retired. A retired version is not reported if the application also has a
+//! usable one.
 
 use crate::database::with_outbox;
 use countersign::{CheckError, Contract, Error, Event, Outbox};

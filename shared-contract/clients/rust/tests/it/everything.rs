@@ -1,5 +1,5 @@
-//! A fixture for `written.rs`: one event type with every field type and serde attribute from which `countersign
-//! contracts add` can generate a schema.
+//! A fixture for `written.rs`: one event type with every field type and serde attribute from which
+//! `countersign contracts add` can generate a schema.
 
 use countersign::Event;
 use rust_decimal::Decimal;

@@ -1,5 +1,5 @@
-//! The Rust client stores exactly the bytes of the golden vectors, and rejects the invalid ones. The vectors are the
-//! inputs and expected results in `shared-contract/golden`.
+//! The Rust client stores exactly the bytes of the golden vectors, and rejects the invalid ones.
+//! The vectors are the inputs and expected results in `shared-contract/golden`.
 
 use crate::database::{golden, with_outbox};
 use countersign::{Append, Contract, Error, Event, Outbox, Writer};

@@ -1,5 +1,5 @@
-//! An append takes its trace context from the active span unless it is given one. Correlation and causation ids are
-//! normalized if the destination asks for that.
+//! An append takes its trace context from the active span unless it is given one. Correlation and
+//! causation ids are normalized if the destination asks for that.
 
 use crate::database::{golden, with_outbox};
 use countersign::{Event, Outbox};

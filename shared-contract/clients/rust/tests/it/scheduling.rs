@@ -1,5 +1,5 @@
-//! Scheduling under a key replaces the tenant's pending event with that key, and cancelling removes it. The same calls
-//! work on PostgreSQL and on a user's own `ScheduleWriter`.
+//! Scheduling under a key replaces the tenant's pending event with that key, and cancelling removes
+//! it. The same calls work on PostgreSQL and on a user's own `ScheduleWriter`.
 
 use crate::database::with_outbox;
 use countersign::{Append, Error, Event, Outbox, ScheduleWriter, Writer};

@@ -1,5 +1,6 @@
-//! `Outbox::statement` returns SQL that any driver can run. It stores the same event as `append`, and aborts the
-//! transaction for an invalid payload. `examples/orders/standalone` runs it with tokio-postgres.
+//! `Outbox::statement` returns SQL that any driver can run. It stores the same event as `append`,
+//! and aborts the transaction for an invalid payload. `examples/orders/standalone` runs it with
+//! tokio-postgres.
 
 use crate::database::with_outbox;
 use countersign::{Event, Outbox};

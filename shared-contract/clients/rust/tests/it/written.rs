@@ -1,4 +1,5 @@
-//! The schema that `countersign contracts add` generates for a type accepts the type's `serde_json` output.
+//! The schema that `countersign contracts add` generates for a type accepts the type's `serde_json`
+//! output.
 
 use crate::everything::{Everything, samples};
 use contracts::command::add_type;

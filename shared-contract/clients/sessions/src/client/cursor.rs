@@ -1,7 +1,9 @@
-//! Decides, without I/O, whether a client may apply an *update*, a numbered entry in a session's history. The cursor
-//! keeps the hashes of the latest ones, to tell a harmless duplicate from a history that a database restore changed.
+//! Decides, without I/O, whether a client may apply an *update*, a numbered entry in a session's
+//! history. The cursor keeps the hashes of the latest ones, to tell a harmless duplicate from a
+//! history that a database restore changed.
 //!
-//! Invariant: a cursor is immutable, and the only way to the next one is a valid update with the next sequence number.
+//! Invariant: a cursor is immutable, and the only way to the next one is a valid update with the
+//! next sequence number.
 
 use super::message::{decode, validate};
 use super::{Change, Violation};
@@ -91,8 +93,8 @@ impl Cursor {
         self.sequence
     }
 
-    /// Checks an update's CloudEvent. [`Session::next`](super::Session::next) does this for you, so call it only if you
-    /// use another transport, such as the WebSocket.
+    /// Checks an update's CloudEvent. [`Session::next`](super::Session::next) does this for you, so
+    /// call it only if you use another transport, such as the WebSocket.
     ///
     /// # Errors
     /// The reason to stop. Do not skip the update.

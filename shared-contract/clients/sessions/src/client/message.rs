@@ -81,7 +81,8 @@ pub struct HostError {
     pub(super) retryable: bool,
 }
 
-/// Checks a reply or an update against the protocol's schema. The findings are dropped, because they can quote payloads.
+/// Checks a reply or an update against the protocol's schema.
+/// The findings are dropped, because they can quote payloads.
 pub(super) fn validate(message: &Value) -> Result<(), Violation> {
     static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
         Schema::compile(inbound_operator_http::REPLY_SCHEMA).expect("the schema is ours")

@@ -19,8 +19,8 @@
 //! # }
 //! ```
 //!
-//! Every call retries for as long as the host is unavailable. Dropping a call is safe, so put a timeout around it if
-//! you need one.
+//! Every call retries for as long as the host is unavailable. Dropping a call is safe, so put a
+//! timeout around it if you need one.
 
 mod cursor;
 mod error;

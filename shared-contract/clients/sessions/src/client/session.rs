@@ -1,6 +1,7 @@
 //! Commands and updates of one session, with retries and replay.
 //!
-//! Invariant: after a failed request the session is reopened first, so a command is never retried on another host.
+//! Invariant: after a failed request the session is reopened first, so a command is never retried
+//! on another host.
 
 use super::message::decode;
 use super::transport::RequestError;
@@ -45,8 +46,8 @@ impl Session {
         Cursor::start(&self.client.source, &self.id)
     }
 
-    /// Submits a command, and retries it under the same id until the host answers. After a crash of your own, submit it
-    /// again with the same arguments.
+    /// Submits a command, and retries it under the same id until the host answers. After a crash of
+    /// your own, submit it again with the same arguments.
     ///
     /// # Errors
     /// [`ClientError::Rejected`] has the code `conflict` if another command has this id.
@@ -79,10 +80,12 @@ impl Session {
         }
     }
 
-    /// Waits for the update that follows `cursor`. If you fail to apply it, pass the same cursor to get it again.
+    /// Waits for the update that follows `cursor`.
+    /// If you fail to apply it, pass the same cursor to get it again.
     ///
     /// # Errors
-    /// [`ClientError::Violation`] if the next update must not be applied, or the host's history has changed.
+    /// [`ClientError::Violation`] if the next update must not be applied, or the host's history has
+    /// changed.
     pub async fn next(&mut self, cursor: &Cursor) -> Result<Update, ClientError> {
         cursor.require_session(&self.client.source, &self.id)?;
         let mut events = match self.read_ahead.take() {
@@ -105,7 +108,8 @@ impl Session {
         }
     }
 
-    /// Reads a page that starts with the last applied update. Comparing that one reveals a restore of the host.
+    /// Reads a page that starts with the last applied update.
+    /// Comparing that one reveals a restore of the host.
     async fn read(&mut self, cursor: &Cursor) -> Result<VecDeque<Value>, ClientError> {
         let applied = cursor.sequence();
         let read = json!({ "after": applied.saturating_sub(1), "limit": PAGE_SIZE });

@@ -39,8 +39,9 @@ impl<E: Into<ClientError>> From<E> for RequestError {
 }
 
 impl Client {
-    /// `url` is the host's base URL, and `source` its [identity](crate::Service::source). `token` returns the bearer
-    /// token for each request. The client trusts the system's CAs and follows the proxy variables.
+    /// `url` is the host's base URL, and `source` its [identity](crate::Service::source). `token`
+    /// returns the bearer token for each request. The client trusts the system's CAs and follows
+    /// the proxy variables.
     ///
     /// # Errors
     /// [`ClientError::Configuration`].
@@ -84,7 +85,8 @@ impl Client {
         }
         let mut answer = reply["data"].take();
         match decode::<Option<HostError>>(&answer["error"])? {
-            // `source` identifies the host's database, so a host that cannot read it may not know the value.
+            // `source` identifies the host's database, so a host that cannot read it may not know
+            // the value.
             Some(error) if error.code == "unavailable" => return Err(error.into()),
             _ if reply["source"] != self.source => return Err(Violation::OtherHost.into()),
             Some(error) => return Err(error.into()),

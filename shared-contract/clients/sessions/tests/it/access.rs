@@ -1,5 +1,6 @@
-//! A session is an ordered history of idempotent commands. Only its creator may use it, unless the service has an
-//! authorizer; others get `not_found`. The service's database role has no operator privileges.
+//! A session is an ordered history of idempotent commands. Only its creator may use it, unless the
+//! service has an authorizer; others get `not_found`. The service's database role has no operator
+//! privileges.
 
 use crate::client::{Client, open_request, order};
 use crate::database::{SessionDatabase, service_pool};

@@ -1,6 +1,6 @@
-//! A session runs its commands in order. The built-in `cancel` command ends a queued or transactional command (`place`)
-//! without effect, while a handler with external effects (`charge`) decides for itself. Inputs such as `hang` select a
-//! fault in `shop.rs`.
+//! A session runs its commands in order. The built-in `cancel` command ends a queued or
+//! transactional command (`place`) without effect, while a handler with external effects (`charge`)
+//! decides for itself. Inputs such as `hang` select a fault in `shop.rs`.
 
 use crate::client::{Client, order};
 use crate::database::SessionDatabase;
@@ -56,7 +56,8 @@ async fn only_the_first_command_is_due_and_cancelling_it_starts_the_next() {
     database.remove().await;
 }
 
-/// The handler usually finishes before its worker's next heartbeat, so the commit has to notice the request.
+/// The handler usually finishes before its worker's next heartbeat, so the commit has to notice the
+/// request.
 #[tokio::test]
 async fn a_transactional_command_never_commits_after_a_request() {
     let database = SessionDatabase::create().await;

@@ -1,4 +1,5 @@
-//! A strict WebSocket client. It checks the schema and `source` of every message, and that pushes are contiguous.
+//! A strict WebSocket client.
+//! It checks the schema and `source` of every message, and that pushes are contiguous.
 
 use crate::database::DEADLINE;
 use crate::shop::{PROFILE, TOKEN};

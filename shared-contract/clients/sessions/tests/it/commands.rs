@@ -1,6 +1,6 @@
-//! A session runs its commands in order, once for each command id. A transactional command's writes, events and outcome
-//! commit together, and a failed one leaves only its outcome. A cursor counts the session's updates: each admission,
-//! application update and outcome.
+//! A session runs its commands in order, once for each command id. A transactional command's
+//! writes, events and outcome commit together, and a failed one leaves only its outcome. A cursor
+//! counts the session's updates: each admission, application update and outcome.
 
 use crate::client::{Client, order};
 use crate::database::{SessionDatabase, service_pool};

@@ -1,5 +1,5 @@
-//! A client's cursor applies each update of a session once and in order, and stops at a damaged one. A seeded channel
-//! loses, repeats, reorders and changes the updates of a real service.
+//! A client's cursor applies each update of a session once and in order, and stops at a damaged
+//! one. A seeded channel loses, repeats, reorders and changes the updates of a real service.
 
 use crate::client::{Client, order};
 use crate::database::SessionDatabase;
@@ -27,7 +27,8 @@ async fn history() -> Vec<Value> {
     client.pushed
 }
 
-/// Damages an update in one of eight ways. Returns the violation, or `None` if this way does not apply to the update.
+/// Damages an update in one of eight ways.
+/// Returns the violation, or `None` if this way does not apply to the update.
 fn damage(event: &mut Value, way: usize, applied: u64) -> Option<Violation> {
     let sequence = event["data"]["sequence"].as_u64().unwrap();
     let is_remembered = sequence <= applied && applied - sequence < REMEMBERED as u64;

@@ -1,6 +1,6 @@
-//! An external effect is never repeated or denied because a hook was asked too early, or because its lookup failed. The
-//! `check_effect` hook tells the service whether an interrupted command's payment happened. If that cannot be known,
-//! the outcome is `uncertain`.
+//! An external effect is never repeated or denied because a hook was asked too early, or because
+//! its lookup failed. The `check_effect` hook tells the service whether an interrupted command's
+//! payment happened. If that cannot be known, the outcome is `uncertain`.
 
 use crate::client::Client;
 use crate::database::{DEADLINE, SessionDatabase, service_pool};

@@ -1,6 +1,7 @@
-//! The session client applies each update once despite kills, lost responses and gaps, and stops if the history has
-//! changed. The host is the service that runs the commands, and its `source` is its identity. Each command here yields
-//! three updates: its admission, an application update and its outcome.
+//! The session client applies each update once despite kills, lost responses and gaps, and stops if
+//! the history has changed. The host is the service that runs the commands, and its `source` is its
+//! identity. Each command here yields three updates: its admission, an application update and its
+//! outcome.
 
 use crate::client::order;
 use crate::database::{DEADLINE, SessionDatabase, service_pool};
@@ -19,7 +20,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use tokio::time::timeout;
 
-/// Turns a test into the host or the client. It has the role, the database, the host's address and its source.
+/// Turns a test into the host or the client.
+/// It has the role, the database, the host's address and its source.
 const ROLE: &str = "COUNTERSIGN_TEST_SESSION_ROLE";
 const COMMANDS: i64 = 12;
 

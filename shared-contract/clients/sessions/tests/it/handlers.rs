@@ -1,5 +1,6 @@
-//! A session command's handler may return errors through `anyhow`, rely on its pool's settings or block its thread, and
-//! still gets the right outcome. An authorizer or validator that panics or hangs fails only its own request.
+//! A session command's handler may return errors through `anyhow`, rely on its pool's settings or
+//! block its thread, and still gets the right outcome. An authorizer or validator that panics or
+//! hangs fails only its own request.
 
 use crate::client::{Client, order};
 use crate::database::{SessionDatabase, service_pool};
@@ -95,7 +96,8 @@ async fn a_slow_command_completes_in_the_pools_serializable_session() {
     let output = client.outcome("slow").await["output"].take();
     assert_eq!(output, json!({ "isolation": "serializable", "attempt": 1 }));
 
-    // An admission changes the session under a running command. Its attempt is repeated, and does not count as failed.
+    // An admission changes the session under a running command.
+    // Its attempt is repeated, and does not count as failed.
     let mut lock = database.owner.begin().await.unwrap();
     lock.execute("SELECT pg_advisory_xact_lock(1)").await.unwrap();
     client.start("first", "place", "").await;

@@ -1,4 +1,5 @@
-//! An order service on real PostgreSQL, used through its WebSocket endpoint with only the documented roles.
+//! An order service on real PostgreSQL, used through its WebSocket endpoint with only the
+//! documented roles.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 

@@ -1,5 +1,6 @@
-//! A session command's handler or recovery hook may misuse its transaction, for example by committing it, panicking or
-//! hanging. The outcome must still be true: `completed` means one effect, `failed` none, and `uncertain` at most one.
+//! A session command's handler or recovery hook may misuse its transaction, for example by
+//! committing it, panicking or hanging. The outcome must still be true: `completed` means one
+//! effect, `failed` none, and `uncertain` at most one.
 
 use crate::client::Client;
 use crate::database::{SessionDatabase, service_pool};

@@ -1,6 +1,7 @@
-//! A session command takes effect at most once despite crashes and lost leases. A transactional command (`place`) runs
-//! again; an external one (`charge`, `ship`) is `uncertain` unless a hook finds out whether its effect happened. The
-//! host is the service in `shop.rs`, and its `source` identifies its database.
+//! A session command takes effect at most once despite crashes and lost leases. A transactional
+//! command (`place`) runs again; an external one (`charge`, `ship`) is `uncertain` unless a hook
+//! finds out whether its effect happened. The host is the service in `shop.rs`, and its `source`
+//! identifies its database.
 
 use crate::client::{Client, order};
 use crate::database::{DEADLINE, SessionDatabase};
@@ -136,7 +137,8 @@ async fn run_outcome() {
         )
         .await;
     lock.commit().await.unwrap();
-    // This insert waits until the stale worker's transaction has ended, and fails if that committed.
+    // This insert waits until the stale worker's transaction has ended, and fails if that
+    // committed.
     database.execute("BEGIN; INSERT INTO orders (command) VALUES ('c1'); ROLLBACK").await;
 
     database.expire_leases().await;

@@ -41,7 +41,8 @@ struct Total {
     cents: i64,
 }
 
-/// `place` is transactional. `charge` and `ship` have external effects, and only `charge` can be reconciled.
+/// `place` is transactional. `charge` and `ship` have external effects, and only `charge` can be
+/// reconciled.
 pub(crate) fn orders(pool: &PgPool) -> Actor {
     let [a, b, c, d] = [(); 4].map(|()| pool.clone());
     Actor::new("orders", PROFILE, "1")

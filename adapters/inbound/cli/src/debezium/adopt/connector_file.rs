@@ -1,4 +1,5 @@
-//! Reads a connector's settings from Kafka Connect's JSON or properties, Strimzi's resources or Debezium Server's file.
+//! Reads a connector's settings from Kafka Connect's JSON or properties, Strimzi's resources or
+//! Debezium Server's file.
 //!
 //! Invariant: an error never quotes the file, which may hold passwords.
 
@@ -60,7 +61,8 @@ fn parse(name: &str, text: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
     Ok((ConnectorConfig(settings), syntax))
 }
 
-/// The settings of the only connector among the documents, or of the only one with the event router.
+/// The settings of the only connector among the documents, or of the only one with the event
+/// router.
 fn select(documents: Vec<Value>) -> anyhow::Result<Properties> {
     let items = |document: Value| {
         document

@@ -1,7 +1,9 @@
-//! Reads and writes the files for *adopting* an outbox table from Debezium or a poller: the *plan*, which maps its rows
-//! to Kafka records, the connector's table filters (*table lists*), a contract per topic, and its destination.
+//! Reads and writes the files for *adopting* an outbox table from Debezium or a poller: the *plan*,
+//! which maps its rows to Kafka records, the connector's table filters (*table lists*), a contract
+//! per topic, and its destination.
 //!
-//! Invariant: only the plan and its table lists are ever overwritten. An existing profile is appended to.
+//! Invariant: only the plan and its table lists are ever overwritten.
+//! An existing profile is appended to.
 
 use anyhow::{Context as _, ensure};
 use application_core::debezium::adopt::{Plan, TableLists, destination_of};
@@ -57,7 +59,8 @@ impl AdoptFiles {
         Ok(Some(plan))
     }
 
-    /// Writes a plan and whatever the profile and the contracts lack for it. Returns the changed files.
+    /// Writes a plan and whatever the profile and the contracts lack for it.
+    /// Returns the changed files.
     ///
     /// # Errors
     /// A file cannot be written.

@@ -24,7 +24,8 @@ use std::time::Duration;
     after_help = "If Kafka Connect requires Basic authentication, set COUNTERSIGN_CONNECT_AUTH to user:password."
 )]
 pub struct AdoptCommand<S: SecretRef> {
-    /// Connect as another database user: secret://env/NAME or secret://file/PATH holding the connection URL
+    /// Connect as another database user: secret://env/NAME or secret://file/PATH holding the
+    /// connection URL
     #[arg(long, global = true, value_name = "SECRET", value_parser = S::parse)]
     pub database: Option<S>,
     /// The subcommand.
@@ -35,18 +36,23 @@ pub struct AdoptCommand<S: SecretRef> {
 /// A subcommand of `adopt`.
 #[derive(Debug, Subcommand)]
 pub enum AdoptAction {
-    /// Write the profile, contracts and plan for a table, and list the connector settings that cannot be reproduced
+    /// Write the profile, contracts and plan for a table, and list the connector settings that
+    /// cannot be reproduced
     ///
-    /// Changes nothing in the database or in Kafka Connect. Without a profile it connects to $DATABASE_URL.
+    /// Changes nothing in the database or in Kafka Connect.
+    /// Without a profile it connects to $DATABASE_URL.
     Plan(AdoptPlan),
-    /// Take the table over from its connector, resume an interrupted handover, or apply a changed plan
+    /// Take the table over from its connector, resume an interrupted handover, or apply a changed
+    /// plan
     ///
-    /// Requires a database user that owns the table and has the REPLICATION attribute and the role countersign_operator.
+    /// Requires a database user that owns the table and has the REPLICATION attribute and the role
+    /// countersign_operator.
     Apply {
         /// The table and the audit fields.
         #[command(flatten)]
         handover: AdoptHandover,
-        /// Source offset of a connector that you stopped yourself; without it, its last transactions are sent twice
+        /// Source offset of a connector that you stopped yourself; without it, its last
+        /// transactions are sent twice
         #[arg(long, value_name = "JSON", value_parser = parse_offset)]
         offset: Option<Map<String, Value>>,
     },
@@ -64,7 +70,8 @@ pub enum AdoptAction {
         #[command(flatten)]
         why: CutoverJustification,
     },
-    /// Delete quarantined rows without publishing them, which unblocks their keys; requires --approval
+    /// Delete quarantined rows without publishing them, which unblocks their keys; requires
+    /// --approval
     Discard {
         /// The outbox table
         table: String,
@@ -80,7 +87,8 @@ pub enum AdoptAction {
         /// The table and the audit fields.
         #[command(flatten)]
         handover: AdoptHandover,
-        /// Only remove the trigger, for a table that is no longer used; nothing publishes its later rows
+        /// Only remove the trigger, for a table that is no longer used; nothing publishes its later
+        /// rows
         #[arg(long)]
         without_connector: bool,
     },
@@ -91,7 +99,8 @@ pub enum AdoptAction {
 pub struct AdoptHandover {
     /// The outbox table
     pub table: String,
-    /// Seconds to wait for the connector and the table lock before giving up and undoing the handover
+    /// Seconds to wait for the connector and the table lock before giving up and undoing the
+    /// handover
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = parse_deadline)]
     pub deadline: Duration,
     /// The audit fields.

@@ -1,6 +1,6 @@
-//! `countersign adopt plan`: prepares to take over an outbox table from Debezium or a poller. It turns the connector's
-//! settings, or a view, into a *plan* that maps rows to the same Kafka records. A *remark* reports a difference, and a
-//! blocking one prevents the plan.
+//! `countersign adopt plan`: prepares to take over an outbox table from Debezium or a poller. It
+//! turns the connector's settings, or a view, into a *plan* that maps rows to the same Kafka
+//! records. A *remark* reports a difference, and a blocking one prevents the plan.
 
 use super::providers::{self, Syntax};
 use super::{AdoptFiles, NewProfile, connector_file};
@@ -24,7 +24,8 @@ use std::time::Duration;
 pub struct AdoptPlan {
     /// The outbox table, such as public.outbox
     table: String,
-    /// The connector: its REST address, such as http://connect:8083/connectors/outbox, or its JSON, .properties, Strimzi or Debezium Server file
+    /// The connector: its REST address, such as http://connect:8083/connectors/outbox, or its JSON,
+    /// .properties, Strimzi or Debezium Server file
     #[arg(long, value_name = "URL|FILE")]
     connector: Option<String>,
     /// For a table that a poller publishes: the view that declares each row's record and status
@@ -60,8 +61,8 @@ pub struct AdoptPlan {
 }
 
 impl AdoptPlan {
-    /// Plans the adoption and writes its files. `database` is the reference that a new profile gets, and `connect`
-    /// opens a Kafka Connect cluster by its URL.
+    /// Plans the adoption and writes its files. `database` is the reference that a new profile
+    /// gets, and `connect` opens a Kafka Connect cluster by its URL.
     ///
     /// # Errors
     /// The table or the connector cannot be read, or a file cannot be written.
@@ -165,7 +166,8 @@ impl AdoptPlan {
     }
 }
 
-/// Points the request at a renamed table's current name, and returns the name under which it was adopted, which its plan keeps.
+/// Points the request at a renamed table's current name, and returns the name under which it was
+/// adopted, which its plan keeps.
 async fn follow_rename(
     tables: &dyn TableInspector,
     request: &mut Request,
@@ -176,7 +178,8 @@ async fn follow_rename(
     let Some((adopted_as, current)) = replication.renamed_table(&request.table).await? else {
         return Ok(None);
     };
-    // Add the new name so that the table counts as captured: the connector was stopped before the rename.
+    // Add the new name so that the table counts as captured: the connector was stopped before the
+    // rename.
     if let Some(list) = request.config.0.get_mut("table.include.list") {
         *list += &format!(
             ",{}",

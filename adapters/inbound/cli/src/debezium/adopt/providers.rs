@@ -1,7 +1,8 @@
-//! Resolves the config providers and variables in a connector's settings from this machine's environment and files.
+//! Resolves the config providers and variables in a connector's settings from this machine's
+//! environment and files.
 //!
-//! Invariant: only settings that `adopt plan` needs to reproduce the connector's records are resolved, so credentials
-//! are never looked up.
+//! Invariant: only settings that `adopt plan` needs to reproduce the connector's records are
+//! resolved, so credentials are never looked up.
 
 use super::properties;
 use application_core::debezium::adopt::Remark;
@@ -11,14 +12,16 @@ use std::collections::BTreeMap;
 /// The starts of the settings that shape the plan.
 const PLANNED: &str = "transforms table. schema.include. schema.exclude. slot. publication. plugin.name topic.prefix \
     database.server.name time.precision.mode binary.handling.mode message.prefix. provide.transaction.metadata";
-/// The most placeholders that are replaced in one setting. Properties can refer to each other in a cycle.
+/// The most placeholders that are replaced in one setting.
+/// Properties can refer to each other in a cycle.
 const MAX_LOOKUPS: usize = 32;
 
 /// The syntax of a placeholder.
 pub(super) enum Syntax {
     /// `${PROVIDER:PATH:KEY}`, or `${NAME}` in a template.
     Connect,
-    /// `${NAME:DEFAULT}`, which another `$` or a backslash escapes. `NAME` is a variable or one of these properties.
+    /// `${NAME:DEFAULT}`, which another `$` or a backslash escapes.
+    /// `NAME` is a variable or one of these properties.
     Server(BTreeMap<String, String>),
 }
 
@@ -39,7 +42,8 @@ pub(super) fn resolve(config: &mut ConnectorConfig, syntax: &Syntax) -> Vec<Reso
     resolved
 }
 
-/// Replaces the placeholders in a part of the setting `key`, and adds what it looked up to `values`.
+/// Replaces the placeholders in a part of the setting `key`, and adds what it looked up to
+/// `values`.
 fn expand(key: &str, mut rest: &str, syntax: &Syntax, values: &mut Vec<String>) -> String {
     let mut text = String::new();
     let is_server = matches!(syntax, Syntax::Server(_));
@@ -98,7 +102,8 @@ fn look_up(reference: &str, syntax: &Syntax) -> Option<String> {
     match (syntax, reference.split_once(':')) {
         // A computed name is left for `--set`, because its default may be the wrong value.
         (_, Some((name, _))) if name.contains('{') => None,
-        // The order and the spellings of MicroProfile Config, in which an empty value is an absent one.
+        // The order and the spellings of MicroProfile Config, in which an empty value is an absent
+        // one.
         (Syntax::Server(file), parts) => {
             let name = parts.map_or(reference, |(name, _)| name);
             let plain = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");

@@ -1,5 +1,5 @@
-//! `countersign adopt acknowledge`, `capture-mode` and `undo-rename`: repairs for an *adopted* table, an application's
-//! own outbox table whose rows a trigger captures for the relay.
+//! `countersign adopt acknowledge`, `capture-mode` and `undo-rename`: repairs for an *adopted*
+//! table, an application's own outbox table whose rows a trigger captures for the relay.
 
 use crate::{CutoverJustification, Exit, print_line, print_stderr};
 use application_core::debezium::adopt::{Lock, Repairs};
@@ -12,9 +12,11 @@ use serde_json::json;
 #[derive(Debug, Subcommand)]
 #[non_exhaustive]
 pub enum AdoptRepair {
-    /// Confirm that the rows which were inserted without the trigger are dealt with, which ends their finding
+    /// Confirm that the rows which were inserted without the trigger are dealt with, which ends
+    /// their finding
     Acknowledge(Target),
-    /// Choose whether the trigger queues each row or appends it inside the commit; requires the table's owner
+    /// Choose whether the trigger queues each row or appends it inside the commit; requires the
+    /// table's owner
     CaptureMode {
         #[command(flatten)]
         target: Target,

@@ -1,5 +1,6 @@
-//! `countersign adopt status`, `retry` and `discard`, for outbox tables taken over from Debezium or a poller. A row
-//! that cannot become an event is *quarantined*, and blocks the later rows of its key.
+//! `countersign adopt status`, `retry` and `discard`, for outbox tables taken over from Debezium or
+//! a poller. A row that cannot become an event is *quarantined*, and blocks the later rows of its
+//! key.
 
 use crate::{Exit, print_line, print_stderr};
 use application_core::debezium::adopt::{AdoptionQueue, Quarantine, State};

@@ -1,6 +1,7 @@
 //! `countersign cutover`: plans, approves, runs, shows and aborts a change of publisher.
 //!
-//! It always connects to the database directly, so that no request to the operator API can switch the publisher.
+//! It always connects to the database directly, so that no request to the operator API can switch
+//! the publisher.
 
 mod render;
 mod session;
@@ -65,10 +66,12 @@ struct Plan {
     /// New publisher
     #[arg(long, value_enum)]
     to: Publisher,
-    /// With --to polling: do not wait for the connector, which is lost or has a gap, and resend the events that it missed
+    /// With --to polling: do not wait for the connector, which is lost or has a gap, and resend the
+    /// events that it missed
     #[arg(long)]
     recover: bool,
-    /// Kafka principal of the connector, such as User:connect; adds steps that print and verify the Write ACL changes
+    /// Kafka principal of the connector, such as User:connect; adds steps that print and verify the
+    /// Write ACL changes
     #[arg(long, value_name = "PRINCIPAL")]
     connector_principal: Option<String>,
     /// Unfreeze appends and stop if the old publisher has not drained within this time

@@ -1,4 +1,5 @@
-//! Prints the steps, progress and next command of a *cutover*, which changes the system that publishes events.
+//! Prints the steps, progress and next command of a *cutover*, which changes the system that
+//! publishes events.
 
 use application_core::debezium::cutover::{Cutover, Event, Observer};
 use domain_core::cutover::CutoverState;

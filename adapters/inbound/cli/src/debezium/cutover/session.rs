@@ -1,4 +1,5 @@
-//! The audit arguments, output and exit codes of the commands that run a *cutover*, a change of the publishing system.
+//! The audit arguments, output and exit codes of the commands that run a *cutover*, a change of the
+//! publishing system.
 
 use super::render;
 use crate::{Exit, print_line, print_stderr};

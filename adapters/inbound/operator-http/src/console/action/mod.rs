@@ -1,4 +1,5 @@
-//! Describes an operator action for the console, and builds its form fields, API request and equivalent CLI command.
+//! Describes an operator action for the console, and builds its form fields, API request and
+//! equivalent CLI command.
 //!
 //! Invariant: this module only describes actions. The API decides whether one is allowed.
 
@@ -175,7 +176,8 @@ pub(crate) fn missing(who: &Principal, needed: &[Permission]) -> Option<String> 
     Some(format!("you lack the permission {missing}"))
 }
 
-/// Like [`missing`], for an action that a principal cannot take if it is limited to some destinations or tenants.
+/// Like [`missing`], for an action that a principal cannot take if it is limited to some
+/// destinations or tenants.
 pub(crate) fn missing_or_limited(who: &Principal, needed: &[Permission]) -> Option<String> {
     let limited = || {
         who.is_limited()

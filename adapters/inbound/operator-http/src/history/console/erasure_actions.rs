@@ -1,4 +1,5 @@
-//! Describes the console's forms that preview, approve, apply and cancel the erasure of an aggregate or a tenant.
+//! Describes the console's forms that preview, approve, apply and cancel the erasure of an
+//! aggregate or a tenant.
 
 use crate::console::action::{Action, field, missing};
 use crate::console::context::segment;

@@ -1,4 +1,5 @@
-//! The console pages that list, preview and show *erasures*: permanent deletions of an aggregate's or a tenant's data.
+//! The console pages that list, preview and show *erasures*: permanent deletions of an aggregate's
+//! or a tenant's data.
 
 use crate::console::action::{erasure_preview, erasure_steps};
 use crate::console::context::{Context, Form, Params, segment, url};

@@ -1,4 +1,5 @@
-//! Starting a verification, and previewing a republish. The later steps of a republish are those of a bulk action.
+//! Starting a verification, and previewing a republish.
+//! The later steps of a republish are those of a bulk action.
 
 use crate::console::action::{Action, Field, field, missing};
 use crate::operator::console::bulk_actions::pacing;

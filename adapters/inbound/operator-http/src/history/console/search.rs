@@ -19,7 +19,8 @@ const FILTER: [&str; 7] =
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
     let aggregate = params.get("aggregate");
-    // An aggregate reads best from its start. Anything else is a live tail, because the page refreshes.
+    // An aggregate reads best from its start.
+    // Anything else is a live tail, because the page refreshes.
     let first = params.get("first").unwrap_or(aggregate.map_or("newest", |_| "oldest"));
     let query = params.with("first", Some(first)).query();
     let found = context.get::<HistoryPage>(&format!("/history?{query}")).await;

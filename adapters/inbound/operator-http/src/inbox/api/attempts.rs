@@ -1,4 +1,5 @@
-//! The routes that list consumed records awaiting a retry, and read a record's failed attempts with their responses.
+//! The routes that list consumed records awaiting a retry, and read a record's failed attempts with
+//! their responses.
 //!
 //! Invariant: a response excerpt is treated like a payload: audited on each read and never cached.
 

@@ -1,5 +1,6 @@
-//! Bulk actions on held records. After the preview they use the routes of [`crate::operator::api::bulk`]. `details`
-//! assembles the response for every kind of bulk action, from its filter and the audit entry of its request.
+//! Bulk actions on held records. After the preview they use the routes of
+//! [`crate::operator::api::bulk`]. `details` assembles the response for every kind of bulk action,
+//! from its filter and the audit entry of its request.
 
 pub use library_operator_api::bulk_records::*;
 

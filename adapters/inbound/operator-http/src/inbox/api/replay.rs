@@ -1,4 +1,5 @@
-//! Replays: a consumer first counts part of a topic, then consumes it again when an operator starts the replay.
+//! Replays: a consumer first counts part of a topic, then consumes it again when an operator starts
+//! the replay.
 
 pub use library_operator_api::replay::*;
 

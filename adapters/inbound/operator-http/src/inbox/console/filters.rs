@@ -1,4 +1,5 @@
-//! The filters of the held and the retrying records. Both lists are on one page, and each has its own cursor.
+//! The filters of the held and the retrying records.
+//! Both lists are on one page, and each has its own cursor.
 
 use crate::console::context::Params;
 use crate::console::page::{count, quantity};

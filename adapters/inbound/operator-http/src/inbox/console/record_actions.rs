@@ -28,7 +28,8 @@ pub(crate) enum RecordState {
     Retrying,
 }
 
-/// The actions that suit a record's state, each with the URL of its form. Reading the responses returns to `event`'s page.
+/// The actions that suit a record's state, each with the URL of its form.
+/// Reading the responses returns to `event`'s page.
 pub(crate) fn remedies(
     who: &Principal,
     record: &str,

@@ -1,4 +1,5 @@
-//! The form that shows a webhook's responses to a record's failed attempts. They can quote payloads, so it is audited.
+//! The form that shows a webhook's responses to a record's failed attempts.
+//! They can quote payloads, so it is audited.
 
 use crate::console::action::{Action, missing_or_limited, quoted};
 use crate::console::context::{Context, Form, segment, url};

@@ -23,7 +23,8 @@ pub(crate) fn section(who: &Principal, params: &Params, list: &RetryList) -> Mar
     } }
 }
 
-/// Failed attempts, newest first, with their times in UTC. A webhook's reason includes the HTTP status.
+/// Failed attempts, newest first, with their times in UTC. A webhook's reason includes the HTTP
+/// status.
 pub(crate) fn attempts(failures: &[FailedAttempt]) -> Markup {
     html! { @for failure in failures.iter().rev() { p.attempt { (time(&failure.at)) " " (failure.reason) } } }
 }
@@ -38,7 +39,8 @@ pub(crate) fn aggregate(details: &RecordDetails) -> Markup {
     html! { @if let Some(name) = &details.aggregate { @if details.in_outbox { (aggregate_link(name)) } @else { (name) } } }
 }
 
-/// The cells that identify a stored record: its aggregate, which links to the record's page, its subscription and its event.
+/// The cells that identify a stored record: its aggregate, which links to the record's page, its
+/// subscription and its event.
 pub(crate) fn identity(
     record: &str,
     event_id: Option<&str>,

@@ -1,4 +1,5 @@
-//! The console's tables of subscriptions, and of consumers that read Kafka themselves and only deduplicate here.
+//! The console's tables of subscriptions, and of consumers that read Kafka themselves and only
+//! deduplicate here.
 
 use super::filters::{HELD, RETRYING};
 use crate::console::context::url;

@@ -1,4 +1,5 @@
-//! Actions on events and on the outbox. Repeating a request returns the same response and changes nothing.
+//! Actions on events and on the outbox.
+//! Repeating a request returns the same response and changes nothing.
 
 use crate::api::Api;
 use crate::api::problem::{ApiError, Code};
@@ -173,7 +174,8 @@ pub(crate) fn rejected(rejection: Rejection) -> ApiError {
     }
 }
 
-/// Performs a step of a bulk action or replay, for which `NO_APPROVAL` always means a second operator's.
+/// Performs a step of a bulk action or replay, for which `NO_APPROVAL` always means a second
+/// operator's.
 pub(crate) async fn perform_step(
     api: &Api,
     who: &Principal,

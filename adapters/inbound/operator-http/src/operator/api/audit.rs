@@ -14,7 +14,8 @@ use library_operator_api::approvals::{AuditResults, AuditSearch};
 /// The default page size.
 const LIMIT: u32 = 100;
 
-/// Actions without a descriptor whose commands have other names: the name in the audit log, and those commands.
+/// Actions without a descriptor whose commands have other names: the name in the audit log, and
+/// those commands.
 const COMMANDS: &[(&str, &[&str])] = &[
     ("remediate_and_requeue", &["requeue", "retry", "unhold"]),
     ("skip_with_gap", &["skip"]),
@@ -41,7 +42,8 @@ const COMMANDS: &[(&str, &[&str])] = &[
 /// The steps of these workflows are logged as the command and the workflow, such as `approve_bulk`.
 const WORKFLOWS: [&str; 4] = ["bulk", "replay", "erasure", "cutover"];
 
-/// Commands that are also an action's name in the log. As filters they mean only that action, as in every release.
+/// Commands that are also an action's name in the log.
+/// As filters they mean only that action, as in every release.
 const EXACT: [&str; 3] = ["hold", "compensate", "resume"];
 
 /// List audited actions, including denied ones
@@ -76,7 +78,8 @@ pub(crate) async fn audit(
     Ok(Json(AuditResults::new(page, approvals)))
 }
 
-/// The values of `act` that a filter means: its own text, and the actions of the commands with that name.
+/// The values of `act` that a filter means: its own text, and the actions of the commands with that
+/// name.
 fn stored_names(action: &str) -> Vec<String> {
     let action = action.to_lowercase();
     if EXACT.contains(&action.as_str()) {

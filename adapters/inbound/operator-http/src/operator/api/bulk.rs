@@ -20,7 +20,8 @@ use domain_core::identity::{
 };
 use domain_core::trouble::{Disposition, State as EventState};
 
-/// Validates the filter of an event list or bulk action. Errors put `prefix` before the name of a field.
+/// Validates the filter of an event list or bulk action.
+/// Errors put `prefix` before the name of a field.
 pub(crate) fn filter(prefix: &str, events: EventSelection) -> Result<Filter, ApiError> {
     let destinations = events.destinations.map(|all| {
         let all = all.into_iter().map(LogicalDestinationId::parse);

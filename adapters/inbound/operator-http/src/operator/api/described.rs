@@ -1,5 +1,6 @@
-//! Generates a route and an OpenAPI operation from an operator action's *descriptor*, which declares its path, its
-//! *subject* (the object named in that path), its options and its permissions.
+//! Generates a route and an OpenAPI operation from an operator action's *descriptor*, which
+//! declares its path, its *subject* (the object named in that path), its options and its
+//! permissions.
 
 use super::actions::{rejected, respond};
 use crate::api::problem::{ApiError, Code};
@@ -100,7 +101,8 @@ fn operation(descriptor: &Descriptor) -> Operation {
         .build()
 }
 
-/// `ReasonRequest` for an action without options, and otherwise a name such as `AcceptClusterRequest`.
+/// `ReasonRequest` for an action without options, and otherwise a name such as
+/// `AcceptClusterRequest`.
 fn schema_name(descriptor: &Descriptor) -> String {
     if descriptor.options.is_empty() {
         return ReasonRequest::name().into_owned();

@@ -1,6 +1,8 @@
-//! Selects the *findings* (detected problems, each with a code) that are returned with the status of the outbox.
+//! Selects the *findings* (detected problems, each with a code) that are returned with the status
+//! of the outbox.
 //!
-//! Invariant: a principal whose roles are limited sees only global findings and those of its own destinations.
+//! Invariant: a principal whose roles are limited sees only global findings and those of its own
+//! destinations.
 
 pub use library_operator_api::findings::About;
 pub use library_operator_api::findings::Finding;
@@ -24,7 +26,8 @@ pub(crate) fn visible_to(who: &Principal, findings: &Findings) -> Vec<Finding> {
     visible.map(|(_, finding)| finding).collect()
 }
 
-/// Replaces the finding about a stalled cutover (a change of the publishing system) with the current one, if any.
+/// Replaces the finding about a stalled cutover (a change of the publishing system) with the
+/// current one, if any.
 pub(crate) fn set_cutover(findings: &mut Vec<Finding>, cutover: Option<&Cutover>) {
     findings.retain(|finding| finding.code != "CUTOVER_STALLED");
     findings.extend(cutover.and_then(|cutover| {
@@ -34,7 +37,8 @@ pub(crate) fn set_cutover(findings: &mut Vec<Finding>, cutover: Option<&Cutover>
     }));
 }
 
-/// Adds the finding that the Debezium connector may have missed events, unless this process has reported it.
+/// Adds the finding that the Debezium connector may have missed events, unless this process has
+/// reported it.
 pub(crate) fn add_cdc_gap(findings: &mut Vec<Finding>, seconds: u64) {
     let gap = health::Finding::cdc_gap();
     if findings.iter().all(|finding| finding.code != gap.code) {

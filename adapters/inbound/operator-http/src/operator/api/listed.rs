@@ -1,4 +1,5 @@
-//! Bulk actions on listed events or held records. After the preview they use the routes of [`super::bulk`].
+//! Bulk actions on listed events or held records.
+//! After the preview they use the routes of [`super::bulk`].
 
 use super::actions::{rejected, respond};
 use crate::api::Api;

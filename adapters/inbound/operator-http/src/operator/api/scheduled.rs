@@ -1,4 +1,5 @@
-//! The read routes for events that are scheduled to enter the outbox later. `described` generates their action routes.
+//! The read routes for events that are scheduled to enter the outbox later.
+//! `described` generates their action routes.
 
 use crate::api::Api;
 use crate::api::problem::ApiError;

@@ -58,7 +58,8 @@ fn row(row: &AuditLine, approved: Option<&Approval>) -> Markup {
     }
 }
 
-/// Shows an approval that a second operator gave differently from a reference that the acting operator typed.
+/// Shows an approval that a second operator gave differently from a reference that the acting
+/// operator typed.
 pub(crate) fn approval(approval: &Approval) -> Markup {
     html! {
         @if let Some(approver) = &approval.approved_by { span.approval.given { "approved by " (approver) } " " }

@@ -33,8 +33,8 @@ pub(crate) async fn select(
     handle(&context, actions, &word, form, &list, &done, &subject).await
 }
 
-/// The form is the preview: records that are held after it was shown are left out. A retry needs no second operator, so
-/// submitting the form also starts it.
+/// The form is the preview: records that are held after it was shown are left out. A retry needs no
+/// second operator, so submitting the form also starts it.
 pub(crate) async fn select_records(
     context: Context,
     Path(word): Path<String>,

@@ -24,7 +24,8 @@ pub(crate) fn options(params: &Params, by: &[&str]) -> String {
     chosen.map(|(name, text)| format!(" --{name} {}", quoted(text))).collect()
 }
 
-/// Whether it is a requeue that would fail in the same way. `failure` starts with the failure class.
+/// Whether it is a requeue that would fail in the same way.
+/// `failure` starts with the failure class.
 pub(crate) fn is_futile(disposition: Disposition, failure: Option<&str>) -> bool {
     let class = failure.and_then(|failure| FailureClass::from_name(failure.split(':').next()?));
     disposition == Disposition::Requeue && class.is_some_and(FailureClass::is_permanent)
@@ -96,7 +97,8 @@ pub(crate) fn actions_on_matching_events(
     all.map(action).collect()
 }
 
-/// The bulk actions for the held records that match the filter, and that were held before the time in `seen`.
+/// The bulk actions for the held records that match the filter, and that were held before the time
+/// in `seen`.
 pub(crate) fn actions_on_matching_records(who: &Principal, params: &Params) -> Vec<Action> {
     let filter = params.only(&RECORD_FILTER).with("before", params.get("seen"));
     let records =

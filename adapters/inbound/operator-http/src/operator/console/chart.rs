@@ -11,11 +11,12 @@ use std::collections::BTreeSet;
 /// A chart's height in pixels.
 const HEIGHT: f64 = 80.0;
 
-/// The top of the latency axis in milliseconds: one day. The scale is logarithmic, so that both 20 ms and an hour are
-/// visible.
+/// The top of the latency axis in milliseconds: one day.
+/// The scale is logarithmic, so that both 20 ms and an hour are visible.
 const LONGEST: u64 = 86_400_000;
 
-/// The least share of a chart's height that failures get, so that a few are visible among thousands of deliveries.
+/// The least share of a chart's height that failures get, so that a few are visible among thousands
+/// of deliveries.
 const LEAST_FAILED: f64 = 0.04;
 
 pub(crate) fn last_hour(minutes: &[MinuteLine]) -> Markup {

@@ -23,7 +23,8 @@ const PREDICATES: [(Consumption, &str, &str); 7] = [
     (Consumption::Applied, "applied it", "applied it"),
 ];
 
-/// Where a published event is, in a sentence for the broker and for each outcome. Nothing for an event in another state.
+/// Where a published event is, in a sentence for the broker and for each outcome.
+/// Nothing for an event in another state.
 pub(crate) fn summary(event: &EventTimeline) -> Markup {
     html! { @if event.state == State::DeliveryRecorded.as_str() {
         " " (banner::broker()) " has this event."
@@ -59,14 +60,16 @@ fn row(one: &SubscriptionDelivery) -> Markup {
             }
             @if let Some(reason) = &one.reason { p { (reason) } }
             @if let Some(at) = &one.retry_at {
-                // Only the timeline counts the attempts. `attempts` omits those during an outage, so it can be lower.
+                // Only the timeline counts the attempts.
+                // `attempts` omits those during an outage, so it can be lower.
                 "Next attempt due " (timestamp(at))
             } @else if let Some(at) = &one.at { (timestamp(at)) }
         }
     } }
 }
 
-/// The actions on the event's record at a subscription that holds or retries it, each with the URL of its form.
+/// The actions on the event's record at a subscription that holds or retries it, each with the URL
+/// of its form.
 pub(crate) fn actions(
     who: &Principal,
     event: &str,

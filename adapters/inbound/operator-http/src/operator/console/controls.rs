@@ -1,4 +1,5 @@
-//! The Controls page: rarely needed actions on the whole outbox, followed by the recovery and maintenance actions.
+//! The Controls page: rarely needed actions on the whole outbox, followed by the recovery and
+//! maintenance actions.
 
 use super::described::buttons_of;
 use super::outbox_actions::controls;

@@ -1,5 +1,5 @@
-//! Generates the console's button and form from an operator action's *descriptor*, which declares its route, its
-//! *subject* (the object that it acts on), its options and its permissions.
+//! Generates the console's button and form from an operator action's *descriptor*, which declares
+//! its route, its *subject* (the object that it acts on), its options and its permissions.
 
 use crate::console::action::{Action, FLAG, Field, field, missing, quoted};
 use crate::console::context::{Context, Form, Params, segment, url};
@@ -30,7 +30,8 @@ pub(crate) fn prefilled(
     (url(&format!("{URL}/{}", action.word), fields), action)
 }
 
-/// Executes a submitted form and shows the result. Otherwise, or if the action is rejected, shows the form.
+/// Executes a submitted form and shows the result.
+/// Otherwise, or if the action is rejected, shows the form.
 pub(crate) async fn form(
     context: Context,
     Path(name): Path<String>,

@@ -81,7 +81,8 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
     Ok(page(&context, &title, &body))
 }
 
-/// The actions that can help now, those at a failing subscription first. Legal holds and unavailable actions are folded away.
+/// The actions that can help now, those at a failing subscription first. Legal holds and
+/// unavailable actions are folded away.
 fn action_sections(who: &Principal, event: &EventTimeline, own: Vec<Action>) -> Markup {
     let id = &event.event_id;
     let subscriptions = event.extra.subscriptions.iter();
@@ -106,8 +107,8 @@ fn action_sections(who: &Principal, event: &EventTimeline, own: Vec<Action>) -> 
     } } }
 }
 
-/// Groups the repeated steps of the relay or of one subscription, also where those of several alternate. An operator
-/// action ends every group.
+/// Groups the repeated steps of the relay or of one subscription, also where those of several
+/// alternate. An operator action ends every group.
 fn grouped(timeline: &[TimelineEntry]) -> Vec<Vec<&TimelineEntry>> {
     let mut groups: Vec<Vec<&TimelineEntry>> = Vec::new();
     for entry in timeline {

@@ -1,5 +1,6 @@
-//! Describes the console's actions on one event. Each state change carries `seen`, the `GENERATION.VERSION` that the
-//! operator saw, so that the API rejects it if the event has changed since.
+//! Describes the console's actions on one event. Each state change carries `seen`, the
+//! `GENERATION.VERSION` that the operator saw, so that the API rejects it if the event has changed
+//! since.
 
 use crate::api::view::EventDetails;
 use crate::console::action::{Action, field, missing};
@@ -33,7 +34,8 @@ pub(crate) fn actions_on_event(
         .collect()
 }
 
-/// The action that reads a payload. `collection` is the event's API path, and `group` its CLI command.
+/// The action that reads a payload.
+/// `collection` is the event's API path, and `group` its CLI command.
 pub(crate) fn payload(
     who: &Principal,
     (collection, group): (&str, &str),

@@ -18,7 +18,8 @@ use domain_core::failure::FailureClass;
 use domain_core::trouble::{Disposition, State};
 use maud::{Markup, html};
 
-/// The status does not count the other states, so they are counted by listing up to this many events.
+/// The status does not count the other states, so they are counted by listing up to this many
+/// events.
 const LISTED_TO_COUNT: usize = 100;
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {

@@ -1,6 +1,7 @@
 //! Actions on the outbox as a whole: pauses, rebinding, freezes and epoch changes.
 //!
-//! Form URLs and request members keep their released names: `fence` and `lift` pause and unpause, and `resume` unfreezes.
+//! Form URLs and request members keep their released names: `fence` and `lift` pause and unpause,
+//! and `resume` unfreezes.
 
 use crate::api::view::{OutboxStatus, PauseLine};
 use crate::console::action::{Action, Field, field, missing, missing_or_limited, quoted};
@@ -28,7 +29,8 @@ pub(crate) fn actions_on_outbox(
     actions
 }
 
-/// The actions that only the Controls page offers, because they are rarely needed and can stop applications.
+/// The actions that only the Controls page offers, because they are rarely needed and can stop
+/// applications.
 pub(super) fn controls(who: &Principal, status: &OutboxStatus, params: &Params) -> Vec<Action> {
     let not_frozen = (!status.frozen).then(|| "freeze appends first".to_owned());
     vec![

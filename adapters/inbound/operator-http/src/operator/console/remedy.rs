@@ -1,4 +1,5 @@
-//! A notice for invalid or expired events: it offers to append them again as new events instead of skipping them.
+//! A notice for invalid or expired events: it offers to append them again as new events instead of
+//! skipping them.
 
 use crate::console::context::url;
 use application_core::operator::Principal;
@@ -6,7 +7,8 @@ use domain_core::failure::FailureClass;
 use domain_core::permission::Permission;
 use maud::{Markup, html};
 
-/// A link to the bulk compensation of a contract's events, if that suits the failure, which starts with its class.
+/// A link to the bulk compensation of a contract's events, if that suits the failure, which starts
+/// with its class.
 pub(super) fn keep_events(
     who: &Principal,
     contract: &str,

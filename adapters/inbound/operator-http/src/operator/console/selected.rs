@@ -1,8 +1,9 @@
 //! One action on several selected events or held records.
 //!
-//! Invariant: a destructive action on more than one row only creates a bulk action, which a second operator must
-//! approve. Otherwise each row is its own API request, with an idempotency key derived from the form's. Either way,
-//! submitting the form twice acts once, and a row that has changed since the operator saw it is left alone.
+//! Invariant: a destructive action on more than one row only creates a bulk action, which a second
+//! operator must approve. Otherwise each row is its own API request, with an idempotency key
+//! derived from the form's. Either way, submitting the form twice acts once, and a row that has
+//! changed since the operator saw it is left alone.
 
 use crate::api::Code;
 use crate::api::view::EventDetails;
@@ -229,7 +230,8 @@ async fn preview(context: &Context, action: &Action, form: &Form) -> Result<Resp
     Ok(Redirect::to(&bulk).into_response())
 }
 
-/// The result for each row. Fails, having changed nothing, if the API rejects the form's own fields.
+/// The result for each row. Fails, having changed nothing, if the API rejects the form's own
+/// fields.
 async fn apply(
     context: &Context,
     action: &Action,

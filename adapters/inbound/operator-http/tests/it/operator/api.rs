@@ -152,8 +152,8 @@ async fn rejects_stale_invalid_and_conflicting_dispositions() {
         assert_eq!((status, &problem["code"]), (code.status(), &json!(code.as_str())), "{problem}");
         assert_eq!(*problem.pointer(at).unwrap_or(&Value::Null), value, "{problem}");
     }
-    // A rejected request does not use up its idempotency key. After a success, the same request gets the stored response,
-    // and a different one is rejected.
+    // A rejected request does not use up its idempotency key. After a success, the same request
+    // gets the stored response, and a different one is rejected.
     let (status, first) =
         call(&router, post(&dispositions, "k", &decision("REMEDIATE_AND_REQUEUE"))).await;
     assert_eq!((status, &first["state"]), (StatusCode::OK, &json!("READY")));

@@ -1,4 +1,5 @@
-//! The two-person rule: one person cannot both approve and carry out a destructive action, whatever the interface.
+//! The two-person rule: one person cannot both approve and carry out a destructive action, whatever
+//! the interface.
 
 use super::console::{FORM, get_page, respond, signed_in};
 use super::database::{OperatorDatabase, with_database};

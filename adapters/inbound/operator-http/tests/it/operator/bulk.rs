@@ -1,5 +1,6 @@
-//! Through the API: failed events are grouped by cause, a bulk action is previewed and then applied, a bulk skip needs
-//! a second operator, and the audit log's hash chain can be verified page by page.
+//! Through the API: failed events are grouped by cause, a bulk action is previewed and then
+//! applied, a bulk skip needs a second operator, and the audit log's hash chain can be verified
+//! page by page.
 
 use crate::harness::{ApiHarness, BASE, action_body, call, get, post};
 use application_core::operator::ports::OperatorStore as _;

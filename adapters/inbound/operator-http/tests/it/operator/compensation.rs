@@ -1,7 +1,9 @@
-//! Bulk compensation re-appends invalid events under a newer contract version, and expired ones under new ids. Each
-//! replacement takes the original's place in the queue, so its aggregate stays in order.
+//! Bulk compensation re-appends invalid events under a newer contract version, and expired ones
+//! under new ids. Each replacement takes the original's place in the queue, so its aggregate stays
+//! in order.
 //!
-//! The tests run on PostgreSQL as the operator role. No relay runs, so `park` simulates its failures in SQL.
+//! The tests run on PostgreSQL as the operator role.
+//! No relay runs, so `park` simulates its failures in SQL.
 
 use super::console::{get_page, respond, signed_in};
 use super::database::{OperatorDatabase, with_database};
@@ -16,7 +18,8 @@ use serde_json::{Value, json};
 const PREVIEW: &str = "/contracts/shop.order.noted/compensations";
 const COUPON: &str = r#"{ "coupon": "SECRET" }"#;
 
-/// Version 1 rejects `coupon`, and version 2 accepts it as a string. Version 3 has another aggregate type.
+/// Version 1 rejects `coupon`, and version 2 accepts it as a string.
+/// Version 3 has another aggregate type.
 async fn publish(database: &OperatorDatabase) {
     let publish = r#"
         SELECT countersign.publish_contract('shop.order.noted', version, 'shop-events', aggregate, true, '7 days', 'INTERNAL', schema)
@@ -33,7 +36,8 @@ async fn append(database: &OperatorDatabase, id: &str, aggregate: &str, payload:
     database.execute(&append).await.unwrap();
 }
 
-/// Parks the pending events whose ids match a pattern, and fails those that match `failed`, as a relay does.
+/// Parks the pending events whose ids match a pattern, and fails those that match `failed`, as a
+/// relay does.
 async fn park(database: &OperatorDatabase, parked: &str, failed: &str) {
     let park = format!(
         "WITH gone AS (
@@ -177,7 +181,8 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
             ]
         );
 
-        // The failed event keeps its bytes, and the replacement differs only in its id, version, index and cause.
+        // The failed event keeps its bytes, and the replacement differs only in its id, version,
+        // index and cause.
         let failed = database.read("/outbox/a-failed").await;
         let id = failed["compensatingEventId"].as_str().unwrap();
         assert_eq!(failed["state"], "COMPENSATED");
@@ -199,7 +204,8 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
         assert_eq!(database.texts(held).await, [id, "a-failed"]);
         assert_eq!(database.audited("compensate").await.len(), 4);
 
-        // The earlier skip selected version 1.1 of the failed event. The replacement now has that version too.
+        // The earlier skip selected version 1.1 of the failed event.
+        // The replacement now has that version too.
         let hold = json!({ "disposition": "HOLD", "deliveryGeneration": 1, "rowVersion": 0 });
         act(database, "ada", &format!("/outbox/{id}/dispositions"), "hold-new", hold).await;
         let skip = run(database, "skip").await;
@@ -295,7 +301,8 @@ async fn rejects_a_futile_requeue_and_an_invalid_or_foreign_compensation() {
         }
         assert_eq!(database.audited("compensate").await, [""; 0]);
         assert_eq!(compensate("valid").await["state"], "COMPENSATED");
-        // The function returns envelopes only to a transaction that has written an audit row, and this one has not.
+        // The function returns envelopes only to a transaction that has written an audit row, and
+        // this one has not.
         let unaudited = "SELECT 'shown' FROM \
                          countersign.envelopes_to_validate(ARRAY(SELECT position \
                          FROM countersign.outbox_event))";
@@ -395,7 +402,8 @@ async fn a_compensated_event_stays_in_the_time_range_of_its_append() {
         publish(database).await;
         append(database, "failed", "a", COUPON, "").await;
         park(database, "", "").await;
-        // Leave a gap in the positions, so that compensation moves the failed event to another history index range.
+        // Leave a gap in the positions, so that compensation moves the failed event to another
+        // history index range.
         let skip = "SELECT setval('countersign.outbox_position', \
                     nextval('countersign.outbox_position') + 2000)";
         let earlier = format!("UPDATE countersign.outbox_event \

@@ -1,6 +1,6 @@
-//! How the API and the console show held records, on PostgreSQL. A webhook's response can quote the payload (here
-//! `hunter2`), so reading it needs the payload permission. Also lists receive-only consumers, which call
-//! `countersign.receive` and have no subscription.
+//! How the API and the console show held records, on PostgreSQL. A webhook's response can quote the
+//! payload (here `hunter2`), so reading it needs the payload permission. Also lists receive-only
+//! consumers, which call `countersign.receive` and have no subscription.
 
 use super::console::{FORM, get_page, respond, signed_in};
 use super::database::with_database;

@@ -1,4 +1,5 @@
-//! The API and the console on a PostgreSQL database of one test, with the operator role's privileges.
+//! The API and the console on a PostgreSQL database of one test, with the operator role's
+//! privileges.
 
 use crate::harness::{BASE, TOKEN, action_body, call, get, post};
 use application_core::inbox::ports::{Handler, Inbox as _};
@@ -75,7 +76,8 @@ impl OperatorDatabase {
         self.with_authenticator(Authenticator::for_one(TOKEN, principal))
     }
 
-    /// The routes, for an operator with these permissions, who is limited to a tenant if one is given.
+    /// The routes, for an operator with these permissions, who is limited to a tenant if one is
+    /// given.
     pub(super) fn role(&self, permissions: &[Permission], tenant: Option<&str>) -> Router {
         let only = |tenant| Reach::Only([TenantScope::from_stored(tenant).unwrap()].into());
         self.principal(Principal {

@@ -1,5 +1,6 @@
-//! A descriptor declares an operator action's route, parameters and permissions. Checks that each gets a console form,
-//! that its permissions are enforced, and that it shares idempotency keys with the older `Operators::administer` call.
+//! A descriptor declares an operator action's route, parameters and permissions. Checks that each
+//! gets a console form, that its permissions are enforced, and that it shares idempotency keys with
+//! the older `Operators::administer` call.
 
 use super::console::{get_page, respond, signed_in};
 use super::database::with_database;

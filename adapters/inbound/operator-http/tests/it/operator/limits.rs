@@ -1,12 +1,13 @@
-//! A list applies its filters before its limit of 100, so newer entries cannot hide a tenant's own or unapproved ones.
+//! A list applies its filters before its limit of 100, so newer entries cannot hide a tenant's own
+//! or unapproved ones.
 
 use super::console::get_page;
 use super::database::with_database;
 use crate::harness::{BASE, call, get};
 use domain_core::permission::Permission;
 
-/// Creates 102 each of bulk actions, erasures and replays. Number 0 awaits approval, number 1 belongs to the tenant
-/// `acme`, and the latest 100, which would fill a list, belong to `globex`.
+/// Creates 102 each of bulk actions, erasures and replays. Number 0 awaits approval, number 1
+/// belongs to the tenant `acme`, and the latest 100, which would fill a list, belong to `globex`.
 const ACTIONS: &str = "
     CREATE TEMPORARY TABLE given AS
     SELECT 'action-' || n AS id, CASE n WHEN 0 THEN 'PREVIEWED' ELSE 'CANCELLED' END AS state,

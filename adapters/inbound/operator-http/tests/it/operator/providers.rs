@@ -1,7 +1,9 @@
-//! Sign-in and two-person approval with a mock provider whose tokens are shaped like Entra ID's, Okta's and Cognito's.
+//! Sign-in and two-person approval with a mock provider whose tokens are shaped like Entra ID's,
+//! Okta's and Cognito's.
 //!
-//! A `pairwise` provider gives one person a different `sub` in the console and the CLI. The *person claim* (`oid`,
-//! `uid` or a configured one) is the same in both, and keeps that person from approving their own action.
+//! A `pairwise` provider gives one person a different `sub` in the console and the CLI. The *person
+//! claim* (`oid`, `uid` or a configured one) is the same in both, and keeps that person from
+//! approving their own action.
 
 use super::console::{FORM, respond};
 use super::database::{OperatorDatabase, with_database};

@@ -1,6 +1,8 @@
-//! The bytes that reset and force-handover return and store, as recorded from release 0.1.6 with the operator renamed.
+//! The bytes that reset and force-handover return and store, as recorded from release 0.1.6 with
+//! the operator renamed.
 //!
-//! Each action has a descriptor and a released `SubscriptionAction` variant, and both must produce these bytes.
+//! Each action has a descriptor and a released `SubscriptionAction` variant, and both must produce
+//! these bytes.
 
 use super::database::{OperatorDatabase, with_database};
 use crate::harness::{BASE, call, post};

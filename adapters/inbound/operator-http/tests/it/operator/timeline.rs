@@ -1,5 +1,5 @@
-//! On PostgreSQL, an event's timeline keeps its latest 50 failures through operator actions, and its console page
-//! offers to place or to remove a legal hold, whichever applies.
+//! On PostgreSQL, an event's timeline keeps its latest 50 failures through operator actions, and
+//! its console page offers to place or to remove a legal hold, whichever applies.
 
 use super::console::get_page;
 use super::database::{OperatorDatabase, with_database};

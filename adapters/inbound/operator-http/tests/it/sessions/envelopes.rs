@@ -1,6 +1,7 @@
-//! Session messages on PostgreSQL and SQLite: their `source` identifies the store, and outputs are made *portable*,
-//! that is, converted to the JSON that the protocol allows. For example, a fraction becomes a string.
-//! The test printer returns a fraction for 15 pages, and an array, which is invalid, for 16.
+//! Session messages on PostgreSQL and SQLite: their `source` identifies the store, and outputs are
+//! made *portable*, that is, converted to the JSON that the protocol allows. For example, a
+//! fraction becomes a string. The test printer returns a fraction for 15 pages, and an array, which
+//! is invalid, for 16.
 
 use crate::sessions::client::{
     Events, call, caller, message, open, outcome, page, print, submit, with_member,
@@ -73,7 +74,8 @@ async fn outputs_are_made_portable_before_they_are_saved() {
     .await;
 }
 
-/// The first release saved a command's output without converting it, so it must be converted when it is read.
+/// The first release saved a command's output without converting it, so it must be converted when
+/// it is read.
 #[tokio::test]
 async fn pages_with_unportable_saved_outcomes_are_readable() {
     on_both_stores(async |storage| {

@@ -1,5 +1,6 @@
-//! A client that follows a session by WebSocket or Server-Sent Events gets every update once and in order, on
-//! PostgreSQL and SQLite. The `run_*` tests are named after the conformance cases of DASP, the session protocol.
+//! A client that follows a session by WebSocket or Server-Sent Events gets every update once and in
+//! order, on PostgreSQL and SQLite. The `run_*` tests are named after the conformance cases of
+//! DASP, the session protocol.
 
 use crate::harness::action_body;
 use crate::sessions::client::{
@@ -16,7 +17,8 @@ use serde_json::json;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// A client that replays history and then follows live updates misses none of the commands admitted meanwhile.
+/// A client that replays history and then follows live updates misses none of the commands admitted
+/// meanwhile.
 #[tokio::test]
 async fn run_replay() {
     const COMMANDS: usize = 60;
@@ -110,7 +112,8 @@ async fn run_live_open() {
     .await;
 }
 
-/// A fast and a slow client each follow two sessions on one connection, and get every update in order.
+/// A fast and a slow client each follow two sessions on one connection, and get every update in
+/// order.
 #[tokio::test]
 async fn run_live_scope() {
     on_both_stores(async |storage| {

@@ -1,8 +1,10 @@
-//! A command that is submitted to a session runs at most once and has one outcome, on PostgreSQL and SQLite. The
-//! `run_*` tests are named after the conformance cases of DASP, the session protocol.
+//! A command that is submitted to a session runs at most once and has one outcome, on PostgreSQL
+//! and SQLite. The `run_*` tests are named after the conformance cases of DASP, the session
+//! protocol.
 //!
-//! The test service is a printer that fails for 0 pages, panics for 13 and hangs for 14. Its session `copies` has room
-//! for two commands. `gate` blocks store calls just before (`admission`) or after (`admitted`) a command is stored.
+//! The test service is a printer that fails for 0 pages, panics for 13 and hangs for 14. Its
+//! session `copies` has room for two commands. `gate` blocks store calls just before (`admission`)
+//! or after (`admitted`) a command is stored.
 
 pub(crate) mod client;
 mod envelopes;
@@ -126,7 +128,8 @@ async fn run_disconnect() {
         drop(lost);
         service.gate.open();
         service.work().await;
-        // The printer now rejects new commands, but a retry of the admitted one is still a duplicate.
+        // The printer now rejects new commands, but a retry of the admitted one is still a
+        // duplicate.
         std::fs::write(storage.folder.join("empty"), "").unwrap();
         assert_eq!(submit(address, print("c1", 1)).await, ("duplicate".to_owned(), json!(1)));
         for (command, code) in [(print("c1", 2), "conflict"), (print("c2", 1), "no_paper")] {

@@ -1,7 +1,7 @@
 //! A print service with its own sessions, on a real store, behind a real listener.
 //!
-//! Printed commands are recorded in a file that outlives the service. Calls to the store can be blocked, so that a test
-//! can place a race or a crash exactly.
+//! Printed commands are recorded in a file that outlives the service. Calls to the store can be
+//! blocked, so that a test can place a race or a crash exactly.
 
 use crate::harness::TOKEN;
 use application_core::clock::Timer;
@@ -31,7 +31,8 @@ use tokio::time::timeout;
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
-/// The state that outlives a service. If `database` is empty, the sessions are in a SQLite file in `folder`.
+/// The state that outlives a service.
+/// If `database` is empty, the sessions are in a SQLite file in `folder`.
 #[derive(Debug, Clone)]
 pub(crate) struct ServiceStorage {
     pub(crate) folder: PathBuf,

@@ -1,4 +1,5 @@
-//! Runs the broker conformance suite. A journal is one partition, so each lane gets its own journal.
+//! Runs the broker conformance suite.
+//! A journal is one partition, so each lane gets its own journal.
 
 use application_core::relay::ports::{Batch, Broker, PublishResult, TopicCheck};
 use conformance::suite::{Arrived, BrokerCase, BrokerSubject};

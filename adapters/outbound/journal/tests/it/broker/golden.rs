@@ -1,5 +1,6 @@
-//! The journal's file format for published envelopes must not change. Appending these records must give exactly the bytes
-//! of a golden file, which `golden/broker_journal.py` generates independently.
+//! The journal's file format for published envelopes must not change. Appending these records must
+//! give exactly the bytes of a golden file, which `golden/broker_journal.py` generates
+//! independently.
 
 use std::fs;
 use std::path::Path;
@@ -18,7 +19,8 @@ const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-
 const MIN_SECONDS: i64 = -31_557_014_167_219_200;
 const MAX_SECONDS: i64 = 31_556_889_864_403_199;
 
-/// Boundary values of the encoding. Each row has seconds, nanoseconds, the key, whether it is traced, and the envelope.
+/// Boundary values of the encoding.
+/// Each row has seconds, nanoseconds, the key, whether it is traced, and the envelope.
 fn published() -> Vec<EnvelopePublished> {
     let key = |number: u8| *Sha256Digest::of(format!("golden-key-{number}").as_bytes()).as_bytes();
     let patterned = |number: usize, length: usize| -> Vec<u8> {

@@ -1,4 +1,5 @@
-//! Fixtures for the tests of the relay's JetStream adapter, which publish batches of outbox events to real NATS servers.
+//! Fixtures for the tests of the relay's JetStream adapter, which publish batches of outbox events
+//! to real NATS servers.
 
 mod sending;
 mod streams;

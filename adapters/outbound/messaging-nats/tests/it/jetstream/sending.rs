@@ -1,6 +1,6 @@
-//! On JetStream, no event overtakes a failed one of its aggregate. A retry is deduplicated, but a new delivery generation
-//! is stored again, and a changed stream never fails the event itself. An event's aggregate is the first letter of its id,
-//! and its offset is its stream sequence.
+//! On JetStream, no event overtakes a failed one of its aggregate. A retry is deduplicated, but a
+//! new delivery generation is stored again, and a changed stream never fails the event itself. An
+//! event's aggregate is the first letter of its id, and its offset is its stream sequence.
 
 use super::{Generations, event, lane, publish, start};
 use application_core::relay::ports::{

@@ -1,5 +1,6 @@
-//! The JetStream adapter rejects a stream whose settings can lose events, notices a recreated stream, and reads one subject
-//! back as if it were a topic. `S0/s0` names stream `S0` and subject `s0`.
+//! The JetStream adapter rejects a stream whose settings can lose events, notices a recreated
+//! stream, and reads one subject back as if it were a topic. `S0/s0` names stream `S0` and subject
+//! `s0`.
 
 use super::{binding, connect, event, lane, publish, settings, start};
 use application_core::history::ports::topic_reader::{

@@ -1,5 +1,5 @@
-//! The JetStream adapter must pass the conformance suite that every broker of the relay passes, on real NATS servers.
-//! `conformance::broker!` generates one test per case.
+//! The JetStream adapter must pass the conformance suite that every broker of the relay passes, on
+//! real NATS servers. `conformance::broker!` generates one test per case.
 
 use super::{lane, start};
 use application_core::relay::ports::Broker;
@@ -35,7 +35,8 @@ impl BrokerSubject for Subject {
 
     async fn log(&self, lane: &Lane) -> Vec<Arrived> {
         let messages = Stream(&self.nats, &format!("S{}", lane.number)).messages();
-        // The suite indexes the log by offset, and sequences start at 1. It ignores a repeated record.
+        // The suite indexes the log by offset, and sequences start at 1. It ignores a repeated
+        // record.
         let by_sequence = messages.first().into_iter().chain(&messages);
         by_sequence
             .map(|message| Arrived {

@@ -1,5 +1,5 @@
-//! Through a leaf node, only an acknowledgement from the configured JetStream domain counts as a delivery. Streams that
-//! mirror or republish the destination's stream must get every event.
+//! Through a leaf node, only an acknowledgement from the configured JetStream domain counts as a
+//! delivery. Streams that mirror or republish the destination's stream must get every event.
 
 use super::{Generations, binding, event, lane, publish, settings, start};
 use application_core::relay::ports::BatchOutcome;

@@ -1,9 +1,10 @@
-//! Moves an application's outbox table from Debezium to the relay and back, by installing or removing the trigger that
-//! captures its rows. The *barrier* is the WAL position of that change. A table is `HOLDING` until the connector's
-//! unpublished rows are recovered from its slot, then `ACTIVE`, and `RETURNING` once the trigger is removed.
+//! Moves an application's outbox table from Debezium to the relay and back, by installing or
+//! removing the trigger that captures its rows. The *barrier* is the WAL position of that change. A
+//! table is `HOLDING` until the connector's unpublished rows are recovered from its slot, then
+//! `ACTIVE`, and `RETURNING` once the trigger is removed.
 //!
-//! Invariant: the table is locked only to create or drop the trigger, and writers queue behind a lock request for at
-//! most [`LOCK_WAIT`] at a time.
+//! Invariant: the table is locked only to create or drop the trigger, and writers queue behind a
+//! lock request for at most [`LOCK_WAIT`] at a time.
 
 use super::DEFAULT_PLANS;
 use crate::PostgresStore;
@@ -21,7 +22,8 @@ use serde_json::json;
 use sqlx::AssertSqlSafe;
 use std::time::Duration;
 
-/// How long one attempt waits for the table lock. It exceeds the second after which autovacuum yields its lock.
+/// How long one attempt waits for the table lock.
+/// It exceeds the second after which autovacuum yields its lock.
 const LOCK_WAIT: Duration = Duration::from_millis(1500);
 /// How long decoding a slot may take. Its connector may have been down for days.
 const DECODE_DEADLINE: Duration = Duration::from_secs(6 * 3600);
@@ -59,7 +61,8 @@ impl Capture for PostgresStore {
             let Some(barrier) = with_lock(&mut tx, install(plan)).await? else {
                 return busy(tx).await;
             };
-            // The connector may have run since an earlier attempt, so the slot is the only record of what it missed.
+            // The connector may have run since an earlier attempt, so the slot is the only record
+            // of what it missed.
             tx.execute(sqlx::query(DISCARD_HELD).bind(&plan.table)).await?;
             let adopt = sqlx::query(
                 "INSERT INTO countersign.outbox_adoption \
@@ -75,7 +78,8 @@ impl Capture for PostgresStore {
             .bind(barrier);
             tx.execute(adopt).await?;
             if plan.source.is_none() {
-                // There is no slot from which to recover the rows that were written without a trigger.
+                // There is no slot from which to recover the rows that were written without a
+                // trigger.
                 let missed = "UPDATE countersign.outbox_adoption SET missed_rows = true \
                               WHERE name = $1 AND $2";
                 tx.execute(sqlx::query(missed).bind(&plan.table).bind(was_reported)).await?;
@@ -177,8 +181,8 @@ impl Slots for PostgresStore {
 
     async fn check_privilege(&self) -> Result<bool, StoreError> {
         self.run(async |mut tx| {
-            // Managed services grant this through their own roles, so only a call can tell. The privilege is checked
-            // before the slot is looked up, and no slot can have this name.
+            // Managed services grant this through their own roles, so only a call can tell. The
+            // privilege is checked before the slot is looked up, and no slot can have this name.
             let probe = tx.simple("SELECT pg_replication_slot_advance('-', '0/1')").await;
             let code = match &probe {
                 Err(error) => error.as_database_error().and_then(|error| error.code()),
@@ -267,7 +271,8 @@ fn remove(table: &str) -> Statement<'_> {
         .bind(table)
 }
 
-/// Runs a statement that locks the table, and returns its barrier; `None` if the lock was not granted in time.
+/// Runs a statement that locks the table, and returns its barrier; `None` if the lock was not
+/// granted in time.
 pub(super) async fn with_lock(tx: &mut Tx, statement: Statement<'_>) -> Result<Option<String>> {
     let limit = format!("SET LOCAL lock_timeout = {}", LOCK_WAIT.as_millis());
     tx.simple(AssertSqlSafe(limit)).await?;
@@ -277,7 +282,8 @@ pub(super) async fn with_lock(tx: &mut Tx, statement: Statement<'_>) -> Result<O
     }
 }
 
-/// Ends a failed attempt, and leaves the writers that queued behind it some time before the next one.
+/// Ends a failed attempt, and leaves the writers that queued behind it some time before the next
+/// one.
 pub(super) async fn busy(mut tx: Tx) -> Result<Lock> {
     tx.simple("ROLLBACK; SELECT pg_sleep(1)").await?;
     tx.release();

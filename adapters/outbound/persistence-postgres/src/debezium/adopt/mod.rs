@@ -1,5 +1,5 @@
-//! Adopts an application's existing outbox table, so that the relay publishes its rows. This file reads the table's
-//! definition, and samples its rows to find the topics that they are routed to.
+//! Adopts an application's existing outbox table, so that the relay publishes its rows. This file
+//! reads the table's definition, and samples its rows to find the topics that they are routed to.
 
 mod handover;
 mod polled;

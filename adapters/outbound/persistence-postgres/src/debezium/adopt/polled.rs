@@ -1,8 +1,9 @@
-//! Takes over an outbox table from the application's own poller, importing its rows through a view inside the server.
-//! Here the *fence* stops the old poller, and a *ticket* identifies the process that currently runs the cutover.
+//! Takes over an outbox table from the application's own poller, importing its rows through a view
+//! inside the server. Here the *fence* stops the old poller, and a *ticket* identifies the process
+//! that currently runs the cutover.
 //!
-//! Invariant: every change holds one lock and the runner's ticket, so a killed runner's last transaction cannot overlap
-//! its successor's.
+//! Invariant: every change holds one lock and the runner's ticket, so a killed runner's last
+//! transaction cannot overlap its successor's.
 
 use super::handover::{busy, with_lock};
 use super::{DEFAULT_PLANS, undecodable};

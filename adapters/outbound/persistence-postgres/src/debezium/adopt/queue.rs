@@ -1,7 +1,9 @@
-//! Manages the rows captured from an adopted table (an application's own outbox table) until `release` appends them as
-//! events. A row that cannot be appended is quarantined, and blocks later rows of its key until an operator acts.
+//! Manages the rows captured from an adopted table (an application's own outbox table) until
+//! `release` appends them as events. A row that cannot be appended is quarantined, and blocks later
+//! rows of its key until an operator acts.
 //!
-//! Invariant: retrying and discarding take the same lock as `release`, so a key's rows keep their order.
+//! Invariant: retrying and discarding take the same lock as `release`, so a key's rows keep their
+//! order.
 
 use super::undecodable;
 use crate::PostgresStore;

@@ -1,5 +1,5 @@
-//! Finds the tables and logical messages that a Debezium connector reads, and copies its replication slot while the
-//! relay takes over from it.
+//! Finds the tables and logical messages that a Debezium connector reads, and copies its
+//! replication slot while the relay takes over from it.
 
 use super::handover::CREATE_DEADLINE;
 use super::undecodable;
@@ -102,7 +102,8 @@ impl Replication for PostgresStore {
 }
 
 impl PostgresStore {
-    /// Saves what a handover removes with the connector: its table lists, and its slot's failover option.
+    /// Saves what a handover removes with the connector: its table lists, and its slot's failover
+    /// option.
     ///
     /// # Errors
     /// The store fails.
@@ -115,7 +116,8 @@ impl PostgresStore {
         let Some(source) = &plan.source else {
             return Ok(());
         };
-        // The column `failover` exists from PostgreSQL 17. The expressions are tried, so that an invalid one cannot break the status.
+        // The column `failover` exists from PostgreSQL 17. The expressions are tried, so that an
+        // invalid one cannot break the status.
         let save = "INSERT INTO countersign.outbox_adoption_source AS known VALUES ($1, $2::jsonb, \
                         EXISTS (SELECT FROM pg_replication_slots s WHERE slot_name = $3 AND to_jsonb(s) -> 'failover' = 'true')) \
                     ON CONFLICT (adoption) DO UPDATE SET lists = coalesce(excluded.lists, known.lists), failover = known.failover OR excluded.failover \

@@ -7,11 +7,13 @@
 //! | old trigger, old mapping | 1. Validates the change and notes any missed rows. Reinstalls the trigger if it is missing or disabled, or if the key column or the view has changed. | new trigger, old mapping |
 //! | new trigger, old mapping | 2. Returns `QUARANTINED` and `BLOCKED` rows to `WAITING`, stores the mapping, renames columns in queued rows and writes the audit entry. | new trigger, new mapping |
 //!
-//! If the first transaction cannot lock the table in time, it rolls back and the update returns `Lock::Busy`. After a
-//! failure between the two, repeating the update completes it. Each of the [`Repairs`] is a single transaction.
+//! If the first transaction cannot lock the table in time, it rolls back and the update returns
+//! `Lock::Busy`. After a failure between the two, repeating the update completes it. Each of the
+//! [`Repairs`] is a single transaction.
 //!
-//! Invariant: the trigger changes before the mapping, in a transaction of its own, so the table is not locked while
-//! queued rows are rewritten. Rows in between stay queued, because the old mapping rejects them.
+//! Invariant: the trigger changes before the mapping, in a transaction of its own, so the table is
+//! not locked while queued rows are rewritten. Rows in between stay queued, because the old mapping
+//! rejects them.
 
 use super::handover::{busy, install, with_lock};
 use super::queue::{NOTE_MISSED_ROWS, retry_all};
@@ -171,7 +173,8 @@ impl Repairs for PostgresStore {
     }
 }
 
-/// Gives the operator and the justification to the audit rows that SQL functions write in this transaction.
+/// Gives the operator and the justification to the audit rows that SQL functions write in this
+/// transaction.
 async fn audit_as(tx: &mut Tx, action: &ActionContext) -> Result<()> {
     let action = json!({
         "operator": action.operator.to_string(),

@@ -1,8 +1,10 @@
-//! Stores the progress of cutovers (changes of publisher), and freezes appends for them. One process, the *runner*,
-//! executes a cutover. Its *ticket* holds a run number that each takeover increments, which fences earlier runners.
+//! Stores the progress of cutovers (changes of publisher), and freezes appends for them. One
+//! process, the *runner*, executes a cutover. Its *ticket* holds a run number that each takeover
+//! increments, which fences earlier runners.
 //!
-//! Invariant: the runner lock is an advisory lock of an idle transaction, so it ends with its process and works through
-//! a pooler. That transaction has no id and no snapshot, so it delays neither vacuum nor a new replication slot.
+//! Invariant: the runner lock is an advisory lock of an idle transaction, so it ends with its
+//! process and works through a pooler. That transaction has no id and no snapshot, so it delays
+//! neither vacuum nor a new replication slot.
 
 mod switch;
 
@@ -20,7 +22,8 @@ use sqlx::{Executor as _, PgConnection};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The short wait covers a runner that was just killed. The keepalives release the lock of an unreachable one.
+/// The short wait covers a runner that was just killed.
+/// The keepalives release the lock of an unreachable one.
 const TAKE_LOCK: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; \
      SET LOCAL lock_timeout = 2000; SET LOCAL statement_timeout = 0; SET LOCAL idle_in_transaction_session_timeout = 0; \
      SET LOCAL tcp_keepalives_idle = 15; SET LOCAL tcp_keepalives_interval = 5; SET LOCAL tcp_keepalives_count = 3; \
@@ -171,14 +174,16 @@ impl CutoverGate for PostgresStore {
     }
 }
 
-/// Lets this transaction change the epoch and the freeze (`outbox_gate`). Fails if another runner has taken over.
+/// Lets this transaction change the epoch and the freeze (`outbox_gate`).
+/// Fails if another runner has taken over.
 pub(crate) async fn enter(tx: &mut Tx, ticket: Ticket) -> Result<()> {
     let enter = sqlx::query("SELECT countersign.enter_cutover($1, $2)");
     tx.execute(enter.bind(ticket.id).bind(ticket.run)).await?;
     Ok(())
 }
 
-/// Passes the point of no return when this transaction commits. The runner cannot record progress until then.
+/// Passes the point of no return when this transaction commits.
+/// The runner cannot record progress until then.
 pub(crate) async fn commit(tx: &mut Tx, ticket: Ticket) -> Result<()> {
     let commit = sqlx::query("SELECT countersign.commit_cutover($1, $2)");
     tx.execute(commit.bind(ticket.id).bind(ticket.run)).await?;

@@ -1,7 +1,8 @@
 //! Statements for the switch between the relay and CDC.
 //!
-//! The outbox's gate holds an epoch number, the *authority* that publishes in that epoch, and whether appends are
-//! frozen. A *sentinel* is a test event whose delivery proves that a publisher works.
+//! The outbox's gate holds an epoch number, the *authority* that publishes in that epoch, and
+//! whether appends are frozen. A *sentinel* is a test event whose delivery proves that a publisher
+//! works.
 //!
 //! | State | Step | Next state |
 //! |---|---|---|
@@ -10,10 +11,12 @@
 //! | frozen and drained | `switch` | frozen, epoch N + 1 under the new authority, with its sentinel appended |
 //! | frozen, epoch N + 1 | the cutover resumes appends | open, epoch N + 1 |
 //!
-//! Only `switch` is in this file; the order of the steps is in `application_core::debezium::cutover`. It also returns
-//! `false` if appends are not frozen, and fails if the cutover was aborted or taken over by another process.
+//! Only `switch` is in this file; the order of the steps is in
+//! `application_core::debezium::cutover`. It also returns `false` if appends are not frozen, and
+//! fails if the cutover was aborted or taken over by another process.
 //!
-//! Invariant: the new epoch, its sentinel, its audit entry and the cutover's point of no return commit together.
+//! Invariant: the new epoch, its sentinel, its audit entry and the cutover's point of no return
+//! commit together.
 
 use super::{commit, enter, enter_gate};
 use crate::PostgresStore;

@@ -1,5 +1,5 @@
-//! Stores and advances erasures, which delete an aggregate's or tenant's events after a preview and an approval.
-//! `R__5_erasure.sql` does the counting and deleting.
+//! Stores and advances erasures, which delete an aggregate's or tenant's events after a preview and
+//! an approval. `R__5_erasure.sql` does the counting and deleting.
 //!
 //! Invariant: an erasure's row is locked before the lanes and the audit log.
 
@@ -113,7 +113,8 @@ impl ErasureStore for PostgresStore {
 }
 
 impl PostgresStore {
-    /// Sets the retention period of each contract version, by id and version. `None` restores the profile's period.
+    /// Sets the retention period of each contract version, by id and version.
+    /// `None` restores the profile's period.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -139,7 +140,8 @@ impl PostgresStore {
         deadline: Duration,
     ) -> Result<bool, StoreError> {
         self.run_for(deadline, async |mut tx| {
-            // Every relay polls here, and a refused statement would be an error in the server's log.
+            // Every relay polls here, and a refused statement would be an error in the server's
+            // log.
             let allowed = "SELECT WHERE \
                            has_function_privilege('countersign.advance_erasure(text)', 'EXECUTE')";
             if !tx.exists(sqlx::query(allowed)).await? {

@@ -1,7 +1,9 @@
-//! Event search, consumers' outcomes and audit search. `R__5_history.sql` has the index and the search itself.
+//! Event search, consumers' outcomes and audit search.
+//! `R__5_history.sql` has the index and the search itself.
 //!
-//! Invariant: the index only proposes candidates. Every result is checked against the event, and events that are not
-//! indexed yet are scanned, so a search is complete whether or not the background job has run.
+//! Invariant: the index only proposes candidates. Every result is checked against the event, and
+//! events that are not indexed yet are scanned, so a search is complete whether or not the
+//! background job has run.
 
 use crate::PostgresStore;
 use crate::columns::Columns;
@@ -99,7 +101,8 @@ pub(crate) async fn search_audit(
 ) -> Result<Vec<AuditRow>> {
     let (beyond, direction, end) =
         if page.newest_first { (" < ", "DESC", i64::MAX) } else { (" > ", "ASC", 0) };
-    // With several subjects, the expression keeps the planner from walking the whole log for the sake of its order.
+    // With several subjects, the expression keeps the planner from walking the whole log for the
+    // sake of its order.
     let order = match criteria.subjects.as_deref() {
         Some([_, _, ..]) => "number + 0",
         _ => "number",
@@ -155,8 +158,8 @@ async fn start_tail(mut tx: Tx, query: &EventQuery, last: u32) -> Result<TailBat
     Ok(TailBatch { events, cursor, more: false })
 }
 
-/// Reads the events committed since `cursor`, including those in its gaps, because positions commit out of order. Each
-/// statement has its own snapshot, and `Poll` depends on their order.
+/// Reads the events committed since `cursor`, including those in its gaps, because positions commit
+/// out of order. Each statement has its own snapshot, and `Poll` depends on their order.
 async fn continue_tail(mut tx: Tx, query: &EventQuery, cursor: &TailCursor) -> Result<TailBatch> {
     let ended = sqlx::query("SELECT countersign.writers_ended($1)").bind(&cursor.writers);
     let writers_ended = tx.scalar(ended).await?;

@@ -1,4 +1,5 @@
-//! Queues verifications, which compare delivered events with the records in their topic, and reads their reports.
+//! Queues verifications, which compare delivered events with the records in their topic, and reads
+//! their reports.
 
 mod run;
 

@@ -1,7 +1,9 @@
-//! Stores the working state of a verification, which checks that delivered events are in their topic. Their hashes go
-//! into a table, each record read removes its match, and the rest are classified. Memory use is one page at a time.
+//! Stores the working state of a verification, which checks that delivered events are in their
+//! topic. Their hashes go into a table, each record read removes its match, and the rest are
+//! classified. Memory use is one page at a time.
 //!
-//! Invariant: every transaction first renews the lease, which locks the report and fences a run that was replaced.
+//! Invariant: every transaction first renews the lease, which locks the report and fences a run
+//! that was replaced.
 
 use crate::PostgresStore;
 use crate::columns::{Columns, Rows};
@@ -26,12 +28,14 @@ use sqlx::FromRow as _;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-/// Longer than any wait for a broker between two transactions. A run of `serve` also ends with its relay's lease.
+/// Longer than any wait for a broker between two transactions.
+/// A run of `serve` also ends with its relay's lease.
 const LEASE: Duration = Duration::from_secs(90);
 /// The limit for one page. Only the report's row is locked meanwhile.
 const PAGE_DEADLINE: Duration = Duration::from_secs(60);
 
-/// One attempt at the verification `report`. `number` identifies the attempt, and fences it after a takeover.
+/// One attempt at the verification `report`.
+/// `number` identifies the attempt, and fences it after a takeover.
 struct Run {
     store: PostgresStore,
     report: String,
@@ -54,7 +58,8 @@ impl VerificationQueue for PostgresStore {
 }
 
 impl PostgresStore {
-    /// Claims a verification for the process named `worker`, and stores the run's number in `number`.
+    /// Claims a verification for the process named `worker`, and stores the run's number in
+    /// `number`.
     pub(crate) async fn claim_verification(
         &self,
         id: Option<&CommandId>,
@@ -252,7 +257,8 @@ impl Run {
         sqlx::query(sql).bind(&self.report).bind(self.number)
     }
 
-    /// Renews the lease and runs one statement. Returns the database's time and the statement's rows.
+    /// Renews the lease and runs one statement.
+    /// Returns the database's time and the statement's rows.
     async fn step<'q>(
         &self,
         statement: impl Fn() -> Statement<'q> + Sync,

@@ -1,7 +1,9 @@
-//! Imports layout 1, the tables of the first prototype, from the schema in which its migrations created them.
+//! Imports layout 1, the tables of the first prototype, from the schema in which its migrations
+//! created them.
 //!
-//! Invariant: every step is one transaction that also records the import's progress, and all rows are copied inside the
-//! server. Ids, envelopes, hashes and keys do not change, and nothing is fenced until every row has been checked.
+//! Invariant: every step is one transaction that also records the import's progress, and all rows
+//! are copied inside the server. Ids, envelopes, hashes and keys do not change, and nothing is
+//! fenced until every row has been checked.
 
 use super::connection::Connection;
 use super::{Step, Task, step_with_retries};
@@ -20,7 +22,8 @@ const DRAIN_LIMIT: Duration = Duration::from_secs(300);
 
 pub(super) const DISCOVER: &str = include_str!("discover.sql");
 
-/// Which schemas to import layout 1 from. A schema that is left out is remembered and no longer reported.
+/// Which schemas to import layout 1 from.
+/// A schema that is left out is remembered and no longer reported.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Layout1 {
@@ -44,8 +47,8 @@ pub enum Layout1Import {
     NeedsContracts(String),
 }
 
-/// A schema that holds layout 1, with its name quoted as an SQL identifier and as a literal. `phase` is the import's
-/// saved progress, and `None` before it begins.
+/// A schema that holds layout 1, with its name quoted as an SQL identifier and as a literal.
+/// `phase` is the import's saved progress, and `None` before it begins.
 struct Source {
     name: String,
     identifier: String,
@@ -55,10 +58,12 @@ struct Source {
 from_row!(Source: name, identifier, literal, phase);
 
 impl PostgresStore {
-    /// Imports layout 1 into a migrated schema, or resumes the import, and passes its progress to `report`.
+    /// Imports layout 1 into a migrated schema, or resumes the import, and passes its progress to
+    /// `report`.
     ///
     /// # Errors
-    /// [`StoreError::Refused`] lists rows that cannot be imported without a guess. Completed steps stay applied.
+    /// [`StoreError::Refused`] lists rows that cannot be imported without a guess.
+    /// Completed steps stay applied.
     #[expect(clippy::disallowed_methods, reason = "the old relay can only be polled")]
     pub async fn import_layout1(
         &self,
@@ -149,7 +154,8 @@ impl Source {
     async fn advance(&self, connection: &mut Connection) -> sqlx::Result<Step> {
         let sql = match self.phase.as_deref().unwrap_or_default() {
             "DRAINING" => {
-                // Checked before locking, so that appends do not queue while the old relay finishes.
+                // Checked before locking, so that appends do not queue while the old relay
+                // finishes.
                 let claims = self.sql(include_str!("claims.sql"));
                 if let Some(reason) = connection.texts(&claims).await?.pop() {
                     return Ok(Step::Waiting(reason));
@@ -195,7 +201,8 @@ impl Source {
         Ok((!problems.is_empty()).then(|| self.rejection(consequence, &problems)))
     }
 
-    /// Runs a step's statements. Each row is a line of progress; a second column that is not null rejects the step.
+    /// Runs a step's statements. Each row is a line of progress; a second column that is not null
+    /// rejects the step.
     async fn apply(&self, connection: &mut Connection, sql: &str) -> sqlx::Result<Step> {
         let mut changes = Vec::new();
         for row in connection.run(&self.sql(sql)).await? {
@@ -217,7 +224,8 @@ impl Source {
         ))
     }
 
-    /// Fills in a template. The schema's name goes in last and in one pass, so that it is never read as a placeholder.
+    /// Fills in a template. The schema's name goes in last and in one pass, so that it is never
+    /// read as a placeholder.
     fn sql(&self, template: &str) -> String {
         let sql = template
             .replace("{next}", include_str!("batch.sql"))

@@ -90,7 +90,8 @@ async fn follows_a_promotion_and_skips_the_demoted_primary() {
         Answer::Duplicate
     );
 
-    // Switch back while the clients are idle: their selected host accepts connections, but as a standby.
+    // Switch back while the clients are idle: their selected host accepts connections, but as a
+    // standby.
     b.add_standby(&a.folder);
     a.start_again().await;
     wait_for_replay(&b).await;

@@ -14,7 +14,8 @@ use std::process::Command;
 use std::sync::Arc;
 use tokio::runtime::Builder;
 
-/// A host, the rest of the query after `sslmode=`, and the expected outcome with a part of its message.
+/// A host, the rest of the query after `sslmode=`, and the expected outcome with a part of its
+/// message.
 type Case = (&'static str, &'static str, Result<(), &'static str>);
 
 const UNTRUSTED: Result<(), &str> = Err("failed verification");
@@ -74,7 +75,8 @@ const CASES: &[(&str, &[Case])] = &[
     ]),
 ];
 
-/// The system CAs come from the environment, so the test runs again in a child process, in the certificates' directory.
+/// The system CAs come from the environment, so the test runs again in a child process, in the
+/// certificates' directory.
 fn with_certificates(name: &str, test: impl Future<Output = ()>) {
     const CHILD: &str = "COUNTERSIGN_TEST_TLS_CHILD";
     if std::env::var_os(CHILD).is_some() {

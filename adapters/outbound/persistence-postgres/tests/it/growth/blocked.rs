@@ -1,5 +1,6 @@
-//! Records blocked behind a held record add no cost to other inbox operations. Triggers keep their number in
-//! `inbox_hold_count`, which must stay correct under concurrent writes without making them wait.
+//! Records blocked behind a held record add no cost to other inbox operations. Triggers keep their
+//! number in `inbox_hold_count`, which must stay correct under concurrent writes without making
+//! them wait.
 
 use super::{NO_AUTOVACUUM, PLANS, assert_true, execute};
 use crate::test_db::{Login, TestDatabase, run};

@@ -1,5 +1,6 @@
-//! No query or background job step may read more than twice the buffers when the outbox has ten times the events.
-//! `seed.sql` creates the events. Each case in `cases.sql` has setup statements and a measured step that returns true.
+//! No query or background job step may read more than twice the buffers when the outbox has ten
+//! times the events. `seed.sql` creates the events. Each case in `cases.sql` has setup statements
+//! and a measured step that returns true.
 
 mod blocked;
 
@@ -47,7 +48,8 @@ async fn assert_true(session: &mut PgConnection, sql: &str) {
 #[derive(Clone, Copy, PartialEq)]
 enum Statistics {
     Current,
-    /// The tables were analyzed after their rows had been deleted, and autovacuum has not returned since.
+    /// The tables were analyzed after their rows had been deleted, and autovacuum has not returned
+    /// since.
     OfEmptyTables,
 }
 
@@ -132,7 +134,8 @@ fn measure(events: u32, statistics: Statistics) -> Vec<(String, i64)> {
             }
             execute(session, "BEGIN").await;
             assert_true(session, step).await;
-            // DDL in any database can reset the catalog cache, and refilling it would dominate a small step.
+            // DDL in any database can reset the catalog cache, and refilling it would dominate a
+            // small step.
             let mut least = i64::MAX;
             for _ in 0..5 {
                 execute(session, "ROLLBACK; BEGIN").await;

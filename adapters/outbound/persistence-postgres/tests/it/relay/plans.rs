@@ -16,7 +16,8 @@ fn plans_do_not_depend_on_statistics() {
         let scans = "SELECT coalesce(sum(CASE WHEN relname ~ 'waiting' THEN greatest(seq_tup_read - seq_scan, 0)
                                               ELSE seq_scan END), 0)::bigint FROM pg_stat_user_tables
                       WHERE relname ~ '^outbox_(event|waiting|window|parked|delivery)'";
-        // The three rounds analyze the queue while it is empty, while it is full, and after it has been drained.
+        // The three rounds analyze the queue while it is empty, while it is full, and after it has
+        // been drained.
         for statistics in ["ANALYZE", "SELECT 1", "ANALYZE"] {
             owner.execute(statistics).await.expect("analyzed");
             append(test_db, 5_000).await;

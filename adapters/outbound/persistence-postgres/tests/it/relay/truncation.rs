@@ -1,7 +1,9 @@
-//! Maintenance (`tidy`) removes the queue's dead rows by truncation, without blocking or losing open transactions.
+//! Maintenance (`tidy`) removes the queue's dead rows by truncation, without blocking or losing
+//! open transactions.
 //!
-//! `outbox_waiting` has eight table partitions, and an event goes to number `position >> 16 & 7`. *Rotation* advances
-//! the position sequence to another partition, so that the previous one can be truncated once it has drained.
+//! `outbox_waiting` has eight table partitions, and an event goes to number `position >> 16 & 7`.
+//! *Rotation* advances the position sequence to another partition, so that the previous one can be
+//! truncated once it has drained.
 
 use super::{Worker, append, scalar};
 use crate::test_db::{Login, run};
@@ -53,7 +55,8 @@ fn truncation_does_not_block_open_transactions() {
     });
 }
 
-/// Truncation removes dead rows that an old snapshot protects from vacuum, even in the current partition.
+/// Truncation removes dead rows that an old snapshot protects from vacuum, even in the current
+/// partition.
 #[test]
 fn truncates_dead_rows_despite_an_old_snapshot() {
     run(async |test_db| {
@@ -77,7 +80,8 @@ fn truncates_dead_rows_despite_an_old_snapshot() {
     });
 }
 
-/// An open writer prevents its partition's truncation. Rotation skips it, or the previous one would fill with dead rows.
+/// An open writer prevents its partition's truncation.
+/// Rotation skips it, or the previous one would fill with dead rows.
 #[test]
 fn rotation_skips_the_partition_of_an_open_writer() {
     run(async |test_db| {
@@ -104,7 +108,8 @@ fn rotation_skips_the_partition_of_an_open_writer() {
     });
 }
 
-/// Appends move off an open writer's partition even if events are pending, as they always are in a busy outbox.
+/// Appends move off an open writer's partition even if events are pending, as they always are in a
+/// busy outbox.
 #[test]
 fn rotation_leaves_the_partition_of_an_open_writer() {
     run(async |test_db| {

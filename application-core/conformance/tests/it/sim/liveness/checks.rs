@@ -1,6 +1,7 @@
-//! The liveness rules of the subscription simulation. Each names a situation that may last only so long, and none reads the
-//! scheduler's state. A slot is one of a process's concurrent requests, a probe is a request sent while the circuit breaker
-//! is open, and a partition pages (alerts) by reporting a stall.
+//! The liveness rules of the subscription simulation. Each names a situation that may last only so
+//! long, and none reads the scheduler's state. A slot is one of a process's concurrent requests, a
+//! probe is a request sent while the circuit breaker is open, and a partition pages (alerts) by
+//! reporting a stall.
 
 use super::plan::{Bug, Failure, Plan};
 use super::state::State;
@@ -164,7 +165,8 @@ impl Simulation {
         }
     }
 
-    /// Ten keys that have been stuck for 15 minutes, with a quarter of all records, must page. Fewer keys must not.
+    /// Ten keys that have been stuck for 15 minutes, with a quarter of all records, must page.
+    /// Fewer keys must not.
     pub(super) fn check_health(&self) {
         let (plan, now, mut state) = self.parts();
         if state.partitions.iter().any(|one| one.stall.is_some()) {

@@ -1,5 +1,5 @@
-//! The subscription simulation's in-memory `RetryStore`, in which the consumer keeps failed records and the later records
-//! of their keys. It models the PostgreSQL adapter, with latency and outages.
+//! The subscription simulation's in-memory `RetryStore`, in which the consumer keeps failed records
+//! and the later records of their keys. It models the PostgreSQL adapter, with latency and outages.
 
 use super::plan::Bug;
 use super::store::{RecordState, Row};
@@ -36,7 +36,8 @@ impl Simulation {
         self.env.random_delay(Duration::from_millis(2)).await;
     }
 
-    /// The due records in the order of `due.sql`, and when the first key is due. `except` is sorted.
+    /// The due records in the order of `due.sql`, and when the first key is due.
+    /// `except` is sorted.
     fn read_due(
         &self,
         partition: usize,
@@ -64,7 +65,8 @@ impl Simulation {
         (records.collect(), first)
     }
 
-    /// Jumps over the polls that would find nothing, once the consumer has had a few seconds to notice the last change.
+    /// Jumps over the polls that would find nothing, once the consumer has had a few seconds to
+    /// notice the last change.
     async fn skip_idle_polls(&self, partition: usize, until: Option<Duration>) {
         let mut sleep = self.env.sleep(until.map_or(HOUR, |at| at.saturating_sub(self.now())));
         poll_fn(|context| {

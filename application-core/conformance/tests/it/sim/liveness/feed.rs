@@ -1,5 +1,6 @@
-//! A partition of the subscription simulation's topic. It checks that the consumer stays within its buffer, and commits no
-//! offset past an event that is neither finished nor stored. The memory budget is divided as the Kafka adapter's is.
+//! A partition of the subscription simulation's topic. It checks that the consumer stays within its
+//! buffer, and commits no offset past an event that is neither finished nor stored. The memory
+//! budget is divided as the Kafka adapter's is.
 
 use super::plan::Bug;
 use super::{BUFFER, Simulation};
@@ -16,7 +17,8 @@ pub(super) struct PartitionFeed {
 }
 
 impl PartitionFeed {
-    /// The records that this partition may fetch without reading ahead: an equal share of half the budget.
+    /// The records that this partition may fetch without reading ahead: an equal share of half the
+    /// budget.
     fn even_part(&self) -> usize {
         let plan = &self.simulation.plan;
         plan.memory / 2 / plan.partitions

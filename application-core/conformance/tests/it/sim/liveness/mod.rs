@@ -1,7 +1,9 @@
-//! Hours of a subscription's life in virtual time: poison messages, outages, restarts and operators.
+//! Hours of a subscription's life in virtual time: poison messages, outages, restarts and
+//! operators.
 //!
-//! The shipped keyed consumer must keep making progress, and must page exactly while it cannot. Each history ends with a
-//! fixed receiver and the runbook's commands, after which nothing may be left.
+//! The shipped keyed consumer must keep making progress, and must page exactly while it cannot.
+//! Each history ends with a fixed receiver and the runbook's commands, after which nothing may be
+//! left.
 
 mod checks;
 mod database;
@@ -186,7 +188,8 @@ impl Simulation {
         }
     }
 
-    /// Whether every event is finished and committed, with nothing left in the store, in memory or on a pager.
+    /// Whether every event is finished and committed, with nothing left in the store, in memory or
+    /// on a pager.
     fn is_settled(&self) -> bool {
         let (plan, _, state) = self.parts();
         state.store.keys.is_empty()

@@ -1,5 +1,6 @@
-//! The input of one run of the subscription simulation: its events, the consumer's settings and the incidents.
-//! [`Plan::random`] draws them from a seed; a value that is repeated in a list of choices is more likely.
+//! The input of one run of the subscription simulation: its events, the consumer's settings and the
+//! incidents. [`Plan::random`] draws them from a seed; a value that is repeated in a list of
+//! choices is more likely.
 
 use super::{HOUR, MINUTE, SECOND, SimEnv};
 use std::time::Duration;

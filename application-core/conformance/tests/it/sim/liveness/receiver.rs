@@ -1,6 +1,6 @@
-//! The subscription simulation's webhook receiver, dead-letter topic and observer. They check key order and the concurrency
-//! limit (one slot per request), that the circuit breaker opens only with a cause, and that few of its probes are
-//! dead-lettered.
+//! The subscription simulation's webhook receiver, dead-letter topic and observer. They check key
+//! order and the concurrency limit (one slot per request), that the circuit breaker opens only with
+//! a cause, and that few of its probes are dead-lettered.
 
 use super::checks::Rule;
 use super::plan::{Bug, Failure};

@@ -1,5 +1,6 @@
-//! The mutable state of the subscription simulation: the topic, the stored records, and each consumer process as the
-//! receiver sees it. The rules in `checks.rs` judge the consumer by this state alone.
+//! The mutable state of the subscription simulation: the topic, the stored records, and each
+//! consumer process as the receiver sees it. The rules in `checks.rs` judge the consumer by this
+//! state alone.
 
 use super::checks::Rule;
 use super::plan::{Failure, Plan};

@@ -1,5 +1,5 @@
-//! A model of one subscription's stored records and of their health measurements. The PostgreSQL tests compare samples of
-//! it with the real SQL.
+//! A model of one subscription's stored records and of their health measurements. The PostgreSQL
+//! tests compare samples of it with the real SQL.
 
 use super::{HOUR, MINUTE};
 use application_core::inbox::ports::Outstanding;
@@ -96,7 +96,8 @@ impl Store {
         }
     }
 
-    /// The start of each period of 15 minutes of the last day in which ten failing keys first failed.
+    /// The start of each period of 15 minutes of the last day in which ten failing keys first
+    /// failed.
     pub(super) fn bursts(&self, now: Duration) -> Vec<Duration> {
         let times = self.heads().filter(|row| row.is_failing()).filter_map(|row| row.first_failed);
         let mut times = Vec::from_iter(times.filter(|at| now - *at < HOUR * 24));

@@ -1,5 +1,6 @@
-//! The API requires a valid token and the action's permission. A role that is limited to some destinations or tenants
-//! gets the same response for another's event as for one that does not exist.
+//! The API requires a valid token and the action's permission. A role that is limited to some
+//! destinations or tenants gets the same response for another's event as for one that does not
+//! exist.
 
 use super::path;
 use crate::harness::{
@@ -92,7 +93,8 @@ async fn names_the_missing_permission_only_to_roles_that_can_see_the_event() {
     assert_eq!((status, &problem["code"]), (StatusCode::FORBIDDEN, &json!("BEYOND_ROLE")));
 }
 
-/// Every read is audited, and the event details, the event list and the audit log never include the payload.
+/// Every read is audited, and the event details, the event list and the audit log never include the
+/// payload.
 #[tokio::test]
 async fn reading_a_payload_needs_the_permission_and_a_reason() {
     let harness = ApiHarness::new().await;
@@ -187,7 +189,8 @@ async fn rejects_a_compensating_event_that_the_role_cannot_see() {
         let (_, problem) = call(&acme, post(&path(&event, "/dispositions"), "k", &body)).await;
         codes.push(problem["code"].clone());
     }
-    // The role can see the last event, so that request passes this check, whatever else it is rejected for.
+    // The role can see the last event, so that request passes this check, whatever else it is
+    // rejected for.
     assert_eq!(codes[..2], ["NO_COMPENSATION"; 2]);
     assert_ne!(codes[2], "NO_COMPENSATION");
 }

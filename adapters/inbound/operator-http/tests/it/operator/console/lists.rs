@@ -1,5 +1,5 @@
-//! The console's lists and search. An action applies only to the selected rows, in the versions that were displayed:
-//! `row.ID=1.7` selects an event at delivery generation 1 and row version 7.
+//! The console's lists and search. An action applies only to the selected rows, in the versions
+//! that were displayed: `row.ID=1.7` selects an event at delivery generation 1 and row version 7.
 
 use super::{FORM, get_page, respond, signed_in};
 use crate::harness::ApiHarness;

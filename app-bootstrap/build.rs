@@ -33,14 +33,17 @@ fn main() -> io::Result<()> {
         ["readiness-cards.yaml", "profile-compatibility.yaml"]
             .map(|name| Path::new("config/messaging").join(name)),
     );
+
     for folder in CRATES {
         find(&root, Path::new(folder), &mut sources)?;
     }
+
     let mut digest = Sha256::new();
     for source in &sources {
         println!("cargo::rerun-if-changed={}", root.join(source).display());
         add(&root, source, &mut digest)?;
     }
+
     let hex: String = digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
     println!("cargo::rustc-env=COUNTERSIGN_SOURCES=sha256:{hex}");
 
@@ -92,6 +95,7 @@ fn add(root: &Path, path: &Path, digest: &mut Sha256) -> io::Result<()> {
         }
         return Ok(());
     }
+
     let bytes = fs::read(full)?;
     digest.update(format!("{}\n{}\n", path.display(), bytes.len()));
     digest.update(bytes);

@@ -18,6 +18,7 @@ async fn main() {
     let rounds = if quick { 1 } else { 5 };
     let outbox = Outbox::new().await;
     let (began, mut all) = (Instant::now(), Appended::default());
+
     // Per direction: the freeze by the database's clock, and the longest wait of a writer, in
     // milliseconds.
     let mut directions = ["cdc", "polling"].map(|to| (to, Vec::new(), Vec::new()));
@@ -31,10 +32,12 @@ async fn main() {
             all.ids.extend(appended.ids);
         }
     }
+
     let mut report = Report::default();
     let rate = all.ids.len() as f64 / began.elapsed().as_secs_f64();
     report.value("appends_per_second", rate, "/s");
     outbox.assert_delivered(&all).await;
+
     for (to, mut freezes, waits) in directions {
         freezes.sort_by(f64::total_cmp);
         report.value(&format!("to_{to}_freeze_median"), freezes[rounds / 2], "ms");

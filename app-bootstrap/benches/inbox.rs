@@ -36,6 +36,7 @@ async fn main() {
         let large = throughput(&mut report, 32, rounds, backlog * 10).await;
         report.ratio("memory_at_ten_times_the_backlog", large / small);
     }
+
     let normal = healthy_p99(samples, "", Arrival::Never).await;
     report.value("p99", normal, "ms");
     let cases = [
@@ -43,6 +44,7 @@ async fn main() {
         ("unavailable_keys", "503 Unavailable", Arrival::Spread),
         ("rejected_keys_at_once", "422 Rejected", Arrival::AtOnce),
     ];
+
     for (name, status, arrival) in cases.into_iter().take(if quick { 0 } else { 3 }) {
         let beside = healthy_p99(samples, status, arrival).await;
         report.ratio(&format!("p99_beside_200_{name}"), beside / normal);
@@ -70,6 +72,7 @@ async fn throughput(report: &mut Report, concurrency: usize, rounds: usize, back
         sqlx::query_scalar(sql).fetch_one(&mut database).await.unwrap()
     };
     let relay = app.serve();
+
     eventually("the backlog is in the topic", async || {
         (count("SELECT count(*) FROM (TABLE countersign.outbox_waiting LIMIT 1) AS any_row").await
             == 0)
@@ -81,10 +84,12 @@ async fn throughput(report: &mut Report, concurrency: usize, rounds: usize, back
     receiver.subscribe(&app, "bench", &format!("concurrency = {concurrency}"));
     let (relay, events) = (app.serve(), concurrency * rounds);
     receiver.accepts(events).await;
+
     // Idle connections stay open for longer than a run, so this is the peak.
     let connections = count("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'countersign'").await;
     let memory = relay.peak_memory();
     receiver.assert_each_once_in_order();
+
     let requests = receiver.requests();
     let rate = events as f64 / (requests[events - 1].at - requests[0].at + LATENCY).as_secs_f64();
     let name = format!("concurrency_{concurrency}_backlog_{backlog}");
@@ -105,9 +110,11 @@ async fn healthy_p99(samples: usize, status: &'static str, arrival: Arrival) -> 
             if aggregate.starts_with("bad") { status } else { "200 OK" }
         },
     );
+
     let _relay = app.serve();
     append(&app, "warm", 30, 30).await;
     receiver.accepts(30).await;
+
     let (mut database, mut committed) = (app.connect().await, HashMap::new());
     let mut tick = tokio::time::interval(Duration::from_millis(25));
     for number in 0..samples {
@@ -121,10 +128,12 @@ async fn healthy_p99(samples: usize, status: &'static str, arrival: Arrival) -> 
             }
             _ => {}
         }
+
         let id = format!("good-{number}");
         sqlx::query(one).bind(&id).execute(&mut database).await.unwrap();
         committed.insert(id, Instant::now());
     }
+
     receiver.accepts(30 + samples).await;
     let requests = receiver.requests();
     let mut took: Vec<_> = requests

@@ -24,6 +24,7 @@ async fn main() {
     let is_quick = std::env::args().any(|argument| argument == "--quick");
     let events = if is_quick { 20_000 } else { 200_000 };
     println!("| Replicas | Relay, events/s | Bare, messages/s | Ratio |\n|---|---|---|---|");
+
     let mut rows = Vec::new();
     for replicas in [1, 3] {
         let shop = JetStreamApp::ready(replicas).await;
@@ -44,6 +45,7 @@ async fn main() {
         println!("| {replicas} | {drain:.0} | {bare:.0} | {ratio:.2} |");
         rows.push(json!({"replicas": replicas, "relay": drain, "bare": bare, "ratio": ratio}));
     }
+
     let folder = testkit::root().join("target/bench");
     std::fs::create_dir_all(&folder).unwrap();
     let report = json!({"optimized": !cfg!(debug_assertions), "events": events, "inFlight": MAX_IN_FLIGHT, "rows": rows});

@@ -25,6 +25,7 @@ async fn main() {
         drain(&mut report, "drain", 0, 100).await;
         return report.write("memory");
     }
+
     if runs("backlog") {
         for (name, subscriptions, partitions, bytes, compression) in [
             ("backlog", 6, 12, 2_000, "none"),
@@ -40,6 +41,7 @@ async fn main() {
             report.value(name, settled_memory(&serving).await, "MiB");
         }
     }
+
     if runs("relay") {
         report.value("relay_1_mb_events_300_partitions", relay().await, "MiB");
     }
@@ -48,6 +50,7 @@ async fn main() {
         let beside = drain(&mut report, "drain_beside_5_dead_receivers", 5, 3_000).await;
         report.ratio("drain_beside_vs_alone", beside / alone);
     }
+
     if runs("fetch") {
         for compression in ["zstd", "lz4", "none"] {
             let (ratio, memory) = fetch_ratio(60_000, compression).await;
@@ -55,6 +58,7 @@ async fn main() {
             report.value(&format!("fetch_{compression}_memory"), memory, "MiB");
         }
     }
+
     if runs("idle") {
         idle(&mut report).await;
     }
@@ -105,6 +109,7 @@ async fn relay() -> f64 {
                       json_build_object('customer', repeat('x', 1000000), 'total', '1', 'lines', '[]'::json)::text))::text
                     FROM generate_series(1, 600) AS n";
     query_column(&app, append).await;
+
     let serving = app.serve();
     await_row_count(&app, "outbox_waiting", 0).await;
     await_row_count(&app, "outbox_parked", 0).await;
@@ -119,11 +124,13 @@ async fn drain(report: &mut Report, name: &str, dead: usize, records: usize) -> 
     let app = app(12, &addresses, "", "").await;
     Backlog::new("key", 0..12, records).write(&app);
     let serving = app.serve();
+
     // Timing from the first request would leave out the records that are decoded ahead of it.
     serving.logged(&format!("subscription=\"s{dead}\"}}: partitions assigned")).await;
     let start = std::time::Instant::now();
     receiver.accepts(12 * records).await;
     receiver.assert_each_once_in_order();
+
     let requests = receiver.requests();
     let rate = requests.len() as f64 / (requests[requests.len() - 1].at - start).as_secs_f64();
     report.value(name, rate, "events/s");
@@ -139,10 +146,12 @@ async fn idle(report: &mut Report) {
         };
         (transactions, count("task"), count("fd"))
     };
+
     // They start one at a time, because 71 subscriptions that start together overload a small
     // machine.
     let running =
         [serve(1, 12).await, serve(20, 12).await, serve(20, 60).await, serve(30, 12).await];
+
     // The apps outlive the measurements, because dropping a database blocks this task until the
     // others' logins have ended.
     let [one, few, many, most] = running.each_ref().map(measure);

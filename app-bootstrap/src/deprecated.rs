@@ -45,24 +45,31 @@ pub mod health {
         pub fn new(clock: Arc<dyn Clock>) -> Self {
             Self(HealthMonitor::new(clock))
         }
+
         pub fn report(&self) -> Report {
             self.0.report()
         }
+
         pub fn start(&self) {
             self.0.start();
         }
+
         pub fn look(&self, broker: &dyn Broker) {
             self.0.probe(broker);
         }
+
         pub fn count_trouble(&self, count: usize) {
             self.0.set_failed_events(count);
         }
+
         pub fn find(&self, source: &'static str, findings: Vec<Finding>) {
             self.0.set_findings(source, findings);
         }
+
         pub fn tell(&self) {
             log_health(self.0.take_log_lines());
         }
+
         pub fn tell_last(&self) {
             log_health(self.0.take_final_log_lines());
         }
@@ -72,6 +79,7 @@ pub mod health {
         fn observe(&self, observation: Observation) {
             self.0.observe(observation);
         }
+
         fn observe_routes(&self, problems: &[RouteProblem]) {
             self.0.observe_routes(problems);
         }
@@ -82,9 +90,11 @@ pub mod health {
         pub fn observe(&mut self, observation: Observation, now: MonotonicInstant) {
             self.0.observe(observation, now);
         }
+
         pub fn start(&mut self) {
             self.0.start();
         }
+
         pub fn look(
             &mut self,
             now: MonotonicInstant,
@@ -93,9 +103,11 @@ pub mod health {
         ) {
             self.0.probe(now, brokers, ready);
         }
+
         pub fn count_trouble(&mut self, now: MonotonicInstant, count: usize) {
             self.0.set_failed_events(now, count);
         }
+
         pub fn find(
             &mut self,
             now: MonotonicInstant,
@@ -104,12 +116,15 @@ pub mod health {
         ) {
             self.0.set_findings(now, source, findings);
         }
+
         pub fn reasons(&self, now: MonotonicInstant) -> Vec<Reason> {
             self.0.reasons(now)
         }
+
         pub fn tell(&mut self, now: MonotonicInstant) -> Vec<Line> {
             self.0.take_log_lines(now)
         }
+
         pub fn report(&mut self, now: MonotonicInstant) -> Report {
             self.0.report(now)
         }

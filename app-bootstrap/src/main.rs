@@ -18,6 +18,7 @@ fn main() -> ExitCode {
         Err(error) => return failed(&error.into()),
     };
     let result = runtime.block_on(run(cli));
+
     // Any task still running is waiting on an unresponsive connection.
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     // Flushes the log, so that the error is the last line.

@@ -82,6 +82,7 @@ impl AuditRow {
         let before = before.map_or(&[][..], |before| before.as_bytes());
         let number = self.number.to_string();
         let acted_at = self.acted_at.epoch_micros().to_string();
+
         let entry = &self.entry;
         let texts = [
             Some(&number),
@@ -97,6 +98,7 @@ impl AuditRow {
             Some(&entry.subject),
             Some(&entry.details),
         ];
+
         let sealed = CanonicalHasher::new(DOMAIN).part(before);
         let sealed = texts
             .into_iter()
@@ -122,6 +124,7 @@ impl AuditCheck {
         if row.number != number {
             return Err(AuditError::Missing(number));
         }
+
         let before = self.last.as_ref().map(|(_, seal)| seal);
         if row.sealed_after(before) != row.seal {
             return Err(AuditError::Seal(number));
@@ -129,6 +132,7 @@ impl AuditCheck {
         if older.is_some_and(|older| older != row) {
             return Err(AuditError::Differs(number));
         }
+
         self.last = Some((number, row.seal));
         Ok(())
     }
@@ -188,11 +192,13 @@ mod tests {
         let mut missing = rows.clone();
         missing.remove(1);
         assert_eq!(verify(&[], &missing), Err(AuditError::Missing(2)));
+
         missing[1].number = 2;
         assert_eq!(verify(&[], &missing), Err(AuditError::Seal(2)));
         let mut changed = rows.clone();
         changed[0].entry.reason = Some("x".to_owned());
         assert_eq!(verify(&[], &changed), Err(AuditError::Seal(1)));
+
         // An older export reveals that the whole chain was sealed again.
         let forged = chain(&["a", "x", "c"]);
         assert_eq!(verify(&[], &forged), Ok(3));

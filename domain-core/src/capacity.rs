@@ -56,6 +56,7 @@ pub fn breaches(
             u64::try_from(now.at.epoch_micros().saturating_sub(oldest.epoch_micros())).unwrap_or(0),
         )
     });
+
     let growth = earlier.map_or(0, |earlier| growth_per_second(earlier, now));
     [
         (now.unresolved > quota.unresolved, CapacityBreach::Unresolved),

@@ -98,6 +98,7 @@ mod tests {
                 (Aborting, Finish, Aborted),
             ]
         );
+
         let mut committed = allowed(true);
         committed.retain(|(state, ..)| *state == Running);
         assert_eq!(

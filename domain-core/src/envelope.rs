@@ -49,6 +49,7 @@ impl<'a> Envelope<'a> {
         let optional = |name: &str, value: Option<&str>| {
             value.map_or_else(String::new, |value| format!(r#","{name}":"{value}""#))
         };
+
         format!(
             concat!(
                 r#"{{"envelopeVersion":1,"eventId":"{}","contractId":"{}","payloadVersion":{},"#,
@@ -84,6 +85,7 @@ impl<'a> Envelope<'a> {
         rest.expect(r#"{"envelopeVersion":1,"eventId":""#).ok()?;
         rest.text().ok()?;
         rest.expect(r#","contractId":""#).ok()?;
+
         let contract = rest.text().ok()?;
         rest.expect(r#","payloadVersion":"#).ok()?;
         let (version, _) = rest.left().split_once(',')?;
@@ -101,24 +103,28 @@ impl<'a> Envelope<'a> {
         rest.expect(r#","contractId":""#)?;
         let contract_id = rest.text()?;
         rest.expect(r#","payloadVersion":"#)?;
+
         let payload_version = rest.number()?;
         rest.expect(r#","logicalDestination":""#)?;
         let destination = rest.text()?;
         rest.expect(r#","aggregate":{"type":""#)?;
         let aggregate_type = rest.text()?;
         rest.expect(r#","id":""#)?;
+
         let aggregate_id = rest.escaped_text()?;
         rest.expect(r#","sequence":"#)?;
         let sequence = rest.number()?;
         rest.expect(r#","eventIndex":"#)?;
         let index = rest.number()?;
         rest.expect(r#"},"occurredAt":""#)?;
+
         let occurred_at = rest.text()?;
         rest.expect(r#","correlationId":""#)?;
         let correlation_id = rest.text()?;
         let causation_id = rest.optional(r#","causationId":""#)?;
         let tenant_id = rest.optional(r#","tenantId":""#)?;
         rest.expect(r#","contentType":"application/json","payload":"#)?;
+
         let payload = rest.payload()?;
         Ok(Self {
             event_id,
@@ -195,6 +201,7 @@ impl<'a> Rest<'a> {
             self.at += end + 1;
             return Ok(Cow::Borrowed(&left[..end]));
         }
+
         let mut text = String::new();
         let mut characters = left.char_indices();
         while let Some((offset, character)) = characters.next() {
@@ -271,11 +278,13 @@ mod tests {
         let document = sample().write();
         let spaced = document.replacen(":1,", ": 1,", 1);
         assert_eq!(Envelope::read(&spaced), Err(LayoutError(0)));
+
         let zeroed = document.replace(":17,", ":017,");
         assert_eq!(
             Envelope::read(&zeroed),
             Err(LayoutError(document.find("17,").expect("the sequence")))
         );
+
         for cut in 0..document.len() {
             if let Some(head) = document.get(..cut) {
                 // Truncation inside the payload can still parse. The envelope's hash detects it.

@@ -105,6 +105,7 @@ mod tests {
             (Approved, Apply, Running),
             (Approved, Cancel, Cancelled),
         ];
+
         let all = ErasureState::ALL.iter().flat_map(|state| {
             ErasureStep::ALL.iter().filter_map(|step| {
                 Some((*state, *step, state.after(*step, "carol", "ada", Some("bob")).ok()?))

@@ -130,6 +130,7 @@ mod tests {
         assert_eq!(millis(-1, 0), -1000);
         assert_eq!(millis(MAXIMUM_SECONDS, 0), i64::MAX);
         assert_eq!(millis(MINIMUM_SECONDS, 0), i64::MIN);
+
         for value in [-1, 0, 1, -1001, 1_785_215_430_123] {
             assert_eq!(
                 OccurredAt::from_epoch_millis(value).map(OccurredAt::epoch_millis),

@@ -42,6 +42,7 @@ impl TailCursor {
         let mut stalled = false;
         let mut added = false;
         let open_end = (self.after + 1, i64::MAX);
+
         for (index, &(mut low, high)) in self.gaps.iter().chain([&open_end]).enumerate() {
             let is_end = index == self.gaps.len();
             let may_fill = is_end || !poll.writers_ended;
@@ -59,11 +60,13 @@ impl TailCursor {
                 }
                 (low, after, passed) = (position + 1, after.max(position), passed + 1);
             }
+
             let unread = poll.truncated && passed == poll.positions.len();
             if !is_end && low <= high && (may_fill || unread) {
                 gaps.push((low, high));
             }
         }
+
         let writers = match (added, gaps.is_empty()) {
             (true, _) => poll.open_writers.clone(),
             (false, false) => self.writers.clone(),
@@ -79,6 +82,7 @@ impl TailCursor {
         let [after, gaps, writers] = text.split('_').collect::<Vec<_>>()[..] else {
             return None;
         };
+
         let gaps = gaps.split_terminator('.').map(|gap| {
             let (low, high) = gap.split_once('-')?;
             Some((number(low)?, number(high)?))
@@ -88,6 +92,7 @@ impl TailCursor {
             gaps: gaps.collect::<Option<_>>()?,
             writers: writers.split_terminator('.').map(str::to_owned).collect(),
         };
+
         let bounds = cursor.gaps.iter().flat_map(|&(low, high)| [low, high + 1]);
         let valid = bounds.chain([cursor.after]).is_sorted()
             && cursor.gaps.len() <= Self::MAX_GAPS
@@ -123,14 +128,17 @@ mod tests {
                 state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 (state >> 33) % below
             };
+
             let (mut open, mut committed) = (BTreeMap::<String, Vec<i64>>::new(), Vec::new());
             let (mut cursor, mut seen, mut drawn) = (TailCursor::default(), Vec::new(), 0);
+
             for round in 0..200 {
                 for _ in 0..if round < 40 { random(60) } else { 0 } {
                     drawn += 1;
                     let writer = format!("{}/{}", random(8), round / 10);
                     open.entry(writer).or_default().push(drawn);
                 }
+
                 open.retain(|_, positions| match random(if round < 60 { 12 } else { 2 }) {
                     0 => {
                         committed.append(positions);
@@ -139,9 +147,11 @@ mod tests {
                     one => one != 1,
                 });
                 committed.sort_unstable();
+
                 let in_gap = |position: i64| {
                     cursor.gaps.iter().any(|gap| (gap.0..=gap.1).contains(&position))
                 };
+
                 let unread = committed.iter().copied();
                 let unread =
                     unread.filter(|position| *position > cursor.after || in_gap(*position));
@@ -152,11 +162,13 @@ mod tests {
                     positions,
                     open_writers: open.keys().cloned().collect(),
                 };
+
                 let (next, passed) = cursor.advance(&poll);
                 seen.extend_from_slice(&poll.positions[..passed]);
                 cursor = TailCursor::parse(&next.to_string()).expect("a valid cursor");
                 assert_eq!(cursor, next);
             }
+
             seen.sort_unstable();
             assert_eq!(seen, committed, "seed {seed}");
             assert_eq!(cursor.gaps, [], "seed {seed}");

@@ -36,11 +36,13 @@ fn normalize_traceparent(header: &str) -> Option<String> {
     if !is_trace_header(header) {
         return None;
     }
+
     let (known, rest) = header.trim_ascii().split_at_checked(55)?;
     let is_zero = |id: &str| id.bytes().all(|byte| byte == b'0');
     if !is_traceparent(known) || is_zero(&known[3..35]) || is_zero(&known[36..52]) {
         return None;
     }
+
     match &known[..2] {
         "ff" => None,
         "00" => rest.is_empty().then(|| known.to_owned()),
@@ -61,6 +63,7 @@ fn normalize_tracestate(header: &str) -> Option<String> {
     if !is_trace_header(header) {
         return None;
     }
+
     let mut members: Vec<_> = header
         .split(',')
         .map(str::trim_ascii)

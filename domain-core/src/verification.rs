@@ -139,6 +139,7 @@ impl Cleanup {
         let policy = settings.get("cleanup.policy").map_or("delete", |setting| setting);
         let deletes = policy.contains("delete");
         let compacts = policy.contains("compact");
+
         // -1 means no limit.
         let limit = |name: &str| settings.get(name)?.parse().ok().filter(|number| *number >= 0_i64);
         Self {
@@ -180,6 +181,7 @@ impl TopicRead<'_> {
         if verdict != Some(Absence::Missing) {
             return verdict;
         }
+
         // A former rule's start offsets were saved while the partition had records, so treat it as
         // non-empty.
         let filled = (event.partition.zip(event.offset)).map(|(own, _)| BTreeMap::from([(own, 0)]));
@@ -215,6 +217,7 @@ impl TopicRead<'_> {
         if event.id_found {
             return Absence::Different;
         }
+
         let delivered_to = event.delivered_to.as_ref();
         let change = self.change_since(event);
         if delivered_to.is_some_and(|(topic, _)| topic != self.topic)
@@ -225,6 +228,7 @@ impl TopicRead<'_> {
         let Some(facts) = self.facts else {
             return Absence::Missing;
         };
+
         let cleanup = facts.cleanup;
         // Retention deletes a prefix of the log.
         // Without an offset, only timestamps can place the event in it.
@@ -238,8 +242,10 @@ impl TopicRead<'_> {
                 first.is_none_or(|first| event.timestamp <= *first)
             }),
         };
+
         let tombstone = event.tombstone_timestamp;
         let is_old = self.is_past(event.timestamp, cleanup.retention_millis);
+
         // A size limit never empties a partition.
         // In a stream, other subjects can take all the space.
         let has_records = (self.first_timestamps.keys())
@@ -250,6 +256,7 @@ impl TopicRead<'_> {
             None => before_start && (is_old || is_full),
             Some(_) => is_old,
         };
+
         if is_expired {
             Absence::Expired
         } else if cleanup.compacts && event.superseded
@@ -283,6 +290,7 @@ mod tests {
             cleanup: Cleanup::from_settings(&settings.collect()),
             start_offsets: [(0, 10)].into(),
         };
+
         let mut event = UnmatchedEvent {
             delivered_to: Some(("t".to_owned(), incarnation("a"))),
             partition: Some(0),
@@ -290,6 +298,7 @@ mod tests {
             ..UnmatchedEvent::default()
         };
         change(&mut event);
+
         let read = TopicRead {
             topic: "t",
             facts: Some(&facts),

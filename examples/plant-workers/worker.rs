@@ -44,6 +44,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         inbox_prefix: Some(format!("_INBOX.{peer}")),
         ..Settings::default()
     };
+
     let worker = Worker {
         connection: Connection::open(&settings).await?,
         stream: "CREW".to_owned(),

@@ -11,9 +11,11 @@ use std::path::{Path, PathBuf};
 fn main() -> Result<(), Box<dyn Error>> {
     let suite = std::env::args().nth(1).ok_or("name the suite's folder")?;
     let tests = Path::new(&suite).join("tests/draft2020-12");
+
     for part in ["", "optional", "optional/format"] {
         let mut expected = 0;
         let mut otherwise = 0;
+
         let mut refused = 0;
         for file in files(&tests.join(part))? {
             let groups: Vec<Value> = serde_json::from_slice(&std::fs::read(&file)?)?;
@@ -28,6 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                         continue;
                     }
                 };
+
                 for test in tests {
                     if test["valid"] == validator.is_valid(&test["data"]) {
                         expected += 1;

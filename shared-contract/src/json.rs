@@ -134,6 +134,7 @@ mod tests {
             let refusal = read(text, 64).expect_err(rule).to_string();
             assert!(refusal.contains(rule), "{rule}: {refusal}");
         }
+
         let kept = r#"{"a":[1.50,-0,12345678901234567890,null,"\ud83d\ude80"],"b":{"a":true}}"#;
         assert_eq!(read(kept.as_bytes(), 2).ok(), serde_json::from_str(kept).ok());
     }

@@ -40,6 +40,7 @@ impl Schema {
                 pointer => format!("invalid JSON Schema at {pointer}: {error}"),
             })
         })?;
+
         Ok(Self {
             validator,
             describer: Describer::new(&schema),
@@ -66,6 +67,7 @@ impl Schema {
         if !payload.is_object() {
             return Err("the payload must be a JSON object".to_owned().into());
         }
+
         let errors = self
             .validator
             .errors(payload)
@@ -164,6 +166,7 @@ mod tests {
         );
         let findings = schema.check(&payload).expect_err("five findings").0;
         assert_eq!(findings.len(), 5, "{findings:?}");
+
         for (pointer, rule) in [
             ("/a", "longer than 3"),
             ("/b/1", "integer"),
@@ -175,11 +178,13 @@ mod tests {
             assert!(findings.iter().any(found), "{pointer} {rule}: {findings:?}");
         }
         assert!(!findings.concat().contains("hunter2"));
+
         let map =
             self::schema(r#"{"m":{"additionalProperties":{"type":"string"}}}"#).expect("compiles");
         let payload = serde_json::json!({"m": {"ada@example.org": 1}, "DE89370400440532013000": 1});
         let findings = map.check(&payload).expect_err("two findings").0;
         assert_eq!(findings.len(), 2, "{findings:?}");
+
         let findings = findings.concat();
         assert!(
             findings.contains("/m/*: ") && !findings.contains("ada") && !findings.contains("DE89"),
@@ -203,6 +208,7 @@ mod tests {
                 "a/b":{"properties":{"total":true},"required":["total"],"additionalProperties":false}}"#,
         )
         .expect("compiles");
+
         let check = |payload| schema.check(&payload).expect_err("invalid").0;
         for (payload, expected) in [
             (r#"{"order id":1}"#, "/order id: value is not of type"),
@@ -218,9 +224,11 @@ mod tests {
                 "{payload}: {findings:?}"
             );
         }
+
         // A hidden name does not hide the others.
         let mixed = check(serde_json::json!({"colour": 1, "+49 171 2345678": 1})).concat();
         assert!(mixed.contains("/colour: ") && !mixed.contains("171"), "{mixed}");
+
         let many =
             (0..1_000).map(|index| (format!("order{}id", " ".repeat(index + 2)), Value::Null));
         let findings = check(Value::Object(many.collect()));

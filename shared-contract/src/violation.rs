@@ -45,6 +45,7 @@ impl Describer {
     ) -> Vec<String> {
         let parent = self.pointer(error.instance_path().as_str());
         let place = if parent.is_empty() { "payload" } else { &parent };
+
         let finding = match error.kind() {
             Kind::AdditionalProperties { unexpected }
             | Kind::UnevaluatedProperties { unexpected } => {

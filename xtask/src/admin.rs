@@ -51,6 +51,7 @@ impl Options {
             .args(["--success-output", "immediate"])
             .env("COUNTERSIGN_ADMIN_SEED", seed.to_string())
             .env("COUNTERSIGN_ADMIN_ACTIONS", self.actions.to_string());
+
         match &self.replay {
             Some(list) => command.env("COUNTERSIGN_ADMIN_REPLAY", list),
             None => command.env_remove("COUNTERSIGN_ADMIN_REPLAY"),

@@ -39,6 +39,7 @@ pub(crate) fn kafka(port: u16) -> Result<(Running, String)> {
             "KAFKA_ADVERTISED_LISTENERS",
             format!("PLAINTEXT://{bootstrap},INTERNAL://127.0.0.1:9094"),
         );
+
     for (name, value) in [
         ("NODE_ID", "1"),
         ("PROCESS_ROLES", "broker,controller"),
@@ -58,6 +59,7 @@ pub(crate) fn kafka(port: u16) -> Result<(Running, String)> {
     ] {
         image = image.with_env_var(format!("KAFKA_{name}"), value);
     }
+
     let container = start(image, port, 9092)?;
     until(
         &container,

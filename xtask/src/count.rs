@@ -71,10 +71,12 @@ impl Count {
         let (seconds, rest) = rest.split_once("s] (")?;
         let test = rest.split_once(") ")?.1;
         let name = test.rsplit(' ').next()?.to_owned();
+
         // A test that is still running has a time like `>120.000`.
         if let Ok(seconds) = seconds.trim().parse() {
             self.times.push((Duration::from_secs_f64(seconds), test.to_owned()));
         }
+
         match status {
             "PASS" | "LEAK" => {
                 self.passed += 1;
@@ -100,11 +102,13 @@ impl Count {
             Some((name, _)) => self.successes.push(name.to_owned()),
             None => {}
         }
+
         let Some((_, counts)) =
             line.strip_prefix("test result: ").and_then(|rest| rest.split_once(". "))
         else {
             return false;
         };
+
         for count in counts.split("; ") {
             match count.split_once(' ').map(|(number, what)| (number.parse::<u64>(), what)) {
                 Some((Ok(number), "passed")) => self.passed += number,
@@ -164,6 +168,7 @@ mod tests {
         ] {
             count.read(line);
         }
+
         assert_eq!(count.line(), "1 passed, 2 failed");
         assert_eq!(count.successes, ["a::b"]);
         assert_eq!(count.failures, ["a::c", "a::d"]);

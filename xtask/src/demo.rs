@@ -30,6 +30,7 @@ impl Demo {
         if self != Self::Journal {
             setup::install([])?;
         }
+
         let mut build = nextest::on_build("build --bin=countersign");
         build.args(targets);
         Step::build("the demo's build", build)
@@ -44,6 +45,7 @@ impl Demo {
         let build = deployable::path()?.with_file_name("");
         let mut command = Command::new(root().join(script));
         command.arg(&build).env("PLANT_BUILD", &build).env("PATH", setup::path());
+
         // The server stops when this is dropped.
         let mut postgres = None;
         if self == Self::Sessions {

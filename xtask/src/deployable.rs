@@ -29,6 +29,7 @@ pub(crate) fn build() -> Result<Value> {
         "countersign",
         "--examples",
     ]);
+
     Step::build("the deployable build", build)?;
     let path = path()?;
     std::fs::copy(path.with_file_name("countersign"), &path)
@@ -44,5 +45,6 @@ pub(crate) fn build() -> Result<Value> {
         cards["qualification"] == false,
         "the deployable build has the `qualification` feature; no workspace crate may enable it"
     );
+
     Ok(cards)
 }

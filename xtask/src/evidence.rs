@@ -54,6 +54,7 @@ impl Check {
             println!("required scenarios: no result is written, because the run has failures");
             return Ok(());
         }
+
         let postgres = [services.postgres()?, "-XAtc", "SHOW server_version"];
         let unchanged = clean_commit(root()).ok() == self.commit;
         let result = json!({
@@ -70,6 +71,7 @@ impl Check {
             "scenarios": scenarios,
         });
         write(RESULT, &format!("{result:#}\n"))?;
+
         println!("required scenarios: all {} passed; wrote {RESULT}", scenarios.len());
         Ok(())
     }
@@ -87,9 +89,11 @@ pub(crate) fn record(run_tests: bool) -> Result<bool> {
         write(QUALIFIED, &current)?;
         println!("updated {QUALIFIED}");
     }
+
     if !run_tests {
         return Ok(true);
     }
+
     let passed =
         run::suites(&[Suite::Rust, Suite::Extended], &Selection::of(Tier::Ci)).map(Report::finish);
     if changed && !matches!(passed, Ok(true)) {
@@ -109,6 +113,7 @@ pub(crate) fn stamp(checkout: &Path, file: &Path) -> Result<String> {
         let field = |name| result[name].as_str().with_context(|| format!("`{name}` is missing"));
         Ok(format!("{commit},{},{}", field("sources")?, field("evidenceFingerprint")?))
     };
+
     stamp().with_context(|| {
         format!(
             "{} is not a test result for commit {commit} (run `cargo xtask test --release-tier \
@@ -152,6 +157,7 @@ fn verify<'c>(cards: &'c Value, count: &Count) -> Result<Vec<&'c str>> {
     };
     let problems: String = scenarios.iter().filter_map(problem).collect();
     ensure!(problems.is_empty(), "not all passed:{problems}");
+
     Ok(scenarios)
 }
 
@@ -190,6 +196,7 @@ fn output(folder: &Path, program: &str, arguments: &[&str]) -> Result<String> {
         "{program} failed: {}",
         String::from_utf8_lossy(&output.stderr).trim()
     );
+
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
@@ -220,6 +227,7 @@ mod tests {
         for result in ["a ... ok", "b ... ok", "b ... FAILED", "c ... ok", "c ... ignored, slow"] {
             count.read(&format!("test m::{result}"));
         }
+
         let check = |status: &str, scenarios: &[&str]| {
             let cards = json!({ "evidenceStatus": status, "scenarios": scenarios });
             verify(&cards, &count).map(|passed| passed.len())
@@ -244,6 +252,7 @@ mod tests {
             let result = json!({ "commit": commit, "sources": "s", "evidenceFingerprint": "f" });
             std::fs::write(&file, result.to_string()).unwrap();
         };
+
         let assert_rejected = |reason: &str| {
             let message = format!("{:#}", stamp(checkout, &file).unwrap_err());
             assert!(message.contains(reason), "{message}");
@@ -252,10 +261,12 @@ mod tests {
         git(commit);
         let tested = git("rev-parse HEAD");
         assert_rejected("run `cargo xtask test --release-tier --extended`");
+
         record(None);
         assert_rejected("the run had uncommitted changes");
         record(Some(&tested));
         assert_eq!(stamp(checkout, &file).unwrap(), format!("{tested},s,f"));
+
         std::fs::write(checkout.join("new.rs"), "").unwrap();
         assert_rejected("new.rs");
         git("add new.rs");

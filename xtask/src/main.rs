@@ -206,6 +206,7 @@ fn perform(task: Task) -> Result<bool> {
                 true => vec![Suite::Rust],
                 false => suite,
             };
+
             let report = run::suites(&suites, &selection)?;
             if tier == Tier::Release && selection.is_whole_tier() {
                 matrix::Matrix::default().run(report)
@@ -240,12 +241,14 @@ fn bench(name: &str, peers: bool, arguments: &[String]) -> Result<bool> {
         "live" => ("outbox", Some("--live")),
         _ => (name, None),
     };
+
     let mut command = cargo();
     command
         .args(["bench", "--workspace", "--exclude", "xtask"])
         .args(["--bench", target, "--"])
         .args(mode)
         .args(arguments);
+
     // The server stops when this is dropped.
     let mut peer = None;
     if peers && target != "outbox" {

@@ -44,6 +44,7 @@ impl Matrix {
             self.postgres = POSTGRES.map(str::to_owned).into();
             self.kafka = KAFKA.map(str::to_owned).into();
         }
+
         let versions = self.postgres.iter().map(String::as_str);
         setup::install(versions.filter(|version| !LOCAL_POSTGRES.contains(version)))?;
         let stores = self.postgres.iter().map(|version| {
@@ -54,6 +55,7 @@ impl Matrix {
                 if version == "citus" { tiers::CITUS } else { STORE_TESTS },
             )
         });
+
         let brokers = self.kafka.iter().map(|version| {
             (format!("Kafka {version}"), POSTGRES[0], version.as_str(), BROKER_TESTS)
         });

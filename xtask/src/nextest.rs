@@ -134,6 +134,7 @@ pub(crate) fn run_within(limit: Duration, filterset: &str) -> Result<Command> {
         "[profile.timed]\nslow-timeout = {{ period = '{seconds}s', terminate-after = 1 }}\n"
     );
     std::fs::write(&file, profile).with_context(|| format!("write {}", file.display()))?;
+
     let mut command = run("timed")?;
     command.arg(format!("--tool-config-file=xtask:{}", file.display()));
     command.args(["-E", filterset]);

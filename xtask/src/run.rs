@@ -44,15 +44,18 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
             }
         }
     }
+
     let mut suites = suites.to_vec();
     suites.retain(|suite| !Suite::STATIC.contains(suite));
     if suites.is_empty() {
         return Ok(report);
     }
+
     let runs_rust_tests = suites.contains(&Suite::Rust);
     let runs_whole_tier = runs_rust_tests && selection.is_whole_tier();
     let mut check = None;
     let mut cards = None;
+
     // On a new machine the servers are downloaded while the compiler works.
     let services = std::thread::scope(|scope| {
         let download = scope.spawn(Services::download);
@@ -60,6 +63,7 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
         if suites.iter().any(|suite| suite.uses_test_build()) {
             report.time("build the tests", build_tests)?;
         }
+
         if suites.contains(&Suite::Extended) {
             check = Some(report.time("build the deployable binary", Check::begin)?);
         } else if suites.contains(&Suite::Releases)
@@ -67,14 +71,17 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
         {
             cards = Some(report.time("build the deployable binary", deployable::build)?);
         }
+
         if check.is_some() || cards.is_some() {
             report.time("install a browser and Helm", || setup::install(["console"]))?;
         }
+
         report.time("start the servers", || {
             download.join().ok().context("download the servers")??;
             Services::find()
         })
     })?;
+
     if runs_whole_tier {
         report.check("every test is in a tier", || {
             let tests = nextest::check_tiers()?;
@@ -82,12 +89,14 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
             cards.as_ref().map_or(Ok(()), check)
         });
     }
+
     let mut concurrent = Vec::new();
     for suite in suites {
         if let (Suite::Extended, Some(check)) = (suite, &check) {
             let tests = suite::extended_rust_tests(&check.filterset()?)?;
             report.run(vec![tests], services.variables());
         }
+
         let steps = suite.steps(selection)?;
         match suite {
             Suite::Admin | Suite::Extended => report.run_each(steps, &services),
@@ -96,6 +105,7 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
             _ => concurrent.push(steps),
         }
     }
+
     report.run_together(concurrent, &services);
     if let Some(check) = check
         && let Err(error) = check.finish(&report.total, &services)
@@ -161,6 +171,7 @@ impl Report {
                 report.add(&step.name, time, count);
             }
         };
+
         std::thread::scope(|scope| {
             for _ in 0..CONCURRENT_STEPS {
                 scope.spawn(work);

@@ -38,6 +38,7 @@ impl Server {
         let _ = std::fs::remove_dir_all(&folder); // left by an earlier process with this id
         std::fs::create_dir(&folder).with_context(|| format!("create {}", folder.display()))?;
         std::fs::create_dir_all(state("")).context("create target/services")?;
+
         let log = File::create(state(&format!("{name}.log"))).context("create a log")?;
         let child = Command::new(root().join(format!("xtask/services/{name}.sh")))
             .arg(&folder)
@@ -63,6 +64,7 @@ impl Server {
             }
             pause();
         }
+
         let url = std::fs::read_to_string(&file).context("read the server's address")?;
         self.url = url.trim().to_owned();
         Ok(())
@@ -126,12 +128,14 @@ mod tests {
             child.wait().unwrap();
             folder(child.id())
         };
+
         let own = folder(std::process::id());
         let unrelated = Path::new(DATA_ROOT).join(format!("{PREFIX}of-{}", std::process::id()));
         let others = [own, unrelated];
         for folder in [&ended, &others[0], &others[1]] {
             std::fs::create_dir(folder).unwrap();
         }
+
         remove_stale_folders();
         assert!(!ended.exists());
         for folder in others {

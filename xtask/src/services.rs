@@ -53,6 +53,7 @@ impl Services {
             (Err(_), Err(_)) => {}
             _ => bail!("set both {POSTGRES_URL} and {KAFKA_BOOTSTRAP}, or none"),
         }
+
         if !version_is_requested()
             && !wants_containers()?
             && let Some(variables) = of_running_services(root())
@@ -116,6 +117,7 @@ impl Services {
         println!("services: processes of this machine");
         // Kafka needs two ports.
         let [postgres_port, kafka_port, _] = ports::reserve();
+
         // Autovacuum visits every database once per nap, and a run creates hundreds of them.
         let settings: &[&str] =
             if versions.contains(&BENCHMARK) { &[] } else { &["-c", "autovacuum_naptime=1h"] };
@@ -226,6 +228,7 @@ pub(crate) fn up() -> Result<bool> {
         let _ = std::fs::remove_file(state("env"));
         // In a fresh clone nothing has made the folder yet.
         std::fs::create_dir_all(state("")).context("create target/services")?;
+
         let log = File::create(state("services.log")).context("create a log")?;
         let mut holder = Command::new(std::env::current_exe().context("find this program")?)
             .args(["services", "hold"])
@@ -236,6 +239,7 @@ pub(crate) fn up() -> Result<bool> {
             .process_group(0)
             .spawn()
             .context("start the services")?;
+
         while !is_up() {
             if holder.try_wait().context("look at the services")?.is_some() {
                 let output = std::fs::read_to_string(state("services.log")).unwrap_or_default();
@@ -254,6 +258,7 @@ pub(crate) fn hold() -> Result<bool> {
     let mut services = Services::start()?;
     let postgres = services.variable(POSTGRES_URL)?;
     write_secret("postgres.url", postgres)?;
+
     let endpoints = format!(
         "# Written by cargo xtask services up; gone with the services.\n\
          [kafka]\nbootstrap-servers = [{:?}]\n\n[database]\nurl = {:?}\n",
@@ -261,6 +266,7 @@ pub(crate) fn hold() -> Result<bool> {
         format!("secret://file{}", state("postgres.url").display()),
     );
     std::fs::write(state("endpoints.toml"), endpoints).context("write the endpoints")?;
+
     let exports: String = services
         .variables
         .iter()
@@ -270,6 +276,7 @@ pub(crate) fn hold() -> Result<bool> {
     while state("env").exists() && services.servers.iter_mut().all(Server::runs) {
         pause();
     }
+
     if state("env").exists() {
         println!("a server ended by itself, so all are stopped; see the logs beside this one");
     }

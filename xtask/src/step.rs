@@ -64,6 +64,7 @@ impl Step {
         if command.get_envs().all(|(name, _)| name != "PATH") {
             command.env("PATH", setup::path());
         }
+
         command.envs(variables.iter().cloned());
         let count = run(command, self.limit, &mut show).unwrap_or_else(|error| {
             show(&format!("{error:#}\n"));
@@ -80,8 +81,10 @@ fn run(command: &mut Command, limit: Duration, show: &mut impl FnMut(&str)) -> R
     let (reader, writer) = std::io::pipe().context("create a pipe")?;
     command.stdout(writer.try_clone().context("share a pipe")?);
     let child = command.stderr(writer).stdin(Stdio::null()).spawn();
+
     // The command holds the pipe open until these are replaced.
     command.stdout(Stdio::null()).stderr(Stdio::null());
+
     let mut child = child.with_context(|| format!("start {}", command.get_program().display()))?;
     let mut count = Count::default();
     let mut harnesses = false;
@@ -89,6 +92,7 @@ fn run(command: &mut Command, limit: Duration, show: &mut impl FnMut(&str)) -> R
         show(&line);
         harnesses |= count.read(line.trim_end());
     };
+
     let output = lines(reader);
     let succeeded = loop {
         output.try_iter().take(10_000).for_each(&mut read);
@@ -100,11 +104,13 @@ fn run(command: &mut Command, limit: Duration, show: &mut impl FnMut(&str)) -> R
         }
         pause();
     };
+
     let timed_out = lifeline.take().is_none();
     // A process that has left the group can keep the pipe open.
     let until = Instant::now() + Duration::from_secs(5);
     let next = || output.recv_timeout(until.saturating_duration_since(Instant::now())).ok();
     std::iter::from_fn(next).for_each(read);
+
     if timed_out {
         count.failed += 1;
         count.failures.push(format!("timed out after {limit:?}: this step"));
@@ -113,6 +119,7 @@ fn run(command: &mut Command, limit: Duration, show: &mut impl FnMut(&str)) -> R
     if !harnesses {
         return Ok(Count::of_check(succeeded));
     }
+
     if count.failed == 0 && (!succeeded || count.passed + count.ignored == 0) {
         count.failed = 1;
         count.failures.push(if succeeded {
@@ -135,6 +142,7 @@ fn start_group(command: &mut Command) -> Result<Option<ChildStdin>> {
         .spawn()
         .context("start a process group")?;
     command.process_group(leader.id().cast_signed());
+
     let lifeline = leader.stdin.take();
     std::thread::spawn(move || leader.wait());
     Ok(lifeline)

@@ -118,6 +118,7 @@ impl Suite {
         use Suite::{
             Api, Clients, Console, Demo, Deployment, Docs, Extended, Recipes, Releases, Rust,
         };
+
         matches!(
             self,
             Rust | Clients
@@ -205,6 +206,7 @@ impl Suite {
                 let soaks = nextest::run_only(&format!("({release}) and not ({extended})"))?;
                 let mut nats = nextest::run_only("binary(bundle)")?;
                 nats.envs([nextest::ALL_NATS_VERSIONS]);
+
                 let mut simulations =
                     nextest::run_only("package(conformance) and test(/^simulation::/)")?;
                 simulations.env("COUNTERSIGN_SIM_SEEDS", "2000");
@@ -302,6 +304,7 @@ pub(crate) fn faults(minutes: u64, seed: u64) -> Result<Vec<Step>> {
         .args(["--success-output", "immediate", "--test-threads", "2"])
         .env("COUNTERSIGN_FAULT_SECONDS", (minutes * 60).to_string())
         .env("COUNTERSIGN_FAULT_SEED", seed.to_string());
+
     let mut nats = nextest::run_only("binary(bundle) and test(/^faults::/)")?;
     nats.args(["--test-threads", "2"]);
     nats.envs([("COUNTERSIGN_NATS_CLUSTER", "1"), nextest::ALL_NATS_VERSIONS]);
@@ -389,12 +392,14 @@ fn pages(tier: Tier) -> Result<Vec<Step>> {
             Some(extension) if extension == "md" => std::fs::read_to_string(&page)?,
             _ => continue,
         };
+
         let marker = if tier == Tier::Extended { EXTENDED_BLOCK } else { "<!-- run -->" };
         if text.lines().any(|line| line == marker) {
             let name = page.file_name().unwrap_or_default().display().to_string();
             let folder = root().join("target/pages").join(&name);
             let _ = std::fs::remove_dir_all(&folder);
             std::fs::create_dir_all(&folder).context("make a folder for a page")?;
+
             let mut command = shell(&format!(
                 "export PATH={root}/target/debug:$PATH COUNTERSIGN_SOURCE={root}\n\
                  export DATABASE_URL=$COUNTERSIGN_TEST_POSTGRES_URL KAFKA=$COUNTERSIGN_TEST_KAFKA_BOOTSTRAP\n{}",

@@ -58,6 +58,7 @@ fn listed(tier: &str) -> String {
             binaries.entry(binary).or_default().push(test);
         }
     }
+
     let filters = binaries
         .iter()
         .map(|(binary, tests)| format!("(binary(={binary}) and test(/^({})$/))", tests.join("|")));
@@ -86,6 +87,7 @@ fn problems_with(slow_tests: &str, binaries: &[Value]) -> Vec<String> {
         let ignored = tests.iter().filter(|(_, case)| case["ignored"] == true);
         problems.extend(ignored.map(|(test, _)| format!("{name} {test} is ignored")));
     }
+
     for entry in entries(slow_tests) {
         let has_it = |binary: &Value| matches!(entry[..], ["ci" | "extended" | "release", name, test] if binary["binary-name"] == name && binary["testcases"][test].is_object());
         if !binaries.iter().any(has_it) {

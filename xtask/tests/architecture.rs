@@ -97,6 +97,7 @@ fn workspace() -> BTreeMap<String, Crate> {
     struct Metadata {
         packages: Vec<Crate>,
     }
+
     let output = Command::new("cargo")
         .args(["metadata", "--format-version", "1", "--no-deps"])
         .current_dir(root())
@@ -119,11 +120,13 @@ fn modules_json_lists_exactly_the_edges_that_are_there() {
             .filter(|dependency| workspace.contains_key(&dependency.name));
         (name.clone(), own.map(|dependency| dependency.name.clone()).collect())
     });
+
     // In the file's syntax, so that it can be pasted there.
     let line = |(name, edges): (String, Names)| {
         let edges: Vec<String> = edges.iter().map(|dependency| format!("{dependency:?}")).collect();
         format!("  {name:?}: [{}],\n", edges.join(", "))
     };
+
     let real: Names = real.map(line).collect();
     let listed: Names = listed.into_iter().map(line).collect();
     let only = |these: &Names, those: &Names| these.difference(those).cloned().collect::<String>();
@@ -172,9 +175,11 @@ fn drivers_are_used_by_their_wrappers_and_by_core_and_bootstrap_in_tests_only() 
         #[serde(default)]
         wrappers: Names,
     }
+
     let deny: toml::Table = read("deny.toml").parse().unwrap();
     let bans: Vec<Ban> = deny["bans"]["deny"].clone().try_into().unwrap();
     assert!(!bans.is_empty());
+
     let workspace = workspace();
     let mut wrong = Vec::new();
     for Ban { driver, mut wrappers } in bans {
@@ -187,6 +192,7 @@ fn drivers_are_used_by_their_wrappers_and_by_core_and_bootstrap_in_tests_only() 
         if users != wrappers {
             wrong.push(format!("{driver}: deny.toml lets {wrappers:?}, used by {users:?}"));
         }
+
         for found in workspace.values().filter(|found| {
             found.production_dependencies().any(|dependency| dependency.name == driver)
         }) {

@@ -23,6 +23,7 @@ impl Repository {
         let mut git = Command::new("git");
         let listed = git.args(["ls-files", "-z"]).current_dir(&root).output()?;
         ensure!(listed.status.success(), "git ls-files failed: {listed:?}");
+
         let mut files = BTreeMap::new();
         for path in String::from_utf8(listed.stdout)?.split_terminator('\0') {
             let file = root.join(path);
@@ -62,6 +63,7 @@ impl Repository {
         let sources = self
             .editable()
             .filter(|(path, _)| !path.ends_with(".md") && *path != "xtask/tests/links.rs");
+
         let mut broken = Vec::new();
         for (path, text) in sources {
             for (offset, page) in mentioned_pages(text) {
@@ -107,6 +109,7 @@ fn resolve(from: &str, link: &str) -> Option<String> {
     } else if !link.is_empty() {
         parts.pop();
     }
+
     for part in link.split('/') {
         match part {
             "" | "." => {}
@@ -196,6 +199,7 @@ fn reports_missing_files_and_headings() {
         [heading](b.md#top) [escape](../../a.md)\n\
         [reference][r]\n\n\
         [r]: #usage\n";
+
     let repository = Repository::of(&[
         ("docs/a.md", page),
         ("docs/b.md", "## Usage\n```sh\n# Top\n```\n"),

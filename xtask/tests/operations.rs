@@ -69,6 +69,7 @@ fn codes() -> Words {
         let quoted = source.split('"').filter(|text| is_code(text));
         codes.extend(quoted.map(str::to_owned));
     }
+
     let alerts = read("config/deploy/prometheus/alerts.yml");
     let given = alerts.lines().filter_map(|line| line.split_once("code: "));
     codes.extend(given.map(|(_, code)| code.trim_end_matches('}').to_owned()));
@@ -99,6 +100,7 @@ fn every_code_has_one_section_and_a_file_that_links_to_it() {
         assert!(index.contains(&format!("]({page}.md)")), "README.md lacks {page}");
         let title = text.lines().next().unwrap().trim_start_matches("# ");
         let headings = text.lines().filter_map(|line| line.strip_prefix("## "));
+
         for code in headings.filter(|heading| is_code(heading)) {
             assert!(covered.insert(code.to_owned()), "{code} has two sections");
             let target = format!("({page}.md#{})", code.to_lowercase());
@@ -113,6 +115,7 @@ fn every_code_has_one_section_and_a_file_that_links_to_it() {
         }
     }
     assert_eq!(covered, codes());
+
     let files: Words = pages().into_iter().filter(|page| is_code(page)).collect();
     assert_eq!(files, covered);
 }
@@ -132,6 +135,7 @@ fn every_code_has_one_severity_and_the_alerts_follow_it() {
     let rules = alerts.split("- alert: ").skip(1);
     let (generated, written): (Vec<_>, Vec<_>) =
         rules.partition(|rule| GENERATED.iter().any(|name| rule.starts_with(name)));
+
     let mut has_rule = BTreeSet::new();
     for rule in written {
         let (rule, _) = rule.split_once("annotations:").unwrap();
@@ -146,17 +150,20 @@ fn every_code_has_one_severity_and_the_alerts_follow_it() {
             has_rule.insert(code);
         }
     }
+
     let is_left = |code: &str, severity| !has_rule.contains(code) && Severity::of(code) == severity;
     let (mut pages, mut no_tickets) = (listed.clone(), listed);
     pages.retain(|code| is_left(code, Severity::Page));
     no_tickets.retain(|code| !is_left(code, Severity::Ticket));
     let mut expected = alerts.clone();
     assert_eq!(generated.len(), GENERATED.len());
+
     for (rule, codes) in generated.into_iter().zip([pages, no_tickets]) {
         let (mut parts, list) = (Vec::from_iter(rule.split('"')), codes.join("|"));
         parts[1] = &list;
         expected = expected.replace(rule, &parts.join("\""));
     }
+
     if std::env::var_os("COUNTERSIGN_UPDATE").is_some() {
         // Other tests are reading the file.
         let draft = root().join(FILE).with_extension("new");
@@ -185,11 +192,14 @@ fn every_ticket_and_page_can_fire_a_rule() {
     // A process exits when a task fails, and a job stalls if its statement keeps being refused.
     const FIRES_AS: [(&str, &str); 2] = [("TASK_FAILED", "DOWN"), ("STORE_REFUSED", "JOB_STALLED")];
     let mut raised: String = CODE_SOURCES.iter().map(|path| read(path)).collect();
+
     // This file's findings are those of `countersign status`, unless a job calls their constructor.
     raised = raised.replace(&read("application-core/src/health/deployment.rs"), "");
+
     let (before, list) = raised.split_once("const LOGGED_AT_SOURCE").unwrap();
     let raised = without_logging(&[before, list.split_once("];").unwrap().1].concat());
     let alerts = read("config/deploy/prometheus/alerts.yml");
+
     let mut silent = Vec::new();
     for &(code, severity) in SEVERITIES.iter().filter(|(_, severity)| *severity != Severity::Notice)
     {

@@ -11,6 +11,7 @@ fn has_test(file: &Path, name: &str) -> bool {
     let Ok(text) = std::fs::read_to_string(file) else {
         return false;
     };
+
     let lines: Vec<_> = text.lines().map(str::trim_start).collect();
     let function = lines.iter().position(|line| {
         let line = line.trim_start_matches("pub ").trim_start_matches("async ");
@@ -21,11 +22,13 @@ fn has_test(file: &Path, name: &str) -> bool {
     let Some(function) = function else {
         return false;
     };
+
     let mut attributes = lines[..function]
         .iter()
         .rev()
         .take_while(|line| line.starts_with("#[") || line.starts_with("///"));
     let is_test = |line: &&str| line.starts_with("#[test]") || line.starts_with("#[tokio::test");
+
     let is_case = || {
         let suite = file.file_stem().and_then(|stem| stem.to_str());
         let list = std::fs::read_to_string(file.with_file_name("mod.rs"));
@@ -55,6 +58,7 @@ fn every_test_that_a_registry_names_exists() {
             .filter_map(|quoted| quoted.split_once("::"))
             .collect();
         assert!(named.len() > 20, "{registry} names {} tests", named.len());
+
         for (file, name) in named {
             if !has_test(&root.join(file), name) {
                 missing.push(format!("{registry}: {file}::{name}"));
@@ -126,6 +130,7 @@ fn cards_claim_only_tested_versions() {
         }
     }
     assert!(claims.len() > 10, "found {} claims", claims.len());
+
     for (id, card, provider, version) in claims {
         assert!(
             is_tested(card, provider, version),

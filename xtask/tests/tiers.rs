@@ -25,6 +25,7 @@ fn targets_that_are_not_tested_have_no_tests() {
     let targets = packages.iter().flat_map(|package| package["targets"].as_array().unwrap());
     let untested: Vec<_> = targets.filter(|target| target["test"] == false).collect();
     assert!(!untested.is_empty());
+
     for target in untested {
         let source = Path::new(target["src_path"].as_str().unwrap());
         // The interleavings suite builds this one with its own compiler flags.

@@ -18,6 +18,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             ));
         }
     }
+
     entries.sort();
     let list = Path::new(&env::var("OUT_DIR")?).join("runbooks.rs");
     Ok(fs::write(list, format!("&[{}]", entries.join(",\n")))?)

@@ -19,11 +19,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut versioned = Vec::new();
     let mut repeatable = Vec::new();
     let visible = files.iter().filter(|file| !file.starts_with('.'));
+
     for name in visible.filter_map(|file| file.strip_suffix(".sql")) {
         let sql = format!(
             r#"include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/migrations/{name}.sql"))"#
         );
         let prefix = format!("{:04}_", versioned.len() + 1);
+
         // The name becomes part of an SQL literal.
         let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         if is_plain && name.starts_with("R__") {

@@ -29,6 +29,7 @@ async fn main() {
     };
     let app = TestApp::ready().await;
     app.edit("[kafka]", "[operators]\nlisten = \"127.0.0.1:0\"\n[kafka]");
+
     let mut database = app.connect().await;
     for first in (0..events).step_by(usize::try_from(SEED_BATCH).unwrap()) {
         let seed = sqlx::query(include_str!("seed.sql"))
@@ -42,6 +43,7 @@ async fn main() {
     let mut report = Report::default();
     let relay = app.serve();
     build(&mut database, events, &mut report).await;
+
     let line = eventually("the operator token is printed", async || {
         let log = relay.log();
         let line = log.lines().find(|one| one.starts_with("COUNTERSIGN_SERVER="));
@@ -49,6 +51,7 @@ async fn main() {
     });
     search(&line.await, events, if quick { 3 } else { 200 }, &mut report).await;
     relay.stop().await;
+
     let (turns, appends) = if quick { (1, 1_000) } else { (20, 4_800) };
     append(&app, turns, appends, &mut report).await;
     report.write("history");
@@ -72,6 +75,7 @@ async fn build(database: &mut PgConnection, events: i64, report: &mut Report) {
         done.fetch_one(&mut *database).await.unwrap().then_some(())
     })
     .await;
+
     report.value("index_build", start.elapsed().as_secs_f64(), "s");
     report.value("slowest_append_during_build", millis(slowest), "ms");
     let size = "SELECT pg_total_relation_size('countersign.outbox_history_index')::float8";
@@ -94,10 +98,12 @@ async fn search(credentials: &str, events: i64, requests: i64, report: &mut Repo
         );
         stream.write_all(request.as_bytes()).unwrap();
         stream.read_to_string(&mut response).unwrap();
+
         let took = start.elapsed();
         let page: Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
         (took, page["events"].as_array().expect(&response).clone())
     };
+
     // The first request compiles the API's validators.
     get("limit=1".to_owned()).await;
     let (mut by_aggregate, mut by_time) = (Vec::new(), Vec::new());
@@ -111,6 +117,7 @@ async fn search(credentials: &str, events: i64, requests: i64, report: &mut Repo
         assert_eq!((later.len(), &later[0]), (100, &found[5]));
         by_time.push(took);
     }
+
     for (name, mut times) in [("aggregate", by_aggregate), ("contract_and_time", by_time)] {
         times.sort();
         for (label, percent) in [("p50", 50), ("p99", 99), ("max", 100)] {
@@ -127,6 +134,7 @@ async fn append(app: &TestApp, turns: u32, appends: u32, report: &mut Report) {
     let mut database = app.connect().await;
     // Waiting for the disk would hide the index's share.
     database.execute("SET synchronous_commit = off").await.unwrap();
+
     let wal = "SELECT (pg_current_wal_insert_lsn() - '0/0')::float8";
     let (mut time, mut bytes) = ([Duration::ZERO; 2], [0.0; 2]);
     for _ in 0..turns {
@@ -140,16 +148,19 @@ async fn append(app: &TestApp, turns: u32, appends: u32, report: &mut Report) {
                 let step = "SELECT countersign.index_history(25)::integer::float8";
                 while number(&mut database, step).await > 0.0 {}
             }
+
             time[phase] += start.elapsed();
             bytes[phase] += number(&mut database, wal).await - before;
         }
     }
+
     let events = f64::from(turns * appends);
     for (phase, name) in ["append", "indexing"].into_iter().enumerate() {
         let micros = time[phase].as_secs_f64() * 1e6 / events;
         report.value(&format!("{name}_time_per_event"), micros, "µs");
         report.value(&format!("{name}_wal_per_event"), bytes[phase] / events, "B");
     }
+
     let share = time[1].as_secs_f64() / time[0].as_secs_f64();
     report.ratio("append_time_with_indexing", 1.0 + share);
 }

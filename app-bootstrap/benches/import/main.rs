@@ -32,6 +32,7 @@ async fn main() {
         None if arguments.iter().any(|one| one == "--quick") => 2_000,
         None => 1_000_000,
     };
+
     let mut report = Report::default();
     for source in ["polled", "layout1"] {
         let mut memory = Vec::new();
@@ -41,6 +42,7 @@ async fn main() {
                 "polled" => polled(&app, rows).await,
                 _ => layout1(&app, rows).await,
             };
+
             let mut value =
                 |name, value, unit| report.value(&format!("{source}_{rows}_{name}"), value, unit);
             value("rate", f64::from(rows) / cost.seconds, "rows/s");
@@ -52,6 +54,7 @@ async fn main() {
             if !cost.slowest_insert.is_zero() {
                 value("slowest_insert", cost.slowest_insert.as_secs_f64() * 1e3, "ms");
             }
+
             memory.push(cost.command_memory);
             let server = environment("COUNTERSIGN_TEST_POSTGRES_URL");
             let mut server = PgConnection::connect(&server).await.unwrap();
@@ -75,6 +78,7 @@ async fn polled(app: &TestApp, rows: u32) -> Cost {
     execute(&mut database, &fill).await;
     app.run(&words("adopt plan outbox --view outbox_records --quiet-seconds 0"));
     app.run(&["contracts", "publish"]);
+
     let relay = app.serve();
     let apply = "adopt apply outbox --reference BENCH --reason benchmark --approval BENCH";
     let insert = "INSERT INTO outbox (aggregate, body) VALUES ('live', 'new')";
@@ -98,6 +102,7 @@ async fn layout1(app: &TestApp, rows: u32) -> Cost {
 async fn measure(app: &TestApp, arguments: &str, insert: Option<&str>, rows: u32) -> Cost {
     let (mut database, mut cost) = (app.connect().await, Cost::default());
     let started = Instant::now();
+
     let mut command = app.command(&words(arguments));
     let mut child = command.stdout(Stdio::null()).spawn().unwrap();
     let status = within(Duration::from_hours(2), arguments, async || {
@@ -111,6 +116,7 @@ async fn measure(app: &TestApp, arguments: &str, insert: Option<&str>, rows: u32
         for pid in sqlx::query_scalar(backends).fetch_all(&mut database).await.unwrap() {
             cost.backend_memory = cost.backend_memory.max(memory(pid, "postgres", "RssAnon:"));
         }
+
         if let Some(insert) = insert {
             let before = Instant::now();
             execute(&mut database, insert).await;
@@ -119,11 +125,13 @@ async fn measure(app: &TestApp, arguments: &str, insert: Option<&str>, rows: u32
         child.try_wait().unwrap()
     })
     .await;
+
     cost.seconds = started.elapsed().as_secs_f64();
     assert!(status.success(), "{arguments}: {status}");
     let imported = sqlx::query_scalar("SELECT count(*) FROM countersign.outbox_event");
     let imported: i64 = imported.fetch_one(&mut database).await.unwrap();
     assert!(imported >= i64::from(rows), "{imported} of {rows} rows");
+
     cost
 }
 

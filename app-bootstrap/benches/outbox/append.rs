@@ -40,10 +40,12 @@ pub(crate) async fn measure(bench: &BenchOutbox, writers: usize, turn: Duration)
                 .to_owned(),
         )
         .await;
+
     let mut connections = Vec::new();
     for _ in 0..writers {
         connections.push(bench.database.connect().await);
     }
+
     let mut done = [0_u64; 3];
     for _ in 0..TURNS {
         for (index, event) in [Event::None, Event::Plain, Event::Ours].into_iter().enumerate() {
@@ -59,6 +61,7 @@ pub(crate) async fn measure(bench: &BenchOutbox, writers: usize, turn: Duration)
             }
         }
     }
+
     let seconds = turn.as_secs_f64() * f64::from(TURNS);
     let [none, plain, ours] = done.map(|transactions| transactions as f64 / seconds);
     Appended { none, plain, ours, multixacts: multixacts(bench).await - before }
@@ -81,6 +84,7 @@ async fn write(mut connection: PgConnection, event: Event, until: Instant) -> (P
             .execute(&mut *tx)
             .await
             .expect("inserted");
+
         let statement = match event {
             Event::None => None,
             Event::Plain => Some(
@@ -91,6 +95,7 @@ async fn write(mut connection: PgConnection, event: Event, until: Instant) -> (P
                 Some("SELECT countersign.append('bench.order.placed', $2, $3, 1, event_id => $1)")
             }
         };
+
         if let Some(statement) = statement {
             sqlx::query(statement)
                 .bind(id.to_string())
@@ -100,6 +105,7 @@ async fn write(mut connection: PgConnection, event: Event, until: Instant) -> (P
                 .await
                 .expect("an event");
         }
+
         tx.commit().await.expect("committed");
         transactions += 1;
     }

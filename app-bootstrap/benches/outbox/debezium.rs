@@ -42,6 +42,7 @@ impl<'w> Pipeline<'w> {
         let topic = Topic::with_partitions(topology.partitions).await;
         let name = database.name.clone();
         database.run(format!("{ROUTER_TABLE}; CREATE PUBLICATION {name} FOR TABLE outbox")).await;
+
         // A slot is made in a transaction of its own.
         let slot = format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')");
         database.run(slot).await;
@@ -75,6 +76,7 @@ impl<'w> Pipeline<'w> {
             free.bind(name).fetch_one(&mut connection).await.expect("a response")
         })
         .await;
+
         self.database.run(format!("SELECT pg_drop_replication_slot('{name}')")).await;
         drop(connection);
         self.topic.remove().await;
@@ -91,9 +93,11 @@ pub(crate) async fn measure(worker: &Worker, load: Load) -> Peer {
     pipeline.stop().await;
     insert(database, load.events, load.scopes).await;
     settle();
+
     let before = topic.records();
     pipeline.resume().await;
     until("a first record", Duration::from_millis(1), async || topic.records() > before).await;
+
     let (began, early) = (Instant::now(), topic.records());
     let end = before + u64::from(load.events);
     worker.until_records(path, topic, end).await;
@@ -151,12 +155,14 @@ impl Worker {
         );
         let sent = stream.write_all(request.as_bytes()).await;
         sent.expect("a request");
+
         let mut response = String::new();
         let read = stream.read_to_string(&mut response).await;
         read.expect("a response");
         let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
         let status = head.split(' ').nth(1).unwrap_or_default();
         assert!(status.starts_with('2') || status == "404", "{method} {path}: {status}: {body}");
+
         body.to_owned()
     }
 }
@@ -168,6 +174,7 @@ fn settings(database: &BenchDatabase, topic: &str, topology: Topology) -> Value 
     let (user, password) = login.split_once(':').expect("a URL with a password");
     let (server, _) = location.split_once('/').expect("a URL with a database");
     let (host, port) = server.split_once(':').unwrap_or((server, "5432"));
+
     json!({
         "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
         "tasks.max": "1",

@@ -17,6 +17,7 @@ pub(crate) async fn measure(bench: &BenchOutbox, load: Load) -> Drained {
     let mut relay = bench.command(&["serve"]).spawn().expect("started");
     until("a first record", Duration::from_millis(1), async || bench.topic.records() > 0).await;
     let (began, early) = (Instant::now(), bench.topic.records());
+
     // Polls the broker first, because polling for pending rows would load the database. Each poll
     // costs the broker a request per partition, so both the relay and Debezium are polled
     // infrequently.
@@ -26,11 +27,13 @@ pub(crate) async fn measure(bench: &BenchOutbox, load: Load) -> Drained {
         !bench.waiting(&mut connection).await
     })
     .await;
+
     let took = began.elapsed();
     let resident_mib = resident_mib(relay.id());
     let pid = Pid::from_child(&relay);
     kill_process(pid, Signal::TERM).expect("a running process");
     assert!(relay.wait().expect("waited").success(), "the relay exits cleanly");
+
     let records = bench.topic.records();
     assert!(records >= u64::from(load.events), "{records} records");
     Drained { rate: (f64::from(load.events) - early as f64) / took.as_secs_f64(), resident_mib }
@@ -53,6 +56,7 @@ pub(crate) async fn compare(
             bench.remove().await;
         }
     }
+
     let [build, baseline] = rates;
     let build = report.median("drain", build, "events/s");
     let baseline = report.median("baseline_drain", baseline, "events/s");

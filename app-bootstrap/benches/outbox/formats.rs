@@ -26,6 +26,7 @@ pub(crate) async fn measure(events: u32, report: &mut Report) {
             bench.remove().await;
         }
     }
+
     let mut compare = |name: &str, unit, figure: fn(&Drained) -> f64| {
         let [payload, avro] = turns.each_ref().map(|(format, results)| {
             report.median(&format!("{format}_{name}"), results.iter().map(figure).collect(), unit)

@@ -21,6 +21,7 @@ pub(crate) async fn measure(bench: &BenchOutbox, events: u32) -> [f64; 2] {
     let mut relay = bench.command(&["serve"]).spawn().expect("started");
     let (topic, broker) = (bench.topic.name.clone(), crate::setup::bootstrap());
     let wanted = (WARM_UP + events) as usize;
+
     // A consumer sees a record as soon as the broker has acknowledged it.
     let seen = std::thread::spawn(move || watch(&broker, &topic, &ends, wanted));
     let mut connection = bench.database.connect().await;
@@ -35,14 +36,17 @@ pub(crate) async fn measure(bench: &BenchOutbox, events: u32) -> [f64; 2] {
         committed.insert(id, (number, Instant::now()));
         pause(IDLE).await;
     }
+
     let mut done = Some(seen);
     until("every record seen", Duration::from_millis(20), async || {
         done.as_ref().is_some_and(std::thread::JoinHandle::is_finished)
     })
     .await;
+
     let seen = done.take().expect("finished").join().expect("watched");
     kill_process(Pid::from_child(&relay), Signal::TERM).expect("a running process");
     relay.wait().expect("stopped");
+
     let mut took: Vec<f64> = seen
         .into_iter()
         .filter_map(|(id, at)| {
@@ -70,12 +74,14 @@ pub(crate) fn watch(
         // A commit would end a poll early.
         .set("enable.auto.commit", "false")
         .set("fetch.wait.max.ms", "5");
+
     let consumer: BaseConsumer = settings.create().expect("a consumer");
     let mut all = TopicPartitionList::new();
     for (partition, end) in (0..).zip(ends) {
         let added = all.add_partition_offset(topic, partition, Offset::Offset(*end));
         added.expect("a partition");
     }
+
     consumer.assign(&all).expect("assigned");
     let mut seen = Vec::new();
     while seen.len() < wanted {

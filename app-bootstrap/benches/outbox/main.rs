@@ -79,11 +79,13 @@ impl Sizes {
         };
         let mut arguments = std::env::args().skip(1);
         let (mut address, mut pid) = (None, None);
+
         while let Some(argument) = arguments.next() {
             let mut number = || -> u32 {
                 let value = arguments.next().and_then(|value| value.parse().ok());
                 value.unwrap_or_else(|| panic!("{argument} needs a number"))
             };
+
             match argument.as_str() {
                 "--formats" | "--scheduled" | "--appends" => sizes.part = Some(argument),
                 "--baseline" => {
@@ -128,6 +130,7 @@ impl Sizes {
                 other => panic!("{other} is not known"),
             }
         }
+
         sizes.worker = address.zip(pid).map(|(address, pid)| Worker { address, pid });
         sizes
     }
@@ -144,6 +147,7 @@ async fn main() {
         Some(_) => return appends(&sizes, 16, &mut report).await,
         None => {}
     }
+
     if let Some(baseline) = &sizes.baseline {
         let binaries = [setup::BINARY, baseline];
         return if sizes.live {
@@ -152,24 +156,29 @@ async fn main() {
             drain::compare(binaries, sizes.topology, sizes.events, &mut report).await
         };
     }
+
     if let Some(rate) = sizes.rate {
         let (topology, relays) = (sizes.topology, sizes.relays as usize);
         let stored = sizes.stored;
         return live::measure_rate(rate, topology, relays, stored, &mut report).await;
     }
+
     if sizes.live || sizes.length == Length::Quick {
         live::measure(sizes.length, &sizes.cases, sizes.worker.as_ref(), &mut report).await;
     }
     if sizes.live {
         return report.write("live");
     }
+
     for writers in &sizes.writers {
         appends(&sizes, *writers, &mut report).await;
     }
+
     let mut memory = Vec::new();
     for scopes in &sizes.scopes {
         memory.extend(drains(&sizes, *scopes, &mut report).await);
     }
+
     if let Some(worst) = memory.into_iter().reduce(f64::max) {
         report.ratio("memory_vs_debezium", worst);
     }
@@ -184,6 +193,7 @@ async fn appends(sizes: &Sizes, writers: usize, report: &mut Report) {
     let bench = BenchOutbox::create().await;
     let rates = append::measure(&bench, writers, sizes.turn).await;
     bench.remove().await;
+
     for (name, value, unit) in [
         ("multixacts", rates.multixacts.into(), ""),
         ("business", rates.none, "transactions/s"),
@@ -202,11 +212,13 @@ async fn drains(sizes: &Sizes, scopes: u32, report: &mut Report) -> Option<f64> 
     let load = Load { events: sizes.events, scopes };
     let bench = BenchOutbox::create().await;
     bench.fill(load).await;
+
     // The first one warms the broker up.
     let bare = producer::rate(&bench).await.max(producer::rate(&bench).await);
     let copy = producer::copy_rate(&bench).await;
     let drained = drain::measure(&bench, load).await;
     bench.remove().await;
+
     let name = format!("drain_{scopes}");
     report.value(&name, drained.rate, "events/s");
     report.value(&format!("{name}_memory"), drained.resident_mib, "MiB");
@@ -214,6 +226,7 @@ async fn drains(sizes: &Sizes, scopes: u32, report: &mut Report) -> Option<f64> 
     report.ratio(&format!("drain_vs_bare_producer_{scopes}"), drained.rate / bare);
     report.value(&format!("bare_copy_{scopes}"), copy, "records/s");
     report.ratio(&format!("drain_vs_bare_copy_{scopes}"), drained.rate / copy);
+
     let peer = debezium::measure(sizes.worker.as_ref()?, load).await;
     let name = format!("debezium_{scopes}");
     report.value(&name, peer.rate, "events/s");
@@ -231,6 +244,7 @@ async fn adverse_conditions(sizes: &Sizes, report: &mut Report) {
     const WRITER: &str =
         "BEGIN; SELECT countersign.append('bench.order.placed', 'another', '{}', 1)";
     let load = Load { events: sizes.events, scopes: 4_000 };
+
     let mut plain = None;
     for (beside, recorded, before_backlog, after_backlog) in [
         ("", 0, "", ""),
@@ -244,22 +258,26 @@ async fn adverse_conditions(sizes: &Sizes, report: &mut Report) {
         if sizes.truncation && (recorded > 0 || [before_backlog, after_backlog].contains(&WRITER)) {
             continue;
         }
+
         let bench = BenchOutbox::create().await;
         // The default cadence would hide the cost of a poll in the latency.
         bench.configure("[relay]\npoll-interval = \"4ms\"\n");
         if beside.starts_with("_no_truncate") {
             bench.configure("[postgres]\ntruncate = \"never\"\n");
         }
+
         bench.add_recorded(recorded).await;
         let mut held = bench.database.connect().await;
         held.execute(before_backlog).await.expect("held");
         bench.fill(load).await;
         held.execute(after_backlog).await.expect("held");
+
         let drained = drain::measure(&bench, load).await;
         let [p50, p99] = latency::measure(&bench, sizes.single).await;
         let rates = append::measure(&bench, 16, sizes.turn).await;
         drop(held);
         bench.remove().await;
+
         let figures = [
             ("drain", drained.rate, "events/s"),
             ("memory", drained.resident_mib, "MiB"),
@@ -268,6 +286,7 @@ async fn adverse_conditions(sizes: &Sizes, report: &mut Report) {
             ("append", rates.plain / rates.ours, "x"),
         ];
         let plain = *plain.get_or_insert(figures);
+
         for ((name, value, unit), (_, plain, _)) in figures.into_iter().zip(plain) {
             report.value(&format!("{name}{beside}"), value, unit);
             if !beside.is_empty() {

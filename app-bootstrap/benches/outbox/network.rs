@@ -34,6 +34,7 @@ fn forward(from: &TcpStream, to: &TcpStream, delay: Duration) {
             }
         }
     });
+
     thread::spawn(move || {
         for (sent, bytes) in in_transit {
             thread::sleep(delay.saturating_sub(sent.elapsed()));

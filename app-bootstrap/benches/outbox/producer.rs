@@ -37,6 +37,7 @@ pub(crate) async fn copy_rate(bench: &BenchOutbox) -> f64 {
             sender.send(part).await.expect("the producer takes it");
         }
     };
+
     let records = std::iter::from_fn(move || parts.blocking_recv()).flatten();
     tokio::join!(read, measure(records)).1
 }
@@ -65,6 +66,7 @@ fn send(topic: &str, records: impl Iterator<Item = Record>) -> (u64, Duration) {
     ] {
         settings.set(key, value);
     }
+
     let producer: ThreadedProducer<DefaultProducerContext> = settings.create().expect("a producer");
     // A flush would poll only ten times a second.
     // The client's own timeout bounds each delivery report.
@@ -73,6 +75,7 @@ fn send(topic: &str, records: impl Iterator<Item = Record>) -> (u64, Duration) {
             std::thread::park_timeout(Duration::from_millis(1));
         }
     };
+
     let (mut total, mut began) = (0, Instant::now());
     for (key, value, id, partition) in records {
         // Like a drain, it counts from the first record in the topic: a new producer waits half a
@@ -81,6 +84,7 @@ fn send(topic: &str, records: impl Iterator<Item = Record>) -> (u64, Duration) {
             answered();
             began = Instant::now();
         }
+
         total += 1;
         let headers =
             [("id", id.as_str()), ("contract-id", "bench.order.placed"), ("payload-version", "1")];
@@ -100,6 +104,7 @@ fn send(topic: &str, records: impl Iterator<Item = Record>) -> (u64, Duration) {
             next = refused;
         }
     }
+
     answered();
     (total, began.elapsed())
 }

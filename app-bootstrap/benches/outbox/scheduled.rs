@@ -22,16 +22,19 @@ pub(crate) async fn measure(report: &mut Report) {
             "SELECT count(countersign.schedule(to_timestamp(due / 1000.0), 'bench.order.placed', 'order-' || n, '{PAYLOAD}', \
                                                event_id => concat('scheduled-', due, '-', n))) \
                FROM generate_series(1, {events}) AS n, CAST({first} + n * {gap_ms} AS bigint) AS due")).await;
+
         settle();
         let (topic, ends) = (bench.topic.name.clone(), bench.topic.ends());
         let consumer = tokio::task::spawn_blocking(move || {
             watch(&bootstrap(), &topic, &ends, events + ORDINARY)
         });
+
         let mut writer = bench.database.connect().await;
         pause(Duration::from_millis(
             first.checked_sub(now_ms()).expect("scheduling ends before the due time"),
         ))
         .await;
+
         for number in 0..ORDINARY {
             let append = sqlx::query(
                 "SELECT countersign.append('bench.order.placed', $1, $2, event_id => $1)",
@@ -40,12 +43,14 @@ pub(crate) async fn measure(report: &mut Report) {
             append.execute(&mut writer).await.expect("appended");
             pause(Duration::from_millis(29)).await;
         }
+
         let arrivals = consumer.await.expect("every record");
         for kind in ["scheduled", "ordinary"] {
             let lateness = |(id, at): &(String, Instant)| {
                 let due: u64 = id.strip_prefix(kind)?.split('-').nth(1)?.parse().ok()?;
                 Some((*at - origin).as_secs_f64() * 1_000.0 - (due - start) as f64)
             };
+
             let mut late: Vec<_> = arrivals.iter().filter_map(lateness).collect();
             late.sort_by(f64::total_cmp);
             for percent in [0, 50, 99, 100] {
@@ -56,6 +61,7 @@ pub(crate) async fn measure(report: &mut Report) {
                 );
             }
         }
+
         terminate(&mut relay);
         bench.remove().await;
     }

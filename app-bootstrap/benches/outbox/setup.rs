@@ -107,6 +107,7 @@ pub(crate) async fn describe(report: &mut Report) {
         println!("PostgreSQL {name} = {value}");
         assert!(value != "off", "{name} is off: the figures would be meaningless");
     }
+
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
     report.value("cores", cores as f64, "");
 }
@@ -186,10 +187,12 @@ impl Topic {
         let new = NewTopic::new(&name, partitions, TopicReplication::Fixed(1));
         let created = admin().create_topics([&new], &AdminOptions::new()).await;
         assert_eq!(created.expect("a response"), [Ok(name.clone())]);
+
         let mut settings = ClientConfig::new();
         settings.set("bootstrap.servers", bootstrap());
         let watch = settings.create().expect("a client");
         let topic = Self { name, partitions, watch };
+
         // The broker creates many partitions in the background.
         until("every partition has a leader", LOOK_EVERY, async || topic.is_ready()).await;
         topic
@@ -253,11 +256,13 @@ impl BenchOutbox {
             binary: BINARY.to_owned(),
         };
         bench.database.run(ROUTER_TABLE.to_owned()).await;
+
         let (brokers, topic) = (bootstrap(), &bench.topic.name);
         bench.run(&format!(
             "adopt plan public.outbox --brokers {brokers} --topic {topic} --set route.topic.replacement={topic}"
         ));
         bench.run("migrate");
+
         let mut relay = bench.command(&["serve"]).spawn().expect("a relay");
         bench.run(
             "adopt apply public.outbox --reference bench --approval approved --reason benchmark",
@@ -283,6 +288,7 @@ impl BenchOutbox {
         let folder = tempfile::tempdir().expect("a folder");
         let contracts = folder.path().join("contracts");
         std::fs::create_dir(&contracts).expect("a folder");
+
         let (profile, url) = (folder.path().join("countersign.toml"), folder.path().join("url"));
         let text = format!(
             "environment = \"development\"\ndatabase = \"secret://file{}\"\ncontracts = \"contracts\"\n\
@@ -291,6 +297,7 @@ impl BenchOutbox {
             bootstrap(),
             topic.name,
         );
+
         for (path, text) in [
             (profile, text),
             (url, database.publisher_url(topology)),
@@ -299,6 +306,7 @@ impl BenchOutbox {
         ] {
             std::fs::write(path, text).expect("written");
         }
+
         let bench = Self { database, topic, folder, binary: binary.to_owned() };
         bench.run("migrate");
         bench
@@ -350,6 +358,7 @@ impl BenchOutbox {
         if events == 0 {
             return;
         }
+
         self.fill(Load { events: 1, scopes: 1 }).await;
         let mut connection = self.database.connect().await;
         let columns: String = sqlx::query_scalar(
@@ -365,6 +374,7 @@ impl BenchOutbox {
         .fetch_one(&mut connection)
         .await
         .expect("columns");
+
         self.database
             .run(format!(
                 "INSERT INTO countersign.outbox_event SELECT {columns} \
@@ -376,6 +386,7 @@ impl BenchOutbox {
                  SET start_position = currval('countersign.outbox_position') + 1"
             ))
             .await;
+
         // Runs separately, because a multi-statement query is one transaction.
         self.database.run("VACUUM ANALYZE".to_owned()).await;
     }

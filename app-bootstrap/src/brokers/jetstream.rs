@@ -90,6 +90,7 @@ pub(crate) async fn partitions(
         "nothing was published: CDC publishes this database's events, and it cannot send to JetStream; cut over to \
          polling first"
     );
+
     let destinations = profile.destinations.iter().map(|destination| &destination.id);
     if !offline {
         let (probe, _) = probe(profile).await.context("nothing was published")?;

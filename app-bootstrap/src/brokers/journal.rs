@@ -53,9 +53,11 @@ pub(crate) fn open(path: &Path) -> anyhow::Result<JournalBroker> {
         }
         opened => return Ok(opened?),
     };
+
     let draft = tempfile::tempdir_in(path.parent().context("the journal has no directory")?)?;
     let whole = draft.path().join("whole");
     export_valid(path, &whole, Schemas::Registry(registry()), |_, _| {})?;
+
     let original = keep_original(path)
         .with_context(|| format!("cannot copy {} before repairing it", path.display()))?;
     std::fs::rename(whole, path)?;
@@ -113,10 +115,12 @@ impl Broker for DevJournal {
             }));
             last_fragments.push(fragments.len() - 1);
         }
+
         let written = self.broker.publish(Batch { events: Arc::new(fragments), ..batch });
         let offset_base = self.offset_base;
         let listener = Arc::clone(&self.listener);
         let store = Arc::clone(&self.store);
+
         Box::pin(async move {
             let written = written.await;
             let numbers = last_fragments.iter().map_while(|last| written.offsets.get(*last));
@@ -124,6 +128,7 @@ impl Broker for DevJournal {
             for event in &events[..offsets.len()] {
                 listener(&event.envelope);
             }
+
             if let Some(last) = events[..offsets.len()].last() {
                 // An error is ignored: the relay reports an outage, and the next batch records a
                 // later position.
@@ -199,6 +204,7 @@ fn split(envelope: &[u8]) -> Vec<Vec<u8>> {
     if envelope.len() <= MAX_ENVELOPE_BYTES {
         return vec![envelope.to_vec()];
     }
+
     let parts = envelope.chunks(MAX_ENVELOPE_BYTES - 1);
     let last = parts.len() - 1;
     let marked = parts.enumerate().map(|(index, part)| {

@@ -38,6 +38,7 @@ pub(crate) fn spawn(
     let queue = store.verifications_of(&runtime.worker);
     let part = live.get().broker_part();
     let health = runtime.health.clone();
+
     runtime.spawn_reloadable(JOB, live, part, move |profile| {
         let mut verifier = open(profile, store.clone())?;
         let metrics = metrics.clone();

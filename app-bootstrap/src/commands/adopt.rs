@@ -73,6 +73,7 @@ pub(super) async fn run(command: Adopt, profile: &Path, json: bool) -> anyhow::R
     };
     let profile = config::load(profile)?;
     profile.require_kafka("adoption")?;
+
     let store = cutover::store(&profile, &Database { database })?;
     let adoption = Adoption { profile, store, json };
     let store = adoption.store.as_ref();
@@ -85,6 +86,7 @@ pub(super) async fn run(command: Adopt, profile: &Path, json: bool) -> anyhow::R
             return repair.run(store, &table, &session()?.action(why)?, json).await;
         }
     };
+
     match action {
         AdoptAction::Apply { handover, offset } => adoption.apply(handover, offset).await,
         AdoptAction::Status { limit } => inbound_cli::adopt_status(store, limit, json).await,
@@ -162,6 +164,7 @@ async fn plan(
         Some(Secret::Variable(name)) => format!("secret://env/{name}"),
         _ => format!("secret://env/{DEFAULT_VARIABLE}"),
     };
+
     let (store, files) = if profile.exists() {
         let profile = config::load(profile)?;
         profile.require_kafka("adoption")?;
@@ -173,6 +176,7 @@ async fn plan(
             .context("there is no profile yet, so pass --database or set DATABASE_URL")?;
         (PostgresStore::at(url.expose_secret(), false, 1)?, AdoptFiles::without_profile(profile))
     };
+
     let store = store.with_privilege_advice(
         "GRANT SELECT on the table or view, and USAGE on its schema, to the database user, \
          or select another user \
@@ -243,6 +247,7 @@ impl Adoption {
             Some(_) => PollerTakeover::KIND,
             None => Takeover::KIND,
         };
+
         if self.unfinished(kind, &table).await?.is_none() {
             self.publish().await?;
             let lists = files(&self.profile).read_lists(&table)?;
@@ -254,6 +259,7 @@ impl Adoption {
                     cutover::session(self.store.clone(), self.json)?.action(&arguments.why)?;
                 return self.update(&plan, &status, &action).await;
             }
+
             if preflight::preflight(&self.profile, self.json).await? != ExitCode::SUCCESS {
                 print_stderr(
                     "the relay could not publish with this profile, so the table was not adopted",
@@ -261,6 +267,7 @@ impl Adoption {
                 return Ok(Exit::NotReady);
             }
         }
+
         let deadline = arguments.deadline;
         self.hand_over(kind, Handover { plan, offset, deadline }, &arguments).await
     }
@@ -287,6 +294,7 @@ impl Adoption {
             plan.mapping.view.as_ref().map(identity) == status.mapping.view.as_ref().map(identity),
             "adopted table {table} cannot change its view or id column; use CREATE OR REPLACE VIEW instead"
         );
+
         if let Some(view) = &plan.mapping.view
             && let Some(found) = self.store.describe(table).await?
         {
@@ -298,16 +306,19 @@ impl Adoption {
                 "adopted table {table} cannot change its id column; after a rename, run `adopt plan --rename-column OLD=NEW`"
             );
         }
+
         // A new table may number its rows from 1 again.
         let reused_ids = plan.mapping.id.kind == Kind::Number
             && self.store.lacks_adoption_trigger(table).await?;
         let obstacles = self.store.obstacles(plan, false).await?;
         ensure!(obstacles.is_empty(), obstacles.join("\n"));
+
         if self.store.update(plan, action).await? == Lock::Busy {
             bail!(
                 "an open transaction holds a lock on {table}, so its trigger was not restored; try again"
             );
         }
+
         let missed = if status.trigger_enabled {
             None
         } else {
@@ -319,6 +330,7 @@ impl Adoption {
                 )
             })?)
         };
+
         match (self.json, missed) {
             (true, _) => print_line(
                 json!({ "updated": table, "triggerRestored": missed.is_some(), "uncapturedRows": missed }),

@@ -16,6 +16,7 @@ pub(super) fn configured(profile: &Profile, contracts: &[Contract]) -> anyhow::R
         requires_sequence: contracts::required_sequences(&profile.contracts, contracts)?,
         requires_validation: destinations.map(|id| (id.to_owned(), refuses(id))).collect(),
     };
+
     for one in contracts.iter().filter(|contract| contract.id.as_str().starts_with(CONTRACT_PREFIX))
     {
         let key = (one.id.to_string(), one.version.value());

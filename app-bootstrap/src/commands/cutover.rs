@@ -98,6 +98,7 @@ pub(super) fn session(store: Arc<PostgresStore>, json: bool) -> anyhow::Result<C
         printer: CutoverPrinter { json },
         interrupted: AtomicBool::new(false),
     });
+
     let mut signals = Signals::listen()?;
     let signalled = Arc::clone(&terminal);
     tokio::spawn(async move {
@@ -109,6 +110,7 @@ pub(super) fn session(store: Arc<PostgresStore>, json: bool) -> anyhow::Result<C
         signals.stop_again().await;
         std::process::exit(Exit::Failed as i32);
     });
+
     Ok(CutoverSession {
         runner: Runner {
             store,

@@ -34,6 +34,7 @@ pub(super) fn journal(command: &journal::Command) -> Exit {
     let Err(error) = command.run() else {
         return Exit::Done;
     };
+
     let exit = match error {
         journal::Error::File(_) | journal::Error::Output(_) => Exit::Failed,
         journal::Error::Invalid(_) => Exit::InvalidJournal,
@@ -63,12 +64,14 @@ async fn provision(resources: ResourceArgs, server: ProvisionArgs) -> io::Result
         Err(error) => return Ok(fail(error, Exit::Usage)),
     };
     warn(&warnings);
+
     let wanted = resources.into_iter().map(|resource| Wanted {
         stream: resource.stream,
         consumer: resource.consumer,
         owned: resource.owned,
         config: resource.config,
     });
+
     let outcome = server.run_on_version(&version, wanted, print_line).await?;
     let mut exit = if outcome.differs { Exit::Failed } else { Exit::Done };
     for error in outcome.errors {

@@ -94,12 +94,14 @@ fn annotate(mut command: Command, parents: &str) -> Command {
         let text = format!("Examples:\n  {}\n\n{rest}", examples.replace('\n', "\n  "));
         command = command.after_help(text.trim_end().to_owned());
     }
+
     // clap would spell out all six filters, on a line that it does not wrap.
     if path == "events republish" {
         command = command.override_usage(
             "countersign events republish [OPTIONS] --reference <ID> --reason <TEXT> <FILTERS>",
         );
     }
+
     if command.get_arguments().filter_map(Arg::get_long).count() >= MANY_OPTIONS {
         command = command.mut_args(|option| {
             let found = HEADINGS.iter().find(|(start, _, names)| {
@@ -123,12 +125,15 @@ pub(super) fn grouped(root: Command) -> Command {
         });
         listed.unwrap_or((GROUPS.len() - 1, usize::MAX))
     };
+
     let mut commands: Vec<_> = root.get_subcommands().collect();
     commands.retain(|command| !command.is_hide_set());
     commands.sort_by_key(|command| place(command));
+
     // clap aligns and wraps the whole list, and the headings are inserted afterwards.
     let ordered =
         commands.iter().enumerate().map(|(order, &command)| command.clone().display_order(order));
+
     let mut list = Command::new("")
         .subcommands(ordered)
         .disable_help_subcommand(true)
@@ -140,6 +145,7 @@ pub(super) fn grouped(root: Command) -> Command {
         let heading = GROUPS[place(group[0]).0].0;
         text = text.replacen(&first, &format!("\n\n{heading}:{first}"), 1);
     }
+
     root.after_help(text.trim().to_owned())
         .help_template(TEMPLATE)
         .max_term_width(WIDTH)

@@ -21,6 +21,7 @@ pub(super) async fn run(file: &Path, options: Migrate<Secret>) -> anyhow::Result
         None if options.skip_import => Layout1::Skip,
         None => Layout1::Detect,
     };
+
     // A write error must not interrupt the migration; the summary reports it afterwards.
     apply(file, &store, &from, |change| drop(print_line(change))).await?;
     if !store.platform().await?.missing_roles.is_empty() {

@@ -111,6 +111,7 @@ impl Cli {
             }
             _ => "warn,sqlx=off,async_nats=off",
         };
+
         let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
         let (lines, guard) = NonBlocking::new(io::stderr());
         let log = tracing_subscriber::fmt()
@@ -118,6 +119,7 @@ impl Cli {
             .with_target(false)
             .with_ansi(io::stderr().is_terminal())
             .with_writer(lines);
+
         if self.options.json {
             log.json().flatten_event(true).init();
         } else {
@@ -152,6 +154,7 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         WithContractActions::Other(command) => command,
         _ => anyhow::bail!("this program does not support the command"),
     };
+
     match command {
         RootCommand::Outbox(Command::Migrate(options)) if options.script.is_requested() => {
             let statement = if options.script.is_receipts_only() {
@@ -222,6 +225,7 @@ async fn dispatch(
     if nats_profile::dispatch(&command, profile, json).await? == nats_profile::Dispatch::Handled {
         return Ok(ExitCode::SUCCESS);
     }
+
     let load = || config::load(profile);
     match command {
         Command::Init { folder } => inbound_cli::init(&folder)?,
@@ -304,11 +308,13 @@ fn print_cards(json: bool) -> anyhow::Result<()> {
         print_line(all)?;
         return Ok(());
     }
+
     for card in cards {
         let maturity = serde_json::to_value(card.maturity)?;
         let maturity = maturity.as_str().unwrap_or_default();
         print_line(format_args!("{:<45} {maturity}", card.card_id))?;
     }
+
     print_line(status)?;
     Ok(())
 }

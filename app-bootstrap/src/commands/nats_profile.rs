@@ -36,6 +36,7 @@ pub(super) async fn dispatch(
     let Some(nats) = Nats::load_alone(file)? else {
         return Ok(Dispatch::UseOutboxCommand);
     };
+
     match command {
         Command::Migrate(options) => migrate(&nats, options).await?,
         Command::Config(ConfigCommand::Show) if json => {
@@ -77,6 +78,7 @@ pub(super) async fn status(
             Ok(warnings) => (None, warnings),
             Err(error) => (Some(format!("{error:#}")), Vec::new()),
         };
+
         match &problem {
             _ if json => {
                 let mut line =
@@ -91,9 +93,11 @@ pub(super) async fn status(
                 "NATS operations can run: the store, the servers, the streams and the consumers are available.",
             )?,
         }
+
         for warning in warnings.iter().filter(|_| !json) {
             print_line(format_args!("? {warning}"))?;
         }
+
         match interval() {
             Some(interval) => ProcessTimer.sleep(interval).await,
             None => return Ok(problem.map_or(Exit::Done, |_| Exit::NotReady)),
@@ -110,6 +114,7 @@ async fn migrate(nats: &Nats, options: &Migrate<Secret>) -> anyhow::Result<()> {
     let url = url.context("nats.database is not set, and the SQLite store needs no migration")?;
     let store = executor::postgres(nats, key, url)?;
     store.migrate_schema(|change| drop(print_line(change))).await?;
+
     let next = if store.platform().await?.missing_roles.is_empty() {
         "Grant countersign_executor to the user in nats.database."
     } else {

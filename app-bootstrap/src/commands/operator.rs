@@ -30,13 +30,16 @@ pub(super) fn connect(
         let token = token.with_context(|| format!("an access token is required for {server}"))?;
         return Ok(session(Caller::There { server, token }, None));
     }
+
     let url = endpoint.user.database.as_ref();
     if url.is_none() && config::Nats::load_alone(profile)?.is_some() {
         return Err(super::nats_profile::no_outbox(profile));
     }
+
     let profile = config::load_for_database(profile, url)?;
     let store = Arc::new(store(&profile, &endpoint.user)?);
     let operators = Operators { store: store.clone(), view: store.clone() };
+
     // A user with the database's credentials could make any change in SQL, so nothing is denied.
     let router = local(operators, Principal::owner(local_user()?));
     // The profile's name for the deployment may not be that of another database.
@@ -44,6 +47,7 @@ pub(super) fn connect(
         None => profile.installation().describe(router),
         Some(_) => router,
     };
+
     // A verification reads payloads, which only the relay's database user may do.
     let verifier = move || {
         let profile = config::load(&profile.file)?;

@@ -25,6 +25,7 @@ pub(super) async fn run(
         print_stderr("nothing was changed");
         return Ok(Exit::NotReady.into());
     }
+
     let owner_key = if user.database.is_some() { "--database" } else { database::DATABASE };
     for ((key, url), _) in preflight::database_users(profile) {
         if key != owner_key && !owner.is_same_database(&database::open(profile, key, url)?).await? {
@@ -35,6 +36,7 @@ pub(super) async fn run(
             return Ok(Exit::NotReady.into());
         }
     }
+
     divert_prose(json, migrate::apply(&profile.file, &owner, &Layout1::Detect, print_stderr))
         .await?;
     grant_roles(profile, &owner).await.map_err(advise_rerun)?;
@@ -42,6 +44,7 @@ pub(super) async fn run(
         print_stderr("the schema is up to date, but nothing was published");
         return Ok(Exit::NotReady.into());
     }
+
     let publish = ContractsCommand::Publish { user, offline: false, no_lock: false };
     divert_prose(json, contracts(publish, profile, super::Online)).await.map_err(advise_rerun)?;
     preflight::finish(profile, Stage::Prepared, json).await

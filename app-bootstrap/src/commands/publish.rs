@@ -39,6 +39,7 @@ pub(crate) async fn publish(
     if let Some(reason) = crate::runtime::development_mark::rejection(profile, store).await? {
         anyhow::bail!(reason);
     }
+
     let offline = mode == PublishMode::Offline;
     let (publication, formats) = prepare(profile, store, contracts, offline).await?;
     let retention = contracts::retention_periods(&profile.contracts, contracts)?;
@@ -49,6 +50,7 @@ pub(crate) async fn publish(
     if !profile.uses_jetstream() {
         report_added_partitions(&before, &publication.destinations);
     }
+
     store.publish_append_rules(&rules).await?;
     store.publish_retention(&retention).await?;
     // An offline publish assumes one partition, so spread its unsent events now that the real count
@@ -59,11 +61,13 @@ pub(crate) async fn publish(
             store.place_unsent_events(&old.name).await?;
         }
     }
+
     if !offline && !profile.uses_jetstream() {
         for (topic, warning) in kafka::sample::warnings(profile, store).await {
             print_stderr(format_args!("warning: topic {topic}: {warning}"));
         }
     }
+
     note_unused(store, contracts).await?;
     let bindings = publication.destinations.into_iter().map(|destination| Binding {
         destination: destination.name,
@@ -95,6 +99,7 @@ fn report_added_partitions(before: &[Destination], after: &[Destination]) {
 async fn note_unused(store: &PostgresStore, contracts: &[Contract]) -> Result<(), StoreError> {
     let local: BTreeSet<_> = contracts.iter().map(Contract::stem).collect();
     let published = store.contract_retirements().await?;
+
     for (is_retired, advice) in [
         (
             false,
@@ -133,6 +138,7 @@ pub(crate) async fn prepare(
         true => Some(offline_partitions(profile, store).await?),
         false => crate::brokers::kafka::cdc::partitions(profile, store).await?,
     };
+
     let partitions = match known {
         Some(partitions) => partitions,
         None => Kafka::start_with(kafka::configuration(profile)?, profile.kafka_options())?
@@ -142,6 +148,7 @@ pub(crate) async fn prepare(
                 "nothing was published, because the topics' partition counts cannot be read",
             )?,
     };
+
     let destination = |destination: &config::Destination| {
         anyhow::Ok(Destination {
             name: destination.id.to_string(),
@@ -155,6 +162,7 @@ pub(crate) async fn prepare(
     };
     let destinations =
         profile.destinations.iter().map(destination).collect::<Result<Vec<_>, _>>()?;
+
     let publication = Publication {
         destinations,
         contracts: contracts.iter().map(Into::into).collect(),
@@ -190,6 +198,7 @@ fn formats(profile: &Profile, contracts: &[Contract]) -> anyhow::Result<Formats>
             .collect(),
         contracts: contracts::formats(&profile.contracts, contracts)?,
     };
+
     for contract in contracts {
         let format = &formats.contracts[&(contract.id.to_string(), contract.version.value())];
         let destination = &contract.destination;
@@ -226,6 +235,7 @@ pub(crate) async fn unpublished_formats(
         })
     });
     let mut differences: Vec<_> = differences.collect();
+
     let published = store.destination_options().await?;
     for (name, wanted) in profile.destination_options() {
         let published = published.get(&name).unwrap_or(&wanted);

@@ -63,6 +63,7 @@ pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<(
             || is_self_contained(&serde_json::from_str(&schema.schema)?),
         "a JSON Schema with references cannot be copied from a subject; save its files and use --schema"
     );
+
     schema.message = add.message.clone().unwrap_or_default();
     let derived = contract_of(&mut schema).map_err(Error::msg)?;
     if let Some(name) = add.to.as_deref().filter(|name| {
@@ -72,6 +73,7 @@ pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<(
             "note: events are sent under this schema only once destinations.{name}.format names its format"
         ));
     }
+
     for warning in ignored_logical_types(&schema) {
         print_stderr(format_args!("warning: {warning}"));
     }
@@ -106,6 +108,7 @@ fn original_json_schema(profile: &Profile, add: &AddContract) -> Option<Registry
     if profile.destination_format(&destination).format != Format::JsonSchema {
         return None;
     }
+
     let text =
         String::from_utf8(contracts::to_utf8(&library_input::SCHEMA.read(file).ok()?).to_vec())
             .ok()?;
@@ -133,8 +136,10 @@ pub(super) async fn options(
     let mut options = profile.destination_options();
     let pins = store.schema_pins().await?;
     let mut registrations = registrations(profile, contracts)?;
+
     // The registry checks each version against the earlier ones.
     registrations.sort_by_key(|registration| registration.contract.version.value());
+
     for mut registration in registrations {
         let pin = registration.pin_in(&pins);
         let registers = mode == PublishMode::Register;
@@ -145,9 +150,11 @@ pub(super) async fn options(
             "{} is already published with another registry schema; publish the change as a new version",
             registration.contract.stem()
         );
+
         if mode == PublishMode::Offline || pin.is_some() && !registers {
             continue;
         }
+
         let registry = client(profile)?;
         let found = registry.id_and_rules(&registration.subject, &registration.schema, registers);
         let advise =
@@ -159,6 +166,7 @@ pub(super) async fn options(
             RegistryError::Rejected(_) => advise(registration.failure(&error)),
             _ => registration.failure(&error),
         })?;
+
         match pin {
             None => refuse_rules(&registration.subject, &rules)
                 .context("nothing was published")
@@ -171,6 +179,7 @@ pub(super) async fn options(
                 pin.id
             ),
         }
+
         if registers {
             let stem = registration.contract.stem();
             let id = pin.map_or(id, |pin| pin.id);
@@ -179,6 +188,7 @@ pub(super) async fn options(
                 registration.subject
             ))?;
         }
+
         if pin.is_none() {
             registration.schema.subject = Some(registration.subject);
             let destination = options.entry(registration.contract.destination.to_string());
@@ -205,6 +215,7 @@ pub(super) async fn pinned_rules(
         };
         Ok(is_same.then_some(rules))
     };
+
     match check.await {
         Err(RegistryError::NotFound) => Ok(None),
         result => result,
@@ -238,6 +249,7 @@ pub(super) fn registrations<'c>(
         let Some(wanted) = format.schema_type() else {
             continue;
         };
+
         let terms = contracts::formats(&profile.contracts, contracts)?;
         for contract in contracts.iter().filter(|contract| {
             contract.destination == destination.id && !terms[&key(contract)].tombstone
@@ -254,6 +266,7 @@ pub(super) fn registrations<'c>(
                 ),
             };
             encoder(&schema).map_err(|error| anyhow!("{}: {error}", contract.stem()))?;
+
             let name = match wanted {
                 SchemaType::Json => serde_json::from_str::<Value>(&schema.schema)?["title"]
                     .as_str()
@@ -261,6 +274,7 @@ pub(super) fn registrations<'c>(
                     .to_owned(),
                 _ => schema.message.clone(),
             };
+
             let subject = schema.subject.clone().unwrap_or_else(|| {
                 match profile.find(keys::DESTINATION_SUBJECTS.of(id)) {
                     Some("record") => name.clone(),
@@ -268,6 +282,7 @@ pub(super) fn registrations<'c>(
                     _ => format!("{topic}-value"),
                 }
             });
+
             if !is_union(&schema) {
                 let first = names.entry(subject.clone()).or_insert_with(|| name.clone());
                 ensure!(

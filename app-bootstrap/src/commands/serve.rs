@@ -63,13 +63,16 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
         signals.idle().await;
         return Ok(());
     }
+
     if host.is_binary() {
         raise_file_limit();
     }
+
     let mut runtime = Runtime::new(worker_name(), host);
     if profile.uses_jetstream() {
         runtime.health.set_broker_kind(application_core::BrokerKind::JetStream);
     }
+
     // Production accepts only a combination of database, broker and login that this build was
     // tested with.
     let capabilities = Tuple::of(profile);
@@ -80,6 +83,7 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
     if let Some(nats) = nats {
         runtime.metrics.include_nats(nats);
     }
+
     let descriptor = Descriptor::new(profile, &capabilities, &runtime.worker);
     let _status =
         StatusEndpoints::open(profile, &descriptor, &runtime.health, &runtime.metrics).await?;
@@ -92,6 +96,7 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
         () = signals.stop() => return Ok(()),
         failure = runtime.supervisor.failure() => return Err(failure.into()),
     };
+
     let _operator_api = operator_endpoint::start(
         profile,
         &stores.operators,
@@ -107,13 +112,16 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
     verification::spawn(&mut runtime, live, &stores)?;
     kafka::spawn_readers(&mut runtime, live, &stores, &traces)?;
     let mut relay = RelayOptions::of(profile);
+
     // The relay waits until the consumer groups show that this database is not a copy of one that
     // is in service.
     relay.start = Some(kafka::copies::spawn(&mut runtime, live, &stores));
+
     // The health probe triggers a reload when it finds a destination that was added to the profile
     // after startup.
     let new_destinations = Some(NewDestinations::new(&reloader));
     runtime.spawn_health_probe(broker.clone(), descriptor.clone(), new_destinations);
+
     let topics = profile
         .destinations
         .iter()
@@ -125,12 +133,14 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
     runtime.spawn_jobs(profile, &stores, broker.topic_watch(live, &stores));
     let unused = unused_partitions::report(stores.relay.clone(), broker.clone());
     runtime.supervisor.spawn_background("unused partitions", unused);
+
     let refresh = descriptor.clone().refresh(
         stores.relay.clone(),
         runtime.health.clone(),
         runtime.metrics.clone(),
     );
     runtime.supervisor.spawn_background("catalog refresh", refresh);
+
     // SIGHUP forces a reload of the secrets, addresses and destinations.
     let reload = reloader.triggers();
     reloader.spawn(&mut runtime, stores, broker, descriptor);
@@ -153,11 +163,13 @@ pub(super) async fn connect(
         let broker = JetStreamBroker::start(profile, connection, &stores).await;
         return Ok((stores, Arc::new(broker)));
     }
+
     let (stores, configuration) = both(Stores::new(profile), kafka::configuration(profile))?;
     stores.connect(profile, health).await?;
     if profile.destinations.is_empty() {
         return Ok((stores, Arc::new(kafka::ReadOnly::default())));
     }
+
     let broker = KafkaBroker::start(profile, configuration, stores.relay.clone()).await?;
     Ok((stores, Arc::new(broker)))
 }

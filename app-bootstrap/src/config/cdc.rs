@@ -25,6 +25,7 @@ impl Profile {
             Some(Err(error)) => Err(error.to_string()),
             None => Err("missing; it tells Debezium how to reach the database".to_owned()),
         };
+
         Settings {
             prefix: prefix.to_owned(),
             source: source.map_err(|problem| format!("{}: {problem}", keys::CDC_PROPERTIES)),
@@ -52,6 +53,7 @@ impl Profile {
 pub(super) fn check(validation: &mut Validation<'_>) {
     let values = validation.values;
     let secrets = [keys::CDC_PROPERTIES, keys::CDC_CONNECT_AUTH];
+
     let error = match values.find(keys::CDC_CONNECT_URL) {
         None if secrets.iter().any(|key| values.find(*key).is_some()) => {
             Some("missing; cdc.properties and cdc.connect-auth require it")
@@ -72,6 +74,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     if let Some(error) = error {
         validation.reject(keys::CDC_CONNECT_URL, error);
     }
+
     let slot_character = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_');
     if values.find(keys::CDC_NAME).is_some_and(|name| !name.bytes().all(slot_character)) {
         validation.reject(

@@ -60,6 +60,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             );
         }
     }
+
     for (name, headers) in values.each(keys::DESTINATION_HEADERS) {
         let key = keys::DESTINATION_HEADERS.of(name);
         if is_record(name) {
@@ -68,6 +69,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             validation.reject(key, error);
         }
     }
+
     for (name, _) in values.each(keys::DESTINATION_KEY) {
         if is_record(name) {
             validation.reject(
@@ -77,6 +79,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             );
         }
     }
+
     for (name, policy) in values.each(keys::DESTINATION_CLEANUP_POLICY) {
         if policy != "delete"
             && values.find(keys::DESTINATION_COMPACTION.of(name)) != Some("allowed")

@@ -66,6 +66,7 @@ impl Profile {
     pub(crate) fn stream_bindings(&self) -> Bindings {
         let index = Index::new(&self.settings);
         let values = Values(&index);
+
         let bindings = self.destinations.iter().filter_map(|destination| {
             let id = destination.id.as_str();
             let target = StreamSubject::parse(&destination.topic)?;
@@ -137,6 +138,7 @@ pub(super) fn replace_kafka_defaults(settings: &mut Vec<Setting>, problems: &mut
             || keys::KAFKA_BROKERS.matches(&problem.key) && !streams.is_empty();
         problem.line.is_some() || !is_replaced
     });
+
     for setting in settings.iter_mut().filter(|setting| setting.line.is_none()) {
         if is_stream(keys::DESTINATION_RECORD_BYTES.entry_in(&setting.name)) {
             setting.value = Some(Value::Count(DEFAULT_RECORD_BYTES));
@@ -150,9 +152,11 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     let Some(first) = streams.first() else {
         return;
     };
+
     for name in &streams {
         check_destination(validation, name);
     }
+
     for (name, _) in values.each(keys::DESTINATION_TOPIC) {
         if !streams.contains(name) {
             validation.reject(
@@ -165,6 +169,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             );
         }
     }
+
     for (name, destination) in values.each(keys::SUBSCRIPTION_DESTINATION) {
         if streams.contains(destination) {
             validation.reject(
@@ -176,9 +181,11 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             );
         }
     }
+
     for (name, _) in values.each(keys::SUBSCRIPTION_TOPIC) {
         validation.reject(keys::SUBSCRIPTION_TOPIC.of(name), format!("needs Kafka, but destination {first} is a JetStream stream; move the subscription to a second profile"));
     }
+
     for (table, reason) in [("cdc", "CDC needs Kafka topics"), ("kafka", "[kafka] is unused")] {
         if let Some((_, setting)) = values.written_in(table).next() {
             validation.reject(
@@ -200,10 +207,12 @@ fn check_destination(validation: &mut Validation<'_>, name: &str) {
         [&stream.to_string(), &subject.to_string()],
         [values.is_written(stream), values.is_written(subject)],
     );
+
     if values.find(stream).is_some_and(|stream| !is_token(stream)) {
         validation
             .reject(stream, "may contain only ASCII letters, digits, underscores and hyphens");
     }
+
     let is_literal =
         |text: &str| text.split('.').all(is_token) && text.split('.').count() <= MOST_TOKENS;
     if values.find(subject).is_some_and(|text| !is_literal(text)) {
@@ -215,6 +224,7 @@ fn check_destination(validation: &mut Validation<'_>, name: &str) {
             ),
         );
     }
+
     let format = keys::DESTINATION_FORMAT.of(name);
     if values.find(format).is_some_and(|format| format != "envelope") {
         validation.reject(
@@ -222,6 +232,7 @@ fn check_destination(validation: &mut Validation<'_>, name: &str) {
             "must be \"envelope\" for a JetStream stream; the other formats need a Kafka topic",
         );
     }
+
     for (key, setting) in values.written_in(&format!("destinations.{name}")) {
         if !DESTINATION_KEYS.contains(&key) {
             validation.reject(
@@ -270,6 +281,7 @@ mod tests {
         let subscription = "[subscriptions.billing]\ndestination = 'shop'\ncontracts = ['shop.order.placed']\n\
                             url = 'https://billing.invalid'\nsecret = 'secret://env/SECRET'";
         let with = |more: &str| format!("{STREAM}{more}");
+
         for (tables, expected) in [
             (
                 with(subscription),

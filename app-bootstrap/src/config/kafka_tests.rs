@@ -29,6 +29,7 @@ fn infers_the_login_without_a_mechanism() {
 fn rejects_incomplete_and_unused_login_keys() {
     let user = "username=$;password=$";
     let oauth = "mechanism='OAUTHBEARER';oauth.client-id=$;oauth.client-secret=$";
+
     for (kafka, subscription, key) in [
         ("", "", "kafka.username"),
         ("ca=$", "", "kafka.username"),

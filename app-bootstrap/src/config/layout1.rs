@@ -83,6 +83,7 @@ pub(crate) fn convert(file: &Path) -> anyhow::Result<ConvertedProfile> {
         let line = before.unwrap_or_default().matches('\n').count() + 1;
         anyhow!("{}: line {line}: invalid TOML: {}", file.display(), error.message())
     })?;
+
     let mut old = old_keys(table).with_context(|| {
         let file = file.display();
         format!("{file} is not a layout 1 profile: expected TOML with an [app.messaging] table")
@@ -94,6 +95,7 @@ pub(crate) fn convert(file: &Path) -> anyhow::Result<ConvertedProfile> {
             file.display()
         );
     };
+
     let mut converted = ConvertedProfile::default();
     for manifest in &manifests {
         let manifest = manifest.as_str().context("contracts.manifests: must be a list of paths")?;
@@ -102,6 +104,7 @@ pub(crate) fn convert(file: &Path) -> anyhow::Result<ConvertedProfile> {
             .with_context(|| format!("cannot convert {}", manifest.display()))?;
         converted.contracts.extend(files);
     }
+
     if old.contains_key("store.path") {
         converted.notes.push(
             "No profile was written: `serve` needs PostgreSQL and Kafka. \
@@ -110,6 +113,7 @@ pub(crate) fn convert(file: &Path) -> anyhow::Result<ConvertedProfile> {
         );
         return Ok(converted);
     }
+
     let profile = render(&current_keys(&mut old, folder, &mut converted.notes)?)?;
     if let Err(problems) = super::load::parse(&profile, file) {
         let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();
@@ -118,6 +122,7 @@ pub(crate) fn convert(file: &Path) -> anyhow::Result<ConvertedProfile> {
             problems.join("\n  ")
         );
     }
+
     converted.profile = Some(profile);
     if !old.is_empty() {
         converted.notes.push(format!(
@@ -134,6 +139,7 @@ fn current_keys(old: &mut Keys, folder: &Path, notes: &mut Vec<String>) -> anyho
     for (from, to) in RENAMED {
         new.extend(old.remove(from).map(|value| (to.to_owned(), value)));
     }
+
     for key in old.keys().cloned().collect::<Vec<_>>() {
         if let Some((destination, name)) = key.rsplit_once('.')
             && destination.starts_with("destinations.")
@@ -142,10 +148,12 @@ fn current_keys(old: &mut Keys, folder: &Path, notes: &mut Vec<String>) -> anyho
             new.extend(old.remove(&key).map(|value| (format!("{destination}.{to}"), value)));
         }
     }
+
     if let Some(Value::String(path)) = old.remove("kafka.provisioning.evidence") {
         let path = std::path::absolute(folder.join(path))?;
         new.insert("kafka.evidence".into(), path.display().to_string().into());
     }
+
     if let Some(Value::String(path)) = old.remove("endpoints-file") {
         let mut endpoints = Keys::new();
         if let Some(table) =
@@ -153,6 +161,7 @@ fn current_keys(old: &mut Keys, folder: &Path, notes: &mut Vec<String>) -> anyho
         {
             flatten("", table, &mut endpoints);
         }
+
         let brokers = endpoints.remove("kafka.bootstrap-servers").unwrap_or_else(|| {
             notes.push(format!("{path} could not be read: set kafka.brokers."));
             vec!["localhost:9092"].into()
@@ -161,9 +170,11 @@ fn current_keys(old: &mut Keys, folder: &Path, notes: &mut Vec<String>) -> anyho
         new.insert("database".into(), "secret://env/DATABASE_URL".into());
         notes.push(format!("Set DATABASE_URL to the database.url of {path}."));
     }
+
     let periods = ["audit-retention", "replay-horizon"]
         .into_iter()
         .filter_map(|key| old.remove(&format!("outbox.retention.{key}")));
+
     let period =
         periods.max_by_key(|period| period.as_str().and_then(duration)).unwrap_or_else(|| {
             notes.push(
@@ -184,6 +195,7 @@ fn contract(file: &Path) -> anyhow::Result<[(String, String); 2]> {
         "aggregate-sequence" => "aggregate",
         other => other,
     };
+
     let mut terms = String::new();
     for (key, value) in [
         ("destination", manifest.logical_destination.as_str()),
@@ -194,6 +206,7 @@ fn contract(file: &Path) -> anyhow::Result<[(String, String); 2]> {
     ] {
         writeln!(terms, "{key} = {}", Value::from(value))?;
     }
+
     let stem = format!("{}.v{}", manifest.contract_id, manifest.payload_version);
     let contract = Contract::read(&stem, &terms, schema)?;
     ensure!(
@@ -201,6 +214,7 @@ fn contract(file: &Path) -> anyhow::Result<[(String, String); 2]> {
         "{} does not match payload-schema.sha256; restore the schema that the manifest was written for",
         schema_file.display()
     );
+
     Ok([(format!("{stem}.toml"), terms), (format!("{stem}.schema.json"), contract.schema)])
 }
 

@@ -125,6 +125,7 @@ fn parse_for(text: &str, file: &Path, needs: Needs<'_>) -> Result<Profile, Vec<P
     let (mut settings, mut problems) = read::read(text)?;
     jetstream::replace_kafka_defaults(&mut settings, &mut problems);
     problems.extend(validate::profile(Values(&Index::new(&settings))));
+
     if let Needs::Database(url) = needs {
         for setting in settings.iter_mut().filter(|setting| keys::DATABASE.matches(&setting.name)) {
             setting.value = setting.value.take().or(url.cloned().map(Value::Secret));
@@ -149,9 +150,11 @@ fn build(file: &Path, mut settings: Vec<Setting>) -> Profile {
             setting.value.get_or_insert_with(default);
         }
     }
+
     let index = Index::new(&settings);
     let values = Values(&index);
     let directory = file.parent().unwrap_or(Path::new(""));
+
     Profile {
         file: file.to_owned(),
         environment: Environment::of(values),
@@ -195,6 +198,7 @@ fn kafka(values: Values<'_>, directory: &Path) -> Kafka {
         }
         _ => None,
     };
+
     Kafka {
         brokers: values.list(keys::KAFKA_BROKERS).to_vec(),
         protection,
@@ -214,6 +218,7 @@ fn destinations(values: Values<'_>) -> Vec<Destination> {
         ),
         record_bytes: narrow(values.get(keys::DESTINATION_RECORD_BYTES.of(name))),
     };
+
     let topics = values.each(keys::DESTINATION_TOPIC);
     let names = topics.chain(values.each(keys::DESTINATION_STREAM));
     names.map(|(name, _)| destination(name)).collect()

@@ -203,6 +203,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     let Some(kind) = LoginKind::of(values) else {
         return;
     };
+
     if kind == LoginKind::Plaintext && (production || values.find(keys::KAFKA_CA).is_some()) {
         let why = if production {
             "production requires TLS and a login"
@@ -216,10 +217,12 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             ),
         );
     }
+
     let scheme = values.find(keys::KAFKA_OAUTH_TOKEN_URL).and_then(|url| url.get(..5));
     if production && scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("http:")) {
         validation.reject(keys::KAFKA_OAUTH_TOKEN_URL, "must be an https URL in production");
     }
+
     check_table(validation, ROOT, kind, kind.required_keys());
     for name in values.subscriptions() {
         for table in tables_of(name) {
@@ -235,6 +238,7 @@ fn check_table(validation: &mut Validation<'_>, table: &str, kind: LoginKind, re
         validation
             .reject(format!("{table}.{key}"), format!("missing; the {login} login requires it"));
     }
+
     for (key, setting) in &keys {
         if kind.ignores(key) {
             validation.reject(
@@ -246,9 +250,11 @@ fn check_table(validation: &mut Validation<'_>, table: &str, kind: LoginKind, re
             );
             continue;
         }
+
         if let Err(error) = texts(setting).iter().try_for_each(|text| check_value(key, text)) {
             validation.reject(&setting.name, error);
         }
+
         for partner in PAIRS.iter().filter(|pair| pair.contains(key)).flatten() {
             if !keys.contains_key(partner) && !required.contains(partner) {
                 validation.reject(

@@ -18,18 +18,21 @@ impl Profile {
         if let Some(contract) = values.find(keys::SUBSCRIPTION_DEFAULT_CONTRACT.of(name)) {
             mapping = mapping.default_contract(contract);
         }
+
         if let Some(contract) = values.find(keys::SUBSCRIPTION_TOMBSTONE_CONTRACT.of(name)) {
             mapping = mapping.tombstones(contract);
         }
         if let Some(rule) = values.find(keys::SUBSCRIPTION_ID.of(name)) {
             mapping = mapping.id(rule);
         }
+
         if ignores_id_header(values, name) {
             mapping = mapping.ignore_id_header();
         }
         if values.find(keys::SUBSCRIPTION_KEY_FORMAT.of(name)) == Some("registry") {
             mapping = mapping.decode_keys();
         }
+
         if reads_schema_type(values, name) {
             mapping = mapping.type_from_schema();
         }
@@ -57,6 +60,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
                  such as \"OrderPlaced=shop.order.placed.v1\"",
             );
         }
+
         let listed = values.list(keys::SUBSCRIPTION_CONTRACTS.of(name));
         let mut check = |key: String, mapping: Mapping| {
             if let Err(findings) = mapping.check(|id, _| listed.iter().any(|other| other == id)) {
@@ -66,6 +70,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         check(types.to_string(), event_types(values, name));
         let forwarded = keys::SUBSCRIPTION_FORWARD_HEADERS.of(name);
         check(forwarded.to_string(), forward(Mapping::default(), values.list(forwarded)));
+
         let type_header = keys::SUBSCRIPTION_TYPE_HEADER.of(name);
         if let Some(header) = values.find(type_header)
             && reads_schema_type(values, name)
@@ -75,16 +80,19 @@ pub(super) fn check(validation: &mut Validation<'_>) {
                 Mapping::default().type_header(header).type_from_schema(),
             );
         }
+
         let id = keys::SUBSCRIPTION_ID.of(name);
         if let Some(rule) = values.find(id) {
             check(id.to_string(), Mapping::default().id(rule));
         } else if ignores_id_header(values, name) {
             check(id.to_string(), Mapping::default().ignore_id_header());
         }
+
         let default = keys::SUBSCRIPTION_DEFAULT_CONTRACT.of(name);
         if let Some(contract) = values.find(default) {
             check(default.to_string(), Mapping::default().default_contract(contract));
         }
+
         let tombstone = keys::SUBSCRIPTION_TOMBSTONE_CONTRACT.of(name);
         if let Some(contract) = values.find(tombstone) {
             check(tombstone.to_string(), Mapping::default().tombstones(contract));

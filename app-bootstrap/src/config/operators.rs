@@ -48,6 +48,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     let pair = [keys::OPERATORS_ISSUER, keys::OPERATORS_KEYS];
     let are_set = pair.map(|key| values.find(key).is_some());
     validation.require_together(pair.map(|key| key.name), are_set);
+
     if let Some(listen) = values.find(keys::OPERATORS_LISTEN)
         && validation.is_production()
     {
@@ -58,6 +59,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
                  set operators.issuer and operators.keys",
             );
         }
+
         if !listen.ip().is_loopback() {
             validation.reject(
                 keys::OPERATORS_LISTEN,
@@ -66,6 +68,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             );
         }
     }
+
     check_sign_in(validation);
     check_sso(validation);
     for (role, permissions) in values.each(keys::ROLE_PERMISSIONS) {
@@ -78,6 +81,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             );
         }
     }
+
     for (role, destinations) in values.each(keys::ROLE_DESTINATIONS) {
         if destinations
             .iter()
@@ -89,6 +93,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             );
         }
     }
+
     for (role, tenants) in values.each(keys::ROLE_TENANTS) {
         if let Some(error) =
             tenants.iter().find_map(|tenant| TenantId::parse(tenant.as_str()).err())
@@ -113,6 +118,7 @@ fn check_sign_in(validation: &mut Validation<'_>) {
             );
         }
     }
+
     let is_header =
         |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     if values.find(keys::OPERATORS_TOKEN_HEADER).is_some_and(|name| !is_header(name)) {
@@ -128,11 +134,13 @@ fn check_sso(validation: &mut Validation<'_>) {
     if values.written_in("operators.sso").next().is_none() {
         return;
     }
+
     for key in [keys::OPERATORS_SSO_CLIENT_ID, keys::OPERATORS_SSO_REDIRECT_URL] {
         if !values.is_written(key) {
             validation.reject(key, "missing; single sign-on requires it");
         }
     }
+
     let plain_http = !validation.is_production();
     let parse = |text: &str| {
         let url = Url::parse(text).ok()?;
@@ -141,12 +149,14 @@ fn check_sso(validation: &mut Validation<'_>) {
             url.scheme() == "https" || (url.scheme() == "http" && plain_http && is_local);
         (is_private && url.query().is_none() && url.fragment().is_none()).then_some(url)
     };
+
     if values.find(keys::OPERATORS_ISSUER).is_some_and(|issuer| parse(issuer).is_none()) {
         validation.reject(
             keys::OPERATORS_ISSUER,
             "must be an https URL for single sign-on (in development, also http on localhost)",
         );
     }
+
     if let Some(text) = values.find(keys::OPERATORS_SSO_REDIRECT_URL)
         && parse(text).is_none_or(|url| url.path() != "/console/callback")
     {

@@ -128,6 +128,7 @@ impl Profile {
         let mut profile = self.clone();
         let mut available = newer.parts();
         available.retain(|part| parts.contains(part));
+
         for part in &available {
             match part {
                 Part::Database => profile.database = newer.database.clone(),
@@ -149,6 +150,7 @@ impl Profile {
                 }
             }
         }
+
         let is_in_both =
             |name: &str| self.subscription(name).and(newer.subscription(name)).is_some();
         let is_taken = |setting: &Setting| {
@@ -156,6 +158,7 @@ impl Profile {
                 && login_owner(&setting.name).is_none_or(is_in_both)
         };
         profile.settings.retain(|setting| !is_taken(setting));
+
         let taken = newer.settings.iter().filter(|setting| is_taken(setting));
         profile.settings.extend(taken.cloned());
         profile
@@ -175,6 +178,7 @@ impl Profile {
             let values = BTreeMap::from_iter(
                 that.settings.iter().map(|setting| (&setting.name, &setting.value)),
             );
+
             for Setting { name, value, .. } in &this.settings {
                 if value.is_some() && values.get(name) != Some(&value) {
                     let table = tables.iter().find(|table| name.starts_with(*table));
@@ -223,6 +227,7 @@ mod tests {
         assert_eq!(merged.kafka.brokers, ["new.invalid:9092"]);
         assert_eq!(merged.compression(), old.compression());
         assert_eq!(merged.connect_endpoint().unwrap().0, "http://old.invalid");
+
         for (name, version) in [("kept", "new"), ("removed", "old")] {
             let subscription = merged.subscription(name).unwrap();
             assert_eq!(subscription.url, format!("http://{version}.invalid"));

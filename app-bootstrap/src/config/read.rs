@@ -60,9 +60,11 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
     let (table, errors) = DeTable::parse_recoverable(text);
     let breaks: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();
     let line = |span: Range<usize>| 1 + breaks.partition_point(|at| *at < span.start);
+
     // Text pasted from a web page often has these, and they are invisible in an editor.
     let spaces = text.match_indices('\u{a0}');
     let non_breaking: BTreeSet<usize> = spaces.map(|(at, _)| line(at..at)).collect();
+
     let mut problems: Vec<_> = errors
         .iter()
         .map(|error| {
@@ -79,6 +81,7 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
             }
         })
         .collect();
+
     let mut leaves = Vec::new();
     flatten(&mut Vec::new(), table.get_ref(), &mut leaves).map_err(|span| {
         vec![Problem {
@@ -89,6 +92,7 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
             ),
         }]
     })?;
+
     let mut by_name = BTreeMap::<_, Vec<_>>::new();
     for leaf in &leaves {
         by_name.entry(leaf.path.join(".")).or_default().push(leaf);
@@ -99,12 +103,14 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
         leaf.path == [ENVIRONMENT.name]
             && matches!(value, Some(DeValue::String(word)) if word == "production")
     });
+
     // The entries that the profile has in a table, such as its destinations.
     let names_in = |table: &str| -> BTreeSet<&str> {
         let table: Vec<_> = table.split('.').collect();
         let named = leaves.iter().filter(|leaf| leaf.path.starts_with(&table));
         named.filter_map(|leaf| leaf.path.get(table.len()).copied()).collect()
     };
+
     let mut settings = Vec::new();
     for key in KEYS {
         let table = key.name.split_once(".*.").map(|(table, _)| table);
@@ -118,12 +124,14 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
                 ),
             }]);
         }
+
         for name in names {
             let place: Vec<_> =
                 key.name.split('.').map(|part| if part == "*" { name } else { part }).collect();
             settings.push(setting(key, &place, &by_name, production, line, &mut problems));
         }
     }
+
     let reads_a_topic =
         leaves.iter().any(|leaf| matches!(leaf.path[..], ["subscriptions", _, "topic"]));
     if names_in("destinations").is_empty() && !reads_a_topic {
@@ -135,6 +143,7 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
                 .to_owned(),
         });
     }
+
     let names = settings.iter().map(|setting| setting.name.as_str());
     let known: BTreeSet<&str> = names.flat_map(|name| [name, current_name(name)]).collect();
     let mut unknown_keys = 0;
@@ -150,6 +159,7 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
             });
         }
     }
+
     problems.sort_by_key(|problem| problem.line.unwrap_or(usize::MAX));
     Ok((settings, problems))
 }
@@ -172,6 +182,7 @@ fn flatten<'t>(
         if path.iter().map(|part| part.len() + 1).sum::<usize>() - 1 > MAXIMUM_KEY_BYTES {
             return Err(name.span());
         }
+
         let inner = match value.get_ref() {
             // The names in this table are not profile keys.
             DeValue::Table(_) if matches!(path[..], ["destinations", _, "headers"]) => None,
@@ -183,6 +194,7 @@ fn flatten<'t>(
             value: inner.is_none().then_some(value),
             span: name.span(),
         });
+
         if let Some(inner) = inner {
             flatten(path, inner, leaves)?;
         }
@@ -206,6 +218,7 @@ fn setting(
     let find = |name: &str| spellings(name).next();
     let exact = spellings(&name).find(|leaf| leaf.path == place);
     let original = exact.or_else(|| find(&name));
+
     let current = current_name(&name);
     let renamed = (current != name).then(|| find(current)).flatten();
     if let (Some(former), Some(renamed)) = (original, renamed) {
@@ -218,6 +231,7 @@ fn setting(
             ),
         });
     }
+
     let written = renamed.or(original);
     let at = written.map(|leaf| line(leaf.span.clone()));
     let default = match key.default {
@@ -226,6 +240,7 @@ fn setting(
         Default::By { development: text, .. } => Some(text),
         Default::Nothing | Default::Required => None,
     };
+
     let value = match (written.map(|leaf| &leaf.value), default) {
         (Some(Some(value)), _) => key.read(value.get_ref()).map(Some),
         (Some(None), _) => Err(key.allowed()),

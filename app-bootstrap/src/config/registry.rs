@@ -13,10 +13,12 @@ impl Profile {
         let Some(url) = self.find(keys::REGISTRY_URL) else {
             return Ok(None);
         };
+
         let ca = self
             .find(keys::REGISTRY_CA)
             .map(|ca| ca.read().context(keys::REGISTRY_CA.name))
             .transpose()?;
+
         let mut registry = Registry::new(url, ca.as_ref().map(|ca| ca.expose_secret()))?;
         if let (Some(chain), Some(key)) =
             (self.find(keys::REGISTRY_CERTIFICATE).cloned(), self.find(keys::REGISTRY_KEY).cloned())
@@ -27,10 +29,12 @@ impl Profile {
                 Ok((chain.expose_secret().to_owned(), key))
             })?;
         }
+
         let logins: [(_, fn(_) -> _); 2] = [
             (keys::REGISTRY_BASIC_AUTH, RegistryLogin::Basic),
             (keys::REGISTRY_BEARER_TOKEN, RegistryLogin::Bearer),
         ];
+
         for (key, login) in logins {
             if let Some(secret) = self.find(key).cloned() {
                 registry = registry.with_login(move || {
@@ -60,12 +64,14 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         }
         _ => {}
     }
+
     if values.is_written(keys::REGISTRY_BASIC_AUTH)
         && values.is_written(keys::REGISTRY_BEARER_TOKEN)
     {
         validation
             .reject(keys::REGISTRY_BEARER_TOKEN, "not allowed with basic-auth; remove one of them");
     }
+
     let certificate = keys::REGISTRY_CERTIFICATE;
     let private_key = keys::REGISTRY_KEY;
     for (given, other) in [(certificate, private_key), (private_key, certificate)] {
@@ -73,10 +79,12 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             validation.reject(other, format!("missing; {given} needs it"));
         }
     }
+
     let is_plain = |url: &str| url.starts_with("http://");
     if values.is_written(certificate) && values.find(key).is_some_and(is_plain) {
         validation.reject(certificate, "needs an https URL in registry.url");
     }
+
     for name in values.subscriptions() {
         for (setting, value) in [
             (keys::SUBSCRIPTION_KEY_FORMAT.of(name), "registry"),
@@ -88,6 +96,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             }
         }
     }
+
     for (name, _) in values.each(keys::DESTINATION_SUBJECTS) {
         let format = values.find(keys::DESTINATION_FORMAT.of(name)).and_then(Format::from_name);
         if format.and_then(Format::schema_type).is_none() {

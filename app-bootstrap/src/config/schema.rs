@@ -199,6 +199,7 @@ impl Key {
                 });
             return entries.collect::<Option<_>>().map(Value::Texts).ok_or_else(|| self.allowed());
         }
+
         if self.name == "subscriptions.*.start" {
             let time = value.as_datetime().map(ToString::to_string);
             if let Some(text) = time.as_deref().or(value.as_str()) {
@@ -206,6 +207,7 @@ impl Key {
                 return self.kind.read(&DeValue::String(text.into()));
             }
         }
+
         let value = self.kind.read(value).map_err(|error| {
             if self.is_schedule() || self.byte_bounds().is_some() { self.allowed() } else { error }
         })?;

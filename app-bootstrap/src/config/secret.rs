@@ -72,6 +72,7 @@ impl Secret {
             let literal = || Self::Literal(SecretString::from(text));
             return (!empty).then(literal).ok_or_else(|| Self::ALLOWED.to_owned());
         };
+
         match reference.split_once('/') {
             Some(("file", path)) if !path.is_empty() && !path.ends_with('/') => {
                 Ok(Self::File(PathBuf::from(format!("/{path}"))))
@@ -100,6 +101,7 @@ impl Secret {
             }
             Self::Literal(secret) => return Ok(secret.clone()),
         };
+
         // Some Windows editors start a file with a byte order mark.
         let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
         let text = SecretString::from(text.trim_end_matches(['\r', '\n']));
@@ -145,10 +147,12 @@ mod tests {
         let file = Secret::parse("secret://file/etc/orders/url").unwrap();
         assert_eq!(file, Secret::File("/etc/orders/url".into()));
         assert_eq!(file.to_string(), "secret://file/etc/orders/url");
+
         let variable = Secret::parse("secret://env/DATABASE_URL").unwrap();
         assert_eq!(variable.to_string(), "secret://env/DATABASE_URL");
         let literal = Secret::parse("postgres://user:hunter2@db/x").unwrap();
         assert!(!format!("{literal} {literal:?}").contains("hunter2"));
+
         for bad in [
             "",
             " ",

@@ -37,6 +37,7 @@ pub(crate) fn settings_as_text(file: &Path, settings: &[Setting]) -> String {
             Some(value) => format!("{name} = {value}"),
             None => format!("# {name} is not set"),
         };
+
         let origin = match setting.line {
             Some(line) => format!("{file}:{line}"),
             None => "default".to_owned(),
@@ -64,6 +65,7 @@ pub fn reference() -> String {
     for key in KEYS {
         let _ = writeln!(text, "{}", row(current_name(key.name), key, key.about));
     }
+
     text.push_str(
         "\n## Former names\n\nThese names are still accepted. \
          Setting a key under both of its names is an error.\n\
@@ -71,6 +73,7 @@ pub fn reference() -> String {
          `name`.\n\n\
          | Former name | Value | Default | Current name |\n|---|---|---|---|\n",
     );
+
     for (former, current) in RENAMED {
         let key = KEYS.iter().find(|key| key.name == former).expect("a renamed key is in KEYS");
         let _ = writeln!(text, "{}", row(former, key, &format!("`{current}`")));
@@ -94,6 +97,7 @@ fn row(name: &str, key: &Key, description: &str) -> String {
             format!("`{production}`, in development `{development}`")
         }
     };
+
     let value = match key.kind {
         Kind::Secret => "a [secret](#secrets)".to_owned(),
         Kind::Name(most) => format!("text, up to {most} bytes"),

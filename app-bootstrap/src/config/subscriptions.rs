@@ -35,6 +35,7 @@ pub(super) fn build(values: Values<'_>, name: &str) -> Subscription {
             values.find(keys::SUBSCRIPTION_RECORD_BYTES.of(name)),
         ),
     };
+
     let contracts = values.find(keys::SUBSCRIPTION_CONTRACTS.of(name));
     Subscription {
         consumer: ConsumerId::parse(name).expect(VALIDATED),
@@ -63,11 +64,13 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             check_destination(validation, name);
         }
     }
+
     for (name, start) in values.each(keys::SUBSCRIPTION_START) {
         if let Err(error) = start.parse::<Start>() {
             validation.reject(keys::SUBSCRIPTION_START.of(name), error);
         }
     }
+
     for (name, url) in values.each(keys::SUBSCRIPTION_URL) {
         let key = keys::SUBSCRIPTION_URL.of(name);
         if !url.starts_with("https://") && !url.starts_with("http://") {
@@ -83,6 +86,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         }
         check_tls(validation, name, url);
     }
+
     for (name, prefix) in values.each(keys::SUBSCRIPTION_GROUP_PREFIX) {
         if !prefix.bytes().all(is_legal) || prefix.ends_with('.') {
             validation.reject(
@@ -106,6 +110,7 @@ fn check_tls(validation: &mut Validation<'_>, name: &str, url: &str) {
         [&certificate.to_string(), &key.to_string()],
         [values.is_written(certificate), values.is_written(key)],
     );
+
     for key in [keys::SUBSCRIPTION_CA.of(name), certificate] {
         if values.is_written(key) && url.starts_with("http://") {
             validation.reject(key, "needs an https `url`");
@@ -140,6 +145,7 @@ fn check_destination(validation: &mut Validation<'_>, name: &str) {
             "unknown destination; use the NAME of a [destinations.NAME] table in this profile",
         );
     }
+
     let contracts = keys::SUBSCRIPTION_CONTRACTS.of(name);
     let record_bytes = keys::SUBSCRIPTION_RECORD_BYTES.of(name);
     if !values.is_written(contracts) {

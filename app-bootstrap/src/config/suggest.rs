@@ -36,6 +36,7 @@ pub(super) fn unknown_key(name: &str, settings: &[Setting]) -> String {
             "a destination's name has no dots, unlike its topic's; write [destinations.{first}], for example"
         );
     }
+
     let dotted = name.to_lowercase().replace(['-', '_'], ".");
     let property = CLIENT_PROPERTIES.iter().find(|(property, _)| dotted.ends_with(property));
     match property.map(|(_, key)| *key).or_else(|| nearest(name, settings)) {
@@ -52,6 +53,7 @@ fn nearest<'s>(name: &str, settings: &'s [Setting]) -> Option<&'s str> {
         .map(|known| (resemblance(name, known), known))
         .filter(|(resemblance, _)| *resemblance >= RESEMBLANCE)
         .max_by(|one, other| one.0.total_cmp(&other.0));
+
     similar.map(|(_, known)| known).or_else(|| {
         let last = name.rsplit('.').next()?;
         let mut misplaced =

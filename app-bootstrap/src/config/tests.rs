@@ -54,11 +54,13 @@ fn every_value_is_shown_with_its_origin_and_secrets_by_their_place() {
     ] {
         assert!(lines.iter().any(|shown| shown == line), "{line}\n{text}");
     }
+
     // The printed profile parses to the same values.
     let values = |profile: &Profile| {
         profile.settings.iter().map(|setting| setting.value.clone()).collect::<Vec<_>>()
     };
     assert_eq!(values(&read(&text).unwrap()), values(&profile));
+
     let literal = "environment = \"development\"\ndatabase = \"postgres://u:hunter2@db/x\"\nkafka.brokers = [\"a:1\"]\ndestinations.a.topic = \"a\"";
     let profile = read(literal).unwrap();
     let shown = format!("{}{}{profile:?}", profile.as_text(), profile.as_json());
@@ -82,6 +84,7 @@ topic = "shop events"
 keep = 30
 "#;
     let rejections = rejections(text);
+
     for (line, key, what) in [
         (Some(2), "database", "literal secrets are not allowed"),
         (Some(3), "relay.lease", "must be a duration from \"1s\" to \"10m\""),
@@ -98,6 +101,7 @@ keep = 30
             .any(|found| found.0 == line && found.1 == key && found.2.contains(what));
         assert!(found, "{line:?} {key} {what}\n{rejections:#?}");
     }
+
     assert_eq!(rejections.len(), 9, "{rejections:#?}");
     assert!(!format!("{rejections:?}").contains("hunter2"));
 }
@@ -128,6 +132,7 @@ fn renamed_keys_are_read_under_either_name() {
         assert_eq!(profile.relay.look_every, Duration::from_millis(9));
         assert_eq!(profile.keep, Duration::from_hours(2));
         assert!(profile.as_text().contains("\nrelay.batch-size = 7 "));
+
         let shown = serde_json::json!(
             {"key": "relay.window-records", "name": "relay.batch-size", "value": "7", "line": 15}
         );
@@ -216,6 +221,7 @@ permissions = ["outbox:audit"]
         "{PRODUCTION_PROFILE}[operators]\nlisten = \"0.0.0.0:80\"\n[operators.roles.a]\npermissions = [\"outbox:write\"]\n\
          destinations = [\"mail\"]\ntenants = [\"system\"]\n[operators.roles.b]\ntenants = []"
     ));
+
     for (key, what) in [
         ("operators.listen", "loopback"),
         ("operators.issuer", "requires a token issuer"),
@@ -238,6 +244,7 @@ fn single_sign_on_needs_an_issuer_a_client_and_an_https_callback() {
          token-header = 'X-Token'\nsso.client-id = 'console'\nsso.redirect-url = 'https://ops.test/console/callback'\n"
     );
     assert!(read(&profile).unwrap().authenticator().is_some());
+
     for (from, to, key) in [
         ("https://id.test", "id.test", "issuer"),
         ("https://ops.test", "http://localhost", "sso.redirect-url"),
@@ -292,6 +299,7 @@ secret = "secret://env/BILLING"
     let billing = &profile.subscriptions[0];
     assert_eq!((billing.consumer.as_str(), billing.topic.as_str()), ("billing", "shop.events"));
     assert_eq!(billing.contracts, ["shop.order.placed"]);
+
     let bad = subscription
         .replace("shop-events", "stock-events")
         .replace("shop.order.placed", "Order Placed")
@@ -300,6 +308,7 @@ secret = "secret://env/BILLING"
         .into_iter()
         .map(|rejection| rejection.1)
         .collect();
+
     for key in ["destination", "contracts", "url"] {
         let key = format!("subscriptions.billing.{key}");
         assert!(keys.contains(&key), "{key}: {keys:?}");
@@ -316,6 +325,7 @@ fn plain_http_in_production_is_allowed_for_one_url_only() {
     };
     let meshed = format!("{PRODUCTION_PROFILE}{}", subscription("billing", "allow-http = true"));
     read(&meshed).unwrap();
+
     for (more, key) in [
         (&*subscription("other", ""), "subscriptions.other.url"),
         ("[registry]\nurl = 'http://127.0.0.1:8081'", "registry.url"),

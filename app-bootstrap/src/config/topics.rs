@@ -25,6 +25,7 @@ impl Profile {
                 format!("subscriptions.{}.dead-letter-declared", subscription.consumer),
             ))
         });
+
         let mut declared = BTreeMap::<_, BTreeMap<_, _>>::new();
         let index = Index::new(&self.settings);
         for (topic, table) in dead_letters.chain(destinations) {
@@ -62,6 +63,7 @@ impl Profile {
         options.session_timeout = Some(self.get(keys::KAFKA_SESSION_TIMEOUT));
         options.consumer_memory = usize::try_from(self.consumer_memory()).ok();
         options.declared_settings = self.declared_settings();
+
         let compactable = self
             .destinations
             .iter()
@@ -81,10 +83,12 @@ impl Profile {
             },
             ..Durability::default()
         };
+
         let dead_letters = self
             .subscriptions
             .iter()
             .filter_map(|subscription| Some((subscription.dead_letter_topic.clone()?, default)));
+
         let destinations = self.destinations.iter().map(|destination| {
             let id = destination.id.as_str();
             let durability = Durability {

@@ -14,6 +14,7 @@ pub(super) fn profile(values: Values<'_>) -> Vec<Problem> {
     if jetstream::destinations(values).is_empty() {
         login::check(&mut validation);
     }
+
     jetstream::check(&mut validation);
     nats::check(&mut validation);
     topics::check(&mut validation);
@@ -21,6 +22,7 @@ pub(super) fn profile(values: Values<'_>) -> Vec<Problem> {
     super::registry::check(&mut validation);
     mapping::check(&mut validation);
     cdc::check(&mut validation);
+
     let file = keys::KAFKA_EVIDENCE;
     let trusted = keys::KAFKA_EVIDENCE_KEYS;
     let are_set = [values.find(file).is_some(), values.find(trusted).is_some()];
@@ -36,12 +38,14 @@ fn check_destinations(validation: &mut Validation<'_>) {
     let values = validation.values;
     let topics = values.each(keys::DESTINATION_TOPIC).map(|entry| ("topic", entry));
     let subjects = values.each(keys::DESTINATION_SUBJECT).map(|entry| ("subject", entry));
+
     let mut used = BTreeSet::new();
     for (kind, (name, target)) in topics.chain(subjects) {
         let key = format!("destinations.{name}.{kind}");
         if let Err(error) = LogicalDestinationId::parse(name) {
             validation.reject(&key, error);
         }
+
         if !used.insert((kind, target)) {
             validation.reject(
                 &key,

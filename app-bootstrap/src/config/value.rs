@@ -63,6 +63,7 @@ impl Kind {
             Self::Contracts => |text: &str| ContractId::parse(text).is_ok(),
             _ => |text: &str| is_name(text, 200),
         };
+
         match (self, value) {
             (Self::Addresses | Self::Contracts | Self::Names, DeValue::Array(entries))
                 if !entries.is_empty() =>
@@ -215,6 +216,7 @@ mod tests {
             assert_eq!(read, Some(Duration::from_millis(milliseconds)));
             assert_eq!(WithUnit(read.unwrap()).to_string(), text);
         }
+
         for bad in [
             "",
             "5",

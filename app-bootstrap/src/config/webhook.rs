@@ -45,6 +45,7 @@ impl Profile {
         policy.concurrency = narrow(self.get(keys::SUBSCRIPTION_CONCURRENCY.of(name))) as usize;
         policy.attempt_timeout = Some(timeout);
         policy.drain_timeout = LONGEST_DRAIN.min(timeout + DRAIN_MARGIN);
+
         if let Some(rate) = self.find(keys::SUBSCRIPTION_RATE_LIMIT.of(name)) {
             policy.rate_limit = NonZeroU32::new(narrow(rate));
         }
@@ -52,6 +53,7 @@ impl Profile {
             policy.retry_schedule =
                 delays.iter().filter_map(|delay| super::value::delay(delay)).collect();
         }
+
         Webhook {
             policy,
             timeout,

@@ -79,16 +79,19 @@ impl Tuple {
             Compression::None => "kafka-compression-none.v1",
             _ => "kafka-compression-batch.v1",
         };
+
         // Subscriptions and dead letters may have their own credentials, but use the relay's kind
         // of login.
         let mut selected = BTreeSet::from([login_card(profile.relay_login().kind), compression]);
         if !profile.declared_settings().is_empty() {
             selected.insert("external-topic-declared.v1");
         }
+
         let mut destinations = profile.destinations.iter();
         if destinations.any(|destination| profile.allows_compaction(destination.id.as_str())) {
             selected.insert("external-topic-compacted.v1");
         }
+
         let mut formats = profile
             .destinations
             .iter()
@@ -98,9 +101,11 @@ impl Tuple {
         {
             selected.insert("schema-registry-pinned.v1");
         }
+
         if profile.connect_endpoint().is_some() {
             selected.insert("postgresql-debezium-cdc.v1");
         }
+
         for subscription in &profile.subscriptions {
             selected.extend(CONSUMER_CARDS);
             if subscription.dead_letter_topic.is_some() {
@@ -120,6 +125,7 @@ impl Tuple {
         let used = |card: &Card| {
             tuple.cards.contains(&card.card_id) || selected.contains(card.card_id.as_str())
         };
+
         Some(Self {
             cards: cards().into_iter().filter(used).collect(),
             tuple_id: tuple.tuple_id,
@@ -148,6 +154,7 @@ impl Tuple {
         if let Err(reason) = evidence {
             return reject(reason.to_string());
         }
+
         let unqualified: Vec<_> = self
             .cards
             .iter()
@@ -197,6 +204,7 @@ mod tests {
                 kind != LoginKind::Plaintext
             );
         }
+
         let used = listed().into_iter().flat_map(|tuple| &tuple.cards | &tuple.selectable_cards);
         assert_eq!(
             used.collect::<BTreeSet<_>>(),
@@ -210,6 +218,7 @@ mod tests {
         let selectable = production.unwrap().selectable_cards;
         let tuple =
             Tuple::find("production", &selectable.iter().map(String::as_str).collect()).unwrap();
+
         let build = Identity::of_this_build();
         let admit = |qualified: serde_json::Value| {
             let evidence = Evidence::compare(&qualified.to_string(), &build);
@@ -219,6 +228,7 @@ mod tests {
             }
             Tuple { cards, ..tuple.clone() }.promoted(evidence.as_ref())
         };
+
         let same = serde_json::to_value(&build).unwrap();
         assert_eq!(admit(same.clone()), Ok(()));
 
@@ -247,9 +257,11 @@ mod tests {
             let cards = Tuple::of(&profile).cards.into_iter();
             cards.map(|card| card.card_id).collect::<BTreeSet<_>>()
         };
+
         let tables = "compaction = 'allowed'\ndeclared.min.insync.replicas = 2\n[subscriptions.billing]\ndestination = 'shop'\n\
                       contracts = ['shop.order.placed']\nurl = 'https://localhost/events'\n\
                       secret = 'secret://env/SECRET'\ndead-letter-topic = 'dead'";
+
         let plain = "mechanism = 'PLAIN'\nusername = 'secret://env/USER'\npassword = 'secret://env/PASSWORD'";
         for (environment, login, card) in [
             ("development", "", "local-plaintext.v1"),

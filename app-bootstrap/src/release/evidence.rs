@@ -79,6 +79,7 @@ impl Identity {
         let clients = names
             .into_iter()
             .map(|name| (name, [self, qualified].map(|side| side.clients.get(name))));
+
         let schemas = [self, qualified].map(|side| Some(&side.envelope_schema));
         clients
             .chain([("envelope schema", schemas)])
@@ -106,12 +107,14 @@ impl Evidence {
         if qualified.trim().is_empty() {
             return Err(NoEvidence::Missing);
         }
+
         let qualified: Identity = serde_json::from_str(qualified)
             .map_err(|error| NoEvidence::Altered(error.to_string()))?;
         let differences = build.differences(&qualified);
         if !differences.is_empty() {
             return Err(NoEvidence::OtherVersions(differences));
         }
+
         let cards =
             build.cards.iter().filter(|(id, versions)| qualified.cards.get(*id) == Some(versions));
         let bound =
@@ -140,6 +143,7 @@ impl Status {
         let commit = stamp.zip(evidence_fingerprint.as_ref()).and_then(|(stamp, fingerprint)| {
             stamp.strip_suffix(&format!(",{SOURCES},{fingerprint}"))
         });
+
         Self {
             evidence_status,
             evidence_fingerprint,
@@ -229,6 +233,7 @@ mod tests {
                 )
             );
         }
+
         let mut build = Identity::of_this_build();
         build.envelope_schema = digest(b"{}");
         build.clients.remove("sqlx");

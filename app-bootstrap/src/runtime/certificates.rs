@@ -34,10 +34,12 @@ impl Certificates {
         databases.extend(
             profile.find(keys::OPERATORS_DATABASE).map(|_| (OPERATOR_DATABASE, &stores.operators)),
         );
+
         let mut sources = Vec::from_iter(profile.client_certificates());
         for (key, store) in databases {
             sources.extend(store.client_certificate().map(|pem| (key, Some(pem))));
         }
+
         self.0.retain(|known, _| sources.iter().any(|(key, _)| key == known));
         for (key, pem) in sources {
             if !failing.iter().any(|part| part.has(key))
@@ -47,6 +49,7 @@ impl Certificates {
                 self.0.insert(key.to_owned(), Validity { unix_seconds, expires_at });
             }
         }
+
         metrics.set_certificates(
             self.0.iter().map(|(key, validity)| (key.as_str(), validity.unix_seconds.clone())),
         );

@@ -69,6 +69,7 @@ impl Stores {
                 let rejection = development_mark::rejection(profile, &self.relay).await?;
                 Ok((published, rejection))
             };
+
             match read.await {
                 Ok((published, None)) => break published,
                 Ok((_, Some(reason))) => anyhow::bail!(reason),
@@ -78,6 +79,7 @@ impl Stores {
                 }
                 Err(error) => health.observe(Observation::StoreAway(chain(&error))),
             }
+
             log_entries(health.take_log_entries());
             ProcessTimer.sleep(RETRY_INTERVAL).await;
             // A URL may have been corrected meanwhile, in its secret or in the profile's file.
@@ -100,6 +102,7 @@ impl Stores {
             OPERATOR_DATABASE => pools = vec![(self.operators.as_ref(), operator_url(profile))],
             _ => pools.retain(|(_, (source, _))| *source == key),
         }
+
         let (_, (key, url)) = pools[0];
         let url = read_url(url).context(key)?;
         let url = url.expose_secret();
@@ -171,6 +174,7 @@ pub(crate) fn check_topics(profile: &Profile, published: &[Destination]) -> anyh
     });
     let errors: Vec<_> = errors.collect();
     anyhow::ensure!(errors.is_empty(), errors.join("\n"));
+
     Ok(())
 }
 

@@ -33,6 +33,7 @@ pub(super) async fn inject(
     let Some(file) = file() else {
         return task.await;
     };
+
     let fault = async {
         loop {
             let text = std::fs::read_to_string(&file).unwrap_or_default();
@@ -50,6 +51,7 @@ pub(super) async fn inject(
             }
         }
     };
+
     let interruption = tokio::select! {
         ended = &mut task => return ended,
         interruption = fault => interruption?,

@@ -108,10 +108,12 @@ impl Runtime {
             token: self.token,
             settings: options.settings,
         };
+
         let polling = options.polling;
         let stopped = self.supervisor.stopped();
         let start = options.start;
         let health = self.health.clone();
+
         self.supervisor.spawn_worker("relay", async move {
             let mut stopped = std::pin::pin!(stopped);
             if let Some(start) = start {
@@ -152,8 +154,10 @@ impl Runtime {
             },
         };
         self.supervisor.spawn_background("background jobs", jobs.run());
+
         let watch = super::schema_watch::run(stores.relay.clone(), self.health.clone());
         self.supervisor.spawn_background("schema watch", watch);
+
         let process = Process {
             token: self.token,
             name: self.worker.clone(),
@@ -181,6 +185,7 @@ impl Runtime {
     ) -> anyhow::Result<()> {
         let live = live.clone();
         let (profile, mut outdated) = live.watch(own.clone());
+
         let mut job = Box::pin(start(&profile)?);
         self.supervisor.spawn_background(name, async move {
             loop {
@@ -219,6 +224,7 @@ impl Runtime {
                 failure = self.supervisor.failure() => break Err(failure),
             }
         };
+
         tracing::info!("stopping; waiting for in-flight batches");
         let mut drained = Ok(());
         tokio::select! {
@@ -231,6 +237,7 @@ impl Runtime {
             },
             () = signals.stop_again() => tracing::warn!("second signal received; exiting now, in-flight batches will be redelivered"),
         }
+
         // Findings that disappear with the process have not cleared.
         let mut last = self.health.take_log_entries();
         last.retain(|entry| entry.line.level != application_core::health::Level::Info);

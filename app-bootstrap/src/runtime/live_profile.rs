@@ -46,6 +46,7 @@ impl LiveProfile {
             let state = state.borrow();
             (Arc::clone(&state.profile), state.reloads_for(&own))
         };
+
         // Keeps the channel open.
         let live = self.clone();
         let outdated = async move {

@@ -47,20 +47,24 @@ pub(crate) async fn command(
             unreadable.unwrap_or_default()
         );
     };
+
     let (operations, policy) = open(&nats, command.starts(), &NatsMetrics::default()).await?;
     if !command.starts() {
         return command.run(&operations, json).await;
     }
+
     operations.set_short_lived();
     let (stop, stopped) = oneshot::channel();
     let mut executor = pin!(run(&operations, file, policy, stopped));
     let mut work = pin!(command.run(&operations, json));
+
     // Polled last, so that a signal still ends a command that is blocked on standard input.
     let interrupted = async {
         let mut signals = Signals::listen().context("cannot install signal handlers")?;
         signals.stop().await;
         anyhow::Ok(signals)
     };
+
     let mut signals = tokio::select! {
         biased;
         exit = &mut work => {
@@ -73,6 +77,7 @@ pub(crate) async fn command(
     };
     drop(stop);
     print_stderr("interrupted; waiting for steps in flight, or for a second signal");
+
     let exit = tokio::select! {
         biased;
         () = &mut executor => timeout(LAST_OUTCOME, work).await.ok(),
@@ -85,6 +90,7 @@ pub(crate) async fn command(
             None
         }
     };
+
     exit.unwrap_or_else(|| {
         print_stderr(
             "the operation is not cancelled; \
@@ -106,6 +112,7 @@ pub(crate) async fn serve(
         signals.idle().await;
         return Ok(());
     }
+
     let mut supervisor = host.supervisor();
     let metrics = NatsMetrics::default();
     let changes = Changes::new(digest(nats));
@@ -114,6 +121,7 @@ pub(crate) async fn serve(
     let latest = nats.clone();
     let probed = metrics.clone();
     let stopped = supervisor.stopped();
+
     // The executor drains from the signal on, while the outbox is still shutting down.
     let mut early = host.signals()?;
     supervisor.spawn_worker("NATS executor", async move {
@@ -128,6 +136,7 @@ pub(crate) async fn serve(
         stopped.await;
         Ok(())
     });
+
     let mut _status = None;
     let work = async {
         if nats.has_outbox {
@@ -138,17 +147,20 @@ pub(crate) async fn serve(
                 failure = supervisor.failure(), if !host.is_binary() => Err(failure.into()),
             };
         }
+
         if let Some(address) = nats.find(keys::METRICS_LISTEN) {
             let server = OperatorServer::start(address, pages(status_pages(&metrics))).await;
             _status =
                 Some(server.with_context(|| format!("metrics.listen: cannot bind {address}"))?);
         }
+
         tokio::select! {
             () = signals.stop() => Ok(()),
             failure = supervisor.failure() => Err(failure.into()),
         }
     };
     let result = work.await;
+
     let drained = tokio::select! {
         biased;
         drained = supervisor.shutdown() => drained.map_err(anyhow::Error::from),
@@ -173,6 +185,7 @@ async fn run_and_replace(
 ) {
     let mut stop = pin!(stop);
     let mut next = Some(first);
+
     let mut executors = FuturesUnordered::new();
     while let Some((operations, policy)) = next {
         let operations = Arc::new(operations);
@@ -180,6 +193,7 @@ async fn run_and_replace(
         let probed = operations.clone();
         let (_retire, retired) = oneshot::channel();
         executors.push(async move { run(&operations, &file, policy, retired).await });
+
         let probe = async {
             loop {
                 let ready = probed.is_ready().await;
@@ -187,6 +201,7 @@ async fn run_and_replace(
                 ProcessTimer.sleep(if ready { RELOAD } else { RELOAD / 4 }).await;
             }
         };
+
         next = tokio::select! {
             () = &mut stop => None,
             next = replacement(&mut nats, &mut changes, metrics) => {
@@ -197,6 +212,7 @@ async fn run_and_replace(
             _ = executors.by_ref().count() => unreachable!("the executor runs until it is stopped"),
         };
     }
+
     metrics.set_ready(false);
     tracing::info!("the NATS executor is stopping; waiting for steps in flight");
     executors.count().await;
@@ -218,9 +234,11 @@ async fn replacement(
         {
             *nats = latest;
         }
+
         if changes.poll(digest(nats)) != Change::Stable {
             continue;
         }
+
         match open_and_test(nats, metrics).await {
             Ok(executor) => {
                 changes.accept();
@@ -246,12 +264,14 @@ pub(crate) async fn open_and_test(
             PostgresStore::try_out(url.read().context(key)?.expose_secret(), protected).await;
         login.map_err(anyhow::Error::from_boxed).context(key)?;
     }
+
     let (operations, policy) = open(nats, true, metrics).await?;
     anyhow::ensure!(
         operations.is_ready().await,
         "the operation store is unreadable, or a stream or consumer is missing; run `countersign migrate` and \
          `countersign bundle provision --apply`, and grant countersign_executor to the store's user"
     );
+
     Ok((operations, policy))
 }
 
@@ -265,6 +285,7 @@ fn digest(nats: &Nats) -> Sha256Digest {
     let files = [keys::NATS_CREDENTIALS_FILE, keys::NATS_NKEY_FILE]
         .into_iter()
         .filter_map(|key| nats.path(key));
+
     let tls = nats.connection().ok().and_then(|settings| settings.preloaded_tls_files());
     let files: String = files
         .map(|file| changes::content(&Secret::File(file)))
@@ -296,6 +317,7 @@ async fn run(operations: &Operations, file: &Path, policy: Policy, stop: oneshot
         stop.clone().await;
         ProcessTimer.sleep(operations.shutdown_timeout()).await;
     };
+
     tokio::select! {
         () = operations.run_until(stop.clone()) => {}
         () = overdue => tracing::warn!(
@@ -329,6 +351,7 @@ async fn follow(
                 }
             }
         }
+
         if let Some(latest) = nats.as_ref().map(policy).filter(|latest| *latest != current) {
             operations.reload(&latest);
             current = latest;
@@ -352,12 +375,14 @@ async fn open(
     let mut config =
         Config::new(nats.path(keys::NATS_BUNDLE).context("nats.bundle is missing")?, store);
     config.application = nats.text(keys::NATS_APPLICATION);
+
     config.require_connection = require_connection;
     config.nats = nats.connection()?;
     config.principal = nats.text(keys::NATS_PRINCIPAL).unwrap_or(config.principal);
     config.peer = nats.text(keys::NATS_PEER).unwrap_or(config.peer);
     config.retention = nats.find(keys::NATS_RETENTION).unwrap_or(config.retention);
     config.policy = policy(nats);
+
     let policy = config.policy.clone();
     let operations = Operations::open_with(config, |setup| {
         setup.observer = Arc::new((setup.observer.clone(), Arc::new(metrics.clone())));
@@ -369,6 +394,7 @@ fn policy(nats: &Nats) -> Policy {
     let mut policy = Policy::default();
     policy.groups = nats.groups();
     policy.revoked = nats.list(keys::NATS_REVOKED).into_iter().collect();
+
     policy.attestation = match (nats.evidence(), nats.environment()) {
         (None, Environment::Development) => Attestation::TrustSubjects,
         (None, Environment::Production) => Attestation::Missing,
@@ -393,6 +419,7 @@ fn status_pages(metrics: &NatsMetrics) -> Vec<(&'static str, Page)> {
         let yes = probed.is_ready();
         Answer { yes, body: Body::Json(serde_json::json!({ "ready": yes }).to_string()) }
     };
+
     vec![
         ("/livez", Arc::new(|| Answer { yes: true, body: Body::Json("{}".to_owned()) })),
         ("/readyz", Arc::new(readiness)),

@@ -33,6 +33,7 @@ pub(crate) async fn start(
     let Some(configured) = &profile.operators else {
         return Ok(None);
     };
+
     let operators = Operators { store: store.clone(), view: store.clone() };
     let commands = Host::new(store.clone(), [sessions::operators()]);
     let (authenticator, token) = authenticator(profile)?;
@@ -43,11 +44,13 @@ pub(crate) async fn start(
         authenticator,
         findings(&runtime.health),
     );
+
     let server = OperatorServer::start(configured.listen, installation.describe(routes))
         .await
         .with_context(|| format!("operators.listen: cannot bind {}", configured.listen))?;
     tracing::info!(address = %server.address(), "operator API and console listening");
     audit_settings(store, &runtime.worker, descriptor.settings_digest()).await;
+
     if let Some(token) = token {
         // The token bypasses the log, which may be shipped elsewhere.
         let address = server.address();
@@ -101,6 +104,7 @@ pub(crate) async fn audit(
         details,
         ..AuditEntry::default()
     };
+
     if let Err(error) = store.note(&entry).await {
         tracing::warn!(
             code = "STORE_REFUSED",

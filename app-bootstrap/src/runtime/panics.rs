@@ -54,6 +54,7 @@ fn report(info: &PanicHookInfo<'_>, first: &watch::Sender<Option<Panic>>) {
         Err(_) if is_fatal => format!("thread {}", std::thread::current().name().unwrap_or("?")),
         Err(_) => "HTTP request".to_owned(),
     };
+
     // This bypasses the buffered log, because a panic in a C library's callback aborts the process.
     print_stderr(format_args!("{task} {cause}"));
     let backtrace = Backtrace::capture();

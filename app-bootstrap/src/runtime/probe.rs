@@ -29,20 +29,24 @@ impl Runtime {
         let stopped = self.supervisor.stopped();
         health.probe(producer.as_ref());
         health.start();
+
         self.supervisor.spawn_worker("health probe", async move {
             let mut stopped = pin!(stopped);
             let mut ticks = interval(PROBE_INTERVAL);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
             loop {
                 tokio::select! {
                     biased;
                     () = &mut stopped => return Ok(()),
                     _ = ticks.tick() => {}
                 }
+
                 let status = broker.status()?;
                 health.probe(producer.as_ref());
                 health.set_throttling(status.throttling);
                 health.set_findings("topic settings", status.findings.clone());
+
                 let new = new_destinations.as_mut();
                 if !new.is_some_and(|new| new.are_loading(&health, &status.destinations)) {
                     log_entries(health.take_log_entries());

@@ -84,6 +84,7 @@ impl Reloader {
     ) {
         let worker = runtime.worker.clone();
         let health = runtime.health.clone();
+
         let mut certificates = Certificates::default();
         let metrics = runtime.metrics.clone();
         let mut report_certificates =
@@ -92,6 +93,7 @@ impl Reloader {
                 descriptor.set_certificates(certificates.clone());
             };
         report_certificates(&self.live.get(), &stores, &[]);
+
         runtime.supervisor.spawn_background("profile reload", async move {
             let mut unannounced = BTreeSet::new();
             loop {
@@ -103,6 +105,7 @@ impl Reloader {
                 if changed.contains(&Part::Destinations) {
                     tracing::info!("destinations reloaded");
                 }
+
                 // Operators revoke the old credentials when they see this line.
                 let is_complete = failing.iter().all(|part| *part == Part::Destinations);
                 if is_complete && !unannounced.is_empty() {
@@ -121,6 +124,7 @@ impl Reloader {
         let parts = self.parts.iter().filter(|(_, changes)| changes.is_rejected());
         let mut names = Vec::from_iter(parts.map(|(part, _)| part.to_string()));
         names.extend(self.file_error.is_rejected().then(|| "the profile".to_owned()));
+
         (!names.is_empty()).then(|| Finding {
             code: "SECRETS_REFUSED",
             about: About::Whole("profile"),
@@ -145,9 +149,11 @@ impl Reloader {
             () = triggers.force.notified() => (true, true),
             check = timeout(capped(POLL_INTERVAL), triggers.check.notified()) => (false, check.is_ok()),
         };
+
         let mut in_use = self.live.get();
         let newest = self.read_file(&in_use, is_forced);
         let mut changed = Vec::new();
+
         let mut failing = Vec::new();
         for (part, changes) in &mut self.parts {
             let is_forced = is_forced && *part != Part::Destinations;
@@ -159,6 +165,7 @@ impl Reloader {
                 }
                 _ => {}
             }
+
             let candidate = in_use.with_parts(&newest, std::slice::from_ref(part));
             match reload(part, &candidate, stores, broker).await {
                 Ok(()) => {
@@ -172,6 +179,7 @@ impl Reloader {
                 }
             }
         }
+
         self.live.publish(in_use, &changed, &failing);
         (changed, failing)
     }
@@ -187,6 +195,7 @@ impl Reloader {
         let reason = file.as_ref().err().map(ToString::to_string);
         let change =
             (self.file_error).poll(Sha256Digest::of(reason.unwrap_or_default().as_bytes()));
+
         match file {
             Ok(file) => {
                 let newest = in_use.with_parts(&file, &in_use.parts());
@@ -216,9 +225,11 @@ fn digest(part: &Part, profile: &Profile) -> Sha256Digest {
         let system_cas = profile.relay_login().system_cas_digest();
         files.extend(system_cas.iter().flat_map(Sha256Digest::as_bytes));
     }
+
     if *part == Part::Nats {
         files.extend(profile.nats_credentials());
     }
+
     let settings = profile.settings.iter();
     changes::digest(settings.filter(|setting| part.has(&setting.name)), &files)
 }
@@ -275,12 +286,14 @@ impl NewDestinations {
             .filter(|finding| finding.code == missing)
             .map(|finding| finding.about.to_string())
             .collect();
+
         for name in stalled.iter().filter(|name| !loaded.contains(name)) {
             if self.seen.insert(name.clone()) && self.is_in_file(name) {
                 self.deadline = Some(Instant::now() + LOAD_TIMEOUT);
                 self.triggers.check.notify_one();
             }
         }
+
         self.deadline.take_if(|deadline| stalled.is_empty() || *deadline <= Instant::now());
         self.deadline.is_some()
     }

@@ -31,12 +31,14 @@ pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
     let mut known = None;
     let mut vanished = false;
     let job = health.job("schema watch", None);
+
     loop {
         let presence = async {
             let (presence, citus) = store.inspect_schema().await?;
             health.set_findings("citus", Vec::from_iter(citus));
             Ok(presence)
         };
+
         let problem = match job.check(presence.await) {
             Some(SchemaPresence::TablesDropped) => Some(format!("{TABLES_DROPPED}. {REMEDY}")),
             Some(SchemaPresence::Absent) => Some(format!("{SCHEMA_DROPPED}. {REMEDY}")),
@@ -53,6 +55,7 @@ pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
             },
             None => None,
         };
+
         if let Some(text) = problem {
             vanished = true;
             let finding = Finding {

@@ -31,6 +31,7 @@ impl StatusEndpoints {
         let mut all = public_routes(health, metrics);
         #[cfg(feature = "qualification")]
         all.extend(crate::runtime::fault::panicking_page());
+
         let open = match profile.metrics {
             Some(address) => {
                 let server = OperatorServer::start(address, pages(all.clone())).await;
@@ -38,6 +39,7 @@ impl StatusEndpoints {
             }
             None => None,
         };
+
         let descriptor = descriptor.clone();
         let described = Arc::clone(health);
         all.push((
@@ -47,6 +49,7 @@ impl StatusEndpoints {
                 answer(json.is_ok(), json.unwrap_or_default())
             }),
         ));
+
         let folder = &profile.runtime_directory;
         let local = LocalServer::start(folder, all);
         if let Err(error) = &local {

@@ -88,6 +88,7 @@ impl Supervisor {
             }
             else => std::future::pending().await,
         };
+
         tracing::error!(
             code = "TASK_FAILED",
             task = failure.task,

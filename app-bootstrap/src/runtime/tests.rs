@@ -63,6 +63,7 @@ async fn shutdown_aborts_background_tasks_and_waits_for_workers() {
         let _alive = alive;
         pending().await
     });
+
     let (drain, mut drained) = oneshot::channel();
     let stopped = supervisor.stopped();
     supervisor.spawn_worker("relay", async move {

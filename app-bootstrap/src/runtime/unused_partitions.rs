@@ -17,6 +17,7 @@ pub(crate) async fn report(store: Arc<PostgresStore>, broker: Arc<dyn ManagedBro
     loop {
         let mut changed = broker.partitions();
         changed.retain(|id, count| checked.get(id).copied() != Some(*count));
+
         if !changed.is_empty()
             && let Ok(published) = store.destinations().await
         {

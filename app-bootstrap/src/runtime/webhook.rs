@@ -15,6 +15,7 @@ pub(crate) fn callback(profile: &Profile, subscription: &Subscription) -> anyhow
     let read = |key: String, secret: &Secret| secret.read().context(key);
     let webhook = profile.webhook(subscription);
     let secret = read(keys::SUBSCRIPTION_SECRET.of(name).to_string(), &subscription.secret)?;
+
     // Base64 has no spaces, so any around it are left from copying.
     let secret = SecretString::from(secret.expose_secret().trim());
     let [ca, certificate, key] = profile
@@ -23,6 +24,7 @@ pub(crate) fn callback(profile: &Profile, subscription: &Subscription) -> anyhow
     let ca = ca?;
     let identity = certificate?.zip(key?);
     let ca = ca.as_ref().map(|ca| ca.expose_secret());
+
     let mut callback = Callback::with_tls(&subscription.url, &secret, ca, identity)
         .map_err(anyhow::Error::from_boxed)?;
     if let Some(credentials) = &webhook.basic_auth {
@@ -34,12 +36,14 @@ pub(crate) fn callback(profile: &Profile, subscription: &Subscription) -> anyhow
         );
         callback = callback.with_basic_auth(&credentials);
     }
+
     if let Some(headers) = &webhook.headers {
         let key = keys::SUBSCRIPTION_HEADERS.of(name);
         callback = callback
             .with_headers(&read(key.to_string(), headers)?)
             .with_context(|| key.to_string())?;
     }
+
     Ok(callback
         .with_timeout(webhook.timeout)
         .with_forwarded_headers(profile.forwarded_headers(subscription))
@@ -51,6 +55,7 @@ pub(crate) fn connect_client(profile: &Profile) -> anyhow::Result<ConnectClient>
     let endpoint = profile.connect_endpoint();
     let (url, credentials) = endpoint
         .context("the profile has no [cdc] table with connect-url; see docs/guides/cdc.md")?;
+
     let mut connect = ConnectClient::new(url).context("cdc.connect-url")?;
     if let Some(credentials) = credentials {
         let credentials = credentials.read().context("cdc.connect-auth")?;
@@ -74,6 +79,7 @@ pub(crate) fn unknown(
     if profile.is_external(subscription) {
         return None;
     }
+
     let topic =
         published.iter().filter(|contract| contract.destination == subscription.destination);
     let known: BTreeSet<_> = topic.map(|topic| topic.name.as_str()).collect();
@@ -81,6 +87,7 @@ pub(crate) fn unknown(
     let named =
         subscription.contracts.iter().filter(|name| mapping.contracts().all(|(id, _)| id != *name));
     let unknown: Vec<_> = named.filter(|name| !known.contains(name.as_str())).cloned().collect();
+
     (!known.is_empty() && !unknown.is_empty()).then(|| {
         format!(
             "contracts not published for {}: {}. Correct subscriptions.{}.contracts; \

@@ -94,6 +94,7 @@ fn init_explains_the_ids_of_faststream_and_changes_nothing() {
     plant.edit(&["../parcels/asyncapi.yaml", text]);
     let refused = bundle(&plant, &["init", "parcels"]);
     assert_eq!((refused.code, refused.out.lines().count()), (Some(1), 2), "{}", refused.out);
+
     for part in ["`parcels.lost:Lost`", "`title`"] {
         assert!(refused.out.contains(part), "{}", refused.out);
     }
@@ -110,6 +111,7 @@ fn update_imports_follows_a_change_through_every_importer() {
     let plant = Plant::new();
     let contracts = || ["W", "P"].map(|name| read_to_string(plant.path(name)).unwrap());
     let before = contracts();
+
     // The worker pins this file, and the planner pins the worker.
     plant.edit(&["S", "{\n", "{\n\n"]);
     plant.edit(&["W", "version: 1.0.0", "version: 1.1.0"]);

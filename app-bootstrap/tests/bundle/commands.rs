@@ -22,6 +22,7 @@ fn the_worked_example_prints_its_documented_output() {
     let (text, digest) = locked.out.trim_end().rsplit_once(' ').unwrap();
     assert_eq!(text, "plant/bundle.lock.json: 7 files, sha256");
     assert!(digest.len() == 64 && digest.bytes().all(|byte| byte.is_ascii_hexdigit()));
+
     let checked = bundle(&plant, &["check", "plant", "--expect", digest]);
     assert_eq!(
         checked.out,
@@ -30,9 +31,11 @@ fn the_worked_example_prints_its_documented_output() {
     );
     assert_eq!((checked.code, checked.err.lines().count()), (Some(0), 2));
     assert!(checked.err.contains("Requests and results share stream CREW"));
+
     longer_names(&plant);
     assert_eq!(bundle(&plant, &["check", "plant"]).out.lines().count(), 2, "it is not locked");
     assert_eq!(bundle(&plant, &["lock", "plant"]).code, Some(0));
+
     let checked = bundle(&plant, &["check", "plant"]);
     assert_eq!(
         checked.out,
@@ -53,14 +56,17 @@ fn findings_are_json_lines_and_sarif_with_the_repository_s_path() {
         serde_json::from_str(&bundle(&plant, &["check", "plant", "--json"]).out).unwrap();
     assert_eq!(line["code"], "LINK_SUBJECTS");
     assert_eq!((&line["line"], &line["column"]), (&24.into(), &7.into()));
+
     let sarif = bundle(&plant, &["check", "plant", "--format", "sarif"]);
     assert_eq!(sarif.code, Some(1));
     let sarif: Value = serde_json::from_str(&sarif.out).unwrap();
     let result = &sarif["runs"][0]["results"][0];
     assert_eq!(result["ruleId"], "LINK_SUBJECTS");
+
     let location = &result["locations"][0]["physicalLocation"];
     assert_eq!(location["artifactLocation"]["uri"], "plant/planner/asyncapi/asyncapi.yaml");
     assert_eq!(location["region"]["startLine"], 24);
+
     let rules = sarif["runs"][0]["tool"]["driver"]["rules"].as_array().unwrap();
     // SARIF lists every finding code as a rule.
     assert_eq!(rules.len(), 57);
@@ -85,6 +91,7 @@ fn link_diff_and_topology_print_links_breaking_changes_and_the_graph() {
     let new = Plant::new();
     longer_names(&new);
     new.edit(&["P", "sendNotice: {action: send", "sendSites: {action: send"]);
+
     let pairs = bundle(&new, &["link", "plant"]);
     assert_eq!(
         pairs.out,
@@ -92,6 +99,7 @@ fn link_diff_and_topology_print_links_breaking_changes_and_the_graph() {
          crew.aaaaaaaaaaaaaaaaaaaaa.ask, but onAsk accepts `peer` only up to 20 bytes. Use the same address and token types on both sides.\n\
          urn:example:worker sendAnswer -> urn:example:planner onAnswer: linked, fits\n"
     );
+
     let older = old.folder().to_str().unwrap();
     let changed = bundle(&new, &["diff", older, "plant"]);
     assert_eq!(changed.code, Some(1));
@@ -123,6 +131,7 @@ fn diff_lists_changed_streams_and_consumers() {
     ] {
         new.edit(&edit);
     }
+
     let older = old.folder().to_str().unwrap();
     let changed = bundle(&new, &["diff", older, "plant"]);
     assert_eq!(
@@ -133,6 +142,7 @@ fn diff_lists_changed_streams_and_consumers() {
          urn:example:planner stream crew: max_msgs changed from 100000 to 5\n"
     );
     assert_eq!(changed.code, Some(0));
+
     new.edit(&["P", "    answers: {stream", "    replies: {stream"]);
     new.edit(&["P", "consumer: answers", "consumer: replies"]);
     let renamed = bundle(&new, &["diff", older, "plant"]).out;
@@ -148,10 +158,12 @@ fn check_warns_about_an_ack_wait_in_the_wrong_unit() {
     let plant = Plant::new();
     plant.lock().unwrap();
     assert!(!bundle(&plant, &["check", "plant"]).err.contains("ack_wait"));
+
     plant.edit(&["P", "ack_wait: 30000000000", "ack_wait: 30"]);
     plant.lock().unwrap();
     let checked = bundle(&plant, &["check", "plant"]);
     assert_eq!(checked.code, Some(0));
+
     for part in [
         "warning: planner/asyncapi/asyncapi.yaml:40:",
         "/consumers/answers/config/ack_wait",
@@ -166,6 +178,7 @@ fn a_version_that_changed_since_the_previous_bundle_is_refused() {
     let (old, new) = (Plant::new(), Plant::new());
     new.edit(&["W", "title: Worker", "title: Workers"]);
     new.sign();
+
     let older = old.folder().to_str().unwrap();
     let refused = bundle(&new, &["lock", "plant", "--previous", older]);
     assert!(
@@ -184,13 +197,16 @@ fn generate_lists_its_files_and_a_bad_folder_is_a_usage_error() {
         written.out,
         "code/cases.json\ncode/cases.rs\ncode/mod.rs\ncode/planner.rs\ncode/worker.rs\n"
     );
+
     let missing = bundle(&plant, &["check", "nowhere"]);
     assert_eq!((missing.code, missing.out.as_str()), (Some(2), ""));
     assert!(missing.err.contains("cannot read or write nowhere: "), "{}", missing.err);
+
     // A file blocks the output folder.
     // Permissions would not work, because the tests may run as root.
     let taken = bundle(&plant, &["generate", "rust", "plant", "--out", "code/mod.rs"]);
     assert_eq!((taken.code, taken.out.as_str()), (Some(2), ""));
+
     let reason = "cannot read or write code/mod.rs: ";
     assert!(taken.err.contains(reason), "{}", taken.err);
 }
@@ -203,6 +219,7 @@ fn a_closed_stdout_pipe_keeps_the_exit_code() {
     plant.lock().unwrap();
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
+
     let checked = std::process::Command::new(env!("CARGO_BIN_EXE_countersign"))
         .args(["bundle", "check", "plant"])
         .current_dir(plant.folder().parent().unwrap())

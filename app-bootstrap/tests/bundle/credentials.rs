@@ -47,6 +47,7 @@ fn accepts_passwords_tokens_and_nkeys() {
     let password = file(&plant, "password", &format!("{PASSWORD}\n"));
     let seed = file(&plant, "user.nk", &format!("{}\n", key.seed().unwrap()));
     let stranger = file(&plant, "stranger.nk", &KeyPair::new_user().seed().unwrap());
+
     for version in versions() {
         let users = json!([{"user": "ops", "password": PASSWORD}, {"nkey": key.public_key()}]);
         let nats = Nats::configured(version, &format!("authorization {{ users: {users} }}"));
@@ -58,6 +59,7 @@ fn accepts_passwords_tokens_and_nkeys() {
             &["--user", "ops", "--password-file", &password],
         ));
         assert_accepted(&plan(&plant, &nats.url(), &["--nkey", &seed]));
+
         for output in [
             plan(&plant, &nats.url(), &[]),
             plan(&plant, &with(&nats, "ops:hunter3"), &[]),
@@ -74,6 +76,7 @@ fn accepts_passwords_tokens_and_nkeys() {
                  token, NKey or credentials file\n"
             );
         }
+
         let nats = Nats::configured(version, "authorization { token: hunter4 }");
         assert_accepted(&plan(&plant, &with(&nats, "hunter4"), &[]));
     }
@@ -99,11 +102,13 @@ fn accepts_a_credentials_file() {
         system.public_key(): jwt(&operator, &system, json!({"type": "account"})),
         account.public_key(): jwt(&operator, &account, json!({"type": "account", "limits": limits})),
     });
+
     let config = format!(
         "operator: \"{}\"\nsystem_account: {}\nresolver: MEMORY\nresolver_preload: {accounts}",
         jwt(&operator, &operator, json!({"type": "operator"})),
         system.public_key()
     );
+
     let credentials = |name: &str, account: &KeyPair| {
         let user = KeyPair::new_user();
         let text = format!(
@@ -116,6 +121,7 @@ fn accepts_a_credentials_file() {
     };
     let (known, unknown) =
         (credentials("a.creds", &account), credentials("b.creds", &KeyPair::new_account()));
+
     for version in versions() {
         let nats = Nats::configured(version, &config);
         assert_accepted(&plan(&plant, &nats.url(), &["--credentials", &known]));
@@ -135,6 +141,7 @@ fn verifies_the_server_and_presents_a_client_certificate() {
         let key = file(&plant, &format!("{name}.key"), &made.signing_key.serialize_pem());
         (file(&plant, &format!("{name}.pem"), &made.cert.pem()), key)
     };
+
     let (server, client) = (certificate("server"), certificate("client"));
     let mutual = ["--tls-ca", &server.0, "--tls-cert", &client.0, "--tls-key", &client.1];
     for version in versions() {
@@ -147,6 +154,7 @@ fn verifies_the_server_and_presents_a_client_certificate() {
         let url = nats.url().replace("nats:", "tls:");
         assert_accepted(&plan(&plant, &url, &mutual));
         assert_rejected(&plan(&plant, &url, &mutual[..2]), 9, "cannot connect");
+
         let other_ca = [&["--tls-ca", &client.0], &mutual[2..]].concat();
         assert_rejected(&plan(&plant, &url, &other_ca), 9, "certificate");
         let [old, new] = [&client.0, &server.0].map(|ca| std::fs::read_to_string(ca).unwrap());
@@ -157,6 +165,7 @@ fn verifies_the_server_and_presents_a_client_certificate() {
             &start(true).url(),
             &[&mutual[..], &["--tls-first"]].concat(),
         ));
+
         // A CA requires TLS, whatever the URL's scheme.
         let plain = Nats::configured(version, "");
         assert_rejected(&plan(&plant, &plain.url(), &mutual[..2]), 9, "cannot connect");

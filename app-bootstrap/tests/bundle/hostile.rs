@@ -41,6 +41,7 @@ fn rejects_paths_outside_the_bundle_without_opening_them() {
     let plant = Plant::new();
     plant.edit(&["shared/Crew.yaml", "a: 1"]);
     plant.relock();
+
     // Following either symlink would never end.
     plant.edit(&["everything", "->", "/"]);
     plant.edit(&["again", "->", "."]);
@@ -48,6 +49,7 @@ fn rejects_paths_outside_the_bundle_without_opening_them() {
     let entries = paths.map(|path| format!("{{\"path\": \"{path}\", \"sha256\": \"\"}},"));
     let entries = format!("\"entries\":[{}", entries.concat());
     plant.edit(&["bundle.lock.json", "\"entries\":[", &entries]);
+
     let listed = (0..paths.len()).map(|entry| format!("/entries/{entry}"));
     let listed: Vec<String> = listed.collect();
     let mut locations: Vec<&str> = listed.iter().map(String::as_str).collect();
@@ -71,6 +73,7 @@ fn large_files_and_many_values_are_refused_early() {
     plant.edit(&["shared/laughs.yaml", "a: &a [x, x]\nb: &b [*a, *a]\nc: &c [*b, *b]\n"]);
     let locations = ["large.yaml", "deep.yaml", "laughs.yaml"];
     assert_rejected(&plant, "READ_SYNTAX", &locations);
+
     for value in ["1,", "{a: },"] {
         let plant = Plant::new();
         for part in ["a", "b", "c"] {
@@ -102,15 +105,18 @@ fn reference_bombs_are_not_expanded() {
     plant.relock();
     let output = check(&plant);
     assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
+
     plant.edit(&["P", "/site: {input: site}", "/site: {literal: hall}"]);
     plant.relock();
     assert_rejected(&plant, "BINDING_UNPROVED", &[]);
+
     let plant = Plant::new();
     plant.edit(&["shared/bomb.yaml", &doubling("S60: {$ref: '#/S0'}\n")]);
     plant.edit(&["C", "Site: {type: string}", "Site: {$ref: 'bomb.yaml#/S0'}"]);
     plant.sign();
     plant.relock();
     assert_rejected(&plant, "LINK_UNPROVED", &[]);
+
     // A cycle of references.
     let plant = Plant::new();
     plant.edit(&["C", "Site: {type: string}", "Site: {$ref: '#/Other'}\nOther: {$ref: '#/Site'}"]);
@@ -143,6 +149,7 @@ fn errors_in_a_large_contract_take_bounded_memory() {
         plant.edit(&["P", "  schemas:\n", &format!("  schemas:\n{schemas}")]);
         plant
     };
+
     // A listed error is copied at every level above it.
     let wrong = list(20_000, |_| "1".to_owned());
     let deep = format!("{}{{allOf: [{wrong}]}}{}", "{items: ".repeat(40), "}".repeat(40));
@@ -155,6 +162,7 @@ fn errors_in_a_large_contract_take_bounded_memory() {
     for schema in 0..500 {
         writeln!(many, "    S{schema}: {{properties: {{{fields}}}}}").unwrap();
     }
+
     let plant = with_schemas(&(many + "    Wrong: {properties: {a: {type: 1}}}\n"));
     assert_rejected(&plant, "READ_ASYNCAPI", &["/Wrong/properties/a/type"]);
 }

@@ -59,6 +59,7 @@ fn consumers(
 fn cases() -> Vec<Case> {
     let queue = || json!({"retention": "workqueue"});
     let long = |length| "n".repeat(length);
+
     vec![
         streams("as it is", true, [json!({})]),
         streams("in memory, evicting", true, [json!({"storage": "memory", "discard": "old"})]),
@@ -179,6 +180,7 @@ fn checker_accepts(case: &Case) -> bool {
     let streams = case.streams.iter().enumerate();
     let streams: serde_json::Map<_, _> =
         streams.map(|(number, config)| (names(number), owned(config))).collect();
+
     let consumers = case.consumers.iter().enumerate();
     let consumers: serde_json::Map<_, _> = consumers
         .map(|(number, (_, config))| (names(number), with(owned(config), &json!({"stream": "s0"}))))
@@ -189,6 +191,7 @@ fn checker_accepts(case: &Case) -> bool {
             "channels": {}, "operations": {}, "streams": streams, "consumers": consumers}});
     plant.edit(&["apart/asyncapi.yaml", &text.to_string()]);
     plant.lock().unwrap();
+
     match plant.check(&Options::default()) {
         Ok(_) => true,
         Err(findings) => {
@@ -215,15 +218,18 @@ fn server_accepts(nats: &Nats, case: &Case) -> bool {
         let mut fields = config.as_object().unwrap().iter();
         fields.all(|(field, value)| answer["config"].get(field) == Some(value))
     };
+
     let mut accepted = true;
     for config in &case.streams {
         accepted &= applies("STREAM.CREATE", &config["name"], config, config);
     }
+
     for (stream, config) in &case.consumers {
         let subject = format!("CONSUMER.DURABLE.CREATE.{stream}");
         let body = json!({"stream_name": stream, "config": config, "action": "create"});
         accepted &= applies(&subject, &config["durable_name"], &body, config);
     }
+
     for config in &case.streams {
         applies("STREAM.DELETE", &config["name"], &json!({}), config);
     }

@@ -74,12 +74,14 @@ fn runs_an_in_memory_interaction_and_a_pipeline_over_core_nats() {
         ask["approved"] = (ask.as_object_mut()?.remove("site")? == "hall 7").into();
         Some((format!("crew.{peer}.answer"), ask))
     });
+
     let done = site.json(0, &["start", "inspect", "--key", "a", "--input", INPUT]);
     assert_eq!((&done["output"], &done["durable"]), (&json!({"approvals": 2}), &json!(false)));
     assert_eq!(
         site.json(EXIT_INDETERMINATE, &["show", done["id"].as_str().unwrap()])["state"],
         "INDETERMINATE"
     );
+
     let refused =
         site.operation(1, &["start", "inspect", "--key", "b", "--input", &INPUT.replace('7', "8")]);
     assert!(refused.out.contains(": FAILED, 0 of 3 succeeded, 2 needed"), "{}", refused.out);
@@ -90,6 +92,7 @@ fn runs_an_in_memory_interaction_and_a_pipeline_over_core_nats() {
         "{pipeline}"
     );
     assert!(pipeline.contains("step 2, sendNotice: SUCCEEDED"), "{pipeline}");
+
     let detached = site.operation(
         EXIT_REJECTED,
         &["start", "approveSite", "--key", "d", "--input", INPUT, "--no-wait"],
@@ -106,6 +109,7 @@ fn a_request_prints_its_reply_and_is_sent_once_per_key() {
         ["start", "getPlan", "--key", key, "--input", input, "--parameter", "peer=ada"]
     };
     assert_eq!(site.json(1, &start("early", "\"hall\""))["state"], "FAILED");
+
     site.respond("plans.ada", |site, reply| {
         Some((reply?, if site == "hall" { json!({"approvals": 4}) } else { json!([]) }))
     });
@@ -114,6 +118,7 @@ fn a_request_prints_its_reply_and_is_sent_once_per_key() {
     assert!(
         site.operation(1, &start("bad", "\"yard\"")).out.contains("the first response is invalid")
     );
+
     for (arguments, code) in [
         (start("good", "\"yard\""), "RUN_KEY_REUSED"),
         (start("new", "7"), "RUN_INPUT"),
@@ -132,6 +137,7 @@ fn serve_follows_revocations_and_operations_can_be_listed_and_cancelled() {
     site.configure(&listen);
     let mut serve = Serve(site.command(&["serve"]).stderr(Stdio::null()).spawn().unwrap());
     until("serve is ready", || get(port, "/readyz"));
+
     let [first, second] = ["a", "b"].map(|key| {
         let started =
             site.json(0, &["start", "inspect", "--key", key, "--input", INPUT, "--no-wait"]);
@@ -140,6 +146,7 @@ fn serve_follows_revocations_and_operations_can_be_listed_and_cancelled() {
     until("the requests are published", || {
         site.operation(0, &["show", &first]).out.contains("branch cyd: DISPATCHED").then_some(())
     });
+
     let page = site.operation(0, &["list", "--limit", "1"]);
     assert!(
         page.out.starts_with(&second) && page.err.contains(&format!("--after {second}")),
@@ -175,6 +182,7 @@ fn serve_starts_quietly_explains_invalid_results_and_exports_metrics() {
     let (site, [port]) = (Site::new(&[]), testkit::ports::reserve());
     site.provision();
     site.configure(&format!("[metrics]\nlisten = '127.0.0.1:{port}'"));
+
     let _serve = site.spawn(&["serve"]);
     let started = site.json(0, &["start", "inspect", "--key", "a", "--input", INPUT, "--no-wait"]);
     let id = started["id"].as_str().unwrap();
@@ -182,6 +190,7 @@ fn serve_starts_quietly_explains_invalid_results_and_exports_metrics() {
         let answer = json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": approved});
         site.nats.request(&format!("crew.{peer}.answer"), &answer.to_string());
     };
+
     answer("bob", json!("secret"));
     site.nats.request("crew.cyd.answer", "secret");
     site.nats.request("crew.ada.answer", r#"{"approved":"secret"}"#);
@@ -196,6 +205,7 @@ fn serve_starts_quietly_explains_invalid_results_and_exports_metrics() {
         ),
         "{shown}"
     );
+
     let warnings: Vec<_> = log.lines().filter(|line| !line.contains(" INFO ")).collect();
     assert_eq!(warnings.len(), 3, "{log}");
     for (peer, violation) in
@@ -204,9 +214,11 @@ fn serve_starts_quietly_explains_invalid_results_and_exports_metrics() {
         let fields = format!("peer=\"{peer}\" violation=\"{violation}");
         assert!(log.contains(&fields), "{log}");
     }
+
     for absent in ["secret", "event: connected", "connected successfully"] {
         assert!(!log.contains(absent), "{log}");
     }
+
     for line in [
         "countersign_nats_ready 1",
         "countersign_nats_operations_total{name=\"inspect\",outcome=\"SUCCEEDED\"} 1",
@@ -226,6 +238,7 @@ fn start_prints_the_id_while_it_waits() {
     let site = Site::new(&REQUEST);
     site.provision();
     site.respond("plans.ada", |_, _| None);
+
     for arguments in [
         &["inspect", "--key=a", "--input", INPUT][..],
         &["getPlan", "--key=b", "--input=\"hall\"", "--parameter=peer=ada"],
@@ -267,6 +280,7 @@ fn a_bound_parent_does_not_let_the_caller_choose_the_correlation_fields() {
         ],
     ]);
     site.provision();
+
     let forged = json!({ "op": "another", "branch": "x", "attempt": 7, "peer": "x", "fence": 7, "site": "hall 7" });
     let input = json!({ "crew": "day", "site": forged }).to_string();
     let started = site.json(0, &["start", "inspect", "--key", "k", "--input", &input, "--no-wait"]);
@@ -278,6 +292,7 @@ fn a_bound_parent_does_not_let_the_caller_choose_the_correlation_fields() {
         serde_json::from_slice::<Value>(&request).unwrap(),
         json!({ "op": started["id"], "branch": "ada", "attempt": 1, "peer": "ada", "fence": 1, "site": "hall 7" })
     );
+
     let checked = capture(&mut site.command(&["bundle", "check", "plant"]));
     assert_eq!(
         (checked.code, checked.err.matches("BINDING_CORRELATION").count()),

@@ -30,6 +30,7 @@ fn creates_owned_resources_once_and_reports_drift() {
              consumer worker-north of CREW: missing; --apply creates it\n\
              consumer worker-south of CREW: missing; --apply creates it\n"
         );
+
         let names = nats.answer("STREAM.NAMES", &json!({}));
         assert_eq!(names["total"], 0, "a plan writes nothing");
         let applied = provision(&plant, &nats, "--apply");
@@ -39,6 +40,7 @@ fn creates_owned_resources_once_and_reports_drift() {
             "{}",
             applied.err
         );
+
         let again = provision(&plant, &nats, "--apply");
         assert_eq!(again.out.matches(": matches the contract").count(), 4, "{}", again.out);
         // A manual change to the stream.
@@ -46,6 +48,7 @@ fn creates_owned_resources_once_and_reports_drift() {
         config["max_msgs"] = 5.into();
         config["max_msgs_per_subject"] = 2.into();
         assert!(nats.answer("STREAM.UPDATE.CREW", &config).get("config").is_some());
+
         let differs = provision(&plant, &nats, "--apply");
         assert_eq!(differs.code, Some(1));
         let first = differs.out.lines().next().unwrap();
@@ -53,6 +56,7 @@ fn creates_owned_resources_once_and_reports_drift() {
             first,
             "stream CREW: max_msgs is 5, expected 100000; max_msgs_per_subject is 2, expected the default"
         );
+
         let left = nats.answer("STREAM.INFO.CREW", &json!({}));
         assert_eq!(left["config"]["max_msgs"], 5, "an existing stream is not changed");
     }
@@ -70,9 +74,11 @@ fn compares_external_resources_but_never_writes_them() {
         "    crew: {{authority: external, artifact: {{path: shared/streams.json, sha256: '{digest}'}}, pointer: /CREW}}"
     );
     plant.edit(&["P", line, &external]);
+
     plant.edit(&["S", "\"num_replicas\": 3", "\"num_replicas\": 1"]);
     plant.sign();
     plant.lock().unwrap();
+
     let applied = provision(&plant, &nats, "--apply");
     assert!(
         applied.out.starts_with("stream CREW: missing; its external owner must create it\n"),
@@ -80,11 +86,13 @@ fn compares_external_resources_but_never_writes_them() {
         applied.out
     );
     assert_eq!(nats.answer("STREAM.NAMES", &json!({}))["total"], 0);
+
     // The owner creates it, with fewer messages.
     let mut config = serde_json::from_str::<serde_json::Value>(&config).unwrap()["CREW"].clone();
     config["num_replicas"] = 1.into();
     config["max_msgs"] = 7.into();
     assert!(nats.answer("STREAM.CREATE.CREW", &config).get("config").is_some());
+
     let applied = provision(&plant, &nats, "--apply");
     assert!(
         applied.out.starts_with("stream CREW: max_msgs is 7, expected 100000\n"),
@@ -103,6 +111,7 @@ fn names_a_missing_value_an_unknown_binding_and_an_unreachable_server() {
             &[&["provision", "plant", "--plan", "--server", "nats://127.0.0.1:1"], more].concat(),
         )
     };
+
     let values = plan(&[]);
     assert_eq!(values.code, Some(2));
     assert!(
@@ -110,10 +119,12 @@ fn names_a_missing_value_an_unknown_binding_and_an_unreachable_server() {
         "{}",
         values.err
     );
+
     let value = plan(&["--value=peer=North"]);
     assert!(value.err.contains("`North` is not a valid `peer`"), "{}", value.err);
     let binding = plan(&["--binding=office"]);
     assert!(binding.err.contains("these bindings: plant"), "{}", binding.err);
+
     let server = plan(&PEERS);
     assert_eq!((server.code, server.out.as_str()), (Some(9), ""));
     assert!(server.err.contains("cannot connect"), "{}", server.err);

@@ -107,6 +107,7 @@ async fn the_guides_worker_does_a_slow_job_once_and_drops_an_expired_one() {
     let update = json!({"stream_name": "CREDIT", "config": config});
     let updated = starter.nats.answer("CONSUMER.CREATE.CREDIT.billing-eu", &update);
     assert_eq!(updated["config"]["ack_wait"], config["ack_wait"]);
+
     let client = async_nats::connect(starter.nats.url()).await.unwrap();
     let mut requests = client.subscribe("credit.eu.check").await.unwrap();
     client.request("$JS.API.INFO", "".into()).await.unwrap();
@@ -120,6 +121,7 @@ async fn the_guides_worker_does_a_slow_job_once_and_drops_an_expired_one() {
     let (mut retry, mut expired) = (repeat.clone(), repeat.clone());
     (retry["attempt"], retry["fence"]) = (2.into(), 2.into());
     (expired["op"], expired["deadlineMs"]) = ("another".into(), 1.into());
+
     for (id, request) in [("repeat", repeat), ("retry", retry), ("expired", expired)] {
         let mut headers = async_nats::HeaderMap::new();
         headers.insert("Nats-Msg-Id", id);
@@ -128,9 +130,11 @@ async fn the_guides_worker_does_a_slow_job_once_and_drops_an_expired_one() {
             .await
             .unwrap();
     }
+
     until("the requests are delivered", || {
         (starter.deliveries().as_u64() >= Some(4)).then_some(())
     });
+
     // The job ran once. The original, the repeat and the retry were answered, and the expired
     // request was not.
     assert_eq!(read_to_string(starter.folder.path().join("jobs")).unwrap(), "7");

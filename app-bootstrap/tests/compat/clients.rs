@@ -21,6 +21,7 @@ pub(crate) fn checkout_with_current_schema(commit: &str, test: &str) -> PathBuf 
     let tree = checkout(commit, test);
     fs::remove_dir_all(tree.join(MIGRATIONS)).unwrap();
     copy_directory(&root().join(MIGRATIONS), &tree.join(MIGRATIONS));
+
     // Released tests execute every file of this folder as SQL.
     fs::remove_file(tree.join(MIGRATIONS).join("README.md")).unwrap();
     for file in SCRIPT_PARTS.into_iter().flat_map(current_files) {
@@ -47,8 +48,10 @@ pub(crate) fn run_suite(commit: &str, language: &str) {
     let released =
         run(crate::release::git().args(["ls-tree", "-r", "--name-only", commit, &client]));
     let current = current_files(&client);
+
     // npm reads the root manifest when it installs the TypeScript client from a git URL.
     let manifest = (language == "typescript").then_some("package.json");
+
     for file in released
         .lines()
         .chain(current.iter().map(String::as_str))

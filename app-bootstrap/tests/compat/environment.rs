@@ -32,11 +32,13 @@ async fn webhooks_jwks_traces_and_remote_commands_use_https_proxy() {
     app.edit("[kafka]", profile);
     let relay = app.serve_with("countersign.toml", &proxy.variables());
     append_sampled(&app).await;
+
     let address = eventually("the operator API listens", async || {
         let log = relay.log();
         Some(log.split_once(" address=")?.1.split_once(char::is_whitespace)?.0.to_owned())
     })
     .await;
+
     let remote = |server: &str| {
         let mut command = app.command(&["inbox", "list", "--server", server]);
         // Its header, {"alg":"ES256","kid":"k1"}, makes the relay fetch the keys.
@@ -47,6 +49,7 @@ async fn webhooks_jwks_traces_and_remote_commands_use_https_proxy() {
     run(&mut remote("https://service.test"));
     let direct = remote(&format!("http://{address}")).output().unwrap();
     assert!(String::from_utf8_lossy(&direct.stderr).contains("NO_TOKEN"), "{direct:?}");
+
     for request in [
         "POST /events ",
         "GET /keys ",
@@ -70,14 +73,17 @@ async fn traces_follow_exporter_and_service_name_variables() {
         (&[attribute, ("OTEL_SERVICE_NAME", "from-name")], Some("from-name")),
         (&[("OTEL_TRACES_EXPORTER", "none")], None),
     ];
+
     for ((variables, service), sent) in cases.into_iter().zip(1..) {
         let proxy = Proxy::start(&app);
         let relay = app.serve_with("countersign.toml", &[&proxy.variables(), variables].concat());
         append_sampled(&app).await;
         app.records(sent).await;
+
         // Shutdown flushes the remaining spans.
         assert_eq!(relay.stop().await, Some(0));
         let requests = proxy.requests.lock().unwrap();
+
         // In Protobuf the value follows its key after two pairs of tag and length.
         let exported = requests
             .split_once("service.name")
@@ -92,6 +98,7 @@ impl Proxy {
         let key = rcgen::generate_simple_self_signed(["service.test".to_owned()]).unwrap();
         let ca = app.path().join("ca.pem").display().to_string();
         std::fs::write(&ca, key.cert.pem()).unwrap();
+
         let private = PrivatePkcs8KeyDer::from(key.signing_key.serialize_der());
         let tls =
             ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
@@ -101,22 +108,27 @@ impl Proxy {
                 .with_single_cert(vec![key.cert.der().clone()], private.into())
                 .map(Arc::new)
                 .unwrap();
+
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
+
         let requests = Arc::new(Mutex::new(String::new()));
         let shared = Arc::clone(&requests);
+
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let Some((head, _)) = read_request(&mut stream) else {
                     continue;
                 };
                 assert!(head.starts_with("CONNECT service.test:443 "), "{head}");
+
                 respond(&mut stream, 200, "");
                 let mut stream =
                     StreamOwned::new(ServerConnection::new(Arc::clone(&tls)).unwrap(), stream);
                 let Some((head, body)) = read_request(&mut stream) else {
                     continue;
                 };
+
                 shared.lock().unwrap().extend([&head, &*String::from_utf8_lossy(&body)]);
                 let body =
                     if head.starts_with("GET") { r#"{"keys": [], "records": []}"# } else { "" };

@@ -55,11 +55,13 @@ fn released_profiles_and_lock_files_are_accepted() {
             run(&mut countersign(&example, "contracts lock"));
             assert_eq!(read(example.join(lock)), released);
         }
+
         run(&mut countersign(&tree, "bundle check examples/plant"));
         for profile in ["compose", "systemd"] {
             run(&mut countersign(&tree.join("config/deploy").join(profile), "config show"));
         }
     }
+
     run(&mut countersign(
         root(),
         "config show --profile app-bootstrap/tests/compat/every-key.toml",

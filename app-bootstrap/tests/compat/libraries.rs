@@ -31,6 +31,7 @@ impl Libraries {
         // Selecting a test adds the features of the dev-dependencies.
         let arguments = "build --workspace --exclude xtask --all-features --lib --test compat --message-format json";
         cargo.current_dir(root()).args(arguments.split(' '));
+
         // Build scripts watch these variables and would run again.
         for (name, _) in std::env::vars_os() {
             if ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"]
@@ -53,6 +54,7 @@ impl Libraries {
             };
             search_paths.extend(list("linked_paths").map(|path| format!("-L{path}")));
             let find = |suffix| list("filenames").find(|file| file.ends_with(suffix));
+
             // Cargo reports a workspace member's `.rlib` as a copy without the hash, so derive it
             // from the metadata.
             let library = find(".rmeta").map(|file| Path::new(file).with_extension("rlib"));
@@ -61,9 +63,11 @@ impl Libraries {
                 built.entry(name).or_default().push(file);
             }
         }
+
         let application = &built["app_bootstrap"][0];
         let directory = application.parent().unwrap();
         search_paths.push(format!("-Ldependency={}", directory.display()));
+
         // A crate that macros use too is built twice.
         // The application's metadata names the copy that fits by its hash.
         let linked = fs::read(application.with_extension("rmeta")).unwrap();
@@ -72,6 +76,7 @@ impl Libraries {
             let stem = file.file_stem().unwrap().to_string_lossy();
             linked.contains(stem.rsplit('-').next().unwrap())
         };
+
         let choose = |(name, mut files): (String, Vec<PathBuf>)| {
             let index = files.iter().position(is_linked).unwrap_or(0);
             (name, files.swap_remove(index))
@@ -110,6 +115,7 @@ impl Libraries {
                 .args(self.link("sqlx"))
                 .current_dir(output));
         }
+
         let search_path = format!("-Ldependency={}", output.display());
         self.search_paths.push(search_path);
         let facade = output.join("libfacade.rlib");
@@ -154,6 +160,7 @@ impl Libraries {
         let dependencies = ["dependencies", "dev-dependencies", "build-dependencies"]
             .into_iter()
             .flat_map(|section| package.keys(section));
+
         let mut command = self.tool(tool);
         command
             .current_dir(&package.directory)
@@ -163,6 +170,7 @@ impl Libraries {
             .env("CARGO_PKG_VERSION", env!("CARGO_PKG_VERSION"))
             .arg(source)
             .args(dependencies.filter_map(|name| self.link(&name.replace('-', "_"))));
+
         if source != "build.rs" && package.directory.join("build.rs").exists() {
             let output = self.run_build_script(package);
             let variables = output
@@ -201,6 +209,7 @@ impl Package {
     pub(crate) fn all(tree: &Path) -> Vec<Self> {
         let workspace: toml::Table = read(tree.join("Cargo.toml")).parse().unwrap();
         let members = workspace["workspace"]["members"].as_array().unwrap().iter();
+
         let mut pending: Vec<_> = members
             .filter_map(toml::Value::as_str)
             .filter(|member| !member.starts_with("xtask"))

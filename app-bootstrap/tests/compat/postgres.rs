@@ -59,10 +59,12 @@ async fn resume(app: &TestApp) {
     app.run(&["contracts", "check"]);
     app.run(&["contracts", "publish"]);
     app.run(&["preflight"]);
+
     let relay = app.serve();
     let mut accepted = receiver.wait_for(&["pending-1", "pending-2"]).await;
     accepted.retain(|id| !id.starts_with("pending-"));
     assert!(accepted.is_empty(), "the upgrade released {accepted:?}");
+
     for (id, state) in [
         ("delivered-1", "DELIVERY_RECORDED"),
         ("failed-1", "EXHAUSTED"),
@@ -83,11 +85,13 @@ async fn resume(app: &TestApp) {
     run_action(app, &format!("scopes release {}", field(app, "events show paused-1", "recordKey")));
     run_action(app, &format!("inbox retry {}", field(app, "inbox list", "record")));
     run_action(app, &format!("replay cancel {}", field(app, "replay list", "id")));
+
     // This event follows `delivered-1` in its partition, so its arrival proves that the inbox
     // skipped the old record.
     let append = r#"SELECT countersign.append('shop.order.placed', 'delivered',
         '{"customer": "Ada", "total": "1", "lines": []}', event_id => 'delivered-2')"#;
     execute(app, append).await;
+
     let expected = [
         "delivered-2",
         "failed-1",
@@ -101,6 +105,7 @@ async fn resume(app: &TestApp) {
         "rejected-2",
     ];
     let mut accepted = receiver.wait_for(&expected).await;
+
     // A stable sort keeps the arrival order within each aggregate.
     accepted.sort_by(|a, b| a.split('-').next().cmp(&b.split('-').next()));
     accepted.dedup();
@@ -110,6 +115,7 @@ async fn resume(app: &TestApp) {
     let newest =
         column(app, "SELECT event_id FROM countersign.outbox_event ORDER BY position DESC").await;
     assert_ne!(newest[0], "delivered-2");
+
     receiver.wait_for(&[&newest[0]]).await;
     assert_eq!(relay.stop().await, Some(0));
 
@@ -149,6 +155,7 @@ pub(crate) async fn produce(app: &TestApp, topic: &str, records: &[Value]) {
             Value::Object(headers) => headers.into_iter().collect(),
             pairs => serde_json::from_value(pairs).unwrap(),
         };
+
         let (key, value) = (bytes(&line["key"]), bytes(&line["value"]));
         let mut record = FutureRecord::to(topic)
             .partition(line["partition"].as_i64().unwrap().try_into().unwrap())

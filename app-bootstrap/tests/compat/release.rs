@@ -25,6 +25,7 @@ pub(crate) fn releases() -> Vec<Release> {
         })
         .collect();
     assert!(!releases.is_empty(), "no release has fixtures");
+
     let depth = |release: &Release| run(git().args(["rev-list", "--count", &release.commit]));
     releases.sort_by_cached_key(|release| depth(release).trim().parse::<u32>().unwrap());
     releases
@@ -68,6 +69,7 @@ pub(crate) fn checkout(commit: &str, test: &str) -> PathBuf {
     if tree.exists() {
         fs::remove_dir_all(&tree).unwrap();
     }
+
     fs::create_dir_all(&tree).unwrap();
     let archive = tempfile::NamedTempFile::new().unwrap();
     run(git().args(["archive", commit, "--output"]).arg(archive.path()));

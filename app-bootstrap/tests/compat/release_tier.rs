@@ -81,6 +81,7 @@ async fn released_binary_relays_beside_the_current_one() {
     let (binary, app) = (released_binary(NEWEST, "binary"), TestApp::new().await);
     run(released(&binary, &app).arg("migrate"));
     run(released(&binary, &app).args(["contracts", "publish"]));
+
     let serve = || ReleasedRelay(released(&binary, &app).arg("serve").spawn().unwrap());
     let mut old = serve();
     let mut rounds = 0;
@@ -92,6 +93,7 @@ async fn released_binary_relays_beside_the_current_one() {
         );
         execute(&app, &append).await;
     };
+
     let drained = async || {
         wait_for_sql_value(&app, "SELECT count(*)::text FROM countersign.outbox_waiting", "0").await
     };
@@ -103,6 +105,7 @@ async fn released_binary_relays_beside_the_current_one() {
     round().await;
     app.run(&["migrate"]);
     app.run(&["contracts", "publish"]);
+
     let current = app.serve();
     for restarted in [false, true] {
         let since = column(&app, "SELECT now()::text").await.remove(0);
@@ -115,14 +118,17 @@ async fn released_binary_relays_beside_the_current_one() {
             (column(&app, &senders).await == ["2"]).then_some(())
         })
         .await;
+
         round().await;
         crate::app::signal(old.0.id(), "-TERM");
         assert!(old.0.wait().unwrap().success());
+
         // A release must also start on the current schema, as after a rollback.
         if !restarted {
             old = serve();
         }
     }
+
     round().await;
     drained().await;
     assert_eq!(current.stop().await, Some(0));
@@ -133,6 +139,7 @@ async fn released_binary_relays_beside_the_current_one() {
         delivered.entry(event["aggregate"]["id"].to_string()).or_default().push(round);
     }
     assert_eq!(delivered.len() as u64, AGGREGATES);
+
     for (aggregate, order) in delivered {
         assert_eq!(order, Vec::from_iter(1..=rounds), "{aggregate}");
     }
@@ -160,6 +167,7 @@ async fn a_relay_of_0_1_3_leaves_a_destination_with_headers_alone() {
         ["{shop-events}"]
     );
     assert_eq!(app.output(&["status"]).status.code(), Some(7));
+
     let _current = app.serve();
     wait_for_sql_value(&app, undelivered, "").await;
 }
@@ -175,6 +183,7 @@ async fn a_relay_of_0_1_4_sends_events_that_were_scheduled_by_key() {
         );
         execute(&app, &call).await;
     };
+
     let scheduled =
         "SELECT concat(string_agg(schedule_key, ', ')) FROM countersign.outbox_scheduled";
     schedule("replaced", "0", 1).await;
@@ -204,9 +213,11 @@ fn released_binary(commit: &str, test: &str) -> PathBuf {
     if let Some(binary) = std::env::var_os("COUNTERSIGN_TEST_RELEASED_BINARY") {
         return binary.into();
     }
+
     let tree = checkout(commit, test);
     let mut packages = Package::all(&tree);
     packages.truncate(packages.iter().position(|it| it.name == "app_bootstrap").unwrap() + 1);
+
     let libraries = Libraries::current().with_sqlx_derive(&tree);
     let libraries = libraries.with_released(&packages, "link");
     let binary = tree.join("countersign");

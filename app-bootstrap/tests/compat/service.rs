@@ -46,13 +46,16 @@ impl Receiver {
     pub(crate) fn answering(status: impl Fn(&str) -> u16 + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/events", listener.local_addr().unwrap());
+
         let accepted = Arc::new(Mutex::new(Vec::new()));
         let shared = Arc::clone(&accepted);
+
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let Some((head, body)) = read_request(&mut stream) else {
                     continue;
                 };
+
                 let id = header(&head, "webhook-id").unwrap_or_default();
                 let status = status(id);
                 if status == 200 {

@@ -36,6 +36,7 @@ async fn released_database_migrates_whole_and_resumes() {
         let mut database = connect(&file).await;
         let redate = column(&mut database, REDATE).await.join(";");
         column(&mut database, &redate).await;
+
         let rows = column(&mut database, ROW_QUERIES).await.join(" UNION ALL ");
         let mut lost = column(&mut database, &rows).await;
         let store = Arc::new(SqliteStore::open(&file).await.unwrap());
@@ -54,15 +55,18 @@ async fn released_database_migrates_whole_and_resumes() {
             let event: Value = api.see(&format!("{BASE}/outbox/{id}")).await.unwrap();
             assert_eq!(event["state"], state, "{id}");
         }
+
         let held: Value = api.see(&format!("{BASE}/inbox")).await.unwrap();
         assert_eq!(held["records"][0]["trouble"], "UNREADABLE: not JSON", "{held}");
         for id in ["failed-1", "held-1"] {
             dispose(&store, id, "REMEDIATE_AND_REQUEUE").await;
         }
+
         append(&file, &["pending-3"]).await;
         // The demo reads the whole journal again, so an inbox that forgot an event would apply it
         // twice.
         let account = &documents(directory, "demo --data-dir .")[0];
+
         // The demo's 12 events, the six that the recorder added, and `pending-3`.
         assert_eq!(["committed", "recorded", "applied"].map(|count| &account[count]), [19; 3]);
         crate::commands::resume(&*store).await;

@@ -56,10 +56,12 @@ async fn reports_and_repairs_a_replaced_table() {
     ))
     .await;
     table.execute_as_app("ROW(k, 1)").await;
+
     // The trigger stays on the old table, so the next two rows are missed.
     table.alter("ALTER TABLE outbox RENAME TO retired; CREATE TABLE outbox (LIKE retired INCLUDING ALL); \
          INSERT INTO outbox TABLE retired; GRANT ALL ON outbox TO PUBLIC").await;
     table.execute_as_app("ROW(k, 2); ROW(k, 3)").await;
+
     let relay = "GRANT countersign_relay TO {user}; REVOKE ALL ON SCHEMA public FROM PUBLIC";
     let relay = create_user(&table.app, "relay", relay).await;
     for command in [&["adopt", "status"][..], &["preflight"], &["status"]] {
@@ -80,14 +82,17 @@ async fn reports_and_repairs_a_replaced_table() {
         );
         assert!(printed.contains("adopt acknowledge"), "{printed}");
     }
+
     let reinsert = runbook_sql("WITH missed").replace(":'since'", "'-infinity'");
     table.alter(&reinsert).await;
     // Repeating it publishes nothing.
     table.alter(&reinsert).await;
+
     // The old table no longer publishes its inserts.
     table.alter("INSERT INTO retired SELECT * FROM outbox WHERE payload = '2'").await;
     table.execute_as_app("ROW(k, 4)").await;
     assert_eq!(table.wait_for_values("k", 4).await, ["1", "2", "3", "4"]);
+
     table.run_audited_repair(&["acknowledge", "outbox"], "missedRowsAcknowledged").await;
     table.app.run(&["adopt", "status"]);
 }
@@ -104,6 +109,7 @@ async fn reports_missed_rows_after_a_trigger_is_enabled_by_hand() {
         (count(&mut owner, noted).await == 1).then_some(())
     })
     .await;
+
     let acknowledge =
         "SELECT countersign.acknowledge_missed_rows('public.outbox', reason => 'inserted again')";
     let early = sqlx::raw_sql(acknowledge).execute(&mut owner).await;
@@ -112,6 +118,7 @@ async fn reports_missed_rows_after_a_trigger_is_enabled_by_hand() {
     table.alter("ALTER TABLE outbox ENABLE TRIGGER countersign_adopt").await;
     let printed = run_expecting_exit(EXIT_PROBLEM_FOUND, &mut table.app.command(&["status"]));
     assert!(printed.contains("may have unpublished rows"), "{printed}");
+
     execute(&mut owner, acknowledge).await;
     table.app.run(&["adopt", "status"]);
     let audit = "countersign.outbox_audit WHERE details::text LIKE '%missedRowsAcknowledged%'";
@@ -167,6 +174,7 @@ async fn keeps_the_order_across_a_renamed_key_column() {
     // The first row exceeds the record size limit, and blocks key `k` until it is discarded.
     table.execute_as_app(&format!("INSERT INTO outbox VALUES ('{large}', current_database(), 'k', 'T', to_jsonb(repeat('x', 2000000))); ROW(k, 1)")).await;
     wait_for_queue(&table.app, waiting(0).quarantined(1).blocked(1)).await;
+
     let rename = |table: &Adopted, change| {
         table.app.run(&["adopt", "plan", "outbox", "--rename-column", change])
     };
@@ -175,6 +183,7 @@ async fn keeps_the_order_across_a_renamed_key_column() {
         run_expecting_exit(1, &mut adopt_command(&table.app, &["apply", "outbox"]))
             .contains("the record key cannot change")
     );
+
     table.alter("ALTER TABLE outbox RENAME aggregateid TO aggregate_id").await;
     table.execute_as_app("ROW(k, 2); ROW(other, 1)").await;
     wait_for_queue(&table.app, waiting(0).quarantined(3).blocked(1)).await;
@@ -183,12 +192,14 @@ async fn keeps_the_order_across_a_renamed_key_column() {
         run_expecting_exit(1, &mut adopt_command(&table.app, &["apply", "outbox"]))
             .contains("typo, which does not exist")
     );
+
     rename(&table, "typo=aggregate_id");
     table.apply_as_owner(&["outbox"]).await;
     table.execute_as_app("ROW(k, 3)").await;
     wait_for_queue(&table.app, waiting(0).quarantined(1).blocked(3)).await;
     run_expecting_exit(0, &mut adopt_command(&table.app, &["discard", "outbox", large]));
     assert_eq!(table.wait_for_values("k", 4).await, ["1", "2", "3"]);
+
     run_expecting_exit(0, &mut adopt_command(&table.app, &["revert", "outbox"]));
 }
 
@@ -214,11 +225,13 @@ async fn a_generated_trigger_function_is_no_drift_in_either_capture_mode() {
     let table = Adopted::new(OUTBOX).await;
     let store = PostgresStore::at(&table.app.url, false, 1).unwrap();
     assert!(!store.has_drifted().await.unwrap());
+
     // An unchanged `xmin` shows that `migrate` did not reinstall anything.
     let installed = "SELECT xmin::text FROM countersign.installation";
     let before = query_column(&table.app, installed).await;
     table.app.run(&["migrate"]);
     assert_eq!(query_column(&table.app, installed).await, before);
+
     table.run_audited_repair(&["capture-mode", "outbox", "inline"], "captureMode").await;
     let inline = "pg_trigger WHERE tgfoid = 'countersign.capture_insert'::regproc";
     assert_eq!(count(&mut table.app.connect().await, inline).await, 1);
@@ -235,6 +248,7 @@ async fn a_renamed_table_gets_a_topic_under_either_name() {
     let table = Adopted::new(OUTBOX).await;
     let app = &table.app;
     table.alter("ALTER TABLE outbox RENAME TO events").await;
+
     let route = ["--set", "route.topic.replacement=${routedByValue}"];
     for (name, options) in [("outbox", &[][..]), ("events", &[]), ("public.outbox", &route)] {
         let topic = format!("{}.{name}", app.topic);

@@ -91,8 +91,10 @@ fn cases(app: &str) -> Vec<Case> {
             topics: vec![topic],
         }
     };
+
     let json = ("value.converter", JSON);
     let both = format!("{headers},{envelope}");
+
     let time = |name, mode| {
         case(
             name,
@@ -110,6 +112,7 @@ fn cases(app: &str) -> Vec<Case> {
             ],
         )
     };
+
     vec![
         time("time_connect", "connect"),
         time("time_iso", "isostring"),
@@ -204,10 +207,12 @@ impl Case {
     async fn insert(&self, app: &TestApp) {
         let mut connection = app.connect().await;
         execute(&mut connection, &format!("DELETE FROM {}", self.name)).await;
+
         let payload = match self.payload_type {
             "bytea" => r"convert_to(payload, 'UTF8') || '\x00ff'::bytea".to_owned(),
             other => format!("payload::{other}"),
         };
+
         let insert = format!(
             "INSERT INTO {} SELECT md5($4 || n)::uuid, $3 || (ARRAY['-Order', '-Customer'])[n % 2 + 1], \
                     $2[n % 7 + 1], {payload}, 'Placed', at, at, zoned, zoned, zoned, day, small, n, big, flag, code, mood, extra \
@@ -246,6 +251,7 @@ impl Case {
         let text = |bytes: Vec<u8>| bytes.escape_ascii().to_string();
         let headers =
             record.headers.into_iter().filter(|(name, _)| !name.starts_with("__debezium."));
+
         Comparable {
             headers: headers.map(|(name, value)| (name, value.map(text))).collect(),
             topic: topic.to_owned(),
@@ -266,6 +272,7 @@ async fn adopted_tables_publish_the_same_records_as_debezium() {
     let cases = cases(&app.topic);
     let connector = |case: &Case| format!("{}_{}", app.topic, case.name);
     execute(&mut database, "CREATE TYPE mood AS ENUM ('glad', 'sad')").await;
+
     let mut starts = Vec::new();
     for case in &cases {
         let (table, payload, name) = (case.name, case.payload_type, connector(case));
@@ -274,6 +281,7 @@ async fn adopted_tables_publish_the_same_records_as_debezium() {
              aggregateid varchar(255), payload {payload}, {COLUMNS}); CREATE PUBLICATION {name} FOR TABLE {table}"
         );
         execute(&mut database, &create).await;
+
         let properties: Vec<_> =
             case.properties.iter().map(|(key, value)| (*key, value.as_str())).collect();
         let (config, app, connect) =
@@ -285,6 +293,7 @@ async fn adopted_tables_publish_the_same_records_as_debezium() {
             connect.start(&name, &config).await;
         });
     }
+
     futures_util::future::join_all(starts).await;
     // Each new connector rebalances the worker, so the rows wait until all of them stream.
     for case in &cases {
@@ -298,6 +307,7 @@ async fn adopted_tables_publish_the_same_records_as_debezium() {
         let address = connector_url(&connect, &connector(case));
         app.run(&["adopt", "plan", case.name, "--connector", &address, "--brokers", &app.brokers]);
     }
+
     app.run(&["migrate"]);
     let _relay = app.serve();
     for case in &cases {
@@ -306,6 +316,7 @@ async fn adopted_tables_publish_the_same_records_as_debezium() {
         })
         .await;
     }
+
     for (case, (debezium, offsets)) in cases.iter().zip(&mut expected) {
         within(CONNECT_LIMIT, "the connector stops", async || {
             connect.client.status(&connector(case)).await.ok()??.is_stopped().then_some(())

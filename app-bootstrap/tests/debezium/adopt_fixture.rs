@@ -73,6 +73,7 @@ pub(crate) fn router_config(
         ("transforms", "outbox"),
         (".type", "io.debezium.transforms.outbox.EventRouter"),
     ];
+
     for (key, value) in defaults.iter().chain(properties) {
         let prefix = if key.starts_with('.') { "transforms.outbox" } else { "" };
         config.0.insert(format!("{prefix}{key}"), (*value).to_owned());
@@ -167,6 +168,7 @@ impl Adopted {
             "--brokers",
             &app.brokers,
         ]);
+
         app.run(&["migrate"]);
         let relay = app.serve_fast();
         run_expecting_exit(0, &mut adopt_command(&app, &["apply", "outbox"]));

@@ -56,11 +56,13 @@ impl DebeziumDeployment {
         let connect = Connect::new(&app).await;
         let topic = format!("outbox.event.{}", app.topic);
         app.create_topic(&topic, PARTITIONS).await;
+
         let accounts = format!(
             "{OUTBOX}; CREATE TABLE account AS SELECT n::text AS id, 0::bigint AS version FROM generate_series(0, {ACCOUNTS}) n; \
              ALTER TABLE account ADD PRIMARY KEY (id)"
         );
         execute(&mut app.connect().await, &accounts).await;
+
         // Debezium creates its default publication, which is for all tables.
         connect.start(&app.topic, &router_config(&app, &app.topic, "outbox", properties)).await;
         Self { connect, app, topic }
@@ -117,22 +119,26 @@ impl Load {
                 stop_writing.clone(),
             ));
         }
+
         let consumed = Arc::new(Mutex::new(Vec::new()));
         let (consumer, log) = (
             consumer(&deployment.app.brokers, &deployment.topic, PARTITIONS),
             Arc::downgrade(&consumed),
         );
+
         std::thread::spawn(move || {
             while let Some(log) = log.upgrade() {
                 let Some(Ok(record)) = consumer.poll(Duration::from_millis(100)) else {
                     continue;
                 };
+
                 let text =
                     |bytes: Option<&[u8]>| String::from_utf8(bytes.unwrap().to_vec()).unwrap();
                 let headers: Vec<_> = record.headers().unwrap().iter().collect();
                 let id = text(headers.iter().find(|header| header.key == "id").unwrap().value);
                 let value: Value = serde_json::from_slice(record.payload().unwrap()).unwrap();
                 assert_eq!(value["event"], id);
+
                 let debezium = headers.iter().any(|header| header.key.starts_with("__debezium."));
                 log.lock().unwrap().push((text(record.key()), id, debezium));
             }
@@ -164,10 +170,12 @@ impl Load {
             (self.consumed.lock().unwrap().len() >= written.len()).then_some(())
         })
         .await;
+
         let mut by_key = BTreeMap::<_, Vec<_>>::new();
         for (key, id, _) in self.consumed.lock().unwrap().iter().cloned() {
             by_key.entry(key).or_default().push(id);
         }
+
         let consumed: Vec<_> = by_key.into_values().flatten().collect();
         assert_eq!(consumed.len(), written.len());
         for (consumed, (key, version, id)) in consumed.iter().zip(&written) {
@@ -197,6 +205,7 @@ async fn write(
         );
         execute(&mut tx, &insert).await;
         crate::pass(Duration::from_millis(u64::from(id.as_bytes()[0] % 16))).await;
+
         let update = sqlx::query_scalar(
             "UPDATE account SET version = version + 1 WHERE id = $1 RETURNING version",
         );
@@ -204,6 +213,7 @@ async fn write(
         if number % 2 == 1 {
             execute(&mut tx, &format!("DELETE FROM outbox WHERE id = '{id}'")).await;
         }
+
         if id.as_bytes()[1].is_multiple_of(20) {
             tx.rollback().await.unwrap();
         } else {
@@ -244,15 +254,18 @@ async fn the_guide_migrates_a_running_service_and_back() {
             None => println!("$ {line}\n{}", run_expecting_exit(0, &mut deployment.shell(line))),
         }
     }
+
     load.wait_for_records(false).await;
     let status = deployment.connect.client.status(&deployment.app.topic).await.unwrap().unwrap();
     assert!(status.is_stopped());
+
     let slots = "pg_replication_slots WHERE database = current_database()";
     assert_eq!(count(&mut deployment.app.connect().await, slots).await, 0);
 
     for line in guide_commands("Go back to Debezium") {
         println!("$ {line}\n{}", run_expecting_exit(0, &mut deployment.shell(line)));
     }
+
     load.wait_for_records(true).await;
     load.verify().await;
     assert!(deployment.app.run(&["adopt", "status"]).contains("no table is adopted"));
@@ -264,10 +277,12 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
     let (app, load) = (&deployment.app, Load::start(&deployment).await);
     load.wait_for_records(true).await;
     deployment.plan(&connector_url(&deployment.connect, &app.topic));
+
     let relay = create_user(app, "relay", "GRANT countersign_relay TO {user}").await;
     let owner = "GRANT countersign_operator, countersign_relay TO {user}; ALTER TABLE outbox OWNER TO {user}";
     let owner = create_user(app, "owner", owner).await;
     let _relay = app.serve_with("countersign.toml", &[("DATABASE_URL", &relay)]);
+
     let adopt = |action: &str| {
         let mut command = adopt_command(app, &[action, "outbox"]);
         command.env("DATABASE_URL", &owner);
@@ -283,6 +298,7 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
         let killed = output(adopt(action).env("COUNTERSIGN_TEST_KILL_AFTER", step));
         assert_eq!(killed.status.signal(), Some(9), "{step}: {killed:?}");
     };
+
     // An abort discards the held rows, and the connector publishes them from its slot.
     crash("apply", "install-trigger");
     let abort = ["cutover", "abort", "--reference", "CHG-1", "--reason", "test"];
@@ -299,6 +315,7 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
     ] {
         crash("apply", step);
     }
+
     run_expecting_exit(0, &mut adopt("apply"));
     load.wait_for_records(false).await;
     // A failed event would keep the connector from starting after the point of no return.
@@ -306,11 +323,13 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
                   SELECT -1, 'HOLD', contract_id, destination, 'system', 'a' FROM countersign.outbox_contract LIMIT 1";
     execute(&mut app.connect().await, failed).await;
     assert!(run_expecting_exit(EXIT_REJECTED, &mut adopt("revert")).contains("have failed events"));
+
     execute(
         &mut app.connect().await,
         "DELETE FROM countersign.outbox_delivery WHERE position = -1",
     )
     .await;
+
     for step in [
         "create-slot",
         "remove-trigger",
@@ -321,6 +340,7 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
     ] {
         crash("revert", step);
     }
+
     run_expecting_exit(0, &mut adopt("revert"));
     load.wait_for_records(true).await;
     load.verify().await;
@@ -336,6 +356,7 @@ async fn resumes_the_connector_when_the_lock_deadline_passes() {
     deployment.insert("before").await;
     deployment.wait_for_values(1).await;
     deployment.plan(&connector_url(&deployment.connect, &app.topic));
+
     let _relay = app.serve();
     let mut open = app.connect().await;
     let insert = format!(
@@ -368,6 +389,7 @@ async fn publishes_the_rows_that_a_failed_connector_left() {
     let (app, client) = (&deployment.app, &deployment.connect.client);
     deployment.insert("before").await;
     deployment.wait_for_values(1).await;
+
     let large = "x".repeat(30_000);
     let row = |text: &str| format!("(gen_random_uuid(), '{}', 'k', 'T', '\"{text}\"')", app.topic);
     let insert = format!("INSERT INTO outbox VALUES {}, {}", row("first"), row(&large));
@@ -386,6 +408,7 @@ async fn publishes_the_rows_that_a_failed_connector_left() {
         Some(deployment.wait_for_values(5).await).filter(|values| values.last().unwrap() == "after")
     })
     .await;
+
     // A failed task need not have committed its last offset, so its own records may be repeated.
     let mut first_seen = values;
     let mut seen = std::collections::BTreeSet::new();
@@ -401,6 +424,7 @@ async fn takes_over_from_a_connector_that_the_operator_stops() {
     let (app, client) = (&deployment.app, &deployment.connect.client);
     deployment.insert("published").await;
     deployment.wait_for_values(1).await;
+
     let config = router_config(app, &app.topic, "outbox", &[]);
     let file = json!({ "name": app.topic, "config": config.0 });
     std::fs::write(app.path().join("connector.json"), file.to_string()).unwrap();
@@ -418,12 +442,14 @@ async fn takes_over_from_a_connector_that_the_operator_stops() {
         stopped.then_some(())
     })
     .await;
+
     let offsets = eventually("the offsets", async || client.offsets(&app.topic).await.ok()).await;
     let offset = json!(offsets[0].offset).to_string();
     deployment.insert("unpublished").await;
     let printed =
         run_expecting_exit(0, &mut adopt_command(app, &["apply", "outbox", "--offset", &offset]));
     assert!(printed.contains("queued 1 rows"), "{printed}");
+
     deployment.insert("after").await;
     assert_eq!(deployment.wait_for_values(3).await, ["published", "unpublished", "after"]);
 

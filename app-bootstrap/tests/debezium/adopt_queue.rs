@@ -17,6 +17,7 @@ async fn admits_in_batches_and_singly_around_bad_rows() {
     let Adopted { relay, mut app_connection, app } =
         Adopted::new(&OUTBOX.replace("PRIMARY KEY", "")).await;
     relay.stop().await;
+
     // Row 510 repeats the id of row 509, row 570 has an unknown topic, and the rows from 621 have
     // 100 kB each.
     let rows = "BEGIN ISOLATION LEVEL REPEATABLE READ; \
@@ -24,12 +25,14 @@ async fn admits_in_batches_and_singly_around_bad_rows() {
                'k', 'T', jsonb_build_array(n, repeat('x', (n > 620)::integer * 100000)) FROM generate_series(1, 690) n; COMMIT";
     execute(&mut app_connection, rows).await;
     let mut database = app.connect().await;
+
     // A call takes a whole batch of ordinary rows.
     // Around the bad and large ones it admits rows singly, up to 60 a call.
     for expected in [500, 60, 60, 60, 10, 0] {
         let release = sqlx::query_scalar::<_, i32>("SELECT countersign.release_adopted_rows(500)");
         assert_eq!(release.fetch_one(&mut database).await.unwrap(), expected);
     }
+
     // One `xmin` shows that the first batch needed no subtransaction per row.
     let transactions = "(SELECT DISTINCT xmin::text FROM (SELECT xmin FROM countersign.outbox_event ORDER BY position LIMIT 500) e) t";
     assert_eq!(count(&mut database, transactions).await, 1);
@@ -78,11 +81,13 @@ async fn a_commit_with_an_old_snapshot_survives_ddl_in_both_modes() {
         "{} PARTITION BY LIST (aggregateid); CREATE TABLE first PARTITION OF outbox FOR VALUES IN ('k')", OUTBOX.replace("PRIMARY KEY", "")
     )).await;
     let (mut owner, mut total) = (table.app.connect().await, 0);
+
     for mode in ["inline", "queue"] {
         let prepare = format!(
             r#"ALTER TABLE outbox ADD "it's ""%s" integer; SELECT countersign.set_capture_mode('public.outbox', '{mode}')"#
         );
         execute(&mut owner, &prepare).await;
+
         for change in [
             &format!("CREATE TABLE {mode} PARTITION OF outbox FOR VALUES IN ('{mode}')"),
             r#"ALTER TABLE outbox ALTER "it's ""%s" TYPE text"#,
@@ -104,11 +109,13 @@ async fn queued_rows_keep_commit_order_across_keys_and_isolation_levels() {
     relay.stop().await;
     let mut owner = app.connect().await;
     execute(&mut owner, "ALTER TABLE outbox ADD added text DEFAULT 'later'").await;
+
     let insert = |n| {
         format!(
             "INSERT INTO outbox VALUES (gen_random_uuid(), current_database(), '{n}', 'T', '{n}')"
         )
     };
+
     for n in 0..40 {
         let level = ["SERIALIZABLE", "READ COMMITTED"][n / 20];
         execute(
@@ -117,10 +124,12 @@ async fn queued_rows_keep_commit_order_across_keys_and_isolation_levels() {
         )
         .await;
     }
+
     assert_eq!(
         count(&mut owner, "countersign.outbox_adopted_row WHERE columns ? 'added'").await,
         40
     );
+
     let relay = app.serve_fast();
     let records = records(&app, &app.topic, 40).await.into_iter();
     let places: Vec<(i32, u32)> = records
@@ -151,12 +160,14 @@ async fn queued_rows_count_toward_the_backlog_unless_appends_are_frozen() {
     execute(&mut database, rows).await;
     let age = "UPDATE countersign.outbox_adopted_row SET queued_at = '2020-01-01Z'";
     execute(&mut database, age).await;
+
     let json = |command: &[&str]| -> serde_json::Value {
         serde_json::from_slice(&app.output(command).stdout).unwrap()
     };
     let destination = &json(&["status", "--json"])["destinations"][0];
     assert_eq!(destination["pending"], 3);
     assert!(destination["oldestSeconds"].as_u64() > Some(86_400));
+
     let outbox = json(&["outbox", "status", "--json"]);
     assert_eq!(outbox["unresolved"], 4);
     assert!(outbox["oldest"].as_str().unwrap().starts_with("2020-01-01"));
@@ -189,11 +200,13 @@ async fn an_empty_poll_does_not_grow_under_a_dumps_snapshot_and_locks() {
     let Adopted { relay, app, .. } = Adopted::new(OUTBOX).await;
     relay.stop().await;
     let (dump, database) = (&mut app.connect().await, &mut app.connect().await);
+
     // Like `pg_dump`, this transaction keeps the queue's deleted rows on disk.
     let hold = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT FROM countersign.outbox_adopted_row; \
                 SELECT pg_sequence_last_value('countersign.outbox_adopted_row_number_seq')";
     execute(dump, hold).await;
     execute(database, "SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off").await;
+
     let mut costs = [[i64::MAX; 2]; 2];
     for (cost, (rows, total)) in costs.iter_mut().zip([(1_000, 1_000), (9_000, 10_000)]) {
         assert_eq!(admit(database, "k", rows).await, total);
@@ -203,6 +216,7 @@ async fn an_empty_poll_does_not_grow_under_a_dumps_snapshot_and_locks() {
             cost[1] = cost[1].min(buffers(database, "SELECT countersign.queued_depths(100)").await);
         }
     }
+
     let [few, many] = costs;
     println!("a poll and the backlog: {few:?} buffers, then {many:?}");
     assert!(many[0] <= 2 * few[0] && many[1] <= 2 * few[1]);
@@ -216,11 +230,13 @@ async fn admits_rows_that_appear_below_those_already_admitted() {
     let Adopted { relay, mut app_connection, app } = Adopted::new(OUTBOX).await;
     relay.stop().await;
     let database = &mut app.connect().await;
+
     // `IMMEDIATE` fires the trigger now, so this row gets the lowest queue number but commits after
     // 600 others.
     let late = format!("BEGIN; SET CONSTRAINTS ALL IMMEDIATE; {}", insert_rows("late", 1));
     execute(&mut app_connection, &late).await;
     assert_eq!(admit(database, "k", 600).await, 600);
+
     execute(&mut app_connection, "COMMIT").await;
     assert_eq!(admit(database, "late", 1).await, 602);
     let in_order = "(SELECT array_agg(o.ctid ORDER BY e.position) = array_agg(o.ctid ORDER BY o.ctid) AS same \
@@ -232,6 +248,7 @@ async fn admits_rows_that_appear_below_those_already_admitted() {
     execute(database, &insert_rows("retried", 2)).await;
     execute(database, &format!("{set_state} 'QUARANTINED'")).await;
     assert_eq!(admit(database, "k", 300).await, 902);
+
     execute(database, &format!("{set_state} 'WAITING'")).await;
     assert_eq!(admit(database, "k", 0).await, 904);
 

@@ -27,6 +27,7 @@ mod release_tier {
         let (url, app) = (registry.url().await, empty_app().await);
         let mut database = app.connect().await;
         execute(&mut database, guide_block("sql\n")).await;
+
         let formats =
             ["avro", "protobuf"].map(|format| (format, format!("{}.{format}", app.topic)));
         for (_, topic) in &formats {
@@ -38,6 +39,7 @@ mod release_tier {
                 .replace("orders", topic);
             app.run(&plan.lines().next().unwrap().split_whitespace().skip(1).collect::<Vec<_>>());
         }
+
         app.run(&["migrate"]);
         let _relay = app.serve();
         run_expecting_exit(0, &mut adopt_command(&app, &["apply", "outbox"]));
@@ -51,6 +53,7 @@ mod release_tier {
                 r"INSERT INTO outbox (aggregatetype, aggregateid, payload) VALUES ('{topic}', 'order-1', '\x{written}')"
             );
             execute(&mut database, &insert).await;
+
             let value = records(&app, topic, 1).await.remove(0).value.unwrap();
             assert_eq!(value, bytes);
             assert_eq!(convert(&app, &url, &[request(topic, &schema, &json!(value))]), [payload]);

@@ -47,6 +47,7 @@ async fn every_file_format_gives_the_same_plan() {
     assert_eq!(mapping["topics"], json!({ "shop.Order": "adopted.shop-order" }));
     assert_eq!(mapping["headers"][1]["name"], "catégorie");
     assert_eq!(mapping["encoding"], json!({ "converter": "json" }));
+
     let items: Vec<Value> = serde_saphyr::from_multiple(STRIMZI).unwrap();
     let list = json!({ "kind": "List", "items": items }).to_string();
     for (name, text) in [
@@ -83,6 +84,7 @@ async fn resolves_debezium_servers_expressions_from_its_own_file() {
         let printed = plan(&app, 0, "application.properties", &file);
         assert!(printed.contains(&format!("topic    {topic}.Order")), "{printed}");
     }
+
     let cycle = SERVER.replace("SHOP_TOPIC_PREFIX", "shop.a") + "shop.a=${shop.a}${shop.a}";
     plan(&app, 1, "application.properties", &cycle);
 }
@@ -112,6 +114,7 @@ async fn explains_unusable_files_without_quoting_them() {
 async fn judges_each_setting_as_debezium_does() {
     let app = app_with_outbox_table().await;
     std::fs::write(app.path().join("values"), "topic=from-file").unwrap();
+
     // The exit code, the added settings and a part of the output.
     // `@` stands for the router's prefix.
     for (code, settings, verdict) in [

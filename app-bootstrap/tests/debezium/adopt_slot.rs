@@ -141,6 +141,7 @@ async fn takes_over_from_a_connector_that_drops_its_slot() {
             ("table.include.list", "public.outbox"),
         ])
         .await;
+
     source.assert_published_through(1).await;
     assert!(source.plan(0, &connector).contains("? slot.drop.on.stop"));
     let _relay = source.serve();
@@ -158,6 +159,7 @@ async fn an_abort_restores_a_dropped_slot() {
     let connector = source.start(&[("slot.drop.on.stop", "true")]).await;
     source.assert_published_through(1).await;
     source.plan(0, &connector);
+
     let _relay = source.serve();
     source.kill_after_step("apply", "stop-connector");
     source.await_dropped_slot().await;
@@ -166,6 +168,7 @@ async fn an_abort_restores_a_dropped_slot() {
     source.insert(6, 9).await;
     source.app.run(&["cutover", "abort", "--reference", "CHG-1", "--reason", "test"]);
     assert_eq!(count(&mut source.app.connect().await, SLOTS).await, 1);
+
     source.assert_published_through(10).await;
 }
 
@@ -179,12 +182,14 @@ async fn the_table_list_must_match_the_partitions_in_both_directions() {
     source.app.create_topic(&heartbeats, 1).await;
     let connector = source.start(&[("heartbeat.interval.ms", "100")]).await;
     source.assert_published_through(1).await;
+
     let root = [("table.include.list", "public.outbox")];
     assert!(
         source
             .plan(1, source.file(&root))
             .contains("skip the rows of public.outbox_1, public.outbox_2")
     );
+
     source.plan(0, &connector);
     let _relay = source.serve();
     source.kill_after_step("apply", "stop-connector");
@@ -223,12 +228,14 @@ async fn asks_about_relations_that_may_have_been_partitions() {
     let source = Source::new("ALTER TABLE outbox_2 RENAME TO outbox_old; CREATE TABLE scratch (LIKE outbox INCLUDING ALL); \
          CREATE TABLE orders (id integer); CREATE PUBLICATION :name FOR ALL TABLES").await;
     source.plan(0, source.stopped_connector_file().await);
+
     let _relay = source.serve();
     let owner = "GRANT countersign_operator, countersign_relay TO {user}; ALTER ROLE {user} REPLICATION; \
                  ALTER TABLE outbox OWNER TO {user}; ALTER TABLE outbox_3 OWNER TO {user}";
     let owner = create_user(&source.app, "owner", owner).await;
     source.insert(1, 3).await;
     source.sql("INSERT INTO scratch (payload) VALUES (0); INSERT INTO orders VALUES (0); DROP TABLE outbox_1, outbox_old, scratch, orders").await;
+
     for (relation, publish) in [("public.outbox_old", "true"), ("public.scratch", "false")] {
         let printed = run_expecting_exit(1, source.adopt("apply").env("DATABASE_URL", &owner));
         let decision = printed
@@ -239,6 +246,7 @@ async fn asks_about_relations_that_may_have_been_partitions() {
             .sql(&format!("SET ROLE countersign_operator; {}", decision.replace("true", publish)))
             .await;
     }
+
     run_expecting_exit(0, source.adopt("apply").env("DATABASE_URL", &owner));
     source.assert_published_through(4).await;
 }
@@ -249,6 +257,7 @@ async fn refuses_an_offset_beyond_the_wal() {
     source.plan(0, source.stopped_connector_file().await);
     let _relay = source.serve();
     source.insert(1, 3).await;
+
     let offset = json!({ "lsn": 1_u64 << 60, "lsn_commit": 1_u64 << 60 }).to_string();
     assert!(
         run_expecting_exit(EXIT_REJECTED, source.adopt("apply").args(["--offset", &offset]))
@@ -262,6 +271,7 @@ async fn refuses_an_offset_beyond_the_wal() {
     );
     let error = read.execute(&mut source.app.connect().await).await.unwrap_err();
     assert!(error.to_string().contains("beyond the end of the WAL"), "{error}");
+
     run_expecting_exit(0, &mut source.adopt("apply"));
     source.assert_published_through(4).await;
 }
@@ -282,6 +292,7 @@ async fn irreversible_steps_check_the_next_publisher() {
     source.kill_after_step("apply", "catch-up");
     source.sql("DROP TRIGGER countersign_adopt ON outbox").await;
     source.assert_refused("apply", 1, "has been restored");
+
     // The connector's slot and the handover's copy of it both remain.
     assert_eq!(count(&mut source.app.connect().await, SLOTS).await, 2);
     run_expecting_exit(0, &mut source.adopt("apply"));
@@ -304,9 +315,11 @@ async fn plan_refuses_a_connector_that_forwards_messages() {
     let (app, file) = (&source.app, source.stopped_connector_file().await);
     let topic = format!("{}.message", app.topic);
     app.create_topic(&topic, 1).await;
+
     let emit = "SELECT pg_logical_emit_message(true, 'audit', 'event')";
     source.sql(&format!("SET synchronous_commit = on; {emit}")).await;
     assert!(source.plan(1, file).contains(REMARK));
+
     source.plan(0, source.file(&[("message.prefix.exclude.list", "a{1,2}udit")]));
     assert_eq!(count(&mut app.connect().await, SLOTS).await, 1);
 
@@ -317,6 +330,7 @@ async fn plan_refuses_a_connector_that_forwards_messages() {
         source.connect.client.topics(&app.topic).await.ok()?.contains(&topic).then_some(())
     })
     .await;
+
     let reader = create_user(app, "reader", "GRANT SELECT ON outbox TO {user}").await;
     let mut plan = app.command(&["adopt", "plan", "outbox", "--connector", &connector]);
     assert!(run_expecting_exit(1, plan.env("DATABASE_URL", reader)).contains(REMARK));

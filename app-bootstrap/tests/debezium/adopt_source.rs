@@ -26,11 +26,13 @@ async fn planned(app: &TestApp, slot_options: &str) -> (Serving, String) {
         &format!("{}; CREATE PUBLICATION {name} FOR ALL TABLES", create_tenant_sql("shop_a")),
     )
     .await;
+
     execute(
         database,
         &format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput'{slot_options})"),
     )
     .await;
+
     let config = router_config(app, name, "", &[("table.include.list", r"shop_.*\.outbox")]);
     std::fs::write(app.path().join("c.json"), json!(config.0).to_string()).unwrap();
     let printed = plan(app, "shop_a.outbox", &["--connector", "c.json"]);
@@ -63,6 +65,7 @@ async fn reports_a_new_table_that_the_connector_would_have_read() {
     plan(app, "shop_b.outbox", &[]);
     apply("shop_b.outbox");
     assert!(status(EXIT_PROBLEM_FOUND).contains("adopt acknowledge"));
+
     run_expecting_exit(0, &mut adopt_command(app, &["acknowledge", "shop_b.outbox"]));
     status(0);
 

@@ -18,6 +18,7 @@ async fn publishes_inserted_rows_in_commit_order() {
     // The first insert commits last, because its update waits for the other transaction's lock.
     let mut other = table.app.connect().await;
     table.execute_as_app("BEGIN; ROW(k, 2)").await;
+
     let first = format!(
         "INSERT INTO outbox VALUES (gen_random_uuid(), '{}', 'k', 'T', '1')",
         table.app.topic
@@ -30,12 +31,14 @@ async fn publishes_inserted_rows_in_commit_order() {
             "BEGIN; ROW(k, 3); UPDATE outbox SET payload = '0'; DELETE FROM outbox; COMMIT",
         )
         .await;
+
     table.execute_as_app("BEGIN; ROW(k, 0); ROLLBACK").await;
     table.execute_as_app("BEGIN; SAVEPOINT s; ROW(k, 0); ROLLBACK TO s; ROW(k, 4); COMMIT").await;
     table
         .execute_as_app("BEGIN ISOLATION LEVEL REPEATABLE READ; ROW(k, 5); COMMIT; ROW(k, 6)")
         .await;
     table.execute_as_app("BEGIN ISOLATION LEVEL SERIALIZABLE; ROW(k, 7); COMMIT").await;
+
     // The same id twice, each time deleted at once, with a payload that is stored out of line.
     let large = format!(
         "BEGIN; INSERT INTO outbox SELECT md5('id')::uuid, '{}', 'large', 'T', to_jsonb(string_agg(md5(n::text), '')) \
@@ -44,6 +47,7 @@ async fn publishes_inserted_rows_in_commit_order() {
     );
     table.execute_as_app(&large.repeat(2)).await;
     assert_eq!(table.wait_for_values("k", 9).await, ["1", "2", "3", "4", "5", "6", "7"]);
+
     let large = table.wait_for_values("large", 9).await;
     // 3,000 hashes of 32 characters, in quotes.
     assert_eq!(large.iter().map(String::len).collect::<Vec<_>>(), [96_002; 2]);
@@ -54,6 +58,7 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
     let mut table = Adopted::new(OUTBOX).await;
     let (topic, new_topic) = (table.app.topic.clone(), format!("{}.new", table.app.topic));
     let too_large = "00000000-0000-0000-0000-000000000002";
+
     // Two rows are quarantined: the first for the unplanned topic, which blocks two more, and the
     // oversized one, which blocks one.
     let rows = format!(
@@ -64,12 +69,15 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
     table.execute_as_app(&rows).await;
     let status = wait_for_queue(&table.app, waiting(0).quarantined(2).blocked(3)).await;
     assert_eq!(table.wait_for_values("a", 3).await, ["1", "2"]);
+
     let quarantine = &status["quarantine"];
     assert_eq!(quarantine[0]["reason"], format!("topic \"{new_topic}\" is not in the plan"));
     assert_eq!((&quarantine[0]["blocks"], &quarantine[1]["id"]), (&json!(2), &json!(too_large)));
+
     let app = &table.app;
     let shown = run_expecting_exit(EXIT_PROBLEM_FOUND, &mut app.command(&["adopt", "status"]));
     assert!(shown.contains("payload: must be at most") && !shown.contains("secret"), "{shown}");
+
     table.relay.logged("ADOPTION_QUARANTINE").await;
     assert!(
         run_expecting_exit(EXIT_REJECTED, &mut adopt_command(app, &["revert", "outbox"]))
@@ -80,12 +88,14 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
         run_expecting_exit(0, &mut adopt_command(app, &["retry", "outbox"]))
             .contains("queued 5 rows")
     );
+
     wait_for_queue(app, waiting(0).quarantined(2).blocked(3)).await;
     let unapproved =
         ["adopt", "discard", "outbox", too_large, "--reference", "INC-1", "--reason", "test"];
     assert!(
         run_expecting_exit(EXIT_REJECTED, &mut app.command(&unapproved)).contains("--approval")
     );
+
     run_expecting_exit(
         EXIT_REJECTED,
         &mut adopt_command(app, &["discard", "outbox", "no-such-row"]),
@@ -99,9 +109,11 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
     let released = records(app, &new_topic, 3).await.into_iter();
     let released: Vec<_> = released.map(|record| record.value.unwrap()).collect();
     assert_eq!(released, [&b"\"secret\""[..], b"1", b"2"]);
+
     table.relay.logged("destinations reloaded").await;
     let log = table.relay.log();
     assert!(!log.contains("DESTINATION_MISSING") && !log.contains("secrets reloaded"), "{log}");
+
     run_expecting_exit(0, &mut app.command(&["adopt", "status"]));
     let audit = "countersign.outbox_audit WHERE act IN ('retry_quarantine', 'discard_quarantined_row', 'update_adoption')";
     assert_eq!(count(&mut app.connect().await, audit).await, 3);
@@ -114,6 +126,7 @@ async fn rows_wait_during_a_freeze_and_resume_in_order() {
         app.run(&["outbox", action, "--reference", "INC-1", "--reason", "test"])
     };
     gate(&table.app, "freeze");
+
     let rows: Vec<_> = (1..=200).map(|number| format!("ROW(k, {number})")).collect();
     table.execute_as_app(&rows[..199].join("; ")).await;
     wait_for_queue(&table.app, waiting(199)).await;
@@ -131,6 +144,7 @@ async fn reports_and_restores_a_disabled_or_dropped_trigger() {
     let mut table = Adopted::new(&partitioned).await;
     let mut owner = table.app.connect().await;
     assert!(table.app.run(&["preflight"]).contains("  adopted tables"));
+
     for damage in [
         "ALTER TABLE part DISABLE TRIGGER countersign_adopt",
         "DROP TRIGGER countersign_adopt ON outbox",
@@ -142,11 +156,13 @@ async fn reports_and_restores_a_disabled_or_dropped_trigger() {
             printed.contains("! adopted tables: public.outbox: the trigger is missing or disabled"),
             "{printed}"
         );
+
         table.relay.logged("ADOPTION_TRIGGER").await;
         assert!(
             run_expecting_exit(0, &mut adopt_command(&table.app, &["apply", "outbox"]))
                 .contains("restored its trigger")
         );
+
         table.execute_as_app("ROW(k, 1)").await;
     }
     assert_eq!(table.wait_for_values("k", 2).await, ["1", "1"]);
@@ -181,6 +197,7 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
         "{OUTBOX}; ALTER TABLE outbox ADD amount numeric; CREATE TABLE orders (); CREATE PUBLICATION p FOR ALL TABLES"
     );
     execute(&mut app.connect().await, &create).await;
+
     let properties = [
         ("table.include.list", "public.outbox,public.orders"),
         ("value.converter", "io.confluent.connect.avro.AvroConverter"),
@@ -197,9 +214,11 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
     let mut config = router_config(&app, "p", "outbox", &properties);
     config.0.remove("key.converter");
     std::fs::write(app.path().join("connector.json"), json!(config.0).to_string()).unwrap();
+
     let plan = ["adopt", "plan", "outbox", "--connector", "connector.json", "--topic", "t"];
     let printed = run_expecting_exit(1, app.command(&plan).arg("--json"));
     assert!(!printed.contains("hunter2"), "{printed}");
+
     let report: Value = serde_json::from_str(printed.lines().next().unwrap()).unwrap();
     let settings = |blocking: bool| {
         let remarks = report["remarks"]
@@ -212,6 +231,7 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
         settings.sort_unstable();
         settings
     };
+
     let expected = [
         "column.truncate.to.5.chars",
         "key.converter",
@@ -238,6 +258,7 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
         run_expecting_exit(0, app.command(&plan).args(["--ignore", "column.exclude.list"]))
             .contains("? column.exclude.list")
     );
+
     app.run(&["config", "check"]);
     assert!(
         run_expecting_exit(1, &mut app.command(&["adopt", "plan", "absent"]))
@@ -249,11 +270,13 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
 async fn each_command_names_its_missing_privilege() {
     let app = TestApp::migrated().await;
     app.run(&["migrate"]);
+
     // The database refuses each command before it contacts Kafka Connect.
     let connect = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = connect.local_addr().unwrap();
     app.edit("[kafka]", &format!("[cdc]\nconnect-url = 'http://{address}'\n\n[kafka]"));
     execute(&mut app.connect().await, OUTBOX).await;
+
     let user = create_user(&app, "none", "").await;
     let operator = "needs the role countersign_operator";
     for (command, advice) in [
@@ -273,6 +296,7 @@ async fn plan_reads_files_saved_on_windows_and_locates_syntax_errors() {
     let app = empty_app().await;
     let table = format!("{OUTBOX}; CREATE PUBLICATION p FOR TABLE outbox");
     execute(&mut app.connect().await, &table).await;
+
     let config = router_config(&app, "p", "outbox", &[]);
     let text = serde_json::to_string_pretty(&json!({"name": "p", "config": config.0})).unwrap();
     let plan = |code, file: &[u8]| {
@@ -292,6 +316,7 @@ async fn plan_reads_files_saved_on_windows_and_locates_syntax_errors() {
         plan(0, file);
         assert_eq!(std::fs::read_to_string(&written).unwrap(), expected);
     }
+
     for (file, cause) in [
         (r#"{"database.password": "hunter2",}"#, "trailing comma at line 1 column 33"),
         (r#""hunter2""#, "expected a JSON object"),
@@ -310,6 +335,7 @@ async fn its_contract_cannot_be_retired() {
             .fetch_one(&mut table.app.connect().await)
             .await
             .unwrap();
+
     let output = table.app.output(&[
         "contracts",
         "retire",

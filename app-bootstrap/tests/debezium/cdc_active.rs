@@ -24,6 +24,7 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     outbox.append(&["history"]).await;
     cdc.prepare(Production).await.unwrap();
     outbox.start_connector().await;
+
     outbox.append(&["polled"]).await;
     outbox.switch("LEGACY_POLLING", "").await.unwrap();
     outbox.append(&["legacy"]).await;
@@ -35,6 +36,7 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     // deletion.
     outbox.await_caught_up().await;
     assert_eq!(outbox.published(2).await, ["first", "held"]);
+
     let others = "history READY, polled READY, legacy LEGACY_RECORDED_UNVERIFIED";
     assert_eq!(outbox.value(STATES).await, format!("{others}, first CLAIMED, held CLAIMED"));
     assert_eq!(outbox.value(REMOVE_OLD).await, "0");
@@ -45,6 +47,7 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     );
     assert!(outbox.run_expecting_exit(0, "events show first").contains("DELIVERY_RECORDED"));
     assert_eq!(outbox.value(REMOVE_OLD).await, "0");
+
     outbox.await_caught_up().await;
     let proof = "SELECT sum(events) FROM countersign.outbox_cdc_proof WHERE least(connect_lsn, slot_lsn) >= seen_lsn";
     assert_eq!(outbox.value(proof).await, "2");
@@ -57,6 +60,7 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     ] {
         assert!(refusal(outbox.try_sql(change).await).contains("append-only"));
     }
+
     outbox.sql("ALTER TABLE countersign.outbox_event ADD COLUMN added_later text; UPDATE countersign.installation SET source_digest = ''").await;
     outbox.run_expecting_exit(0, "migrate");
     outbox.append(&["migrated"]).await;
@@ -65,6 +69,7 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     outbox.sql("CREATE TABLE busy AS SELECT generate_series(1, 10000)").await;
     outbox.await_caught_up().await;
     assert_eq!(outbox.published(3).await, ["first", "held", "migrated"]);
+
     let heartbeats = records(app, &format!("{}.heartbeat", app.topic), 1).await;
     assert!(heartbeats.iter().all(|record| record.header("id").is_none()));
     let report = outbox.json(0, "cdc verify");
@@ -78,6 +83,7 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
             "SELECT countersign.append('shop.order.placed', 'same', '{PAYLOAD}', {sequence}, event_id => 'sequence-{sequence}')"
         )
     };
+
     let mut slow = app.connect().await;
     slow.execute(AssertSqlSafe(format!("BEGIN; {}", append(1)))).await.unwrap();
     outbox.sql(&append(2)).await;
@@ -93,6 +99,7 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     approve_erasure(app, "gone").await;
     let erased = outbox.json(0, &format!("erasures apply gone {why}"));
     assert!(erased["erased"]["events"] == 2 && erased["offsets"] == 2, "{erased}");
+
     outbox.await_caught_up().await;
     assert_eq!(cdc.confirm(Production).await.unwrap().missing, 0);
     let report = outbox.json(0, "outbox verify --destination shop-events");
@@ -109,6 +116,7 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     outbox.append(&["unvalidated"]).await;
     outbox.sql(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
     app.edit("[cdc]", "[cdc]\nheartbeat-topic = 'no-such-topic'");
+
     let report = outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
     for blocker in [
         "cdc.ordered-contracts",
@@ -118,11 +126,13 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     ] {
         assert!(report.contains(blocker), "{report}");
     }
+
     app.edit("heartbeat-topic = 'no-such-topic'", "ordered-contracts = 'allow'");
     outbox.sql(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
     outbox
         .sql("DELETE FROM countersign.outbox_waiting; DELETE FROM countersign.outbox_event")
         .await;
+
     let bind = |destination: &str, topic: &str, format: &str| {
         format!(
             "SELECT countersign.publish_binding('{destination}', '{topic}', 6, 1000000, 'optional', '{format}', 'hash')"
@@ -134,9 +144,11 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
             .run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify")
             .contains("only the envelope format")
     );
+
     outbox.sql(&bind("shop-events", "absent", "envelope")).await;
     let report = outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
     assert!(report.contains("absent does not exist"), "{report}");
+
     outbox.sql(&bind("shop-events", name, "envelope")).await;
     outbox.run_expecting_exit(0, "cdc verify");
     let generated = outbox.json(0, "cdc config");
@@ -153,6 +165,7 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     for blocker in ["max_slot_wal_keep_size", "database.sslmode", "security.protocol"] {
         assert!(blockers.contains(blocker), "{blockers}");
     }
+
     outbox.cdc.settings.production = false;
     outbox.switch_to_cdc().await;
     let append =
@@ -160,12 +173,14 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     assert!(
         refusal(outbox.try_sql(&append("")).await).contains("schema_sha256: required under CDC")
     );
+
     outbox
         .sql(&append(", schema_sha256 => (SELECT schema_sha256 FROM countersign.outbox_contract)"))
         .await;
     outbox.sql("UPDATE countersign.outbox_cdc_connector SET allow_ordered = false").await;
     let ordered = "SELECT countersign.publish_contract('shop.other', 1, 'shop-events', 'order', true, '1 day', 'internal', '{}')";
     assert!(refusal(outbox.try_sql(ordered).await).contains("shop.other"));
+
     outbox.sql("UPDATE countersign.outbox_cdc_connector SET allow_ordered = true").await;
     outbox.sql(ordered).await;
     for (change, problem) in [
@@ -211,12 +226,14 @@ async fn reports_drift_and_stops_instead_of_skipping_a_record() {
     outbox.append(&["poison"]).await;
     let status = outbox.until("the converter fails the task", failed).await;
     assert!(status.failure().unwrap().contains("DataException"), "{status:?}");
+
     let report = outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
     assert!(
         report.contains("CDC_CONNECTOR_DOWN") && report.contains("Connect (key.converter)"),
         "{report}"
     );
     assert_eq!(outbox.published(0).await, [""; 0]);
+
     outbox.run_expecting_exit(0, "cdc update");
     outbox.await_caught_up().await;
     assert_eq!(outbox.published(1).await, ["poison"]);
@@ -231,6 +248,7 @@ async fn reports_drift_and_stops_instead_of_skipping_a_record() {
     outbox.append(&["unrouted"]).await;
     let status = outbox.until("the route fails the task", failed).await;
     assert!(status.failure().unwrap().contains("InvalidTopicException"), "{status:?}");
+
     outbox.run_expecting_exit(0, "cdc update");
     outbox.await_caught_up().await;
     assert_eq!(outbox.published(2).await, ["poison", "unrouted"]);
@@ -262,6 +280,7 @@ async fn reports_drift_and_stops_instead_of_skipping_a_record() {
              DISABLE TRIGGER cdc_production_guard"
         ))
         .await;
+
     outbox.sql("UPDATE countersign.outbox_event SET vouched = true").await;
     let status = outbox.until("the update fails the task", failed).await;
     assert!(status.findings.iter().any(|finding| finding.code == "CDC_DRIFT"), "{status:?}");

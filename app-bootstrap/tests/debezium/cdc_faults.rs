@@ -22,6 +22,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     let (_broker, address, login) = broker().await;
     let login: toml::Table = login.parse().unwrap();
     let ca = login["ca"].as_str().unwrap().strip_prefix("secret://file").unwrap();
+
     let mut worker = start_worker(&address.to_string());
     let app = TestApp::at(address.to_string()).await;
     let connect = Connect::at(&app, format!("http://{}", worker.url().await));
@@ -29,6 +30,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     let jaas = format!(
         "org.apache.kafka.common.security.plain.PlainLoginModule required username=\"{USER}\" password=\"secret\";"
     );
+
     for (key, value) in [
         ("bootstrap.servers", login["brokers"][0].as_str().unwrap()),
         ("security.protocol", "SASL_SSL"),
@@ -40,17 +42,21 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
         let source = outbox.cdc.settings.source.as_mut().unwrap();
         source.0.insert(format!("producer.override.{key}"), value.to_owned());
     }
+
     let (app, topic) = (&outbox.app, &outbox.app.topic);
     acls::grant(address, "ANONYMOUS", topic, &[Describe, DescribeConfigs, Read]);
     acls::grant(address, USER, topic, &[Describe]);
+
     // Metadata is applied in order, so the ACLs are in force once this topic exists.
     app.create_topic("after-acls", 1).await;
     assert!(
         outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "preflight").contains("lacks the Write ACL")
     );
+
     outbox.switch_to_cdc().await;
     let checks = outbox.run_expecting_exit(0, "preflight");
     assert!(checks.contains(&format!("  reading topic {topic}")), "{checks}");
+
     outbox.start_connector().await;
     assert!(
         !outbox
@@ -63,6 +69,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     outbox.append(&["denied"]).await;
     let status = outbox.until("the ACL fails the task", |status| status.failure().is_some()).await;
     assert!(status.failure().unwrap().contains("TopicAuthorizationException"), "{status:?}");
+
     acls::grant(address, USER, topic, &[Write]);
     // The relay restarts the task, and is ready although it may not write itself.
     let relay = outbox.serve();
@@ -70,6 +77,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     outbox.await_caught_up().await;
     outbox.health(true, None).await;
     relay.stop().await;
+
     // Only an idempotent producer has an id, which is at byte 43 of a record batch.
     let segment =
         Path::new(ca).with_file_name(format!("kafka/data/{topic}-{partition}/{:020}.log", 0));
@@ -81,6 +89,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
         let settings = [("cleanup.policy", "compact"), ("max.message.bytes", bytes)];
         app.topic_named(&offsets).configure(&settings).await;
     };
+
     // No offset record fits in 64 bytes, so the connector still publishes but cannot commit.
     limit_offset_size("64").await;
     within(CONNECT_LIMIT, "an offset commit fails", async || {
@@ -88,17 +97,20 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
         log.contains("RecordTooLargeException").then_some(())
     })
     .await;
+
     outbox.append(&["twice"]).await;
     let lsn = outbox.cdc.current_lsn().await.unwrap();
     assert_eq!(outbox.published(2).await, ["denied", "twice"]);
     assert_eq!(outbox.cdc.confirm(Production).await.unwrap().missing, 0);
     assert!(!outbox.cdc.status(Production).await.unwrap().unwrap().covers(lsn));
+
     worker.kill().await;
     let report = outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
     limit_offset_size("1048588").await;
     worker.start_again().await;
     assert!(report.contains("Kafka Connect is unavailable"), "{report}");
     assert_eq!(outbox.published(3).await, ["denied", "twice", "twice"]);
+
     let mut copies = read(app, topic, ReadFrom::Beginning).await;
     copies.retain(|record| record.header("id") == Some("twice"));
     assert_eq!((&copies[0].key, &copies[0].value), (&copies[1].key, &copies[1].value));

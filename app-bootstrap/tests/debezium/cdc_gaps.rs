@@ -49,6 +49,7 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     outbox.app.edit("[kafka]", &format!("[metrics]\nlisten = '{address}'\n\n[kafka]"));
     let name = outbox.switch_to_cdc().await;
     outbox.start_connector().await;
+
     let relay = outbox.serve();
     let metric = async |line: &str| {
         eventually(line, async || get(&address, "/metrics")?.contains(line).then_some(())).await
@@ -61,9 +62,11 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
         (outbox.value("SELECT countersign.remove_old('0 s', 100)").await == "1").then_some(())
     })
     .await;
+
     outbox.health(true, None).await;
     metric("countersign_cdc_streaming{role=\"production\"} 1").await;
     assert!(!monitored_metrics().is_empty());
+
     for name in monitored_metrics() {
         metric(&format!("\n{name}{{role=\"production\"}} ")).await;
     }
@@ -75,6 +78,7 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     outbox.append(&["lost-1", "lost-2"]).await;
     outbox.health(false, Some("CDC_CONNECTOR_DOWN")).await;
     metric("countersign_reason_seconds{code=\"CDC_CONNECTOR_DOWN\"}").await;
+
     metric("countersign_cdc_unconfirmed_events{role=\"production\"} 2").await;
     outbox.sql(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
     outbox.health(false, Some("DATA_GAP_SUSPECTED")).await;
@@ -96,12 +100,14 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     assert_eq!(outbox.json(0, BACKFILL), json!({"matched": 2, "resent": 2, "lost": 0}));
     assert_eq!(outbox.json(0, BACKFILL)["resent"], 0);
     assert_eq!(outbox.published(4).await, ["lost-1", "lost-2", "proved", "sent"]);
+
     outbox.health(true, None).await;
     let audit = "SELECT string_agg(concat_ws(' ', act, reference), ', ' ORDER BY number) FROM countersign.outbox_audit WHERE act LIKE 'cdc%'";
     assert_eq!(
         outbox.value(audit).await,
         "cdc_create, cdc_activate, cdc_gap, cdc_remove, cdc_backfill INC-1"
     );
+
     outbox.run_expecting_exit(0, "cdc verify");
     assert_eq!(relay.stop().await, Some(0));
     assert_eq!(outbox.value("SELECT countersign.remove_old('0 s', 100)").await, "3");
@@ -115,6 +121,7 @@ async fn detects_a_slot_that_was_recreated_between_two_checks() {
     let name = outbox.switch_to_cdc().await;
     outbox.start_connector().await;
     outbox.stop().await;
+
     // A backfill resends 500 events per batch.
     outbox.app.append(0..1_200).await;
     outbox.sql(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
@@ -138,6 +145,7 @@ async fn detects_an_event_that_a_running_connector_skipped() {
     // A record that an earlier comparison passed over is found again, and is no gap.
     outbox.append(&["overlooked"]).await;
     outbox.await_caught_up().await;
+
     let ends = outbox.cdc.topics.end_offsets(&outbox.app.topic).await.unwrap();
     outbox
         .sql(&format!("UPDATE countersign.outbox_cdc_topic SET offsets = '{}'", json!(ends)))
@@ -152,6 +160,7 @@ async fn detects_an_event_that_a_running_connector_skipped() {
             "ALTER PUBLICATION {name} SET TABLE ONLY countersign.outbox_event WHERE (dispatch_authority = '{rows}')"
         )
     };
+
     outbox.sql(&filter("none")).await;
     outbox.append(&["skipped"]).await;
     outbox.sql(&filter("CDC")).await;
@@ -174,17 +183,20 @@ async fn reports_lag_and_retained_wal_and_then_its_loss() {
     let next_segment = "SELECT pg_logical_emit_message(false, 'filler', ''), pg_switch_wal()";
     outbox.sql(next_segment).await;
     outbox.sql(next_segment).await;
+
     let report = eventually("the lag passes its limit", async || {
         Some(outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify"))
             .filter(|report| report.contains("CDC_LAG"))
     })
     .await;
     assert!(report.contains("CDC_WAL_RETAINED") && !report.contains("DATA_GAP"), "{report}");
+
     // More segments of 16 MB than `max_slot_wal_keep_size` allows, so the checkpoint invalidates
     // the slot.
     for _ in 0..4 {
         outbox.sql(next_segment).await;
     }
+
     outbox.sql("CHECKPOINT").await;
     assert_eq!(wait_for_gap(&outbox).await, GapCause::WalLost);
 }
@@ -208,6 +220,7 @@ async fn a_failover_is_a_gap_even_if_the_slot_survives() {
     std::fs::write(server.folder().join("data/recovery.signal"), "").unwrap();
     server.start_again().await;
     assert_eq!(outbox.value("SELECT slot_name FROM pg_replication_slots").await, name);
+
     let _relay = outbox.serve();
     outbox.health(false, Some("DATA_GAP_SUSPECTED")).await;
     assert_eq!(outbox.json(EXIT_PROBLEM_FOUND, "cdc verify")["gap"], "FAILOVER");

@@ -19,6 +19,7 @@ async fn manages_a_connector_and_reads_its_topic() {
     let mut database = app.connect().await;
     let table = "CREATE TABLE outbox (id text PRIMARY KEY, aggregatetype text, aggregateid text, payload text)";
     sqlx::query(table).execute(&mut database).await.unwrap();
+
     let mut config = source_config(&app, name);
     for (key, value) in [
         ("name", name),
@@ -34,10 +35,12 @@ async fn manages_a_connector_and_reads_its_topic() {
     assert_eq!(client.status(name).await, Ok(None));
     let missing = client.apply(name, ConnectorAction::Stop).await;
     assert_eq!(missing, Err(ConnectError::NotFound(name.to_owned())));
+
     let mut invalid = config.clone();
     invalid.0.insert("slot.name".to_owned(), "Not A Slot".to_owned());
     let problems = client.validate(&invalid).await.unwrap();
     assert!(problems[0].starts_with("slot.name: "), "{problems:?}");
+
     let plugins = client.versions().await.unwrap().plugins;
     assert!(plugins.iter().any(|(class, _)| class.ends_with("PostgresConnector")));
 
@@ -45,16 +48,19 @@ async fn manages_a_connector_and_reads_its_topic() {
     assert_eq!(client.config(name).await, Ok(Some(config)));
     let insert = "INSERT INTO outbox VALUES ('e1', 't', 'k', 'one'), ('e2', 't', 'k', NULL)";
     sqlx::query(insert).execute(&mut database).await.unwrap();
+
     let found = records(&app, name, 2).await;
     assert_eq!(found[0].header("id"), Some("e1"));
     assert_eq!(found[0].key.as_deref(), Some(&b"k"[..]));
     assert_eq!(found[0].value.as_deref(), Some(&b"one"[..]));
     assert_eq!(found[1].value, None);
+
     let after_first = ReadFrom::Offsets([(found[0].partition, 1)].into());
     assert_eq!(read(&app, name, after_first).await, found[1..]);
     let time = found[0].timestamp.unwrap();
     assert_eq!(read(&app, name, ReadFrom::Time(time)).await, found);
     assert_eq!(read(&app, name, ReadFrom::Time(time + 3_600_000)).await, []);
+
     let absent = format!("{name}_absent");
     let error = reader(&app).end_offsets(&absent).await;
     assert_eq!(error, Err(TopicReadError::Missing(absent)));
@@ -73,6 +79,7 @@ async fn sends_basic_auth_and_distinguishes_rejections_from_outages() {
     const REBALANCE: &str = r#"{"error_code":500,"message":"Request cannot be completed because a rebalance is expected"}"#;
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/connect/", listener.local_addr().unwrap());
+
     let server = std::thread::spawn(move || {
         [
             ("401 Unauthorized", "<html>"),
@@ -94,10 +101,12 @@ async fn sends_basic_auth_and_distinguishes_rejections_from_outages() {
             head
         })
     });
+
     let client = ConnectClient::new(&url).unwrap().with_basic_auth(&"ada:pw".into());
     let error = async || client.config("a/b").await.unwrap_err();
     assert!(matches!(error().await, ConnectError::Rejected(why) if why.contains("credentials")));
     assert!(matches!(error().await, ConnectError::Unavailable(_)));
+
     // The request is repeated after a rebalance.
     assert!(matches!(error().await, ConnectError::Rejected(why) if why.contains("check the URL")));
     let [head, ..] = server.join().unwrap();

@@ -21,6 +21,7 @@ async fn validated_events_are_published_and_others_block_the_cutover() {
     let outbox = CdcOutbox::new("ordered-contracts = 'allow'").await;
     outbox.sql(&schedule_sql("before", SCHEMA_HASH)).await;
     outbox.sql(&schedule_sql("plain", "NULL")).await;
+
     // The command `cdc verify` lists everything that would block a cutover.
     let report = outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
     assert!(report.contains("scheduled events of shop.order.placed"), "{report}");
@@ -32,12 +33,14 @@ async fn validated_events_are_published_and_others_block_the_cutover() {
         refusal(outbox.try_sql(&schedule_sql("plain", "NULL")).await)
             .contains("required under CDC")
     );
+
     outbox.sql(&schedule_sql("during", SCHEMA_HASH)).await;
     // Moves the due events into the outbox, as the scheduling job does, and then starts the
     // connector.
     outbox.sql("SELECT countersign.release_scheduled()").await;
     outbox.start_connector().await;
     assert_eq!(outbox.published(2).await, ["before", "during"]);
+
     // Finds the events' records in the topic, and records their delivery.
     outbox.cdc.confirm(Production).await.unwrap();
     let delivered =

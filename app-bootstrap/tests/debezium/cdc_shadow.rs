@@ -36,6 +36,7 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     outbox.append(&["early"]).await;
     let name = outbox.json(0, "cdc shadow start")["connector"].as_str().unwrap().to_owned();
     app.append(0..20).await;
+
     // Incompressible text, so that the envelope is stored out of line.
     outbox
         .sql(
@@ -48,6 +49,7 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
                  event_id => '007', occurred_at => '2999-01-01Z')",
         )
         .await;
+
     let report = outbox.json(0, "cdc shadow compare");
     assert_eq!(report["events"], json!({"matched": 22, "mismatched": 0, "missing": 0}));
 
@@ -59,15 +61,18 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     let dated = shadowed.iter().find(|record| record.header("id") == Some("007")).unwrap();
     let appended = "SELECT floor(extract(epoch FROM created_at) * 1000) FROM countersign.outbox_event WHERE event_id = '007'";
     assert_eq!(dated.timestamp.unwrap().to_string(), outbox.value(appended).await);
+
     // A value that is larger than a page after compression can only be stored out of line.
     let toasted = "SELECT pg_column_size(envelope_bytes) > 8192 FROM countersign.outbox_event WHERE event_id = '007'";
     assert_eq!(outbox.value(toasted).await, "true");
+
     for record in shadowed.iter().filter(|record| record.header("id") != Some("007")) {
         for name in ["traceparent", "tracestate"] {
             assert!(record.headers.contains(&(name.to_owned(), None)), "{:?}", record.headers);
         }
     }
     assert_eq!(shadowed.len(), relayed.len());
+
     for (shadowed, relayed) in shadowed.into_iter().zip(relayed) {
         assert_eq!(content(shadowed), content(relayed));
     }
@@ -79,11 +84,13 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     })
     .await;
     outbox.append(&["altered", "rekeyed"]).await;
+
     let key = outbox
         .value("SELECT partition_key_text FROM countersign.outbox_event WHERE event_id = 'altered'")
         .await;
     let producer: FutureProducer =
         rdkafka::ClientConfig::new().set("bootstrap.servers", &app.brokers).create().unwrap();
+
     let envelope = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event WHERE event_id = 'rekeyed'";
     let envelope = outbox.value(envelope).await;
     for (id, value) in [("altered", PAYLOAD), ("rekeyed", &envelope)] {
@@ -91,6 +98,7 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
         let record = FutureRecord::to(&topic).key(&key).payload(value).headers(headers);
         producer.send(record, CONNECT_LIMIT).await.unwrap();
     }
+
     let report = outbox.json(EXIT_PROBLEM_FOUND, "cdc shadow compare --wait 0");
     assert_eq!(report["events"], json!({"matched": 22, "mismatched": 2, "missing": 2}));
     assert_eq!(report["appendedLater"], 0);
@@ -103,6 +111,7 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
               + (SELECT count(*) FROM countersign.outbox_cdc_pending)"
     );
     assert_eq!(outbox.value(&left).await, "0");
+
     outbox.append(&["later"]).await;
     assert_eq!(outbox.value(stamped).await, "24");
 }
@@ -125,6 +134,7 @@ async fn compare_succeeds_only_without_unconfirmed_events_and_counts_later_ones_
                  FOR EACH ROW EXECUTE FUNCTION public.append_next()"
         ))
         .await;
+
     outbox.run_expecting_exit(0, "cdc shadow start");
     let report = outbox.json(0, "cdc shadow compare");
     assert_eq!(report["events"]["missing"], 0, "{report}");
@@ -149,6 +159,7 @@ async fn maps_a_partitioned_table_through_its_root() {
              GRANT SELECT (position, created_at) ON outbox_event TO countersign_operator",
         )
         .await;
+
     outbox.run_expecting_exit(0, "cdc shadow start");
     outbox.app.append(0..10).await;
     assert_eq!(

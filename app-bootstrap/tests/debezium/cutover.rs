@@ -38,13 +38,16 @@ async fn abort_after_every_step(outbox: &Outbox, load: &Load, flags: &str) {
         let steps = outbox.approved(flags);
         let step = &steps[index];
         outbox.kill_after(step, "cutover run");
+
         // An abort can crash too.
         outbox.kill_after(&format!("{step}:undone"), "cutover abort");
         assert!(outbox.run_expecting_exit(EXIT_REJECTED, "cutover run").contains("being aborted"));
+
         outbox.run_expecting_exit(0, "cutover abort");
         assert_eq!(outbox.status()["state"], "ABORTED");
         let after = (outbox.gate().await, outbox.replication_objects().await);
         assert_eq!(after, before, "after {step}");
+
         load.advance().await;
         if steps[index + 1] == "switch" {
             break;
@@ -60,6 +63,7 @@ async fn stop_connector(outbox: &Outbox) -> String {
         client.status(&name).await.ok()??.is_stopped().then_some(())
     })
     .await;
+
     outbox
         .until(
             "NOT EXISTS (SELECT FROM pg_replication_slots \
@@ -75,6 +79,7 @@ async fn round_trip_with_sigkill_after_every_step_loses_nothing() {
     let load = start_writers(&outbox).await;
     crash_after_every_step(&outbox, "--to cdc").await;
     assert_eq!(outbox.gate().await, "CDC 2 OPEN");
+
     load.advance().await;
     crash_after_every_step(&outbox, "--to polling").await;
     assert_eq!(outbox.gate().await, "POLLING_V2 3 OPEN");
@@ -87,11 +92,13 @@ async fn round_trip_with_sigkill_after_every_step_loses_nothing() {
                      WHERE lane IS NULL AND contract_id = 'shop.order.placed'";
     assert_eq!(by_connector, outbox.value(of_epoch).await.split(' ').collect());
     assert_eq!(outbox.replication_objects().await, "");
+
     outbox
         .until(
             "NOT EXISTS (SELECT FROM countersign.outbox_status WHERE state <> 'DELIVERY_RECORDED')",
         )
         .await;
+
     let export = outbox.app.run(&["audit", "export"]);
     std::fs::write(outbox.app.path().join("audit"), export).unwrap();
     outbox.app.run(&["audit", "verify", "audit", "audit"]);
@@ -109,6 +116,7 @@ async fn sends_sentinels_to_their_own_topic_and_republishes_no_history() {
         load.advance().await;
     }
     assert_eq!(outbox.gate().await, "CDC 4 OPEN");
+
     let records = outbox.assert_delivered(&load.finish().await).await;
     // The second connector did not repeat the first one's events either.
     let by_connector = records.iter().filter(|record| is_from_connector(record));
@@ -121,6 +129,7 @@ async fn sends_sentinels_to_their_own_topic_and_republishes_no_history() {
         let id = id(record).trim_end_matches(|sign: char| sign.is_ascii_digit() || sign == '-');
         (id, is_from_connector(record))
     });
+
     let mut sentinels: Vec<_> = sentinels.collect();
     sentinels.dedup();
     assert_eq!(
@@ -135,6 +144,7 @@ async fn sends_sentinels_to_their_own_topic_and_republishes_no_history() {
             ("cutover-3-switch", true),
         ]
     );
+
     // The sentinel's contract is in the database only, which must not disturb a deployment.
     app.run(&["contracts", "publish"]);
 }
@@ -169,6 +179,7 @@ async fn rolls_back_an_unfinished_cutover_past_its_point_of_no_return() {
     let load = start_writers(&outbox).await;
     outbox.approved("--to cdc");
     outbox.kill_after("switch", "cutover run");
+
     stop_connector(&outbox).await;
     assert_eq!(outbox.gate().await, "CDC 2 FROZEN");
     assert!(
@@ -182,6 +193,7 @@ async fn rolls_back_an_unfinished_cutover_past_its_point_of_no_return() {
     assert_eq!(outbox.gate().await, "POLLING_V2 3 OPEN");
     let states = "SELECT string_agg(state, ' ' ORDER BY id) FROM countersign.cutover";
     assert_eq!(outbox.value(states).await, "SUPERSEDED COMPLETED");
+
     outbox.assert_delivered(&load.finish().await).await;
     assert_eq!(outbox.replication_objects().await, "");
 }
@@ -192,12 +204,14 @@ async fn recovers_from_a_lost_slot_by_backfilling_only_the_gap() {
     outbox.cut_over("--to cdc");
     let load = start_writers(&outbox).await;
     crate::connect::records(&outbox.app, &outbox.app.topic, 10).await;
+
     let slot = stop_connector(&outbox).await;
     outbox.value(&format!("pg_drop_replication_slot('{slot}')")).await;
     load.advance().await;
     assert!(
         outbox.run_expecting_exit(EXIT_REJECTED, "cutover plan --to polling").contains("--recover")
     );
+
     // Nothing fails over by itself.
     assert_eq!(outbox.gate().await, "CDC 2 OPEN");
 
@@ -206,10 +220,12 @@ async fn recovers_from_a_lost_slot_by_backfilling_only_the_gap() {
     let by_connector = records.iter().filter(|record| is_from_connector(record));
     let of_epoch = "SELECT count(*) FROM countersign.outbox_event WHERE lane IS NULL AND contract_id = 'shop.order.placed'";
     let of_epoch: usize = outbox.value(of_epoch).await.parse().unwrap();
+
     // The connector sent at least ten events before it stopped, and missed at least ten.
     assert!((10..=of_epoch - 10).contains(&by_connector.count()));
     let audited = "EXISTS (SELECT FROM countersign.outbox_audit WHERE act LIKE '%backfill%' AND reference = 'CHG-1')";
     assert_eq!(outbox.value(audited).await, "true");
+
     outbox.run_expecting_exit(0, "cutover plan --to cdc");
 }
 
@@ -219,6 +235,7 @@ async fn recovers_while_kafka_connect_is_unreachable() {
     outbox.cut_over("--to cdc");
     let name = stop_connector(&outbox).await;
     let load = start_writers(&outbox).await;
+
     // A port of this test that answers every request by closing the connection.
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let unreachable = format!("http://{}", listener.local_addr().unwrap());
@@ -229,6 +246,7 @@ async fn recovers_while_kafka_connect_is_unreachable() {
     let client = &outbox.connect.client;
     client.apply(&name, ConnectorAction::Delete).await.unwrap();
     assert_eq!(outbox.replication_objects().await, "");
+
     let records = outbox.assert_delivered(&load.finish().await).await;
     assert!(!records.iter().any(is_from_connector));
 }

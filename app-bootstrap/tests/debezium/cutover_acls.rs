@@ -26,6 +26,7 @@ pub(crate) async fn broker() -> (Shared, SocketAddr, String) {
         let shared = Shared::open("acls", start_broker);
         (shared.url("kafka").parse().unwrap(), shared)
     };
+
     let (address, shared) = tokio::task::spawn_blocking(open).await.unwrap();
     let ([_, _, sasl], folder) = (shared.ports(), shared.path(""));
     let path = folder.display();
@@ -40,8 +41,10 @@ fn start_broker(shared: &Shared) {
     shared.write("kafka/keys.pem", &Authority::shared(shared).broker());
     shared.write("user", RELAY);
     shared.write("password", "secret");
+
     let ([controller, plain, sasl], folder) = (shared.ports(), shared.path("kafka"));
     let path = folder.display();
+
     let properties = format!(
         r#"process.roles=broker,controller
 node.id=1
@@ -75,12 +78,14 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
     let connect = Connect::at(&app, format!("http://{}", worker.url().await));
     Outbox::set_up(&app, &connect).await;
     app.edit(&format!("brokers = [\"{address}\"]"), &login);
+
     let topics = [app.topic.clone(), sentinel_topic(&app)];
     for topic in &topics {
         for user in [RELAY, CONNECTOR] {
             acls::grant(address, user, topic, &[Describe, DescribeConfigs, Read, Write]);
         }
     }
+
     let grant = |user| topics.iter().for_each(|topic| acls::grant(address, user, topic, &[Write]));
     let revoke =
         |user| topics.iter().for_each(|topic| acls::revoke(address, user, topic, &[Write]));
@@ -90,6 +95,7 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
     let output =
         outbox.run_expecting_exit(EXIT_REJECTED, &format!("cutover plan --to cdc {principal}"));
     assert!(output.contains("both publishers may write"), "{output}");
+
     revoke(CONNECTOR);
     // Metadata is applied in order, so the revocation is in force once this topic exists.
     outbox.app.create_topic("revoked", 1).await;
@@ -110,6 +116,7 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
         printed("ACTION REQUIRED: revoke Write").await;
         load.advance().await;
         assert!(!printed("revoke Write").await.contains("grant Write"));
+
         revoke(old);
         printed("ACTION REQUIRED: grant Write").await;
         load.advance().await;
@@ -117,12 +124,14 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
         let exit =
             within(CONNECT_LIMIT, "the cutover ends", async || runner.try_wait().unwrap()).await;
         assert!(exit.success(), "{}", fs::read_to_string(&log).unwrap());
+
         load.advance().await;
         // A relay without Write is healthy while the connector is the publisher.
         eventually("the relay is ready", async || {
             (outbox.app.described().first()?["ready"] == true).then_some(())
         })
         .await;
+
         if to == "cdc" {
             let output = outbox.run_expecting_exit(EXIT_REJECTED, "cutover plan --to polling");
             assert!(output.contains("the relay may not write"), "{output}");

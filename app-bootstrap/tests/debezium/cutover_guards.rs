@@ -25,9 +25,11 @@ async fn needs_an_approval_and_audits_every_transition() {
         let output = outbox.run_expecting_exit(EXIT_REJECTED, line);
         assert!(output.contains(reason), "{line}: {output}");
     }
+
     let plan = outbox.run_expecting_exit(0, "cutover plan --to cdc --freeze-limit 120");
     assert!(plan.contains("(point of no return)"), "{plan}");
     assert_eq!(outbox.replication_objects().await, "");
+
     for (line, reason) in [
         ("cutover plan --to cdc", "finish or abort it"),
         ("cutover run", "not approved"),
@@ -37,15 +39,18 @@ async fn needs_an_approval_and_audits_every_transition() {
         let output = outbox.run_expecting_exit(EXIT_REJECTED, line);
         assert!(output.contains(reason), "{line}: {output}");
     }
+
     outbox.run_expecting_exit(0, "cutover approve 1 --approval CAB-1");
     // An operator's own freeze outlasts the cutover.
     outbox.run_expecting_exit(0, "outbox freeze");
+
     // The documented privileges are enough.
     let (user, mut admin) = (format!("{}_cutover", outbox.app.topic), outbox.app.connect().await);
     let create = format!(
         "CREATE ROLE {user} LOGIN REPLICATION PASSWORD 'secret' IN ROLE countersign_operator"
     );
     admin.execute(sqlx::AssertSqlSafe(create)).await.unwrap();
+
     let url = format!("postgres://{user}:secret@{}", outbox.app.url.rsplit_once('@').unwrap().1);
     let as_operator = |line| {
         let output =
@@ -63,10 +68,12 @@ async fn needs_an_approval_and_audits_every_transition() {
         "plan_cutover denied approve_cutover:CAB-1 run_cutover check prepare start-connector catch-up freeze drain \
          switch_epoch switch confirm unfreeze reconcile finish_cutover"
     );
+
     as_operator("cutover plan --to polling --recover");
     as_operator("cutover approve 2 --approval CAB-2");
     as_operator("cutover run");
     assert_eq!(outbox.gate().await, "POLLING_V2 3 OPEN");
+
     admin.execute(sqlx::AssertSqlSafe(format!("DROP ROLE {user}"))).await.unwrap();
 }
 
@@ -82,9 +89,11 @@ async fn releases_the_freeze_at_its_limit_and_on_an_interrupt() {
         load.advance().await;
     };
     stall("--to cdc --freeze-limit 1").await;
+
     let output = outbox.run_expecting_exit(1, "cutover run");
     assert!(output.contains("timed out"), "{output}");
     assert_eq!(outbox.gate().await, "POLLING_V2 1 OPEN");
+
     outbox.run_expecting_exit(0, "outbox unpause --all");
     outbox.run_expecting_exit(0, "cutover abort");
 
@@ -92,6 +101,7 @@ async fn releases_the_freeze_at_its_limit_and_on_an_interrupt() {
     let mut runner = outbox.command("cutover run");
     let runner = runner.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     outbox.until("SELECT admission = 'FROZEN' FROM countersign.outbox_gate").await;
+
     for (line, reason) in [
         ("cutover run", "another process"),
         ("cutover abort", "another process"),
@@ -100,6 +110,7 @@ async fn releases_the_freeze_at_its_limit_and_on_an_interrupt() {
         let output = outbox.run_expecting_exit(EXIT_REJECTED, line);
         assert!(output.contains(reason), "{line}: {output}");
     }
+
     signal(runner.id(), "-INT");
     let output = block_in_place(|| runner.wait_with_output().unwrap());
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
@@ -108,6 +119,7 @@ async fn releases_the_freeze_at_its_limit_and_on_an_interrupt() {
     outbox.run_expecting_exit(0, "outbox unpause --all");
     outbox.run_expecting_exit(0, "cutover run");
     assert_eq!(outbox.gate().await, "CDC 2 OPEN");
+
     outbox.assert_delivered(&load.finish().await).await;
 }
 
@@ -118,11 +130,13 @@ async fn reports_a_runner_that_died_while_frozen_and_rejects_a_manual_switch() {
     outbox.approved("--to cdc");
     outbox.kill_after("drain:recorded", "cutover run");
     outbox.relay.logged("CUTOVER_STALLED").await;
+
     let status = outbox.app.run(&["outbox", "status"]);
     for part in ["CUTOVER_STALLED", "it has frozen appends", "runbooks/CUTOVER_STALLED.md"] {
         assert!(status.contains(part), "{status}");
     }
     assert_eq!(outbox.app.output(&["cutover", "status"]).status.code(), Some(EXIT_PROBLEM_FOUND));
+
     let output = outbox.run_expecting_exit(EXIT_REJECTED, "outbox epoch --expected 1 CDC");
     assert!(output.contains("cutover 1 is in progress"), "{output}");
 
@@ -135,6 +149,7 @@ async fn reports_a_runner_that_died_while_frozen_and_rejects_a_manual_switch() {
     outbox.run_expecting_exit(0, "outbox freeze");
     let output = outbox.run_expecting_exit(EXIT_REJECTED, "outbox epoch --expected 2 POLLING_V2");
     assert!(output.contains("managed CDC connector"), "{output}");
+
     outbox.run_expecting_exit(0, "outbox unfreeze");
     assert_eq!(outbox.gate().await, "CDC 2 OPEN");
     outbox.assert_delivered(&load.finish().await).await;
@@ -145,6 +160,7 @@ async fn fences_writers_and_runners_of_an_earlier_epoch() {
     let outbox = Outbox::new().await;
     outbox.approved("--to cdc");
     outbox.kill_after("catch-up:recorded", "cutover run");
+
     let stale_ticket = outbox.status()["run"].clone();
     let [mut snapshot, mut idle, mut open] =
         [outbox.app.connect().await, outbox.app.connect().await, outbox.app.connect().await];
@@ -158,11 +174,13 @@ async fn fences_writers_and_runners_of_an_earlier_epoch() {
     // relay.
     let mut runner = outbox.command("cutover run").stderr(Stdio::null()).spawn().unwrap();
     outbox.until("SELECT progress LIKE '%still open%' FROM countersign.cutover").await;
+
     // The killed runner's ticket can no longer commit the cutover.
     let commit = format!("SELECT countersign.commit_cutover(1, {stale_ticket})");
     let mut other = outbox.app.connect().await;
     let error = other.execute(sqlx::AssertSqlSafe(commit)).await.unwrap_err();
     assert_eq!(sqlstate(&error), "CS001");
+
     open.execute("COMMIT").await.unwrap();
     assert!(block_in_place(|| runner.wait()).unwrap().success());
 
@@ -170,6 +188,7 @@ async fn fences_writers_and_runners_of_an_earlier_epoch() {
     // Another transaction joins the new epoch.
     let error = append(&mut snapshot, "stale").await.unwrap_err();
     assert_eq!(sqlstate(&error), "40001");
+
     let after = append(&mut idle, "after").await.unwrap();
     idle.execute("COMMIT").await.unwrap();
     let records = crate::connect::records(&outbox.app, &outbox.app.topic, 2).await;

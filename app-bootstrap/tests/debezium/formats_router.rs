@@ -62,11 +62,13 @@ async fn applies_each_routed_event_once_whatever_the_converter() {
                                             aggregateid text, type text, payload jsonb); \
                   CREATE TABLE outbox_expanded (LIKE outbox_text INCLUDING ALL); CREATE TABLE effect (what text)";
     pool.execute(tables).await.unwrap();
+
     let connect = Connect::new(&app).await;
     for (number, (table, converter, schemas, expand)) in CONNECTORS.into_iter().enumerate() {
         let name = format!("{}_{number}", app.topic);
         let mut config = source_config(&app, &name);
         let table = format!("public.outbox_{table}");
+
         let router = [
             ("table.include.list", table.as_str()),
             ("publication.autocreate.mode", "filtered"),
@@ -83,6 +85,7 @@ async fn applies_each_routed_event_once_whatever_the_converter() {
         config.0.extend(router.map(|(key, value)| (key.to_owned(), value.to_owned())));
         connect.start(&name, &config).await;
     }
+
     for table in ["text", "expanded"] {
         let insert = format!(
             r#"INSERT INTO outbox_{table} (aggregateid, type, payload)
@@ -109,6 +112,7 @@ async fn applies_each_routed_event_once_whatever_the_converter() {
         })
         .subscribe(Configuration::new(Connection::plaintext(&brokers), &app.topic))
         .unwrap();
+
     let consumed = within(CONNECT_LIMIT, "every record is consumed", async || {
         let query = sqlx::query_scalar(
             "SELECT coalesce(sum(next_offset), 0)::bigint FROM countersign.inbox_partition",

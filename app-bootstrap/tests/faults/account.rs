@@ -33,6 +33,7 @@ pub(crate) fn find_violations(events: &[Event], records: &[Record]) -> Vec<Strin
     let mut violations = Vec::new();
     let mut first = HashMap::new();
     let mut ids_by_location = HashMap::new();
+
     // The partition and the last sequence of each aggregate.
     let mut last = HashMap::new();
     for record in records {
@@ -40,14 +41,17 @@ pub(crate) fn find_violations(events: &[Event], records: &[Record]) -> Vec<Strin
             violations.push(format!("invented: {} was never committed", record.id));
             continue;
         };
+
         if record.value != event.document {
             violations.push(format!("changed: {} at {:?}", event.id, record.location));
         }
+
         ids_by_location.insert(record.location, event.id.as_str());
         // Only the first copy counts, because an inbox ignores duplicates.
         if first.insert(event.id.as_str(), record.location).is_some() {
             continue;
         }
+
         let now = (record.location.0, event.sequence);
         let before = last.insert(event.aggregate.as_str(), now);
         if before.is_some_and(|before| before.0 != now.0 || before.1 >= now.1) {
@@ -55,6 +59,7 @@ pub(crate) fn find_violations(events: &[Event], records: &[Record]) -> Vec<Strin
             violations.push(format!("out of order: {location} came after {before:?}"));
         }
     }
+
     for event in events {
         if !first.contains_key(event.id.as_str()) {
             violations.push(format!("lost: {}", event.id));
@@ -62,6 +67,7 @@ pub(crate) fn find_violations(events: &[Event], records: &[Record]) -> Vec<Strin
         if !event.document.ends_with(format!("\"payload\":{}}}", event.payload).as_bytes()) {
             violations.push(format!("not what the business wrote: {}", event.id));
         }
+
         let there = event.recorded.and_then(|location| ids_by_location.get(&location));
         if there != Some(&event.id.as_str()) {
             violations
@@ -82,11 +88,13 @@ fn correct_run() -> (Vec<Event>, Vec<Record>) {
         recorded: Some((0, offset)),
     };
     let events: Vec<_> = (0..6).map(event).collect();
+
     let record = |offset, event: &Event| Record {
         id: event.id.clone(),
         location: (0, offset),
         value: event.document.clone(),
     };
+
     let mut records: Vec<_> =
         (0..).zip(&events).map(|(offset, event)| record(offset, event)).collect();
     records.push(record(6, &events[3]));
@@ -120,6 +128,7 @@ fn detects_each_kind_of_violation() {
         ("not what the business wrote: event-0", |events, _| events[0].payload = "{}".to_owned()),
         ("not where it was recorded: event-4 ", |events, _| events[4].recorded = Some((0, 5))),
     ];
+
     for (expected, corrupt) in corruptions {
         let (mut events, mut records) = correct_run();
         corrupt(&mut events, &mut records);

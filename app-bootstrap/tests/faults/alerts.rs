@@ -40,6 +40,7 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
     let mut kafka = Server::start("kafka", &[]);
     let app = TestApp::on(environment("COUNTERSIGN_TEST_POSTGRES_URL"), kafka.url().await).await;
     app.prepare();
+
     let (relay_address, prometheus_address) = (free_address(), free_address());
     let listen = format!(
         "[metrics]\nlisten = \"{relay_address}\"\n\n[backlog]\nmaximum-age = \"1s\"\n\n[relay]\nlease = \"1s\"\n\n[kafka]\ntimeout = \"4s\""
@@ -84,6 +85,7 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
         resume(kafka.id());
         await_drained(&mut session).await;
     }
+
     prometheus.wait_for_alert("CountersignIndeterminate", "INDETERMINATE").await;
     kafka.kill().await;
     app.append(0..10).await;
@@ -119,6 +121,7 @@ async fn suspend_past_the_lease(app: &TestApp, relay: &Serving, kafka: &Server) 
     let (_, kafka) = profile.split_once("[relay]").unwrap();
     std::fs::write(app.path().join("other.toml"), format!("{quiet}[relay]{kafka}")).unwrap();
     let other = app.serve_profile("other.toml");
+
     // It takes over the suspended relay's lanes, and redelivers the unsettled batch.
     await_drained(&mut session).await;
     resume(relay.id());
@@ -172,6 +175,7 @@ impl Prometheus {
         );
         std::fs::write(app.path().join("alerts.yml"), rules).unwrap();
         std::fs::write(app.path().join("prometheus.yml"), config).unwrap();
+
         let log = File::create(app.path().join("prometheus.log")).unwrap();
         let child = Command::new("prometheus")
             .current_dir(app.path())

@@ -63,6 +63,7 @@ async fn every_event_is_accounted_for_whatever_fails() {
     if run_if_child().await {
         return;
     }
+
     let run_settings = RunSettings::from_environment();
     let mut random = Random(run_settings.seed);
     let mut database = Server::start("postgres", &[]);
@@ -83,11 +84,13 @@ async fn every_event_is_accounted_for_whatever_fails() {
         consumers.fail(random.branch(), until),
         fail_servers(&app, &mut database, &mut broker, random.branch(), run_settings.faults),
     );
+
     let writes = writers.stop().await;
     within(TIMEOUT, "the outbox is drained", async || {
         (query_number(&app, UNSENT).await == 0).then_some(())
     })
     .await;
+
     for relay in relays {
         assert_eq!(relay.stop().await, Some(0));
     }
@@ -101,19 +104,23 @@ async fn every_event_is_accounted_for_whatever_fails() {
         records.len(),
         violations.len()
     );
+
     assert!(violations.is_empty(), "{:#?}", &violations[..violations.len().min(20)]);
     assert_eq!(query_number(&app, FAILED_EVENTS).await, 0, "failed events");
     assert_eq!(query_number(&app, NOT_RECORDED).await, 0, "events in another state");
     assert_eq!(query_number(&app, AUDIT_ROWS).await, audit_rows, "unexpected operator actions");
+
     // The events that retention deleted are among those that were found in the topic above.
     let deleted = query_number(&app, DELETED).await;
     assert!(
         (1..=deleted).contains(&server_faults.removed),
         "{deleted} events are gone; {server_faults:?}"
     );
+
     let kinds =
         [writes.committed, writes.rolled_back, writes.savepoint_rollbacks, writes.interrupted];
     assert!(!kinds.contains(&0), "{writes:?}");
+
     consumers.finish().await;
     assert_no_discrepancy(&app).await;
 }
@@ -163,6 +170,7 @@ async fn stop_past_the_lease(app: &TestApp, relay: &Serving) {
         (query_number_with(app, LANES_OF, &pid).await > 0).then_some(())
     })
     .await;
+
     stop(relay.id()).await;
     within(TIMEOUT, "others take over from a stopped relay", async || {
         assert!(is_stopped(relay.id()), "the process was resumed unexpectedly");
@@ -181,6 +189,7 @@ async fn cut_connections(app: &TestApp) -> i64 {
              WHERE datname = current_database() AND pid <> pg_backend_pid() AND application_name <> 'old snapshot'
         )
         SELECT count(*) FROM ended WHERE relay AND ended";
+
     within(TIMEOUT, "relays have connections", async || {
         Some(query_number(app, CUT).await).filter(|cut| *cut > 0)
     })
@@ -215,13 +224,16 @@ async fn fail_servers(
         ServerFault::BrokerStopped,
         ServerFault::BrokerKilled,
     ];
+
     let until = Instant::now() + time;
     let mut done = ServerFaultCounts::default();
+
     let mut snapshot = OldSnapshot::hold(app).await;
     while done.broker_killed == 0 || Instant::now() < until {
         for fault in random.shuffled(ALL) {
             random.pause(500, 6_000).await;
             done.removed += query_number(app, REMOVE).await;
+
             match fault {
                 ServerFault::DatabaseRestarted | ServerFault::DatabaseKilled => {
                     snapshot.assert_held(app).await;
@@ -233,6 +245,7 @@ async fn fail_servers(
                         database.stop().await;
                         done.database_restarted += 1;
                     }
+
                     database.start_again().await;
                     snapshot = OldSnapshot::hold(app).await;
                 }
@@ -251,12 +264,14 @@ async fn fail_servers(
                         );
                         done.outages_beyond_every_deadline += 1;
                     }
+
                     broker.start_again().await;
                     done.broker_killed += 1;
                 }
             }
         }
     }
+
     // In a short run, no event may have been old enough so far.
     // Writers and relays are still running.
     within(TIMEOUT, "retention deletes events", async || {
@@ -264,6 +279,7 @@ async fn fail_servers(
         (done.removed > 0).then_some(())
     })
     .await;
+
     snapshot.assert_held(app).await;
     done.old_snapshots += 1;
     done

@@ -72,6 +72,7 @@ pub(crate) async fn run_if_child() -> bool {
     let [database, brokers, topic] = member.split(' ').collect::<Vec<_>>()[..] else {
         panic!("{member}")
     };
+
     let database: PgConnectOptions = database.parse().unwrap();
     let pool = PgPool::connect_lazy_with(database.disable_statement_logging());
     let mut configuration = Configuration::new(Connection::plaintext(&[brokers]), topic);
@@ -130,6 +131,7 @@ impl<'s> Consumers<'s> {
         let blocked = "SELECT count(*) FROM written w JOIN refused r USING (aggregate) WHERE w.sequence >= r.sequence";
         let blocked = query_number(app, blocked).await;
         assert!(blocked > 0, "nothing was refused");
+
         wait("only the rejected event and its successors are missing", MISSING, blocked).await;
         app.connect().await.execute("TRUNCATE refused").await.unwrap();
         let held = app.run(&["inbox", "list"]);
@@ -143,10 +145,12 @@ impl<'s> Consumers<'s> {
             "--reason",
             "the business takes it now",
         ]);
+
         wait("every event is applied", MISSING, 0).await;
         wait("nothing is held", HELD, 0).await;
         assert_eq!(query_number(app, INVENTED).await, 0, "effects without an event");
         assert_eq!(query_number(app, OUT_OF_ORDER).await, 0, "effects out of order");
+
         within(TIMEOUT, "no partition has a record left", async || (lag(app) == 0).then_some(()))
             .await;
         for member in &mut self.members {
@@ -174,6 +178,7 @@ fn lag(app: &TestApp) -> i64 {
     let consumer: BaseConsumer = config.create().unwrap();
     let mut all = TopicPartitionList::new();
     all.add_partition_range(&app.topic, 0, PARTITIONS - 1);
+
     let committed = consumer.committed_offsets(all, TIMEOUT).unwrap();
     let left = committed.elements().into_iter().map(|found| {
         let (first, end) =

@@ -52,6 +52,7 @@ pub(crate) async fn query_number_with(app: &TestApp, query: &'static str, name: 
         let query = if name.is_empty() { query } else { query.bind(name) };
         query.fetch_one(&mut connection).await?.try_get(0)
     };
+
     within(TIMEOUT, query, async || match attempt().await {
         Ok(number) => Some(number),
         Err(error) => {
@@ -76,6 +77,7 @@ pub(crate) async fn committed_events(app: &TestApp) -> Vec<Event> {
                coalesce(a.envelope_bytes, ''), r.partition, r.place
           FROM written w FULL JOIN appended a USING (event_id) LEFT JOIN recorded r USING (position)";
     let rows = sqlx::query(all).fetch_all(&mut app.connect().await).await.unwrap();
+
     let event = |row: &sqlx::postgres::PgRow| {
         let location: (Option<i32>, Option<i64>) = (row.get(5), row.get(6));
         Event {
@@ -102,6 +104,7 @@ fn read(brokers: &str, topic: &str) -> Vec<Record> {
     struct Envelope {
         event_id: String,
     }
+
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", brokers).set("group.id", "accountant");
     let consumer: BaseConsumer = config.create().unwrap();
@@ -113,14 +116,17 @@ fn read(brokers: &str, topic: &str) -> Vec<Record> {
         assert_eq!(first, 0, "the topic's first records were deleted");
         left.push(end);
     }
+
     consumer.assign(&all).unwrap();
     let deadline = Instant::now() + TIMEOUT;
+
     let mut records = Vec::new();
     while left.iter().any(|left| *left > 0) {
         assert!(Instant::now() < deadline, "{left:?} records are missing");
         let Some(Ok(record)) = consumer.poll(Duration::from_millis(100)) else {
             continue;
         };
+
         let value = record.payload().unwrap().to_vec();
         let envelope: Envelope = serde_json::from_slice(&value).unwrap();
         left[usize::try_from(record.partition()).unwrap()] -= 1;

@@ -16,6 +16,7 @@ async fn reports_full_broker_and_recovers() {
     let app = TestApp::at(broker.url().await).await;
     app.prepare();
     prepare(&app).await;
+
     let relay = app.serve_fast();
     let ready = async |ready: bool| {
         eventually("readiness has the expected value", async || {
@@ -31,6 +32,7 @@ async fn reports_full_broker_and_recovers() {
         write(&mut connection, 1_000).await;
     }
     assert!(!broker.end().await.success());
+
     let log = std::fs::read_to_string(broker.folder().join("log")).unwrap();
     assert!(log.contains("Error while appending records"), "{log}");
     relay.logged("BROKER_UNAVAILABLE").await;
@@ -42,6 +44,7 @@ async fn reports_full_broker_and_recovers() {
         (query_number(&app, UNSENT).await == 0).then_some(())
     })
     .await;
+
     ready(true).await;
     let events = committed_events(&app).await;
     assert_eq!(events.len(), 6_000);

@@ -40,6 +40,7 @@ async fn a_standby_that_lacks_the_last_commits_takes_over() {
         "primary_conninfo = 'host=127.0.0.1 port={port} user=postgres password={password}'"
     );
     configure_recovery(&copy, "standby.signal", &follow);
+
     let mut second = Server::start_on(copy, "postgres", KEEP_WAL);
     let url = second.url().await;
     deployment.await_events(STEP_EVENTS).await;
@@ -48,12 +49,14 @@ async fn a_standby_that_lacks_the_last_commits_takes_over() {
     for stop in ["ALTER SYSTEM SET primary_conninfo = ''", "SELECT pg_reload_conf()"] {
         standby.execute(stop).await.unwrap();
     }
+
     let receivers = "SELECT count(*) FROM pg_stat_wal_receiver";
     within(TIMEOUT, "replication has stopped", async || {
         let receivers: i64 = sqlx::query_scalar(receivers).fetch_one(&mut standby).await.ok()?;
         (receivers == 0).then_some(())
     })
     .await;
+
     deployment.await_events(STEP_EVENTS).await;
     deployment.primary.kill().await;
     standby.execute("SELECT pg_promote()").await.unwrap();
@@ -69,6 +72,7 @@ async fn a_database_is_restored_to_a_point_in_time() {
     let point = "SELECT pg_create_restore_point('before the mistake')";
     session.execute(point).await.unwrap();
     deployment.await_events(STEP_EVENTS).await;
+
     // Completes the current WAL segment, so that recovery can read it.
     session.execute("SELECT pg_switch_wal()").await.unwrap();
     deployment.primary.kill().await;
@@ -93,11 +97,13 @@ async fn a_dump_is_restored_into_a_new_server() {
     let url = second.url().await;
     let mut session = PgConnection::connect(&url).await.unwrap();
     let name = deployment.app.url.rsplit_once('/').unwrap().1;
+
     // A dump has no roles: they belong to the server.
     for role in ["business", "relay", "operator", "reader", "consumer", "session", "executor"] {
         let create = AssertSqlSafe(format!("CREATE ROLE countersign_{role}"));
         session.execute(create).await.unwrap();
     }
+
     let create = AssertSqlSafe(format!("CREATE DATABASE {name}"));
     session.execute(create).await.unwrap();
     let program = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/services/restore.sh");
@@ -105,6 +111,7 @@ async fn a_dump_is_restored_into_a_new_server() {
     let to = format!("{server}/{name}");
     let restored = Command::new(program).args([&deployment.app.url, &to]).status();
     assert!(restored.unwrap().success());
+
     // The clients keep their credentials, so the new server needs the same password.
     let password = format!("ALTER ROLE postgres PASSWORD '{}'", deployment.password());
     session.execute(AssertSqlSafe(password)).await.unwrap();
@@ -147,6 +154,7 @@ impl Deployment {
         let app = TestApp::on(url, environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")).await;
         app.prepare();
         prepare(&app).await;
+
         let mut random = Random(RunSettings::from_environment().seed);
         let deployment = Self {
             writers: Writers::start(&app, &mut random, BUSY),
@@ -186,15 +194,18 @@ impl Deployment {
         })
         .await;
         self.await_events(STEP_EVENTS).await;
+
         let writes = self.writers.stop().await;
         let app = &self.app;
         within(TIMEOUT, "the outbox is drained", async || {
             (query_number(app, UNSENT).await == 0).then_some(())
         })
         .await;
+
         for relay in self.relays {
             assert_eq!(relay.stop().await, Some(0));
         }
+
         let events = committed_events(app).await;
         let known: HashSet<_> = events.iter().map(|event| event.id.clone()).collect();
         let (kept, lost): (Vec<_>, Vec<_>) =
@@ -206,6 +217,7 @@ impl Deployment {
             lost.len()
         );
         assert!(!lost.is_empty(), "the database lost no commit");
+
         let violations = find_violations(&events, &kept);
         assert!(violations.is_empty(), "{:#?}", &violations[..violations.len().min(20)]);
         assert_eq!(query_number(app, FAILED_EVENTS).await, 0, "failed events");

@@ -16,6 +16,7 @@ async fn resuming_an_aggregate_under_load_keeps_its_order() {
     let _relays = [app.serve(), app.serve()];
     let mut connection = app.connect().await;
     write(&mut connection, 1).await;
+
     let key = sqlx::query_scalar("SELECT partition_key_text FROM countersign.outbox_event");
     let key: String = key.fetch_one(&mut connection).await.unwrap();
     let (stop, mut stopped) = tokio::sync::oneshot::channel();
@@ -25,9 +26,11 @@ async fn resuming_an_aggregate_under_load_keeps_its_order() {
             crate::pass(std::time::Duration::from_millis(1)).await;
         }
     });
+
     let until = async |query, number_is: fn(i64) -> bool| {
         eventually(query, async || number_is(query_number(&app, query).await).then_some(())).await;
     };
+
     let operate =
         |action| app.run(&["scopes", action, &key, "--reference=INC-1", "--reason=a test"]);
     for _ in 0..2 {
@@ -37,6 +40,7 @@ async fn resuming_an_aggregate_under_load_keeps_its_order() {
         operate("release");
         until(PARKED, |parked| parked == 0).await;
     }
+
     stop.send(()).unwrap();
     writer.await.unwrap();
     until(UNSENT, |unsent| unsent == 0).await;

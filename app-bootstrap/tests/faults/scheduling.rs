@@ -71,6 +71,7 @@ async fn run(seed: u64, transactions: usize) {
     let writers =
         (0..WRITERS).map(|number| write(&app, LEVELS[number % 3], random.branch(), &progress));
     let writers = futures_util::future::join_all(writers.collect::<Vec<_>>());
+
     let kill = async {
         eventually("the time of the kill", async || (progress.begun() >= kill_at).then_some(()))
             .await;
@@ -89,6 +90,7 @@ async fn run(seed: u64, transactions: usize) {
             "{id} was rejected as a duplicate, and was never sent"
         );
     }
+
     check_topic(&app, &model.sent).await;
     println!("{:?}", model.outcomes);
     // Scheduled, replaced, cancelled, nothing to cancel, and sent.
@@ -125,6 +127,7 @@ async fn move_often(app: &TestApp, mut random: Random, progress: &Progress) {
 async fn write(app: &TestApp, level: &str, mut random: Random, progress: &Progress) -> Vec<String> {
     let mut connection = app.connect().await;
     let (mut duplicates, mut commits) = (Vec::new(), 0);
+
     while let Some(number) = progress.next() {
         let id = format!("id-{}", number / TRANSACTIONS_PER_ID);
         let calls = generate(&mut random, number, &id);
@@ -141,6 +144,7 @@ async fn write(app: &TestApp, level: &str, mut random: Random, progress: &Progre
         }
     }
     assert!(commits > 0, "no transaction ended normally at {level}");
+
     duplicates
 }
 
@@ -173,6 +177,7 @@ fn generate(random: &mut Random, number: usize, id: &str) -> Vec<String> {
             random.below(3)
         )
     };
+
     if random.one_in(3) {
         calls.push(format!("INSERT INTO call (action, name, cancelled) SELECT 'cancel', '{id}', countersign.cancel_scheduled('{id}')"));
         if !random.one_in(3) {
@@ -180,10 +185,12 @@ fn generate(random: &mut Random, number: usize, id: &str) -> Vec<String> {
         }
         return calls;
     }
+
     let keys = [("k1", "NULL"), ("k1", "'acme'"), ("k2", "NULL"), ("k3", "NULL")];
     let mut chosen: Vec<_> =
         (0..=random.below(2)).map(|_| keys[random.below(keys.len())]).collect();
     chosen.sort_unstable();
+
     for (key, tenant) in chosen {
         let name = format!("{key} of {}", tenant.trim_matches('\''));
         calls.push(if random.one_in(3) {
@@ -225,6 +232,7 @@ impl Model {
     async fn replay(app: &TestApp) -> Self {
         let history = "SELECT *, (extract(epoch FROM at) * 1000000)::bigint AS micros, history::text AS step FROM history ORDER BY number";
         let (mut model, mut keyed_ids) = (Self::default(), BTreeSet::new());
+
         for row in app.connect().await.fetch_all(history).await.unwrap() {
             let step: &str = row.get("step");
             let outcome = match row.get("action") {
@@ -240,6 +248,7 @@ impl Model {
                         name == event.id || keyed_ids.insert(event.id.clone()),
                         "an id has two contents: {step}"
                     );
+
                     model.pending.insert(name, event).map_or("scheduled", |_| "replaced")
                 }
                 "cancel" => {
@@ -277,6 +286,7 @@ async fn check_topic(app: &TestApp, sent: &BTreeMap<String, String>) {
     let interrupted = query_column(app, interrupted).await;
     let consumer = consumer(&app.brokers, &app.topic, PARTITIONS);
     let end = |partition| consumer.fetch_watermarks(&app.topic, partition, LIMIT).unwrap().1;
+
     let mut left: i64 = (0..PARTITIONS).map(end).sum();
     let (mut found, deadline) = (BTreeMap::new(), Instant::now() + LIMIT);
     while left > 0 {
@@ -284,11 +294,13 @@ async fn check_topic(app: &TestApp, sent: &BTreeMap<String, String>) {
         let Some(Ok(record)) = consumer.poll(Duration::from_millis(100)) else {
             continue;
         };
+
         left -= 1;
         let envelope: Value = serde_json::from_slice(record.payload().unwrap()).unwrap();
         let text = |pointer| envelope.pointer(pointer).unwrap().as_str().unwrap().to_owned();
         let (id, content) = (text("/eventId"), text("/payload/customer"));
         assert_eq!(sent.get(&id), Some(&content), "{envelope}");
+
         let is_first = found.insert(id.clone(), content).is_none();
         assert!(is_first || interrupted.contains(&id), "sent twice: {id}");
     }

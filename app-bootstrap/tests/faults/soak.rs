@@ -30,12 +30,14 @@ async fn resource_usage_does_not_grow_over_time() {
     let mut first = Server::start("kafka", &[]);
     let mut brokers = vec![first.url().await];
     let controller = (first.address().port() + 1).to_string();
+
     // These brokers are restarted in turn. The first is the controller and stays up.
     let mut others =
         [2, 3].map(|id| (id, Server::start("kafka", &["", &id.to_string(), &controller])));
     for (_, other) in &mut others {
         brokers.push(other.url().await);
     }
+
     let app = TestApp::on(database.url().await, brokers.join(",")).await;
     let admin = app.admin();
     app.prepare();
@@ -46,6 +48,7 @@ async fn resource_usage_does_not_grow_over_time() {
     // Starting a broker keeps a processor busy, so a long run does it some sixty times and no more.
     let between = (run_settings.faults.as_secs() / 60).max(20);
     let (begun, mut samples, mut moved) = (Instant::now(), Vec::new(), 0);
+
     // Even a short run needs samples to compare, and at least one leader change.
     while samples.is_empty() || moved == 0 || begun.elapsed() < run_settings.faults {
         for _ in 0..between {
@@ -53,6 +56,7 @@ async fn resource_usage_does_not_grow_over_time() {
             query_number(&app, REMOVE).await;
             samples.push(Sample::of(&app, relay.id()).await);
         }
+
         seen_by([&relay], "secrets reloaded", || relay.signal("-HUP")).await;
         others.rotate_left(1);
         let (id, broker) = &mut others[0];
@@ -65,6 +69,7 @@ async fn resource_usage_does_not_grow_over_time() {
         .await;
         broker.start_again().await;
     }
+
     let writes = writers.stop().await;
     within(TIMEOUT, "the outbox is drained", async || {
         (query_number(&app, WAITING).await == 0).then_some(())
@@ -81,6 +86,7 @@ async fn resource_usage_does_not_grow_over_time() {
     assert!(late.memory <= early.memory * 5 / 4 + 8_192);
     assert!(late.files <= early.files + 8);
     assert!(late.connections <= early.connections + 2);
+
     // PostgreSQL reclaims space about once a minute, so only long runs compare the size.
     assert!(
         run_settings.faults < SIZE_CHECK_AFTER || late.database_size <= early.database_size * 5 / 4

@@ -101,6 +101,7 @@ async fn run(seed: u64, setup: Setup) {
             _ => fault_run.erase().await,
         }
     }
+
     fault_run.settle().await;
     fault_run.check(seed).await;
 }
@@ -114,6 +115,7 @@ impl SubscriptionFaultRun {
         app.edit("[destinations.shop-events]", "");
         app.edit("destination = \"shop-events\"\n", "");
         app.edit(r#"contracts = ["shop.order.placed"]"#, CONTRACTS);
+
         // A killed process's partitions are reassigned after this time.
         app.edit("[kafka]", "[kafka]\nsession-timeout = \"6s\"");
         let registry = use_mock_with(&app, records::schema).await;
@@ -123,9 +125,11 @@ impl SubscriptionFaultRun {
             app.edit("[kafka]", "[kafka]\nconsumer-memory = 1024");
             app.edit(SETTINGS, &format!("{SETTINGS}\ndead-letter-topic = '{dead_letters}'"));
         }
+
         std::fs::remove_dir_all(app.path().join("messaging")).unwrap();
         let requests = Arc::<Mutex<Vec<Value>>>::default();
         let log = Arc::clone(&requests);
+
         let mut failed = BTreeSet::new();
         billing.respond_with_metadata(move |body, metadata| {
             let mut request = body.clone();
@@ -138,11 +142,13 @@ impl SubscriptionFaultRun {
                 _ => 200,
             }
         });
+
         app.kafka().delete().await;
         let serving = app.serve_fast();
         serving.logged("CONSUMER_WAITS").await;
         await_row_count(&app, "inbox_awaited_topic", 1).await;
         assert_eq!(serving.stop().await, Some(0));
+
         app.create_topic(&app.topic, 2).await;
         let mut fault_run = Self {
             app,
@@ -175,6 +181,7 @@ impl SubscriptionFaultRun {
         let before = rewinds(self);
         self.billing.stall(true);
         self.write(10, Some(0)).await;
+
         // The first partition fills its buffer meanwhile.
         crate::pass(std::time::Duration::from_secs(3)).await;
         self.write(10, Some(1)).await;
@@ -188,6 +195,7 @@ impl SubscriptionFaultRun {
             Apicurio, AvroUnion, CloudEvent, Collision, Duplicate, Lookalike, NotJson, Nul, Plain,
             ProtobufAny, Rejected, StructuredCloudEvent, Tombstone, Twin, Unlisted,
         };
+
         const SHAPES: [Shape; 17] = [
             Plain,
             Plain,
@@ -207,8 +215,10 @@ impl SubscriptionFaultRun {
             ProtobufAny,
             Apicurio,
         ];
+
         let mut config = rdkafka::ClientConfig::new();
         config.set("bootstrap.servers", &self.app.brokers);
+
         let producer: FutureProducer = config.set("linger.ms", "0").create().unwrap();
         for _ in 0..count {
             let shape = SHAPES[self.random.below(SHAPES.len())];
@@ -238,6 +248,7 @@ impl SubscriptionFaultRun {
             }
             _ => format!("{partition}-{}", self.random.below(2)),
         };
+
         let parts = KEYS[self.random.below(KEYS.len())].split(|byte| *byte == b'#');
         Written {
             shape,
@@ -268,12 +279,14 @@ impl SubscriptionFaultRun {
         self.write(10, None).await;
         self.serving.take().unwrap().kill();
         self.write(5, None).await;
+
         let age = "WITH lease AS (UPDATE countersign.outbox_worker SET lease_until = lease_until - interval '2 minutes')
                    UPDATE countersign.inbox_partition SET reported_at = reported_at - interval '2 minutes' RETURNING topic";
         query_column(&self.app, age).await;
         let status = self.app.output(&["status"]);
         let report = String::from_utf8_lossy(&status.stdout);
         assert!(report.contains("SUBSCRIPTION_UNSERVED") && !status.status.success(), "{report}");
+
         self.serve();
     }
 
@@ -286,15 +299,18 @@ impl SubscriptionFaultRun {
         self.partitions += 1;
         self.app.kafka().grow(self.partitions.try_into().unwrap()).await;
         self.write(5, Some(partition)).await;
+
         let first = 1 + i64::try_from(self.random.below(4)).unwrap();
         self.app.kafka().delete_before(partition, first).await;
         self.serve();
+
         // Waits until the subscription has either reported the truncation or passed all five
         // records.
         let known = format!(
             "inbox_partition WHERE partition = {partition} AND (truncated OR next_offset = 5)"
         );
         await_row_count(&self.app, &known, 1).await;
+
         let truncated = "SELECT partition::text FROM countersign.inbox_partition WHERE truncated";
         for partition in query_column(&self.app, truncated).await {
             await_subscription(&self.app, json!({ "state": "LOG_TRUNCATED" })).await;
@@ -312,6 +328,7 @@ impl SubscriptionFaultRun {
         let Written { number, offset, .. } = *self.written.last().unwrap();
         let stored = format!("inbox_hold WHERE (partition, record_offset) = (0, {offset})");
         await_row_count(&self.app, &format!("{stored} AND trouble IS NOT NULL"), 1).await;
+
         let requests = self.requests.lock().unwrap().clone();
         let shown = requests.iter().find(|body| body["payload"]["n"] == number);
         let aggregate = shown.unwrap()["aggregate"]["id"].as_str().unwrap();
@@ -321,6 +338,7 @@ impl SubscriptionFaultRun {
         let preview: Value = preview.lines().last().unwrap().parse().unwrap();
         let id = preview["erasureId"].as_str().unwrap();
         approve_erasure(&self.app, id).await;
+
         run_audited(&self.app, &format!("erasures apply {id}"));
         let left = format!("SELECT topic FROM countersign.{stored}");
         assert_eq!(query_column(&self.app, &left).await, [""; 0], "record {number} was not erased");
@@ -337,6 +355,7 @@ impl SubscriptionFaultRun {
                 AND NOT EXISTS (SELECT FROM countersign.inbox_hold h WHERE NOT EXISTS (
                         SELECT FROM countersign.inbox_hold WHERE scope = h.scope AND came <= h.came AND trouble IS NOT NULL))"
         );
+
         eventually("the subscription has passed every record", async || {
             query_column(&self.app, &settled).await.pop()
         })
@@ -365,11 +384,13 @@ impl SubscriptionFaultRun {
                 letter.headers().unwrap().iter().find(|header| header.key == "dead-letter-source");
             source.unwrap().value.unwrap().to_vec()
         });
+
         let position = "SELECT partition || '/' || record_offset FROM countersign";
         let held = query_column(&self.app, &format!("{position}.inbox_hold")).await;
         let erased = query_column(&self.app, &format!("{position}.outbox_erased_offset")).await;
         let requests = self.requests.lock().unwrap().clone();
         let (mut first_request, mut last_of_key) = (BTreeMap::new(), BTreeMap::new());
+
         let mut blocked_keys = BTreeSet::new();
         for record in &self.written {
             let about = format!("seed {seed}: {record:?}");
@@ -385,9 +406,11 @@ impl SubscriptionFaultRun {
             for request in requests.iter().filter(|request| is_its(request)) {
                 assert_eq!(request["metadata"], record.metadata(), "{about}");
             }
+
             let request = requests.iter().position(is_its);
             let id_is_shared =
                 self.written.iter().any(|it| it.id == record.id && it.key != record.key);
+
             if !surviving.contains(&(record.partition, record.offset)) {
                 assert!(
                     self.truncated.contains(&record.partition),
@@ -410,12 +433,14 @@ impl SubscriptionFaultRun {
                 let contract =
                     if record.is_cloud_event() { "payment.paid" } else { "payment.other" };
                 assert_eq!(requests[request]["contractId"], contract, "{about}");
+
                 let id = requests[request]["eventId"].as_str().unwrap();
                 assert_eq!(
                     *first_request.entry(id).or_insert(request),
                     request,
                     "its id was delivered with another record: {about}"
                 );
+
                 if record.shape != Shape::Duplicate {
                     assert!(
                         last_of_key.insert(&record.key, request) < Some(request),

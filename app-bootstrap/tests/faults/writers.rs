@@ -57,6 +57,7 @@ pub(crate) async fn prepare(app: &TestApp) {
             RETURN NULL;
         END $$;
         CREATE TRIGGER keep AFTER INSERT ON countersign.outbox_event FOR EACH ROW EXECUTE FUNCTION keep()";
+
     let mut connection = app.connect().await;
     connection.execute(tables).await.unwrap();
     let names: Vec<_> = (0..AGGREGATES).map(name).collect();
@@ -122,6 +123,7 @@ impl Writer {
     async fn run(mut self, stop: watch::Receiver<bool>) -> WriteCounts {
         let mut interval = tokio::time::interval(self.interval);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         let mut connection = None;
         while !*stop.borrow() {
             interval.tick().await;
@@ -133,6 +135,7 @@ impl Writer {
                     Err(_) => continue,
                 },
             };
+
             match self.transaction(&mut open).await {
                 Ok(()) => connection = Some(open),
                 Err(error) => {
@@ -147,10 +150,12 @@ impl Writer {
     async fn transaction(&mut self, connection: &mut PgConnection) -> Result<(), sqlx::Error> {
         let per_statement = if self.slow { 1 } else { 1 + self.random.below(8) };
         let events = per_statement * (1 + self.random.below(4));
+
         // A consistent lock order prevents deadlocks.
         let mut aggregates: Vec<_> =
             (0..events).map(|_| name(self.random.below(AGGREGATES))).collect();
         aggregates.sort_unstable();
+
         let mut savepoint_rollbacks = 0;
         connection.execute("BEGIN").await?;
         for chunk in aggregates.chunks(per_statement) {
@@ -158,6 +163,7 @@ impl Writer {
             if roll_back {
                 connection.execute("SAVEPOINT before").await?;
             }
+
             let write = sqlx::query(WRITE).bind(chunk).bind(self.payload());
             write.execute(&mut *connection).await?;
             if roll_back {
@@ -168,6 +174,7 @@ impl Writer {
                 self.random.pause(100, 1_200).await;
             }
         }
+
         if self.random.one_in(12) {
             connection.execute("ROLLBACK").await?;
             self.counts.rolled_back += 1;

@@ -15,6 +15,7 @@ async fn config_check_reports_every_error_at_once() {
     let output = app.output(&["config", "check"]);
     let printed = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1));
+
     for part in [
         "countersign.toml:2: environment: must be one of \"production\", \"development\"",
         "countersign.toml:8: kafka.broker: unknown key; did you mean kafka.brokers?",
@@ -42,13 +43,16 @@ async fn production_admits_a_build_whose_cards_have_evidence() {
     for key in ["username", "password", "ca"] {
         app.edit(&format!("# {key} ="), &format!("{key} ="));
     }
+
     let output = app.output(&["serve"]);
     let printed = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1));
+
     let cards: Value = serde_json::from_str(&app.run(&["cards", "--json"])).unwrap();
     assert_eq!(cards["evidenceStatus"], "PASS");
     assert_eq!(cards["evidence"], cards["evidenceFingerprint"]);
     assert_eq!(cards["stamped"], false);
+
     // A build without a release stamp passes the check of its cards, so `serve` fails only later,
     // at a missing secret.
     let stops_at = "kafka.password: cannot read the secret file /etc/shop/kafka.password";
@@ -65,6 +69,7 @@ async fn publish_fails_if_the_topic_is_missing_or_unreachable() {
         let printed = String::from_utf8(output.stderr).unwrap();
         assert!(!output.status.success() && printed.contains(part), "{printed}");
     };
+
     let topic = format!("topic = \"{}\"", app.topic);
     app.edit(&topic, "topic = \"not.there\"");
     refused("not.there");
@@ -87,6 +92,7 @@ async fn preflight_reports_every_setup_problem() {
     let output = app.output(&["preflight"]);
     let printed = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(EXIT_UNHEALTHY), "{printed}");
+
     for part in ["! schema: ".to_owned(), format!("! topic {missing}: DESTINATION_MISSING")] {
         assert!(printed.contains(&part), "{part}\n{printed}");
     }
@@ -103,6 +109,7 @@ async fn preflight_reports_every_setup_problem() {
     let misspelt = "[subscriptions.mail]\ndestination = \"shop-events\"\ncontracts = [\"shop.order.plced\"]\n\
                     url = \"http://localhost/events\"\nsecret = \"MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\"\n\n[kafka]";
     app.edit("[kafka]", misspelt);
+
     let printed = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     for part in [
         "! shop.order.placed.v1: the schema file differs from the published schema",
@@ -110,6 +117,7 @@ async fn preflight_reports_every_setup_problem() {
     ] {
         assert!(printed.contains(part), "{part}\n{printed}");
     }
+
     testkit::replace_file(&schema, published);
     app.edit(misspelt, "[kafka]");
 
@@ -118,12 +126,15 @@ async fn preflight_reports_every_setup_problem() {
         "environment = \"development\"",
         "environment = \"development\"\ntenants = \"required\"",
     );
+
     let printed = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     let differs = "! tenants: required in the profile, published as optional for shop-events";
     assert!(printed.contains(differs), "{printed}");
+
     app.run(&["contracts", "publish"]);
     let printed = app.run(&["preflight"]);
     assert!(!printed.contains('!'), "{printed}");
+
     let without_tenant = "SELECT countersign.append('shop.order.placed', 'order-1', '{}')";
     let refused = sqlx::query(without_tenant).execute(&mut app.connect().await).await;
     let refused = refused.unwrap_err().into_database_error().unwrap();
@@ -136,12 +147,14 @@ async fn preflight_reports_every_setup_problem() {
     let grant = format!("CREATE ROLE {user} LOGIN PASSWORD 'x'; GRANT countersign_relay TO {user}");
     let grant = sqlx::raw_sql(sqlx::AssertSqlSafe(grant));
     grant.execute(&mut app.connect().await).await.unwrap();
+
     let (_, host_and_database) = app.url.split_once('@').unwrap();
     app.edit("secret://env/DATABASE_URL", &format!("postgres://{user}:x@{host_and_database}"));
     let output = app.output(&["events", "show", "e-1"]);
     let printed = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(EXIT_REJECTED), "{printed}");
     assert!(printed.contains("NOT_SET_UP") && printed.contains("operators.database"), "{printed}");
+
     let others = "[operators]\ndatabase = \"secret://env/NOT_SET\"\n\n[subscriptions.mail]\n\
                   destination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]\n\
                   url = \"http://localhost/events\"\nsecret = \"secret://env/NOT_SET_EITHER\"\n\
@@ -150,6 +163,7 @@ async fn preflight_reports_every_setup_problem() {
     let output = app.output(&["preflight"]);
     let printed = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(EXIT_UNHEALTHY), "{printed}");
+
     for part in [
         "! database: the database user lacks a role: run `countersign migrate`, then GRANT countersign_consumer",
         "! operators.database: the environment variable NOT_SET is not set",
@@ -233,6 +247,7 @@ async fn migrate_names_a_long_transaction_and_waits_without_queuing() {
     use sqlx::Executor as _;
     let app = TestApp::without_broker().await;
     let mut long = app.connect().await;
+
     // Make one migration pending again, and open a transaction that holds a lock that it needs.
     long.execute("DELETE FROM countersign.migration WHERE description = 'append_times'")
         .await
@@ -240,18 +255,21 @@ async fn migrate_names_a_long_transaction_and_waits_without_queuing() {
     long.execute("SET application_name = report; BEGIN; SELECT FROM countersign.outbox_delivery")
         .await
         .unwrap();
+
     let log = app.path().join("migrate.log");
     let output = std::fs::File::create(&log).unwrap();
     let mut migrate = app.command(&["migrate"]).stdout(output).spawn().unwrap();
     testkit::wait::until("it names the transaction", || {
         std::fs::read_to_string(&log).unwrap().find("application 'report'")
     });
+
     // NOWAIT fails if another request is queued.
     let mut writer = app.connect().await;
     for _ in 0..30 {
         let write = "BEGIN; LOCK countersign.outbox_delivery IN ROW EXCLUSIVE MODE NOWAIT; COMMIT; SELECT pg_sleep(0.1)";
         writer.execute(write).await.unwrap();
     }
+
     long.execute("COMMIT").await.unwrap();
     assert!(migrate.wait().unwrap().success());
 }

@@ -44,10 +44,12 @@ fn lines_are_wrapped_and_long_option_lists_are_grouped() {
 fn examples_parse_as_a_narrow_terminal_shows_them() {
     let commands = "init,dev,serve,status,migrate,contracts add,contracts publish,events list,events show,\
                     events requeue,events skip,inbox retry";
+
     for command in commands.split(',') {
         let path = format!("countersign {command}");
         let page = help_page(&path, "80");
         let (_, rest) = page.split_once("\nExamples:\n").expect(&path);
+
         // The section ends at a blank line. Join the lines that a backslash continues.
         let examples = rest.split("\n\n").next().unwrap().replace("\\\n", "");
         for example in examples.lines() {

@@ -52,6 +52,7 @@ fn append(path: &Path, count: i64) -> Vec<u64> {
                 journal.append_event(&published).wait(),
                 AppendOutcome::Committed { .. }
             ));
+
             journal.head().end_offset()
         })
         .collect()
@@ -70,6 +71,7 @@ fn exit_codes_distinguish_valid_locked_missing_and_mismatched_journals() {
     let valid = journal("verify", &path, &["--json"]);
     assert_eq!(valid.code, Some(0), "{}", valid.err);
     assert_eq!(valid.err, "", "no progress output without a terminal");
+
     let found = valid.json();
     assert_eq!(found["valid"], true);
     assert_eq!(found["records"], 3);
@@ -80,6 +82,7 @@ fn exit_codes_distinguish_valid_locked_missing_and_mismatched_journals() {
         let locked = journal(command, &path, &[]);
         assert_eq!((locked.code, &*locked.out), (Some(4), ""), "{command}");
     }
+
     let new = folder.path().join("new");
     let locked = journal("export-valid", &path, &[new.to_str().expect("UTF-8")]);
     assert_eq!(locked.code, Some(4));
@@ -88,6 +91,7 @@ fn exit_codes_distinguish_valid_locked_missing_and_mismatched_journals() {
     assert_eq!(journal("verify", &new, &[]).code, Some(1));
     assert!(!new.exists(), "verify creates no file");
     assert_eq!(journal("verify", &path, &["--unknown"]).code, Some(2));
+
     let facts = journal("verify", &path, &["--registry", "facts", "--json"]);
     assert_eq!(facts.code, Some(3));
     assert_eq!(facts.json()["layer"], "schema");
@@ -133,6 +137,7 @@ fn locates_a_torn_record_and_exports_the_valid_prefix() {
     assert_eq!(found["truncatedTail"], true);
     assert_eq!(found["sequence"], 3);
     assert_eq!(found["offset"], ends[1]);
+
     let next = format!("export-valid --registry broker {} NEW", path.display());
     assert!(refused.err.contains(&next), "{}", refused.err);
 
@@ -166,6 +171,7 @@ fn prints_one_record_per_line() {
         });
         lines.collect::<Vec<_>>()
     };
+
     let some = journal("dump", &path, &["--json", "--from", "2", "--through", "4"]);
     assert_eq!(sequences(&some), [2, 3, 4]);
     let first: Value =
@@ -173,6 +179,7 @@ fn prints_one_record_per_line() {
     assert_eq!(first["offset"], ends[0]);
     assert_eq!(first["eventType"], "EnvelopePublished");
     assert_eq!(first["payload"][0], 1);
+
     let last = journal("tail", &path, &["--json"]);
     assert_eq!(sequences(&last), (3..=12).collect::<Vec<_>>());
     let text = journal("tail", &path, &["-n", "1"]).out;
@@ -207,6 +214,7 @@ fn export_with_the_wrong_registry_fails_instead_of_dropping_records() {
     let refused = journal("export-valid", &golden, &[to, "--json"]);
     assert_eq!((refused.code, &*refused.out), (Some(3), ""));
     assert!(refused.err.contains("--registry"), "{}", refused.err);
+
     let left = fs::read_dir(folder.path()).expect("folder").count();
     assert_eq!(left, 0, "nothing is published or left behind");
 
@@ -217,6 +225,7 @@ fn export_with_the_wrong_registry_fails_instead_of_dropping_records() {
     let verified = journal("verify", &torn, &["--registry", "facts"]);
     let next = "export-valid --registry facts ";
     assert!(verified.err.contains(next), "{}", verified.err);
+
     let exported = journal("export-valid", &torn, &[to, "--registry", "facts"]);
     assert_eq!(exported.code, Some(6), "{}", exported.err);
     let valid = fs::read(&new).expect("readable");

@@ -36,6 +36,7 @@ pub(crate) fn assert_fails(folder: &Path, line: &str, expected: &str) {
 fn refuses_every_endless_file_at_its_limit() {
     let project = project();
     let folder = project.path();
+
     for (line, expected) in [
         (
             "cs config check --profile /dev/zero",
@@ -61,6 +62,7 @@ fn refuses_every_endless_file_at_its_limit() {
     ] {
         assert_fails(folder, line, expected);
     }
+
     for (name, expected) in [
         ("contracts.lock", "8 MiB for a lock file"),
         ("a.b.c.v1.toml", "1 MiB for a contract file"),
@@ -75,6 +77,7 @@ fn refuses_every_endless_file_at_its_limit() {
         );
         fs::remove_file(file).unwrap();
     }
+
     let padded = "<(echo {}; yes '' | head -c 5000000)";
     let twice = format!("cs contracts add --name a.b.c --sample {padded} --sample {padded}");
     assert_fails(folder, &twice, "the total of all files exceeds the limit of 8 MiB");
@@ -95,6 +98,7 @@ fn contracts_check_fails_only_on_the_required_compatibility() {
         let (code, output) = run(project.path(), line);
         assert_eq!(code, Some(0), "{line}: {output}");
     }
+
     for level in ["forward", "full"] {
         let line = format!("cs contracts check --require {level}");
         assert_fails(

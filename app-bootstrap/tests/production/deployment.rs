@@ -28,6 +28,7 @@ impl Deployment {
         );
         let this =
             Self { name, binary, https: Https::start(), folder: tempfile::tempdir().unwrap() };
+
         BROKER.create_topic(name, "delete");
         execute(&POSTGRES.superuser_url, &format!("CREATE DATABASE {name} OWNER owner"));
         this.run("init .");
@@ -42,6 +43,7 @@ impl Deployment {
         let this = Self::empty(name);
         let owner = POSTGRES.url("owner", name);
         this.run(&format!("migrate --database {}", this.secret("owner", &owner)));
+
         for (user, roles) in [
             ("app", "countersign_business"),
             ("relay", "countersign_relay, countersign_consumer"),

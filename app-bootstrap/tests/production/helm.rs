@@ -14,6 +14,7 @@ fn run_hook(deployment: &Deployment, owner: &str) -> Result<(), String> {
         "template outbox . --values ci/example-values.yaml --show-only templates/migration.yaml"
             .split(' '),
     );
+
     let rendered = String::from_utf8(helm.output().unwrap().stdout).unwrap();
     let job = rendered.split("\n---").find(|one| one.contains("kind: Job"));
     let job: Value = serde_saphyr::from_str(job.unwrap()).unwrap();
@@ -40,6 +41,7 @@ fn the_hook_installs_and_upgrades_and_a_failed_upgrade_publishes_nothing() {
     for user in ["app", "relay", "operator"] {
         execute(&owner, &format!("CREATE ROLE helm_{user} LOGIN PASSWORD '{SECRET}'"));
     }
+
     run_hook(&deployment, &owner).unwrap();
     execute(&owner, "GRANT countersign_business TO helm_app");
     let _relay = deployment.serve();

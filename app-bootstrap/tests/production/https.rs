@@ -49,6 +49,7 @@ impl Https {
                     PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap(),
                 );
         let config = Arc::new(config.unwrap());
+
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("https://localhost:{}", listener.local_addr().unwrap().port());
         let state = Arc::new(Mutex::new(State {
@@ -56,6 +57,7 @@ impl Https {
             token_seconds: 3_600,
             ..State::default()
         }));
+
         let shared = Arc::clone(&state);
         std::thread::spawn(move || {
             for socket in listener.incoming().flatten() {
@@ -80,6 +82,7 @@ fn respond(stream: impl Read + Write, state: &Mutex<State>) -> io::Result<()> {
     let Some(length) = headers.get("content-length") else {
         return Ok(());
     };
+
     let mut body = vec![0; length.parse().unwrap()];
     stream.read_exact(&mut body)?;
     let (status, body) = if head.starts_with("POST /token ") {
@@ -87,6 +90,7 @@ fn respond(stream: impl Read + Write, state: &Mutex<State>) -> io::Result<()> {
     } else {
         (state.lock().unwrap().receive(&body), json!({}))
     };
+
     let length = body.to_string().len();
     let response = format!(
         "HTTP/1.1 {status} Test\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
@@ -114,6 +118,7 @@ impl State {
         if secret != self.client_secret || form["grant_type"] != "client_credentials" {
             return (401, json!({ "error": "invalid_client", "error_description": secret }));
         }
+
         self.last_expiry = UNIX_EPOCH.elapsed().unwrap().as_secs() + 1 + self.token_seconds;
         let claims = json!({ "sub": client, "scope": form["scope"], "exp": self.last_expiry });
         let [header, claims] =

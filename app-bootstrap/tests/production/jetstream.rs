@@ -18,6 +18,7 @@ fn delivers_over_tls_and_reloads_its_password() {
     for (name, pem) in [("nats.pem", &certificate), ("nats.key", &key), ("nats-ca.pem", &ca.pem)] {
         fs::write(deployment.path(name), pem).unwrap();
     }
+
     // The permissions that the guide lists. The test itself connects as `admin`, without TLS.
     let permissions = json!({
         "publish": ["shop.events", "$JS.API.STREAM.INFO.SHOP", "$JS.API.STREAM.MSG.GET.SHOP"],
@@ -26,6 +27,7 @@ fn delivers_over_tls_and_reloads_its_password() {
     let relay_user = |name: &str| json!({"user": name, "password": format!("{SECRET}-{name}"), "permissions": permissions});
     let users =
         json!([{"user": "admin", "password": "admin"}, relay_user("old"), relay_user("new")]);
+
     let tls =
         json!({"cert_file": deployment.path("nats.pem"), "key_file": deployment.path("nats.key")});
     let config = format!(
@@ -43,6 +45,7 @@ fn delivers_over_tls_and_reloads_its_password() {
         "{database}[nats]\nservers = ['tls://localhost:{port}']\nuser = 'old'\npassword = '{password}'\n\
          [destinations.shop-events]\nstream = 'SHOP'\nsubject = 'shop.events'\n"
     );
+
     fs::write(file, profile).unwrap();
     deployment.assert_preflight_reports(&["nats", "certificate"]);
     deployment.edit_profile("[nats]", "[nats]\nca-file = 'nats-ca.pem'");

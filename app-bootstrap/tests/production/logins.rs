@@ -28,6 +28,7 @@ fn assert_broker_is_verified(deployment: &Deployment, logins: &[String]) {
             profiles.push((name, kafka));
         }
     }
+
     // Each check waits for the connection timeout, so they run concurrently.
     std::thread::scope(|scope| {
         for (name, kafka) in &profiles {
@@ -87,6 +88,7 @@ fn preflight_names_each_rejected_login() {
         deployment.assert_preflight_reports(&[&["! topic rejected"], expected].concat());
     };
     check(&deployment.plain("stranger"), &["AUTHENTICATION_FAILED"]);
+
     let sasl = deployment.listener(BROKER.sasl_port);
     let iam = format!("{sasl}mechanism = 'AWS_MSK_IAM'\naws.region = 'eu-west-1'");
     let logins = [

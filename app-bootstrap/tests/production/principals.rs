@@ -16,6 +16,7 @@ fn relay_consumer_and_dead_letters_use_separate_principals() {
     for topic in [deployment.name, DEAD_LETTERS] {
         grant(BROKER.admin, "reader", topic, &[Describe, DescribeConfigs, Read]);
     }
+
     // Metadata is applied in order, so the ACLs are in force once the topic exists.
     BROKER.create_topic(DEAD_LETTERS, "delete");
 
@@ -25,12 +26,14 @@ fn relay_consumer_and_dead_letters_use_separate_principals() {
     deployment.assert_preflight_reports(&["reading topic principals", "lacks the Read ACL"]);
     subscription +=
         &format!("[subscriptions.billing.kafka]\n{}", deployment.oauth_client("reader"));
+
     deployment.configure(&kafka, &subscription);
     deployment.assert_preflight_reports(&[
         "dead-letter topic",
         "as subscriptions.billing.kafka",
         "UNAUTHORIZED",
     ]);
+
     subscription += &format!(
         "[subscriptions.billing.dead-letter-kafka]\n{}",
         deployment.oauth_client("dead-letters")
@@ -47,6 +50,7 @@ fn relay_consumer_and_dead_letters_use_separate_principals() {
         "subscriptions.billing.dead-letter-kafka",
         "invalid_client",
     ]);
+
     deployment.https.state().rejected = Some("poison-1");
     deployment.append("poison", 1);
     relay.await_log(&["DEAD_LETTER"]);
@@ -60,6 +64,7 @@ fn relay_consumer_and_dead_letters_use_separate_principals() {
     wait_until("the replay is counted", || {
         deployment.output(&format!("replay begin {id} {why}")).0 == Some(0)
     });
+
     deployment.await_received("poison", 1);
     wait_until("the replay is done", || {
         deployment.run(&format!("replay show {id}")).contains("DONE")
@@ -73,11 +78,13 @@ fn reports_a_verification_without_the_read_acl_until_it_is_acknowledged() {
     grant(BROKER.admin, "relay", deployment.name, &PRODUCER);
     grant(BROKER.admin, "reader", deployment.name, &[Describe, DescribeConfigs, Read]);
     BROKER.create_topic("unreadable.barrier", "delete");
+
     let reader = format!("[subscriptions.billing.kafka]\n{}", deployment.oauth_client("reader"));
     deployment.configure(&deployment.oauth(), &reader);
     let relay = deployment.start();
     let preflight = deployment.run("preflight");
     assert!(preflight.contains("verification of topic unreadable"), "{preflight}");
+
     deployment.assert_delivers("order");
     relay.stop();
 
@@ -87,17 +94,20 @@ fn reports_a_verification_without_the_read_acl_until_it_is_acknowledged() {
                    UPDATE countersign.outbox_account SET server = 'before'; \
                    SELECT countersign.reconcile('shop-events', false, 1)";
     execute(&POSTGRES.url("owner", deployment.name), restart);
+
     let relay = deployment.serve();
     wait_until("the verification has failed", || {
         deployment.output("status").1.contains("reconciliation acknowledge")
     });
     relay.stop();
+
     let relay = deployment.serve();
     relay.await_log(&["VERIFICATION_PENDING", "not authorized to read topic"]);
     let acknowledged = deployment.run(
         "reconciliation acknowledge --destination shop-events --reference INC-1 --reason restart",
     );
     assert!(acknowledged.contains("verification given up"), "{acknowledged}");
+
     wait_until("the deployment is healthy", || deployment.output("status").0 == Some(0));
     relay.stop();
 }
@@ -112,6 +122,7 @@ fn preflight_warns_of_a_consumer_group_that_the_relay_cannot_describe() {
     let groups = "topic = 'handover'\nconsumer-groups = ['handover.allowed', 'handover.denied']";
     deployment.edit_profile("topic = 'handover'", groups);
     deployment.run("contracts publish");
+
     let printed = deployment.run("preflight");
     for line in [
         "  consumer group handover.allowed: ok",

@@ -23,6 +23,7 @@ fn forward(mut client: TcpStream, mut broker: TcpStream) -> io::Result<()> {
     // bytes per API.
     let mut length = [0; 4];
     broker.read_exact(&mut length)?;
+
     let mut response = vec![0; u32::from_be_bytes(length) as usize];
     broker.read_exact(&mut response)?;
     let api = response[7..].chunks_mut(7).find(|api| api.starts_with(&DESCRIBE_CONFIGS));

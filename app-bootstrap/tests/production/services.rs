@@ -59,9 +59,11 @@ impl Broker {
         let ca = Authority::shared(shared);
         shared.write("kafka/keys.pem", &ca.broker());
         shared.write("kafka/ca.pem", &ca.pem);
+
         let [controller, admin, sasl, mutual, proxied, proxy] = shared.ports();
         let folder = shared.path("kafka");
         let path = folder.display();
+
         let properties = format!(
             r#"process.roles=broker,controller
 node.id=1
@@ -93,6 +95,7 @@ offsets.topic.num.partitions=1
 group.initial.rebalance.delay.ms=0
 "#
         );
+
         let users =
             [256, 512].map(|bits| format!("SCRAM-SHA-{bits}=[name=scram{bits},password={SECRET}]"));
         kafka_process::start(shared, "kafka", admin, &properties, &users);
@@ -108,6 +111,7 @@ group.initial.rebalance.delay.ms=0
             block_on(admin.create_topics([&topic], &options)).unwrap(),
             [Ok(name.to_owned())]
         );
+
         wait_until("the topic has a leader", || {
             admin.inner().fetch_watermarks(name, 0, DEADLINE).is_ok()
         });
@@ -169,6 +173,7 @@ impl Postgres {
             fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
             chown(&file, Some(data.metadata().unwrap().uid()), None).unwrap();
         }
+
         execute(
             &superuser_url,
             &format!(

@@ -18,6 +18,7 @@ fn operators_sign_in_through_a_provider_or_a_proxy() {
     deployment.secret("sso.key", &key);
     deployment.secret("system-cas", &(ca.pem + &deployment.https.ca));
     deployment.run("contracts publish");
+
     let status = Command::new(SCRIPT)
         .arg("sso")
         .env("DEPLOYMENT", deployment.path(""))

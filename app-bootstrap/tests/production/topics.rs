@@ -16,6 +16,7 @@ fn compresses_with_each_codec() {
         deployment.assert_delivers(codec);
         relay.stop();
     }
+
     let mut codecs = BROKER.batch_codecs(deployment.name);
     codecs.dedup();
     assert_eq!(codecs, [0, 1, 2, 3, 4]);
@@ -40,6 +41,7 @@ fn declared_settings_replace_only_unreported_ones() {
     configure("");
     deployment.assert_preflight_reports(&["do not report", "min.insync.replicas"]);
     configure(DECLARED);
+
     let relay = deployment.start();
     deployment.assert_delivers("order");
     assert_eq!(
@@ -47,6 +49,7 @@ fn declared_settings_replace_only_unreported_ones() {
         "delete"
     );
     assert!(!relay.log().contains("does not report retention.ms"));
+
     relay.stop();
 }
 
@@ -57,10 +60,12 @@ fn reports_quota_as_throttled() {
     let relay = deployment.start();
     deployment.assert_delivers("before");
     BROKER.set_quota("limited", 1_024);
+
     // The broker accepts this batch, then ignores the connection for longer than a request may
     // take.
     deployment.append("burst", 100);
     relay.await_log(&["THROTTLED", "producer"]);
+
     let throttled_from = relay.log().len();
     deployment.append("delayed", 1);
     relay.await_log(&["THROTTLED", "billing"]);
@@ -68,10 +73,12 @@ fn reports_quota_as_throttled() {
         // Five events before the quota, the burst of 100 and the delayed one.
         deployment.describe()["recorded"].as_u64() >= Some(106)
     });
+
     let log = relay.log();
     for outage in ["BROKER_UNAVAILABLE", "DEADLINE_EXCEEDED", "SILENT"] {
         assert!(!log[throttled_from..].contains(outage), "{outage}");
     }
+
     BROKER.set_quota("limited", u32::MAX >> 1);
     deployment.await_received("burst", 100);
     deployment.await_received("delayed", 1);

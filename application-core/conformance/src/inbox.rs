@@ -170,6 +170,7 @@ impl FakeInbox {
             old.record.offset = -(old.arrival as i64);
             tables.stored.insert((key.0.clone(), key.1, old.record.offset), old);
         }
+
         let of_partition = |(owner, partition, _): &&(Consumer, i32, i64)| {
             *owner == self.consumer && *partition == record.partition
         };
@@ -177,6 +178,7 @@ impl FakeInbox {
         if full && !tables.stored.contains_key(&key) {
             return HoldOutcome::Full;
         }
+
         tables.arrival += 1;
         let arrival = tables.arrival;
         let stored = tables.stored.entry(key).or_insert_with(|| Stored {
@@ -188,6 +190,7 @@ impl FakeInbox {
             arrival,
             since: self.tables.now(),
         });
+
         if trouble.is_some() {
             stored.version += 1;
             stored.trouble = trouble.cloned();
@@ -211,8 +214,10 @@ impl FakeInbox {
                 HoldOutcome::Full => Err(ApplyError::Full),
             };
         }
+
         let id = event.event_id.to_string();
         let key = (self.consumer.clone(), event.tenant_scope().to_owned(), id.clone());
+
         let answer = match tables.applied.get(&key) {
             Some((sha256, _)) if *sha256 == event.envelope_sha256 => Answer::Duplicate,
             Some(_) => {
@@ -227,18 +232,21 @@ impl FakeInbox {
                     let trouble = Trouble::new(TroubleClass::HandlerFailed, "it is bad");
                     return Err(ApplyError::Failed(trouble));
                 }
+
                 let purge_horizon = tables.purge_horizon.get(&self.consumer);
                 let purge_horizon = purge_horizon.map(|before| before.epoch_micros() / 1_000);
                 if record.timestamp.is_some_and(|at| Some(at) <= purge_horizon) {
                     let trouble = Trouble::new(TroubleClass::Forgotten, "it may have been applied");
                     return Err(ApplyError::Failed(trouble));
                 }
+
                 let applied = (event.envelope_sha256, self.tables.now());
                 tables.applied.insert(key, applied);
                 tables.effects.push(id);
                 Answer::Applied
             }
         };
+
         if released {
             let key = (self.consumer.clone(), record.partition, record.offset);
             tables.stored.remove(&key);
@@ -278,6 +286,7 @@ impl Inbox for FakeInbox {
         });
         let mut free: Vec<_> = free.map(|(_, stored)| stored).collect();
         free.sort_by_key(|stored| stored.arrival);
+
         // Interleave the keys, so that a long queue delays no other: each key's first record, then
         // each second one.
         let mut scopes = BTreeMap::new();
@@ -286,6 +295,7 @@ impl Inbox for FakeInbox {
             *before += 1;
             *before
         });
+
         // A stored record has no timestamp, so an operator's retry is not rejected by the purge
         // horizon again.
         let released =
@@ -302,6 +312,7 @@ impl Inbox for FakeInbox {
             left -= u32::from(is_purged);
             !is_purged
         });
+
         let purged = before - tables.applied.len();
         if purged > 0 {
             let micros = i64::try_from(older_than.as_micros()).expect("short");
@@ -322,6 +333,7 @@ impl FakeInboxes {
             let behind = tables.stored.iter().filter(|((owner, ..), other)| {
                 owner == consumer && other.arrival > stored.arrival && other.record.scope() == scope
             });
+
             Some(Hold {
                 record: HeldRecord {
                     consumer: consumer.clone(),
@@ -349,6 +361,7 @@ impl FakeInboxes {
         let mut tables = self.tables();
         let stored = tables.stored.get_mut(&(consumer.clone(), *partition, *offset));
         let skips = request.how == Resume::Skip;
+
         // Releasing raises the version. A second retry with the old version must get `NotHeld`,
         // because a version mismatch (`HeldAnew`) would tell the operator that the record has
         // failed again.
@@ -357,6 +370,7 @@ impl FakeInboxes {
                 && (skips || !stored.released || stored.version == request.row_version)
         });
         request.judge(approved, held.as_ref().map(|held| held.version))?;
+
         let held = held.ok_or(Refusal::NotHeld)?;
         let trouble = held.trouble.clone().ok_or(Refusal::NotHeld)?;
         held.released = true;
@@ -364,6 +378,7 @@ impl FakeInboxes {
         if let Some(failures) = &mut held.failures {
             failures.restart(self.now());
         }
+
         let record = held.record.clone();
         if request.how == Resume::Skip {
             // Remove the record and its stored copies.
@@ -372,12 +387,14 @@ impl FakeInboxes {
                 let other = &other.record;
                 owner != consumer || other.scope() != record.scope() || other.value != record.value
             });
+
             if let Some(id) = &record.headers.id {
                 let key = (consumer.clone(), Record::tenant_of(&record.value), id.clone());
                 let known = (*Record::sha256_of(&record.value).as_bytes(), self.now());
                 tables.applied.entry(key).or_insert(known);
             }
         }
+
         let sha256 = Record::sha256_of(&record.value);
         Ok(request.outcome(record.headers.id.as_deref(), trouble.class, sha256))
     }

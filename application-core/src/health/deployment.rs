@@ -40,6 +40,7 @@ impl Finding {
             ),
             None => "A relay is comparing the topic with the outbox".to_owned(),
         };
+
         Self {
             code: "VERIFICATION_PENDING",
             about,

@@ -132,6 +132,7 @@ impl Progress {
         let answered = self.jobs.values().map(|job| job.attempts.since).max();
         let is_own_failure = |at: MonotonicInstant| Some(at.plus(OUTAGE_DELAY)) <= answered;
         let jobs = self.jobs.values_mut();
+
         jobs.filter(|job| !job.logged && job.unlogged.is_some_and(is_own_failure))
             .map(|job| {
                 job.logged = true;
@@ -185,6 +186,7 @@ impl Progress {
         if others.iter().any(|other| other.code == "STORE_AWAY") {
             return Vec::new();
         }
+
         let mut found = BTreeMap::new();
         let limit = self.limit.unwrap_or(JOB_LIMIT);
         for job in self.jobs.values().filter(|job| job.attempts.since.until(now) > limit) {
@@ -192,12 +194,14 @@ impl Progress {
             let about = About::Whole(job.name);
             found.insert(about.clone(), job.attempts.finding("JOB_STALLED", about, &fact));
         }
+
         let limit = self.delivery_limit();
         let sampled = self.sampled.unwrap_or(now);
         let mut stalled: Vec<_> = self.lanes.values().collect();
         stalled.retain(|(head, attempts)| {
             attempts.since.until(sampled) > limit && !is_explained(&head.lane.destination, others)
         });
+
         stalled.sort_by_key(|(_, attempts)| attempts.since);
         for (LaneHead { lane, .. }, attempts) in stalled {
             let about = About::Destination(lane.destination.clone());

@@ -99,6 +99,7 @@ mod tests {
             ("an outage is one after five seconds", "#.......", "######.."),
             ("its end has to last too", "#......#.#.######.", "######..........##"),
         ];
+
         for (case, seen, expected) in table {
             let mut readiness = Readiness::default();
             let judged = (0..).zip(seen.chars()).map(|(second, sign)| {

@@ -12,6 +12,7 @@ pub(crate) fn finding(problem: &RouteProblem) -> Finding {
     let accept = |cluster: &str| {
         format!("`countersign outbox accept-cluster {destination} --cluster-id={cluster}`")
     };
+
     let (code, stops, text): (_, &[Role], _) = match &problem.kind {
         RouteProblemKind::ClusterRefused { active, own } => (
             CLUSTER_CHANGED,

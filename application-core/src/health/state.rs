@@ -187,16 +187,19 @@ impl HealthState {
         let was_down = before.is_some() || brokers.is_err();
         let since = before.as_ref().map_or(now, |(since, _)| *since);
         self.broker_outage = brokers.err().map(|failure| (since, failure));
+
         for held in self.lanes.values_mut() {
             if let Some((since, _)) = held.waits.as_mut().filter(|_| was_down) {
                 // A stall that outlasts the outage is a new finding.
                 *since = now;
             }
+
             let before = held.refused.take();
             let since = before.as_ref().map_or(now, |(since, _)| *since);
             let expected =
                 |failure: &Failure| self.cdc_active && failure.class == FailureClass::Unauthorized;
             held.waits.take_if(|(_, failure)| expected(failure));
+
             let refused = ready(&held.lane).err().filter(|failure| !expected(failure));
             held.refused = refused.map(|failure| (since, failure));
             if before.is_some() && held.refused.is_none() {
@@ -253,6 +256,7 @@ impl HealthState {
             };
             found.push((*since, finding));
         }
+
         if let Some((since, failure)) = &self.broker_outage {
             let finding = Finding {
                 code: failure.code(),
@@ -264,6 +268,7 @@ impl HealthState {
         } else {
             found.extend(self.stalled_lanes());
         }
+
         if let Some(active) = self.active
             && found.is_empty()
             && self.external.get(QUOTA).is_none_or(Vec::is_empty)
@@ -282,14 +287,17 @@ impl HealthState {
             };
             found.push((active, finding));
         }
+
         if let Some(since) = self.failed_since {
             let finding = Finding::failed_events(self.failed_events() as u64);
             found.push((since, finding));
         }
+
         found.extend(self.external.values().flatten().cloned());
         let others: Vec<_> = found.iter().map(|(_, finding)| finding).collect();
         let stalls = self.progress.findings(&others, now);
         found.extend(stalls);
+
         let reason = |(since, finding): (MonotonicInstant, _)| Reason {
             finding,
             seconds: since.until(now).as_secs(),
@@ -314,9 +322,11 @@ impl HealthState {
                 waiting.entry(cause).or_default().push((*since, failure));
             }
         }
+
         waiting.into_iter().map(move |((destination, code), lanes)| {
             let (since, failure) =
                 lanes.iter().min_by_key(|(since, _)| *since).expect("one at least");
+
             let (all, working) = held[destination];
             let finding = Finding {
                 code,
@@ -365,6 +375,7 @@ impl HealthState {
         if reasons.iter().all(|reason| reason.finding.code != STORE_UNAVAILABLE) {
             lines.extend(self.progress.take_log_lines().into_iter().map(LogEntry::from));
         }
+
         for Reason { finding, since, .. } in reasons {
             let key = (finding.code, finding.about.clone());
             // Events that failed in this process get their own lines below.
@@ -373,6 +384,7 @@ impl HealthState {
             if started && since.until(now) < LOG_DELAY || LOGGED_AT_SOURCE.contains(&finding.code) {
                 continue;
             }
+
             let line = |level| LogEntry::new(level, finding.code, &finding.about, &finding.text);
             if finding.code == RELAY_STARTING && since.until(now) < SLOW_START {
                 if !std::mem::replace(&mut self.is_start_logged, true) {
@@ -380,6 +392,7 @@ impl HealthState {
                 }
                 continue;
             }
+
             let new_cause = finding.code == STORE_UNAVAILABLE
                 && self.logged_causes.len() < LOGGED_CAUSES
                 && self.logged_causes.insert(finding.text.clone());
@@ -388,6 +401,7 @@ impl HealthState {
             }
             self.logged.insert(key, since);
         }
+
         for ((code, about), since) in before {
             if !self.logged.contains_key(&(code, about.clone())) {
                 if code == STORE_UNAVAILABLE {
@@ -398,6 +412,7 @@ impl HealthState {
                 lines.push(LogEntry::new(Level::Info, code, &about, &text));
             }
         }
+
         for (kind, failed) in std::mem::take(&mut self.unlogged) {
             lines.extend(failure_lines(&kind, failed, self.is_development));
         }
@@ -415,6 +430,7 @@ impl HealthState {
             recorded: held.recorded,
             waits_for: held.stall().map(|(_, failure)| failure.to_string()),
         };
+
         Report {
             started: self.started,
             ready: Role::OWN_WORK.iter().all(|role| roles[role]),
@@ -439,10 +455,12 @@ fn failure_lines(
         event_id: Some(event.clone()),
         ..LogEntry::new(Level::Error, class.as_str(), &about, &text)
     };
+
     let advice = match class {
         FailureClass::InvalidPayload if is_development => DEVELOPMENT_PAYLOAD_ADVICE,
         _ => advice(*class),
     };
+
     if count > LOGGED_SINGLY {
         let (event, reason) = &first[0];
         let text = format!(
@@ -451,6 +469,7 @@ fn failure_lines(
         );
         return vec![line(event, text)];
     }
+
     let lines = first.iter().map(|(event, reason)| {
         line(
             event,

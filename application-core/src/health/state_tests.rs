@@ -38,18 +38,22 @@ fn logs_an_outage_of_all_partitions_once_and_its_recovery_once() {
     let mut state = with_lanes(12);
     assert!(state.report(at(1)).ready);
     assert_eq!(logged(&mut state, 1), []);
+
     for number in 0..12 {
         let failure = failure(FailureClass::BrokerUnavailable, "all brokers are down");
         state.observe(Observation::LaneWaits { lane: lane(number), failure }, at(2));
     }
+
     let report = state.report(at(5));
     assert_eq!(report.reasons.len(), 1);
     assert_eq!(report.reasons[0].seconds, 3);
+
     let text = &report.reasons[0].finding.text;
     assert!(text.contains("12 of 12 partitions"), "{text}");
     assert!(text.contains("all brokers are down"), "{text}");
     assert_eq!(logged(&mut state, 5), [(Level::Warn, "BROKER_UNAVAILABLE")]);
     assert_eq!(logged(&mut state, 6), []);
+
     for number in 0..12 {
         state.observe(Observation::LaneGoes(lane(number)), at(9));
     }
@@ -73,6 +77,7 @@ fn a_start_is_a_warning_only_if_it_is_slow() {
     let mut slow = starting();
     assert_eq!(logged(&mut slow, 30), [(Level::Warn, "RELAY_STARTING")]);
     assert_eq!(logged(&mut slow, 31), []);
+
     slow.set_findings(at(32), "copies", Vec::new());
     assert_eq!(logged(&mut slow, 32), [(Level::Info, "RELAY_STARTING")]);
 }
@@ -84,6 +89,7 @@ fn logs_a_broker_outage_once_across_lane_changes() {
     state.probe(at(1), unavailable(), |_| unavailable());
     assert_eq!(logged(&mut state, 1), [], "it may be over in a moment");
     assert_eq!(logged(&mut state, 2), [(Level::Warn, "BROKER_UNAVAILABLE")]);
+
     state.probe(at(2), unavailable(), |_| unavailable());
     // The relay reports the same failure later and releases a lane. Neither is logged.
     let failure = failure(FailureClass::BrokerUnavailable, "time ran out");
@@ -91,6 +97,7 @@ fn logs_a_broker_outage_once_across_lane_changes() {
     state.observe(Observation::Lanes(vec![lane(0)]), at(21));
     state.probe(at(29), unavailable(), |_| unavailable());
     assert_eq!(logged(&mut state, 29), []);
+
     state.probe(at(30), Ok(()), |_| Ok(()));
     assert_eq!(logged(&mut state, 30), [(Level::Info, "BROKER_UNAVAILABLE")]);
     state.observe(Observation::LaneGoes(lane(0)), at(31));
@@ -113,6 +120,7 @@ fn a_finding_affects_only_the_roles_that_depend_on_it() {
     use Role::{Append, Consumer, Producer, Relay};
     const ALL: [Role; 4] = Role::ALL;
     type Cause = fn(&mut HealthState);
+
     let table: [(&str, Cause, &[Role]); 7] = [
         ("nothing", |_| {}, &ALL),
         (
@@ -145,6 +153,7 @@ fn a_finding_affects_only_the_roles_that_depend_on_it() {
             &[Producer, Relay, Consumer],
         ),
     ];
+
     for (what, cause, expected) in table {
         let mut state = with_lanes(12);
         assert!(state.report(at(0)).ready);
@@ -179,6 +188,7 @@ fn logs_each_cause_of_a_database_outage_once() {
         state.take_log_lines(at(second + 1)).len()
     };
     let fails = |cause: &str| Observation::StoreAway(cause.to_owned());
+
     for _outage in 0..2 {
         let lines = ["closed", "wrong password", "closed", "wrong password"];
         assert_eq!(lines.map(|cause| lines_after(fails(cause))), [1, 1, 0, 0]);
@@ -201,6 +211,7 @@ fn logs_few_failed_events_singly_and_many_together() {
     state.observe(failed_event(2), at(1));
     let lines = state.take_log_lines(at(1));
     assert_eq!(lines.len(), 2);
+
     for (line, event) in lines.iter().zip(1..) {
         for part in
             [format!("{event} bytes too many"), format!("countersign events show event-{event}`")]
@@ -208,19 +219,23 @@ fn logs_few_failed_events_singly_and_many_together() {
             assert!(line.text.contains(&part), "{part}: {lines:?}");
         }
     }
+
     (0..3_810).for_each(|event| state.observe(failed_event(event), at(2)));
     let lines = state.take_log_lines(at(2));
     assert_eq!(lines.len(), 1);
     assert!(lines[0].text.contains("3810 events"), "{lines:?}");
+
     let report = state.report(at(2));
     // The first two are among them: an operator had sent them again.
     assert_eq!((report.ready, report.in_trouble), (true, 3_810));
     assert_eq!(report.reasons[0].finding.code, "TROUBLE");
+
     state.set_failed_events(at(3), 0);
     assert_eq!(logged(&mut state, 3), [(Level::Info, "TROUBLE")]);
     // Failures in another process are logged when the store counts them.
     state.set_failed_events(at(4), 2);
     assert_eq!(logged(&mut state, 5), [(Level::Warn, "TROUBLE")]);
+
     // One that the store has counted is requeued and given up again.
     state.observe(failed_event(1), at(6));
     assert_eq!(state.report(at(6)).in_trouble, 2);
@@ -239,9 +254,11 @@ fn logs_an_external_finding_once() {
     };
     state.set_findings(at(1), "backlog", found());
     assert_eq!(logged(&mut state, 2), [(Level::Warn, "BACKLOG_EVENTS")]);
+
     state.set_findings(at(4), "backlog", found());
     assert_eq!(logged(&mut state, 4), []);
     assert_eq!(state.report(at(4)).reasons[0].seconds, 3);
+
     state.set_findings(at(5), "backlog", Vec::new());
     assert_eq!(logged(&mut state, 5), [(Level::Info, "BACKLOG_EVENTS")]);
 }
@@ -258,9 +275,11 @@ fn an_outage_is_one_finding_and_its_time_is_no_stall() {
         Vec::from_iter(state.reasons(at(second)).iter().map(|one| one.finding.code))
     };
     assert!(codes(&mut state, 0).is_empty());
+
     state.progress.job_failed(failing, "closed".to_owned(), at(10));
     state.observe(Observation::StoreAway("closed".to_owned()), at(10));
     assert_eq!(logged(&mut state, 1_000), [(Level::Warn, "STORE_AWAY")]);
+
     state.observe(Observation::StoreBack, at(1_010));
     assert!(codes(&mut state, 1_100).is_empty());
     assert_eq!(logged(&mut state, 1_100), [(Level::Info, "STORE_AWAY")]);
@@ -268,6 +287,7 @@ fn an_outage_is_one_finding_and_its_time_is_no_stall() {
     let down = failure(FailureClass::BrokerUnavailable, "no broker answers");
     state.probe(at(1_100), Err(down), |_| Ok(()));
     assert_eq!(codes(&mut state, 1_400), ["BROKER_UNAVAILABLE"]);
+
     state.probe(at(1_400), Ok(()), |_| Ok(()));
     assert!(codes(&mut state, 1_415).is_empty());
     assert_eq!(codes(&mut state, 1_430), ["DELIVERY_STALLED"]);

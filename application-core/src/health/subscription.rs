@@ -54,6 +54,7 @@ impl SubscriptionHealth {
             Some(_) => Some(self.pause()),
             None => self.failures(),
         };
+
         let incidents = self.incidents.iter().filter_map(|incident| self.incident(incident));
         let finding = |(code, text)| Finding {
             code,
@@ -88,6 +89,7 @@ impl SubscriptionHealth {
         {
             return None;
         }
+
         let is_widespread =
             self.recent_failing > 0 && self.recent_failing * 3 >= self.recent_applied;
         let (code, fact) = if self.keys_failing_15m >= MANY_KEYS && is_widespread {
@@ -104,6 +106,7 @@ impl SubscriptionHealth {
         } else {
             return None;
         };
+
         let effect = if code == "SUBSCRIPTION_FAILING" && self.has_held_keys() {
             "Held records wait for an operator, so fix the receiver and then run `countersign inbox retry --all`"
         } else {

@@ -41,6 +41,7 @@ impl PendingHolds {
             let mut events = events.iter().enumerate();
             events.find_map(|(index, event)| Some((index, entries.get(&key(event))?.clone())))
         };
+
         match found {
             None => Ok(Some(events)),
             Some((0, cause)) => match inbox.hold(&events[0].record, &cause).await? {

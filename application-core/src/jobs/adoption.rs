@@ -27,6 +27,7 @@ impl BackgroundJobs {
         loop {
             let started = clock.now();
             let released = job.check(queue.release().await);
+
             let pause = match released.flatten() {
                 Some(0) => {
                     polls.record_empty_poll(started.until(clock.now()));
@@ -125,6 +126,7 @@ pub fn adoption_findings(statuses: &[Status]) -> Vec<Finding> {
         ("ADOPTION_QUARANTINE", &[], quarantine),
         ("ADOPTION_STALLED", &[], stalled),
     ];
+
     let findings = checks.into_iter().filter_map(|(code, stops, check)| {
         let text = |status: &Status| Some(format!("{}: {}", status.table, check(status)?));
         let texts: Vec<_> = statuses.iter().filter_map(text).collect();

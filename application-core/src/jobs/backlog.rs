@@ -26,6 +26,7 @@ impl BackgroundJobs {
                 let stalled = cutover.iter().filter_map(Finding::cutover_stalled);
                 self.health.set_findings("cutover", stalled.collect());
             }
+
             if let Some(outbox) = &outbox {
                 let failed = usize::try_from(outbox.in_trouble()).unwrap_or(usize::MAX);
                 self.health.set_failed_events(failed);
@@ -37,6 +38,7 @@ impl BackgroundJobs {
                 self.health.set_findings("backlog", findings.collect());
                 previous = Some(outbox.backlog);
             }
+
             let contracts = super::failing_contracts::findings(&*self.view, &job).await;
             let contracts = contracts.map(|found| self.health.set_findings("contracts", found));
             let depth = match &self.queue {
@@ -46,6 +48,7 @@ impl BackgroundJobs {
             if let Some(depth) = &depth {
                 self.health.set_findings("unverified", unverified(depth).into_iter().collect());
             }
+
             self.observer.observe(Observation::Backlog {
                 depth: depth.as_ref(),
                 blocked_aggregates: outbox.map(|outbox| outbox.scopes),
@@ -93,6 +96,7 @@ fn limit_exceeded(breach: CapacityBreach, limits: &BacklogQuota, now: &BacklogSa
             ),
         ),
     };
+
     Finding {
         code,
         about: About::Whole("backlog"),
@@ -107,6 +111,7 @@ pub(crate) fn unverified(depth: &Depth) -> Option<Finding> {
     let state = State::LegacyRecordedUnverified.as_str();
     let groups = depth.troubles.iter().filter(|(_, other, ..)| other == state);
     let events: u64 = groups.map(|(.., events)| events).sum();
+
     (events > 0).then(|| Finding {
         code: "UNVERIFIED_EVENTS",
         about: About::Whole("outbox"),
@@ -126,6 +131,7 @@ pub(crate) fn appends_frozen(by_cutover: bool) -> Finding {
         "an operator has frozen appends, so they fail; committed events are still delivered. To allow appends, run \
          `countersign outbox unfreeze`"
     };
+
     Finding {
         code: "FROZEN",
         about: About::Whole("outbox"),
@@ -143,6 +149,7 @@ pub(crate) fn paused(pause: &Fence) -> Option<Finding> {
         // A paused aggregate affects no other.
         Fence::Scope(_) => return None,
     };
+
     Some(Finding {
         code: "FENCED",
         about,

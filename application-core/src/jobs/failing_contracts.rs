@@ -17,6 +17,7 @@ pub(crate) async fn findings(
         let destination = &failing.destination;
         let contract = &failing.contract;
         let class = failing.class.unwrap_or(FailureClass::Unknown);
+
         let mut text = format!(
             "{} of {} recent events of {contract} failed with {class}",
             failing.failed, failing.events
@@ -29,6 +30,7 @@ pub(crate) async fn findings(
         }
         destinations.entry(failing.destination).or_default().push(text);
     }
+
     let findings = destinations.into_iter().map(|(destination, contracts)| Finding {
         code: "CONTRACT_FAILING",
         about: About::Destination(destination),

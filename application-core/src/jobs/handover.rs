@@ -61,6 +61,7 @@ impl BackgroundJobs {
                 if due.is_empty() {
                     watch.inspector.disconnect();
                 }
+
                 let mut findings = Vec::new();
                 for mut handover in due {
                     match watch.complete(&job, &mut handover).await {
@@ -88,12 +89,14 @@ impl TopicWatch {
                 .call(read)
                 .await
                 .map_err(|reason| Incomplete::Offsets { group: group.clone(), reason })?;
+
             if handover.end_offsets.is_none() || handover.identity.change_to(&identity).is_some() {
                 handover.end_offsets =
                     Some(offsets.iter().map(|partition| partition.end).collect());
                 handover.identity = identity;
                 job.call(self.store.save_handover(handover)).await?;
             }
+
             let targets = offsets.iter().zip(handover.end_offsets.iter().flatten());
             let left: i64 = targets
                 .map(|(offsets, target)| remaining(offsets, *target, &handover.identity))
@@ -102,6 +105,7 @@ impl TopicWatch {
                 behind.push(format!("group {group} has {left} records left"));
             }
         }
+
         if !behind.is_empty() {
             return Err(Incomplete::Behind(behind));
         }

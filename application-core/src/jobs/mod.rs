@@ -97,18 +97,21 @@ impl BackgroundJobs {
                 self.start("delivery check", |job| self.check_delivery(job, queue)),
             ]);
         }
+
         if let Some(queue) = self.queue.as_deref().and_then(MaintenanceStore::adoptions) {
             jobs.extend([
                 self.start("adopted rows", |job| self.release_adopted_rows(job, queue)),
                 self.start("adoption check", |job| self.monitor_adoptions(job, queue)),
             ]);
         }
+
         if let Some(schedule) = self.view.schedule() {
             jobs.push(self.start("scheduling", |job| self.release_scheduled(job, schedule)));
         }
         if let Some(erasures) = self.operator_store.erasure_store() {
             jobs.push(self.start("erasure", |job| self.run_erasures(job, erasures)));
         }
+
         if let Some(topics) = &self.topics {
             jobs.extend([
                 self.start("recording topic ids", |job| self.record_topic_ids(job, topics)),
@@ -152,6 +155,7 @@ impl BackgroundJobs {
                 removed += step.removed;
                 more = step.more;
             }
+
             if removed > 0 {
                 self.observer.observe(Observation::Removed(removed));
             }

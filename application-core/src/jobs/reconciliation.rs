@@ -37,6 +37,7 @@ impl BackgroundJobs {
         loop {
             let served = topics.topics();
             let mut pause = INTERVAL;
+
             // One destination's success must not hide another's failure.
             let mut round = Ok(());
             for (destination, topic) in &served {
@@ -50,6 +51,7 @@ impl BackgroundJobs {
                         None
                     },
                 };
+
                 let size = sizes.entry(destination.clone()).or_insert(StepSize::new(STEP_EVENTS));
                 let step = job.call(store.advance(destination, &topic, size.get())).await;
                 size.adjust(&step);
@@ -59,6 +61,7 @@ impl BackgroundJobs {
                     Err(error) => round = Err(error),
                 }
             }
+
             // The findings stay while the store is unavailable, because an outage repairs nothing.
             let mut accounts = store.accounts().await.map_err(|error| round = Err(error)).ok();
             job.check(round);
@@ -70,6 +73,7 @@ impl BackgroundJobs {
                 self.health
                     .set_findings("reconciliation", accounts.iter().flat_map(findings).collect());
             }
+
             self.observer.observe(Observation::Reconciled(accounts.as_deref().unwrap_or_default()));
             paused = if paused >= INTERVAL { pause } else { paused + pause };
             self.timer.sleep(pause).await;
@@ -81,6 +85,7 @@ pub(crate) fn findings(account: &Account) -> Vec<Finding> {
     let Some(destination) = &account.destination else {
         return Vec::new();
     };
+
     let (about, place) = match &account.subscription {
         Some(name) => {
             (About::Subscription(name.clone()), "were published but never reached the subscription")
@@ -89,11 +94,13 @@ pub(crate) fn findings(account: &Account) -> Vec<Finding> {
             (About::Destination(destination.clone()), "were committed but are not in the topic")
         }
     };
+
     let missing = format!(
         "missing events: {}. They {place}. List them with `countersign reconciliation list`, and resend them with \
          `countersign reconciliation repair`",
         account.missing
     );
+
     let unexplained = format!(
         "unexplained records: {}. They are in the topic but have no event, as after a failover or restore that lost \
          their transactions. List them with `countersign reconciliation list --kind UNEXPLAINED`. If another shard \
@@ -101,12 +108,14 @@ pub(crate) fn findings(account: &Account) -> Vec<Finding> {
          topic, remove the destination and give its subscriptions `topic`",
         account.unexplained
     );
+
     let unverified = (account.topic_error.as_deref())
         .map(|error| Finding::verification_pending(about.clone(), Some(error)));
     let minutes = account.behind.unwrap_or_default().as_secs() / 60;
     let behind = format!(
         "the events of the last {minutes} minutes are not checked, so a loss would go unnoticed"
     );
+
     let stalled = account.stall.as_ref().map(|stall| match stall {
         Stall::Full => "too many events are pending, failed or unread, \
                         so newer ones are not checked and a loss would go unnoticed. \
@@ -126,6 +135,7 @@ pub(crate) fn findings(account: &Account) -> Vec<Finding> {
             format!("{behind}. Check the relays' logs for failures of the reconciliation job")
         }
     });
+
     [
         (account.missing, "EVENTS_MISSING", missing),
         (account.unexplained, "UNEXPLAINED_RECORDS", unexplained),

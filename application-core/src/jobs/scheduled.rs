@@ -22,6 +22,7 @@ impl BackgroundJobs {
                 let finding = stall.as_deref().map(Finding::schedule_stalled);
                 self.health.set_findings("scheduling", finding.into_iter().collect());
             }
+
             let is_busy = matches!(step, Some(Some(1..)));
             self.timer.sleep(if is_busy { BUSY_PAUSE } else { INTERVAL }).await;
         }

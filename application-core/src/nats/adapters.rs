@@ -224,6 +224,7 @@ impl Adapters {
                 Ok(output(adapter, count.into()))
             }),
         );
+
         all.aggregators.insert(
             "list.v1".into(),
             Arc::new(|_, adapter, results| {
@@ -231,6 +232,7 @@ impl Adapters {
                 Ok(output(adapter, values.collect()))
             }),
         );
+
         all.selectors.insert(
             "least.v1".into(),
             Arc::new(|_, peers, tried| {
@@ -239,6 +241,7 @@ impl Adapters {
                 peers.iter().min_by_key(attempts).cloned()
             }),
         );
+
         all.deliveries.insert("jetstream.v1".into());
         all.state_stores.insert("sql.v1".into());
         all

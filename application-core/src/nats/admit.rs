@@ -91,6 +91,7 @@ impl Executor {
         if !(1..=MAX_KEY_BYTES).contains(&invocation.key.len()) {
             return Err(Error::Input(format!("the key must have 1 to {MAX_KEY_BYTES} bytes")));
         }
+
         if !is_shallow(&invocation.input, MAX_DEPTH)
             || invocation.input.to_string().len() > MAX_INPUT_BYTES
         {
@@ -98,10 +99,12 @@ impl Executor {
                 "the input exceeds {MAX_INPUT_BYTES} bytes or {MAX_DEPTH} levels of nesting; pass a reference to the data instead"
             )));
         }
+
         let identity = &self.setup.identity;
         let draft = self.draft(invocation, &identity.principal, &identity.sender_peer);
         let composed =
             contract.interactions.contains_key(name) || contract.pipelines.contains_key(name);
+
         if composed && !invocation.parameters.is_empty() {
             Err(Error::Input(format!(
                 "`{name}` binds its own subjects; remove the subject parameters"
@@ -139,6 +142,7 @@ impl Executor {
         let id = operation_id(principal, &self.setup.contract.digest, &invocation.key);
         let mut canonical = json!([invocation.name, invocation.input, invocation.parameters]);
         canonical.sort_all_objects();
+
         Admission {
             name: invocation.name.clone(),
             operation_id: id.clone(),
@@ -179,6 +183,7 @@ impl Executor {
             .iter()
             .filter(|(_, input)| !matches!(input, Input::Generated))
             .collect();
+
         let invalid = |why: String| {
             let names: Vec<_> = expected.keys().map(|name| name.as_str()).collect();
             Error::Input(format!(
@@ -192,6 +197,7 @@ impl Executor {
         if let Some(name) = given.keys().find(|name| !expected.contains_key(name)) {
             return Err(invalid(format!("unknown argument {name:?}")));
         }
+
         for (name, input) in &expected {
             let value =
                 given.get(*name).ok_or_else(|| invalid(format!("argument `{name}` is missing")))?;
@@ -209,6 +215,7 @@ impl Executor {
             };
             verdict.map_err(|why| Error::Input(format!("argument `{name}` is invalid: {why}")))?;
         }
+
         let audience = &interaction.audience;
         self.validate(audience.authorization.input_schema.as_ref(), &draft.input).map_err(
             |why| {
@@ -217,9 +224,11 @@ impl Executor {
                 ))
             },
         )?;
+
         if interaction.takes_operation_id() {
             draft.operation_id = text_input(draft, "operationId")?;
         }
+
         draft.scope = text_input(draft, audience.scope_input.as_ref().unwrap_or(&audience.input))?;
         Ok(self.key_of(&draft.name, interaction, &draft.operation_id))
     }
@@ -230,6 +239,7 @@ impl Executor {
         let delivery = &interaction.delivery;
         find(&known.audiences, &interaction.audience.resolver)?;
         find(&known.authorizers, &interaction.audience.authorization)?;
+
         if let Some(results) = &interaction.results {
             find(&known.verifiers, &results.verifier)?;
         }
@@ -239,6 +249,7 @@ impl Executor {
         if let Dispatch::OneEligible(adapter) = &interaction.dispatch {
             find(&known.selectors, adapter)?;
         }
+
         if let Some(ownership) = &delivery.ownership
             && ownership.adapter.version != PULLING
             && !known.owners.contains_key(&ownership.adapter.version)
@@ -248,6 +259,7 @@ impl Executor {
                 known.owners.keys().map(String::as_str).chain([PULLING]),
             ));
         }
+
         for (adapter, versions) in
             [(&delivery.adapter, &known.deliveries), (&delivery.state_store, &known.state_stores)]
         {
@@ -266,10 +278,12 @@ impl Executor {
         let key = self.check_arguments(interaction, &mut draft)?;
         self.await_subscriptions(interaction).await?;
         self.check_key_elsewhere(&key, &draft).await?;
+
         // A pipeline's step skips the capacity check: the pipeline is already admitted, so it
         // retries instead.
         let action = Action::Interaction(draft.name.clone());
         let actions = Vec::from_iter(draft.parent.is_none().then_some(&action));
+
         let mut rejection = self.check_preconditions(&draft.principal, &actions).await.err();
         let mut conflict = None;
         loop {
@@ -281,10 +295,12 @@ impl Executor {
                 // The record did not change, so the conflict was with another record's key.
                 return Err(key_reused());
             }
+
             rejection.take().map_or(Ok(()), Err)?;
             let run = self.plan(interaction, &mut transaction, draft.clone()).await?;
             let early = std::mem::take(&mut transaction.record.early);
             self.replay_early(&run, &mut transaction, &early).await?;
+
             let batch = self.claim(&run, &mut transaction).await?;
             if let Some(why) = &transaction.record.progress.last_error {
                 return Err(Error::Input(why.clone()));
@@ -335,6 +351,7 @@ impl Executor {
         else {
             return Ok(());
         };
+
         let source = Source::Core(results.receiver.address.filter());
         let mut timeout = self.setup.timer.sleep(SUBSCRIBE_TIMEOUT);
         loop {
@@ -342,6 +359,7 @@ impl Executor {
             if lock(&self.subscribed).contains(&source) {
                 return Ok(());
             }
+
             if let Either::Right(_) = select(changed, &mut timeout).await {
                 return Err(Error::Unavailable(
                     "the executor is not subscribed to the results; \

@@ -86,13 +86,16 @@ impl Run<'_> {
         if record.is_settled() {
             return None;
         }
+
         let progress = &record.progress;
         let delivery = &self.interaction.delivery;
         if progress.reread.is_some() {
             return Some(self.context.now_ms);
         }
+
         let active = self.is_active(record);
         let cancelling = self.is_cancelling(record);
+
         let mut due = record
             .decision()
             .map_or(self.deadline_ms(), |decision| decision.at_ms + delivery.settlement_grace_ms);
@@ -125,6 +128,7 @@ impl Executor {
                 drop(transaction);
                 return self.advance_pipeline(key).await;
             }
+
             // Another process may have the adapters that this one lacks.
             self.check_adapters(self.interaction(&admission.name)?)?;
             let run = self.resume(admission, &mut transaction)?;
@@ -135,6 +139,7 @@ impl Executor {
             if let Some(ownership) = &run.interaction.delivery.ownership {
                 self.renew(&run, ownership, &mut transaction).await;
             }
+
             self.conclude(&run, &mut transaction.record);
             let mut batch = self.claim(&run, &mut transaction).await?;
             self.request_cancellation(&run, &mut transaction, &mut batch);
@@ -172,10 +177,12 @@ impl Executor {
         let Transaction { record, slot, confirmed, .. } = transaction;
         let confirmations = lock(&slot.confirmations);
         *confirmed = confirmations.len();
+
         for Confirmation { batch, branch, attempt, cancel, outcome } in confirmations.iter() {
             if !cancel {
                 record.count_publication(*batch, *branch, outcome);
             }
+
             let published = BranchEvent::Published { attempt: *attempt, awaits_result };
             let event = match outcome {
                 Published::Acknowledged if *cancel => {
@@ -190,12 +197,14 @@ impl Executor {
                 }
                 Published::Unknown(_) | Published::Refused(_) => None,
             };
+
             if let Published::Unknown(why) | Published::Refused(why) = outcome {
                 record.progress.last_error = Some(why.clone());
             }
             event.map(|event| record.apply(*branch, event).ok());
         }
         drop(confirmations);
+
         let run =
             Run { interaction, context: self.context(&admission, transaction.now_ms), admission };
         self.conclude(&run, &mut transaction.record);
@@ -225,6 +234,7 @@ impl Executor {
             };
             self.decide(run, record, outcome, reason);
         }
+
         if run.is_halted(record) {
             record.apply_to_all(BranchEvent::Withdraw);
         }
@@ -234,6 +244,7 @@ impl Executor {
         if record.decision().is_some() {
             return;
         }
+
         let mut decision = Decision {
             outcome,
             at_ms: run.context.now_ms,
@@ -241,6 +252,7 @@ impl Executor {
             reason: (outcome != Outcome::Succeeded).then(|| reason.to_owned()),
             output: None,
         };
+
         if matches!(outcome, Outcome::Succeeded | Outcome::Partial) {
             match self.aggregate(run, record) {
                 Ok(output) => decision.output = output,
@@ -257,12 +269,14 @@ impl Executor {
         let Some(adapter) = &run.interaction.aggregation else {
             return Ok(None);
         };
+
         let aggregator = find(&self.setup.adapters.aggregators, adapter)?;
         let values: Vec<_> = record
             .branches()
             .iter()
             .filter_map(|branch| Some((branch, branch.result_value()?)))
             .collect();
+
         let mut results = Vec::new();
         for (branch, value) in &values {
             self.validate(adapter.input_schema.as_ref(), value)?;
@@ -274,9 +288,11 @@ impl Executor {
                 value,
             });
         }
+
         results.sort_by_key(|result| result.branch_id);
         let output = contain("aggregator", || aggregator(&run.context, adapter, &results))??;
         self.validate(adapter.output_schema.as_ref(), &output)?;
+
         // An aggregation may wrap results that are already at the limit.
         let shallow = is_shallow(&output, MAX_DEPTH + 32);
         shallow.then_some(Some(output)).ok_or(MessageError::TooDeep("its output"))
@@ -294,6 +310,7 @@ impl Executor {
         }) else {
             return now >= limit_ms;
         };
+
         self.setup.transport.is_drained(consumer, limit_ms).await.unwrap_or_else(|cause| {
             self.observe(Event::Failed(&Error::Unavailable(format!(
                 "cannot inspect the result consumer: {cause}"
@@ -308,6 +325,7 @@ impl Executor {
         if !self.has_passed(run, limit_ms).await {
             return false;
         }
+
         let from_ms = run.admission.created_ms.saturating_sub(CLOCK_SKEW_MS);
         match self.reread(run, key, (from_ms, limit_ms)) {
             Reread::Done => true,
@@ -325,6 +343,7 @@ impl Executor {
         if record.is_settled() {
             return;
         }
+
         if record.decision().is_none() {
             if !self.has_expired(run, &transaction.key, run.deadline_ms()).await {
                 return;
@@ -332,9 +351,11 @@ impl Executor {
             let rule = run.interaction.rule;
             self.decide(run, record, rule.at_deadline(tally(rule, record)), "the deadline passed");
         }
+
         if run.context.now_ms >= run.deadline_ms() {
             record.exhaust_unsent();
         }
+
         let decided_ms = record.decision().map_or(0, |decision| decision.at_ms);
         if self.has_passed(run, decided_ms + run.interaction.delivery.settlement_grace_ms).await {
             record.exhaust_unsent();
@@ -365,11 +386,13 @@ impl Executor {
         if branches.is_empty() {
             return Ok(branches);
         }
+
         let peers: BTreeSet<_> =
             branches.iter().map(|index| record.branches()[*index].peer.as_str()).collect();
         let allowed = self
             .authorize(run.interaction, &run.context, action, &peers, &run.admission.input)
             .await?;
+
         branches.retain(|index| {
             let keep = allowed.peers.contains(&record.branches()[*index].peer);
             if !keep {

@@ -25,6 +25,7 @@ impl Executor {
         let now = transaction.now_ms;
         let context = self.context(&admission, now);
         self.snapshot_audience(interaction, &context, &mut admission).await?;
+
         let branches = self.branches(interaction, &context, &admission)?;
         if let Some(results) = &interaction.results {
             for peer in &admission.peers {
@@ -34,6 +35,7 @@ impl Executor {
             }
             admission.wait_for_settled = results.wait_for_settled;
         }
+
         let rule = interaction.rule;
         let units =
             rule.tally(branches.iter().map(|branch| (branch.peer.as_str(), branch.at.state))).units;
@@ -41,6 +43,7 @@ impl Executor {
         if admission.needed > units {
             return Err(Error::Quorum { needed: admission.needed, units });
         }
+
         admission.votes_by_peer = rule.unit == Unit::Peer;
         admission.created_ms = now;
         admission.deadline_ms = Some(now + interaction.deadline_ms);
@@ -63,6 +66,7 @@ impl Executor {
             .call_adapter(resolver.resolve(context, audience.kind, &id))
             .await
             .map_err(|cause| Error::Unavailable(format!("cannot resolve the audience: {cause}")))?;
+
         if members.peers.is_empty() {
             let remedy = match audience.resolver.version.as_str() {
                 DIRECTORY => format!("list its peers in nats.groups.{id}.peers"),
@@ -73,6 +77,7 @@ impl Executor {
                 audience.input
             )));
         }
+
         let listed: Vec<_> = members
             .peers
             .iter()
@@ -84,6 +89,7 @@ impl Executor {
                 listed.len()
             )));
         }
+
         let online = listed.iter().filter(|(_, online)| **online || audience.include_offline);
         let online =
             self.keep_pulling(interaction, online.map(|(peer, _)| peer.as_str()).collect()).await?;
@@ -96,6 +102,7 @@ impl Executor {
                 online.len()
             )));
         }
+
         admission.audience_revision = members.revision;
         admission.policy_revision = allowed.revision;
         admission.peers = allowed.peers;
@@ -115,12 +122,14 @@ impl Executor {
         ) else {
             return Ok(peers);
         };
+
         let parameters =
             request.address.0.iter().filter(|token| matches!(token, Token::Parameter(..)));
         if parameters.count() != 1 {
             // Other parameters may select the consumer, and they are bound only after admission.
             return Ok(peers);
         }
+
         let filter = request.address.filter();
         let consumers: Vec<_> =
             peers.iter().map(|peer| consumer.of(&filter.replace('*', peer))).collect();
@@ -142,6 +151,7 @@ impl Executor {
     ) -> Result<Vec<BranchRecord>, Error> {
         let peers = &admission.peers;
         let addressed = |peer: &String| BranchRecord::new(peer, peer, Branch::NEW);
+
         match &interaction.dispatch {
             Dispatch::Direct if peers.len() > 1 => Err(Error::Audience(format!(
                 "direct dispatch needs one peer, but the audience has {}",
@@ -177,6 +187,7 @@ fn manifest(
             items.len()
         )));
     }
+
     let mut seen = BTreeSet::new();
     let mut branches = Vec::new();
     for (index, item) in items.iter().enumerate() {
@@ -191,6 +202,7 @@ fn manifest(
                 "/{input}/{index}/branchId must be unique, and 1 to 128 visible ASCII characters"
             )));
         }
+
         if !admission.peers.contains(peer) {
             return Err(Error::Audience(format!(
                 "/{input}/{index}/peerId is not an eligible peer of the audience; check the group's members and the revoked ids"

@@ -76,6 +76,7 @@ impl Sources<'_> {
                 }
             });
         }
+
         let mut payload = Value::Object(Map::new());
         for (pointer, binding) in &bindings.payload {
             // An absent optional source leaves its destination out; the schema decides if that is
@@ -85,6 +86,7 @@ impl Sources<'_> {
                     .ok_or_else(|| MessageError::Unbindable(pointer.clone()))? = value;
             }
         }
+
         matches_any(schemas, &sender.payloads, &payload).map_err(MessageError::InvalidPayload)?;
         Ok((tokens.join("."), payload))
     }

@@ -120,6 +120,7 @@ impl Executor {
         let slot = self.cache.slot(key);
         let mut record = slot.record.clone().lock_owned().await;
         record.roll_back();
+
         let mut loaded = store.load(id, record.revision).await?;
         if loaded.revision < record.revision {
             // The operation was purged, or the database was restored from a backup.
@@ -127,6 +128,7 @@ impl Executor {
             lock(&slot.confirmations).clear();
             loaded = store.load(id, 0).await?;
         }
+
         record.replay(loaded.revision, &loaded.entries).ok_or_else(|| StoreError::Refused {
             what: format!(
                 "operation {id} has an unreadable entry; \
@@ -176,6 +178,7 @@ impl Executor {
             let (entry, snapshot) = record.entry();
             let admission = record.admission.clone();
             let admission = admission.as_deref();
+
             let commit = Commit {
                 summary: Summary {
                     id: id.clone(),
@@ -196,9 +199,11 @@ impl Executor {
                 entry,
                 snapshot,
             };
+
             if self.store(*home).commit(&commit).await? == Committed::Conflict {
                 return Ok(Committed::Conflict);
             }
+
             if let Some(decision) = record.new_decision() {
                 self.observe(Event::Decided {
                     id,
@@ -206,6 +211,7 @@ impl Executor {
                     outcome: decision.outcome,
                 });
             }
+
             record.committed(snapshot);
             if record.is_complete() {
                 slot.completed.raise();
@@ -214,6 +220,7 @@ impl Executor {
                 }
             }
         }
+
         lock(&slot.confirmations).drain(..std::mem::take(confirmed));
         Ok(Committed::Saved)
     }

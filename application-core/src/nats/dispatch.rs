@@ -35,9 +35,11 @@ impl Executor {
         if batch.messages.is_empty() {
             return;
         }
+
         let Transaction { key, slot, record, .. } = transaction;
         let publishing = slot.publishing.clone();
         drop(record);
+
         let outcomes = self.setup.transport.publish(&batch.messages).await;
         let failure = outcomes.iter().find_map(|outcome| match outcome {
             Published::Acknowledged => None,
@@ -48,12 +50,14 @@ impl Executor {
                 "cannot publish a request: {why}"
             ))));
         }
+
         let confirmations =
             batch.origins.into_iter().zip(outcomes).map(|((branch, attempt, cancel), outcome)| {
                 Confirmation { batch: batch.number, branch, attempt, cancel, outcome }
             });
         lock(&slot.confirmations).extend(confirmations);
         drop(publishing);
+
         // If results are expected, their commit or the next poll records the confirmations.
         if run.interaction.results.is_none() {
             self.wake(key);
@@ -73,6 +77,7 @@ impl Executor {
         else {
             return Ok(batch);
         };
+
         // Check `publishing` first: a publisher adds its confirmations before it drops that count,
         // so none is missed.
         let idle = Arc::strong_count(&transaction.slot.publishing) == 1
@@ -83,10 +88,12 @@ impl Executor {
             state => resend && state == BranchState::Claimed,
         });
         self.reassign(run, record, &due).await?;
+
         for index in self.keep_authorized(run, record, Access::Dispatch, due).await? {
             if record.apply(index, BranchEvent::Claim).is_ok() {
                 self.build_request(run, record, index);
             }
+
             let branch = &record.branches()[index];
             if branch.at.state == BranchState::Claimed {
                 batch.origins.push((index, branch.at.attempt, false));
@@ -96,12 +103,14 @@ impl Executor {
                 batch.messages.push(message);
             }
         }
+
         if let Some(batches) = &mut record.progress.batches
             && !batch.messages.is_empty()
         {
             batches.begun += 1;
             batch.number = batches.begun;
         }
+
         if resend && !batch.messages.is_empty() {
             record.progress.resend_ms = now + RESEND_MS;
         }
@@ -118,10 +127,12 @@ impl Executor {
         let (Dispatch::OneEligible(adapter), &[index]) = (&run.interaction.dispatch, due) else {
             return Ok(());
         };
+
         let at = record.branches()[index].at;
         if at.state != BranchState::Waiting || at.attempt == 0 {
             return Ok(());
         }
+
         let peers = run.admission.peers.iter().map(String::as_str).collect();
         let allowed = self
             .authorize(
@@ -132,6 +143,7 @@ impl Executor {
                 &run.admission.input,
             )
             .await?;
+
         let branch = record.edit(index);
         branch.tried.push(branch.peer.clone());
         let select = find(&self.setup.adapters.selectors, adapter)?;
@@ -149,6 +161,7 @@ impl Executor {
         let Some(request) = &interaction.request else {
             return;
         };
+
         let input = match &interaction.dispatch {
             Dispatch::Branches(manifest) => &run.admission.input[manifest][index]["input"],
             _ => &Value::Null,
@@ -159,6 +172,7 @@ impl Executor {
             input: &run.admission.input,
             branch: Some((branch, input)),
         };
+
         let schema =
             interaction.delivery.adapter.as_ref().and_then(|adapter| adapter.input_schema.as_ref());
         let schema = schema.filter(|schema| !request.payloads.contains(schema));
@@ -169,6 +183,7 @@ impl Executor {
             self.setup.transport.check_size(&message)?;
             Ok(message)
         });
+
         match message {
             Ok(message) => {
                 let branch = record.edit(index);
@@ -200,6 +215,7 @@ impl Executor {
         let Some(Cancellation { request, .. }) = run.cancellation().filter(|_| due) else {
             return;
         };
+
         let filter = request.address.filter();
         for index in
             record.select(|branch| branch.at.state.is_in_flight() && branch.cancellation.is_none())
@@ -209,6 +225,7 @@ impl Executor {
             if !request.address.contains(&subject) {
                 continue;
             }
+
             let payload = json!({
                 "operationId": run.admission.operation_id,
                 "branchId": id,
@@ -216,11 +233,13 @@ impl Executor {
                 "attempt": at.attempt,
                 "fence": at.fence,
             });
+
             batch.origins.push((index, at.attempt, true));
             let name = format!("{id}.{}.cancel", at.attempt);
             let message = (run.admission).outgoing(request, name, subject, payload.to_string());
             batch.messages.push(message);
         }
+
         if record
             .branches()
             .iter()

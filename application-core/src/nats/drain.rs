@@ -55,6 +55,7 @@ impl Executor {
             ),
             Action::Send(name, _) => (true, self.sender(name).is_ok_and(|it| it.stream.is_some())),
         };
+
         let transforms = &self.setup.adapters.transforms;
         let transform = step.input_adapter.as_ref();
         supported

@@ -226,6 +226,7 @@ impl Executor {
         let Some(transaction) = self.locate(id).await? else {
             return Ok(None);
         };
+
         let key = transaction.key.clone();
         let admission = self.admission(&transaction)?;
         drop(transaction);
@@ -234,6 +235,7 @@ impl Executor {
         } else {
             self.cancel_interaction(&key).await?;
         }
+
         self.advance_or_report(&key).await;
         self.show(id).await
     }

@@ -33,6 +33,7 @@ impl Executor {
         if leased.is_empty() || !run.is_active(record) {
             return;
         }
+
         let claims: Vec<_> =
             leased.iter().map(|index| run.claim_of(&record.branches()[*index])).collect();
         let recovered_ms = &transaction.slot.recovered_ms;
@@ -43,6 +44,7 @@ impl Executor {
                 return self.observe(Event::Failed(&error));
             }
         };
+
         // `u64::MAX` marks a failed check.
         // The first success replaces it with `now`, and leases then count from there.
         let recovered_ms = recovered_ms.fetch_min(now, Relaxed).min(now);
@@ -50,6 +52,7 @@ impl Executor {
         if all {
             record.progress.renew_ms = now + ownership.renew_every_ms;
         }
+
         let mut expired = Vec::new();
         for (index, held) in leased.into_iter().zip(held) {
             let until_ms = Some(if held { now } else { recovered_ms } + ownership.lease_ms);
@@ -61,6 +64,7 @@ impl Executor {
                 expired.push((lease, index));
             }
         }
+
         if let Some((latest, _)) = expired.iter().max()
             && self.has_expired(run, &transaction.key, *latest).await
         {
@@ -75,6 +79,7 @@ impl Executor {
         if let Some(elapsed) = contact.and_then(|it| run.context.now_ms.checked_sub(it.since_ms)) {
             return elapsed;
         }
+
         // Loading the empty id reads the store's clock.
         // The transaction's own time may precede the reconnection.
         if let Ok(loaded) = self.store(run.interaction.home()).load("", 0).await {

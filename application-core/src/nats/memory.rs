@@ -88,6 +88,7 @@ impl InteractionStore for MemoryStore {
         if revision != commit.expected || taken {
             return Ok(Committed::Conflict);
         }
+
         let earlier = tables.remove(id).filter(|_| !commit.snapshot);
         let mut entries = earlier.map(|row| row.entries).unwrap_or_default();
         entries.push(commit.entry.clone());

@@ -49,8 +49,10 @@ impl Executor {
         if waits {
             self.lifecycle.add_own(&key.1);
         }
+
         let defers = self.awaits_response(&steps[0]) && (!waits || self.lifecycle.is_draining());
         let actions = Vec::from_iter(steps.iter().map(|step| &step.action));
+
         let mut rejection = self.check_preconditions(&draft.principal, &actions).await.err();
         let mut conflicts = 0;
         loop {
@@ -62,9 +64,11 @@ impl Executor {
             if conflicts > 0 {
                 return Err(key_reused());
             }
+
             rejection.take().map_or(Ok(()), Err)?;
             draft.created_ms = transaction.now_ms;
             self.check_steps(&draft, &steps).await?;
+
             let admission = Arc::new(draft.clone());
             transaction.record.admit(admission.clone(), Vec::new());
             self.begin_step(&admission, &steps, &mut transaction)
@@ -74,11 +78,13 @@ impl Executor {
                 // Here it was begun only to validate it.
                 transaction.record.progress = Progress::default();
             }
+
             if self.commit_pipeline(&mut transaction).await? == Committed::Saved {
                 break;
             }
             conflicts += 1;
         }
+
         admitted(&key.1);
         if !defers && let Err(error) = self.run_steps(&key, Some(0)).await {
             self.observe(Event::Failed(&error));
@@ -104,6 +110,7 @@ impl Executor {
         if let Some(steps) = self.setup.contract.pipelines.get(&admission.name) {
             return Cow::Borrowed(steps);
         }
+
         let literal = |(name, value): (&String, &String)| {
             (name.clone(), Binding::Literal(value.as_str().into()))
         };
@@ -133,6 +140,7 @@ impl Executor {
             if let Some(adapter) = &step.input_adapter {
                 find(&self.setup.adapters.transforms, adapter)?;
             }
+
             if let Action::Interaction(name) = &step.action {
                 let interaction = self.interaction(name)?;
                 self.check_adapters(interaction)?;
@@ -151,6 +159,7 @@ impl Executor {
                 }
                 continue;
             }
+
             let sender = self.sender(step.name())?;
             if sender.reply.is_some() {
                 self.setup
@@ -158,10 +167,12 @@ impl Executor {
                     .request_reply(step.name(), draft.created_ms)
                     .map_err(Error::Evidence)?;
             }
+
             if index == 0 {
                 matches_any(self.setup.schemas.as_ref(), &sender.payloads, &draft.input)
                     .map_err(|why| Error::Input(format!("the payload is invalid: {why}")))?;
             }
+
             let declared = |name: &String| {
                 sender
                     .address
@@ -211,6 +222,7 @@ impl Executor {
             let graces = delivery.recovery_grace_ms + delivery.settlement_grace_ms;
             return Ok((interaction.deadline_ms, graces + MARGIN_MS));
         }
+
         let sender = self.sender(step.name())?;
         Ok(match (&sender.stream, &sender.reply) {
             (Some(stream), _) => (stream.duplicate_window_ms, 0),
@@ -237,6 +249,7 @@ impl Executor {
             operation: None,
             state: "RUNNING".into(),
         });
+
         let mut input = if index == 0 {
             admission.input.clone()
         } else {
@@ -244,6 +257,7 @@ impl Executor {
         };
         let (limit_ms, grace_ms) = self.time_limits(step)?;
         context.deadline_ms = Some(now + limit_ms);
+
         let until_ms = now + limit_ms + grace_ms;
         if let Some(adapter) = &step.input_adapter {
             self.validate(adapter.input_schema.as_ref(), &input)?;
@@ -254,6 +268,7 @@ impl Executor {
                 return Err(MessageError::TooDeep("the transform's output"));
             }
         }
+
         progress.attempt = Some(match &step.action {
             Action::Interaction(name) => {
                 let interaction = self.interaction(name)?;
@@ -309,6 +324,7 @@ impl Executor {
                 step.operation.is_none()
                     && self.sender(&step.name).is_ok_and(|it| it.reply.is_some())
             });
+
         let due = match &record.progress.attempt {
             None => transaction.now_ms,
             // Only this call can receive the reply, so polling earlier would just delay other
@@ -324,6 +340,7 @@ impl Executor {
     async fn run_steps(&self, key: &Key, mut begun: Option<usize>) -> Result<(), Error> {
         let _call = self.lifecycle.calls.clone();
         let scheduled = begun.is_none();
+
         loop {
             let mut transaction = self.begin(key).await?;
             let record = &transaction.record;
@@ -341,6 +358,7 @@ impl Executor {
                 }
                 continue;
             };
+
             let index = record.progress.steps.len() - 1;
             let cancelled_ms = record.decision().map(|decision| decision.at_ms);
             let current = Current {
@@ -352,6 +370,7 @@ impl Executor {
                 now_ms: transaction.now_ms,
             };
             drop(transaction);
+
             let steps = self.steps(&current.admission);
             let end = match &steps[index].action {
                 Action::Interaction(name) => {
@@ -365,6 +384,7 @@ impl Executor {
                 Action::Send(name, _) => self.run_send(name, key, &current).await?,
             };
             let Some(end) = end else { return Ok(()) };
+
             // A reply or a Core publication cannot be repeated, so retry saving its outcome if the
             // store fails.
             let mut retries = MARGIN_MS / CHECK_MS;
@@ -393,6 +413,7 @@ impl Executor {
             if progress.steps.len() != next || progress.attempt.is_none() {
                 return Ok(None);
             }
+
             let mut end = end.clone();
             let continues = end.outcome == Outcome::Succeeded
                 && next < steps.len()
@@ -401,6 +422,7 @@ impl Executor {
             progress.attempt = None;
             progress.steps[current.index].state = end.outcome.as_str().into();
             progress.inherited = end.inherited.take().or(progress.inherited.take());
+
             let begun = if continues {
                 progress.stage = end.output;
                 self.begin_next(&current.admission, steps, &mut transaction)

@@ -87,6 +87,7 @@ impl Executor {
         else {
             return Vec::new();
         };
+
         let results = interaction
             .results
             .iter()

@@ -396,6 +396,7 @@ impl Record {
         } else {
             self.saved.branches.keys().copied().collect()
         };
+
         let entry = Entry {
             snapshot,
             admission: self.admission.as_deref().filter(|_| snapshot).map(Cow::Borrowed),
@@ -460,9 +461,11 @@ impl Record {
                 *self.branches.get_mut(index)? = branch;
             }
         }
+
         if let Some(decision) = entry.decision {
             self.decide(decision.into_owned());
         }
+
         self.progress = entry.progress.into_owned();
         self.early.extend(entry.early.into_owned());
         Some(())

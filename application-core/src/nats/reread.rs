@@ -26,6 +26,7 @@ impl Executor {
         if !stored || self.setup.transport.history().is_none() {
             return Reread::Done;
         }
+
         self.rereads.with(&run.admission.name, |progress| {
             if progress.done.gap(span).is_none() {
                 return Reread::Done;
@@ -48,6 +49,7 @@ impl Executor {
     ) -> Option<()> {
         let (history, rereads) = (self.setup.transport.history()?, &self.rereads);
         let routes = self.routes_to_reread(name);
+
         loop {
             let requested = rereads.requested.changed(rereads.requested.count());
             let wanted = rereads.with(name, |progress| {
@@ -59,6 +61,7 @@ impl Executor {
             if wanted.is_empty() {
                 unless(&mut stop, requested).await?;
             }
+
             let mut failures = 0;
             for (id, span) in wanted {
                 while let Some(gap) = rereads.with(name, |progress| progress.done.gap(span)) {
@@ -66,6 +69,7 @@ impl Executor {
                         rereads.with(name, |progress| progress.failed.insert(id.clone()));
                         break;
                     }
+
                     if self.judge_span(history, &routes, gap, &mut stop).await? {
                         failures = 0;
                         rereads.with(name, |progress| {
@@ -94,8 +98,10 @@ impl Executor {
             let Source::Consumer(consumer) = route.source() else {
                 continue;
             };
+
             let stream = &consumer.stream;
             let filter = route.receiver.address.filter();
+
             let mut next = None;
             loop {
                 let page = match unless(stop, history.read(stream, &filter, span, next)).await? {
@@ -110,6 +116,7 @@ impl Executor {
                 if dispositions.iter().any(|it| *it != Disposition::Acknowledge) {
                     return Some(false);
                 }
+
                 next = page.next;
                 if next.is_none() {
                     break;

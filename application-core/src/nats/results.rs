@@ -102,6 +102,7 @@ impl Executor {
             let Some(results) = &interaction.results else {
                 continue;
             };
+
             let route = Route {
                 name,
                 interaction,
@@ -111,6 +112,7 @@ impl Executor {
                 reread: false,
             };
             routes.push(route);
+
             routes.extend(results.cancellation.iter().map(|it| Route {
                 receiver: &it.result,
                 cancel: true,
@@ -136,6 +138,7 @@ impl Executor {
     ) -> Vec<Disposition> {
         let parsed: Vec<_> = batch.iter().map(|message| parse(&message.payload)).collect();
         let reports = !routes.iter().any(|route| route.reread);
+
         let mut verdicts = vec![Err("invalid"); batch.len()];
         let mut groups: BTreeMap<(usize, Key), (Vec<usize>, Vec<Candidate<'_>>)> = BTreeMap::new();
         for (position, (message, parsed)) in batch.iter().zip(&parsed).enumerate() {
@@ -152,12 +155,14 @@ impl Executor {
                     ));
                     break;
                 };
+
                 let pointer = route.pointers()[0];
                 let Some(id) = value.pointer(pointer).and_then(Value::as_str) else {
                     violation =
                         Some((peer, format!("at {pointer}: expected the request's operation id")));
                     continue;
                 };
+
                 verdicts[position] = Err("unknown-operation");
                 let key = self.key_of(route.name, route.interaction, id);
                 if domain_core::subject::is_token(&key.1) {
@@ -172,20 +177,24 @@ impl Executor {
                     });
                 }
             }
+
             if let (Some((peer, violation)), Err("invalid")) = (violation, verdicts[position])
                 && reports
             {
                 self.report_invalid(peer, &violation);
             }
         }
+
         let mut admissions = Vec::new();
         for ((number, key), (positions, candidates)) in &groups {
             admissions.push(async move {
                 (positions, self.admit_group(routes[*number], key, candidates).await)
             });
         }
+
         let admitted: Vec<_> =
             futures_util::stream::iter(admissions).buffer_unordered(CONCURRENCY).collect().await;
+
         let mut dispositions = vec![Disposition::Acknowledge; batch.len()];
         for (positions, outcome) in admitted {
             match outcome {
@@ -202,6 +211,7 @@ impl Executor {
                 }
             }
         }
+
         for (verdict, disposition) in verdicts.into_iter().zip(&dispositions) {
             if let (Err(reason), Disposition::Acknowledge) = (verdict, disposition)
                 && reports
@@ -226,9 +236,11 @@ impl Executor {
                     if route.reread || transaction.record.is_settled() {
                         return Ok(None);
                     }
+
                     if !admission.rereads {
                         self.check_can_judge(route, &transaction)?;
                     }
+
                     // Acknowledge the results, and note their times for an executor that can judge
                     // them to reread. Redelivery could keep returning them here until the consumer
                     // drops them.
@@ -237,6 +249,7 @@ impl Executor {
                         let (first, last) = span.unwrap_or((time, time));
                         *span = Some((first.min(time), last.max(time)));
                     }
+
                     let due = Some(transaction.now_ms);
                     let committed = self.commit(&mut transaction, due).await?;
                     (committed, vec![Ok(()); candidates.len()])
@@ -262,6 +275,7 @@ impl Executor {
                 }
                 None => return Ok(None),
             };
+
             if committed == Committed::Saved {
                 return Ok(Some(verdicts));
             }
@@ -288,12 +302,14 @@ impl Executor {
     ) -> Result<Vec<Result<(), &'static str>>, Error> {
         let early = &mut transaction.record.early;
         let now = transaction.now_ms;
+
         let mut verdicts = Vec::new();
         for Candidate { subject, peer, payload, value, stored_ms } in candidates {
             self.setup
                 .evidence
                 .publisher_identity(&route.receiver.channel, peer, now)
                 .map_err(Error::Evidence)?;
+
             let same_peer = || early.iter().filter(|other| other.subject == *subject);
             verdicts.push(
                 if let Err(violation) = self.validate(Some(&route.receiver.payload), value) {
@@ -328,6 +344,7 @@ impl Executor {
         let Some(results) = &run.interaction.results else {
             return Ok(());
         };
+
         let receiver = &results.receiver;
         let route = Route {
             name: &run.admission.name,
@@ -337,10 +354,12 @@ impl Executor {
             cancel: false,
             reread: false,
         };
+
         let parsed: Vec<_> = early
             .iter()
             .filter_map(|result| Some((result, parse(result.payload.as_bytes())?)))
             .collect();
+
         let candidates = parsed.iter().filter_map(|(result, (payload, value))| {
             let peer = receiver.address.parameter(&result.subject, &receiver.peer_parameter)?;
             Some(Candidate {
@@ -373,6 +392,7 @@ impl Executor {
                     Err("invalid")
                 }
             };
+
             if matched.is_ok() && route.receiver.attested {
                 // Without proof that only this peer can use the subject, fail so that the message
                 // is redelivered.
@@ -385,10 +405,12 @@ impl Executor {
             }
             matches.push(matched);
         }
+
         let action = if route.cancel { Access::Cancel } else { Access::Result };
         let branches = matches.iter().flatten().map(|matched| matched.index).collect();
         let mut authorized = self.keep_authorized(run, record, action, branches).await?;
         authorized.sort_unstable();
+
         let verifier = find(&self.setup.adapters.verifiers, &route.results.verifier)?;
         let mut verdicts = Vec::new();
         for (candidate, matched) in candidates.iter().zip(matches) {
@@ -396,6 +418,7 @@ impl Executor {
                 authorized.binary_search(&index).map_err(|_| "revoked")?;
                 // An earlier message of this batch may have ended the attempt.
                 record.branches()[index].at.expects(attempt, fence).map_err(reason)?;
+
                 if route.cancel {
                     let answer = candidate.value["state"].as_str().unwrap_or("unknown");
                     record.edit(index).cancellation = Some(answer.to_owned());
@@ -406,12 +429,14 @@ impl Executor {
                     }
                     return Ok(());
                 }
+
                 let claim = run.claim_of(&record.branches()[index]);
                 let verify = || verifier(&run.context, &claim, candidate.subject, candidate.value);
                 let verdict = contain("verifier", verify).unwrap_or_else(|panicked| {
                     self.observe(Event::Failed(&panicked.into()));
                     Verdict::Retry
                 });
+
                 match verdict {
                     Verdict::Reject => return Err("rejected"),
                     Verdict::Retry => run.retry(record, index),
@@ -429,6 +454,7 @@ impl Executor {
                 }
                 Ok(())
             });
+
             if let Err(reason) = verdict
                 && !route.reread
             {
@@ -449,6 +475,7 @@ impl Executor {
         let stricter = route.results.verifier.input_schema.as_ref();
         self.validate(Some(schema), value)?;
         self.validate(stricter.filter(|other| !route.cancel && *other != schema), value)?;
+
         let [_, branch, peer, attempt, fence] = route.pointers();
         let field = |pointer| value.pointer(pointer).unwrap_or(&Value::Null);
         let expected =
@@ -484,6 +511,7 @@ fn correlate(
     if route.reread && candidate.stored_ms.is_some_and(is_earlier) {
         return Err("stale");
     }
+
     let index = record.position(branch).ok_or("unknown-branch")?;
     let branch = &record.branches()[index];
     let assigned = branch.peer == candidate.peer;
@@ -492,6 +520,7 @@ fn correlate(
     {
         return Err("wrong-peer");
     }
+
     let limit_ms = match run.cancellation().filter(|_| route.cancel) {
         Some(cancellation) => record.decision().ok_or("stale")?.at_ms + cancellation.timeout_ms,
         None => run.deadline_ms(),
@@ -502,6 +531,7 @@ fn correlate(
     if !assigned || (attempt, fence) != (branch.at.attempt, branch.at.fence) {
         return Err("stale");
     }
+
     match branch.at.expects(attempt, fence) {
         Err(Ignored::Terminal) if branch.result.is_none() => Err("branch-ended"),
         expected => expected.map(|()| Matched { index, attempt, fence }).map_err(reason),

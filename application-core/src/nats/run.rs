@@ -61,6 +61,7 @@ impl Executor {
         self.lifecycle.set_draining(false);
         let stop = stop.map(|()| self.lifecycle.set_draining(true));
         let stop = stop.boxed().shared();
+
         // In-memory interactions need their subscriptions and their timers until they are complete.
         let drained = stop.clone().then(|()| self.drain()).boxed().shared();
         let mut sources: BTreeMap<Source, Vec<Route<'_>>> = BTreeMap::new();
@@ -72,6 +73,7 @@ impl Executor {
                 sources.entry(Source::Consumer(consumer.clone())).or_default();
             }
         }
+
         let mut receivers = Vec::new();
         for (source, routes) in &sources {
             let stop = match source {
@@ -80,10 +82,12 @@ impl Executor {
             };
             receivers.push(self.receive(source, routes, stop));
         }
+
         let mut rereads = Vec::new();
         for name in self.setup.contract.interactions.keys() {
             rereads.push(self.serve_rereads(name, stop.clone()));
         }
+
         let pollers = join(self.poll(Home::Memory, drained), self.poll(Home::Durable, stop));
         let readers = join(join_all(receivers), join_all(rereads));
         self.schedule(join(readers, pollers).map(drop)).await;
@@ -102,6 +106,7 @@ impl Executor {
         let mut running = FuturesUnordered::new();
         let mut active = BTreeSet::new();
         let mut stopping = false;
+
         let mut flushed = false;
         loop {
             let woken = self.wakeup.changed(self.wakeup.count());
@@ -111,6 +116,7 @@ impl Executor {
                     // The operation reads its record again after the reply.
                     return false;
                 }
+
                 let starts =
                     active.len() < CONCURRENCY + awaiting.len() && active.insert(key.clone());
                 if starts {
@@ -122,6 +128,7 @@ impl Executor {
                 }
                 !starts
             });
+
             if stopping && running.is_empty() {
                 if std::mem::replace(&mut flushed, true) {
                     return;
@@ -129,6 +136,7 @@ impl Executor {
                 self.cache.sweep().into_iter().for_each(|key| self.wake(key));
                 continue;
             }
+
             let finished = if running.is_empty() {
                 Either::Left(std::future::pending())
             } else {
@@ -152,6 +160,7 @@ impl Executor {
             let received = self.receive_until_error(source, routes, stop.clone()).await;
             lock(&self.subscribed).remove(source);
             let Err(cause) = received else { return };
+
             let from = match source {
                 Source::Core(filter) => format!("subject {filter}"),
                 Source::Consumer(consumer) => {
@@ -161,6 +170,7 @@ impl Executor {
             self.observe(Event::Failed(&Error::Unavailable(format!(
                 "cannot receive from {from}: {cause}"
             ))));
+
             if self.pause(BACKOFF, &mut stop).await.is_none() {
                 return;
             }
@@ -177,9 +187,11 @@ impl Executor {
         else {
             return Ok(());
         };
+
         let mut subscription = subscription?;
         lock(&self.subscribed).insert(source.clone());
         self.wakeup.raise();
+
         loop {
             let mut next = subscription.next(BATCH);
             let (batch, stopping) = match (unless(&mut stop, &mut next).await, source) {
@@ -191,11 +203,13 @@ impl Executor {
                 (batch, _) => (batch, false),
             };
             drop(next);
+
             let Some(batch) =
                 batch.transpose().or_else(|cause| if stopping { Ok(None) } else { Err(cause) })?
             else {
                 return Ok(());
             };
+
             let dispositions = match routes {
                 [] => vec![Disposition::Acknowledge; batch.len()],
                 _ => self.admit_batch(routes, &batch).await,
@@ -204,6 +218,7 @@ impl Executor {
             if stopping {
                 return Ok(());
             }
+
             settled?;
             // Fetching during a store outage would use up the consumer's `max_deliver`.
             let deferred = matches!(source, Source::Consumer(_))
@@ -229,6 +244,7 @@ impl Executor {
                     .values()
                     .map(|authorizer| contain("authorizer", || authorizer.revision()).ok())
                     .collect();
+
                 if current != policies || round % POLLS_PER_PURGE == 0 {
                     self.review_unsettled(home, current != policies).await?;
                     policies = current;
@@ -241,6 +257,7 @@ impl Executor {
                 }
                 Ok(())
             };
+
             let pause = polled.await.map_or_else(
                 |error| {
                     self.observe(Event::Failed(&error));
@@ -269,6 +286,7 @@ impl Executor {
             .take_due(digest, u32::try_from(room).unwrap_or(0), postpone_ms)
             .await?;
         due.into_iter().for_each(|id| self.wake((home, id)));
+
         let unrecorded = self.cache.sweep().into_iter().filter(|key| key.0 == home);
         unrecorded.for_each(|key| self.wake(key));
         Ok(())
@@ -285,6 +303,7 @@ impl Executor {
             let Some(last) = page.last() else {
                 return Ok(());
             };
+
             filter.after = Some((last.created_ms, last.id.clone()));
             for row in page {
                 let ours = row.closure_digest == self.setup.contract.closure_digest;

@@ -82,6 +82,7 @@ mod tests {
             spans.add(span);
         }
         assert_eq!(spans.0, [(5, 12), (20, 29)]);
+
         for (span, gap) in [
             ((0, 40), Some((0, 4))),
             ((5, 12), None),

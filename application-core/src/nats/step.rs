@@ -68,6 +68,7 @@ impl Executor {
             Ok(exists) => exists,
             Err(error) => return Ok(Some(End::stopped(Outcome::Failed, error))),
         };
+
         let durable = interaction.delivery.durable;
         match (exists, cancelled_ms) {
             (true, None) => {}
@@ -96,6 +97,7 @@ impl Executor {
             }
             (false, _) => return Ok(current.overdue()),
         }
+
         let transaction = self.begin(&key).await?;
         let record = &transaction.record;
         let done = record.decision().filter(|_| record.is_complete() || cancelled_ms.is_some());
@@ -120,20 +122,24 @@ impl Executor {
         else {
             return Ok(current.overdue());
         };
+
         if let Err(revoked) = self.check_principal(&current.admission.principal) {
             // The stream may have stored an earlier publication of this step.
             let outcome = if current.first { Outcome::Failed } else { Outcome::Indeterminate };
             return Ok(Some(End::stopped(outcome, revoked)));
         }
+
         let transport = &self.setup.transport;
         if let Some(reply) = &sender.reply {
             if let Err(why) = self.setup.evidence.request_reply(name, current.now_ms) {
                 return Ok(Some(End::stopped(Outcome::Failed, Error::Evidence(why))));
             }
+
             let _released = current.scheduled.then(|| self.release_slot(key));
             let response = transport
                 .request(&subject, payload.as_bytes(), Duration::from_millis(reply.timeout_ms))
                 .await;
+
             return Ok(Some(match response {
                 Response::Refused(why) => End::stopped(Outcome::Failed, why),
                 Response::Unknown(why) => End::stopped(Outcome::Indeterminate, why),
@@ -141,6 +147,7 @@ impl Executor {
                     let value = super::results::parse(&bytes)
                         .map(|(_, value)| value)
                         .ok_or_else(|| "it is not JSON".to_owned());
+
                     match value.and_then(|value| {
                         matches_any(self.setup.schemas.as_ref(), &reply.payloads, &value)
                             .map(|()| value)
@@ -154,6 +161,7 @@ impl Executor {
                 }
             }));
         }
+
         let message = (current.admission).outgoing(sender, current.index, subject, payload);
         Ok(match transport.publish(&[message]).await.pop() {
             None => None,

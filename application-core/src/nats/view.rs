@@ -128,6 +128,7 @@ impl Transaction {
         let unit = if admission.votes_by_peer { Unit::Peer } else { Unit::Branch };
         let rule = Rule { mode: CompletionMode::AllTerminal, unit, partial_on_timeout: false };
         let tally = super::record::tally(rule, record);
+
         let branches = record.branches().iter().map(|branch| BranchView {
             id: branch.id.clone(),
             peer: branch.peer.clone(),
@@ -137,11 +138,13 @@ impl Transaction {
             result: branch.result_value(),
             cancellation: branch.cancellation.clone(),
         });
+
         let steps = record.progress.steps.iter().map(|step| StepView {
             name: step.name.clone(),
             operation: step.operation.clone(),
             state: step.state.clone(),
         });
+
         Some(Operation {
             id: self.key.1.clone(),
             name: admission.name.clone(),

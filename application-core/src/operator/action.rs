@@ -110,6 +110,7 @@ impl Operators {
         if required.approval == ApprovalClass::Reference && why.approval.is_none() {
             return Ok(Err(Refusal::NoApproval.into()));
         }
+
         let context = why.of(who, required.permissions.last().copied());
         let result = action.call(&*self.store, id, &context).await?;
         if result.as_ref().is_err_and(A::lacks_second_operator)

@@ -130,6 +130,7 @@ fn approval(row: &AuditRow, given: &[AuditRow]) -> Option<Approval> {
         .map(|approval| &approval.entry.operator);
     let approved_by =
         approver.filter(|name| is_second_operator(&entry.operator, Some(name.as_str())));
+
     let typed = entry.approval.as_ref().filter(|text| Some(*text) != approver);
     (approved_by.is_some() || typed.is_some()).then(|| Approval {
         number: row.number,

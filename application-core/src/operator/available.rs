@@ -49,6 +49,7 @@ impl Operators {
         let class = event.failure.map(|failure| failure.class);
         let is_fixable =
             class == Some(FailureClass::InvalidPayload) && self.view.has_editable_schemas().await?;
+
         let requeue_obstacle =
             match (state, class.filter(|class| class.is_permanent() && !is_fixable)) {
                 (State::Exhausted | State::Hold, Some(class)) => {
@@ -64,6 +65,7 @@ impl Operators {
                 }
                 _ => None,
             };
+
         let mut actions = Disposition::ALL.to_vec();
         actions.retain(|action| {
             state.after(*action).is_some()

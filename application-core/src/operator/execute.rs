@@ -139,6 +139,7 @@ async fn record<T: CommandTransaction, R: From<Refusal>>(
         Some(receipt) => receipt,
         None => tx.admit(command).await?,
     };
+
     let outcome = match (receipt, applied) {
         (Receipt::Accepted(_), Ok(outcome)) => outcome,
         (Receipt::Accepted(_), Err(refusal)) => return Ok(Err(refusal)),
@@ -157,6 +158,7 @@ async fn record<T: CommandTransaction, R: From<Refusal>>(
     let mut entry = context.entry(command.name.as_str(), subject, &outcome);
     entry.command = Some(id.to_string());
     tx.audit(entry).await?;
+
     let outcome = outcome.to_string();
     tx.complete(command, &outcome).await?;
     Ok(Ok(ActionOutcome { outcome, again: false }))
@@ -181,8 +183,10 @@ async fn apply<T: ActionTransaction>(
     {
         return Ok(Err(Refusal::NoDestination));
     }
+
     let approved = context.approval.is_some();
     let changed = |changed: bool| changed.then_some(None).ok_or(Refusal::Unchanged);
+
     Ok(match action {
         Action::Dispose(request) => dispose(tx, request, approved).await?,
         Action::Fence { fence, raised } => changed(tx.set_paused(fence, *raised).await?),
@@ -225,6 +229,7 @@ async fn dispose<T: ActionTransaction>(
     let Some(event) = tx.lock_event(&request.event_id).await? else {
         return Ok(Err(Refusal::NoEvent));
     };
+
     let before = event.details.standing;
     if request.disposition == Disposition::Requeue
         && has_invalid_payload(&event)
@@ -232,6 +237,7 @@ async fn dispose<T: ActionTransaction>(
     {
         return Ok(Err(Refusal::State(State::Hold)));
     }
+
     let after = match request.judge(approved, before, event.in_flight_until, event.horizon_passed) {
         Ok(after) => after,
         Err(refusal) => return Ok(Err(refusal)),
@@ -242,6 +248,7 @@ async fn dispose<T: ActionTransaction>(
     {
         return Ok(Err(Refusal::NoCompensation));
     }
+
     if !request.is_resend(before.state) {
         tx.set_status(&event, after).await?;
     } else if tx.epoch().await?.authority == Authority::PollingV2 {

@@ -78,6 +78,7 @@ impl Action for OperatorAction {
         if !is_in_reach(who, self) {
             return Err(Denial::Beyond);
         }
+
         Ok(match self {
             Self::Dispose(request) => {
                 operators.check_visible(who, request).await?;

@@ -91,6 +91,7 @@ impl Principal {
             destinations: Reach::All,
             tenants: Reach::All,
         };
+
         roles.into_iter().fold(unprivileged, |mut principal, role| {
             principal.permissions.extend(&role.permissions);
             principal.destinations = principal.destinations.intersect(&role.destinations);
@@ -140,10 +141,12 @@ mod tests {
         let ada = Principal::with_roles(name.clone(), &roles);
         assert!(ada.may(Permission::Read) && ada.may(Permission::Control));
         assert!(!ada.may(Permission::Destroy));
+
         let reached =
             ["shop", "stock", "mail"].map(|name| ada.destinations.covers(&destination(name)));
         assert_eq!(reached, [true, false, false]);
         assert!(ada.is_limited());
+
         let unprivileged = Principal::with_roles(name.clone(), []);
         assert!(Permission::ALL.iter().all(|one| !unprivileged.may(*one)));
         assert!(!Principal::owner(name).is_limited());

@@ -45,6 +45,7 @@ impl Operators {
         {
             return Ok(page);
         }
+
         let all = self
             .pending_retries(who, u32::MAX)
             .await?
@@ -74,6 +75,7 @@ fn page_of<T>(
         if !matches {
             continue;
         }
+
         let index = page.counts.total.cast_signed();
         page.counts.total += 1;
         page.counts.released += u64::from(is_released);

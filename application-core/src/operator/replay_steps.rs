@@ -54,20 +54,25 @@ mod tests {
             trouble: None,
         };
         let begin = |replay: &ReplayStatus| replay.after(BulkStep::Apply, &operator("ada"));
+
         let approve = |replay: &ReplayStatus, who| replay.after(BulkStep::Approve, &operator(who));
         assert_eq!(begin(&replay), Err(Refusal::Uncounted));
         assert_eq!(approve(&replay, "grace"), Err(Refusal::Uncounted));
+
         replay.counted = Some((7, Sha256Digest::of(b"")));
         assert_eq!(begin(&replay), Err(Refusal::NoApproval));
         assert_eq!(approve(&replay, "Ada"), Err(Refusal::NoApproval));
         assert_eq!(approve(&replay, "grace"), Ok(BulkState::Previewed));
+
         replay.approver = Some("grace".to_owned());
         assert_eq!(begin(&replay), Ok(BulkState::Running));
         let other = replay.after(BulkStep::Apply, &operator("grace"));
         assert_eq!(other, Err(Refusal::NoApproval));
+
         replay.approver = None;
         replay.consumer.effect_generation = 0;
         assert_eq!(begin(&replay), Ok(BulkState::Running));
+
         let pause = replay.after(BulkStep::Pause, &operator("ada"));
         assert_eq!(pause, Err(Refusal::Bulk(Some(BulkState::Previewed))));
     }

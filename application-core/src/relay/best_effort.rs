@@ -95,6 +95,7 @@ pub fn record(
         envelope.aggregate_type,
         &envelope.aggregate_id,
     );
+
     let bytes = envelope.write().into_bytes();
     let event = OutboxEvent {
         position: 0,

@@ -68,6 +68,7 @@ impl Cadence {
             self.samples.clear();
             self.extra = Duration::ZERO;
         }
+
         let last_work = self.last_work.filter(|_| !worked).unwrap_or(started);
         self.last_work = Some(last_work);
         if last_work.until(started) >= QUIET_AFTER {

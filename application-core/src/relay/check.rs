@@ -50,6 +50,7 @@ pub(super) fn validate(
     if format.is_some_and(EventFormat::lacks_pin) {
         return Some(hold(FailureClass::InvalidContract, UNPINNED.to_owned()));
     }
+
     let rendered = format.map(|format| render(&waiting.event, &envelope, format));
     let (record, scope) = match rendered {
         None => (None, None),
@@ -68,16 +69,19 @@ pub(super) fn validate(
         }
         Some(Err(error)) => return Some(hold(FailureClass::InvalidPayload, error.to_string())),
     };
+
     if scope.unwrap_or_else(|| aggregate_key(&envelope)).as_str() != waiting.event.key {
         let reason = "the stored ordering key does not match the envelope's aggregate";
         return Some(hold(FailureClass::RecordIntegrity, reason.to_owned()));
     }
+
     let horizon = contracts.requeue_horizon(contract, version)?;
     if !waiting.vouched
         && let Err(reason) = contracts.check(contract, version, envelope.payload)
     {
         return Some(hold(FailureClass::InvalidPayload, reason));
     }
+
     let (numerator, denominator) = GIVE_UP_AFTER;
     if waiting.age >= horizon * numerator / denominator {
         return Some(Err((State::Exhausted, too_old(waiting.age))));
@@ -172,6 +176,7 @@ mod tests {
             payload,
         };
         let envelope = envelope.write().into_bytes();
+
         let key = PartitionKey::derive(SYSTEM_SCOPE, "shop-events", "order", "order-1");
         PendingEvent {
             event: OutboxEvent {
@@ -213,6 +218,7 @@ mod tests {
                 event.envelope_sha256 = *envelope_sha256(b"{}").as_bytes();
             },
         ];
+
         for (number, damage) in damages.into_iter().enumerate() {
             let mut damaged = waiting(1, r#"{"total":1}"#);
             damage(&mut damaged.event);

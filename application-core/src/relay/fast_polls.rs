@@ -57,6 +57,7 @@ mod tests {
         let (mut polls, millis) = (FastPolls::default(), Duration::from_millis);
         let now = MonotonicInstant::since_origin(Duration::ZERO);
         polls.record_event(now);
+
         // A distant database, one stall, dead rows, many dead rows, and a vacuum.
         for (took, interval) in
             [(9, 22), (9, 22), (500, 22), (19, 50), (90, 50), (90, 120), (9, 22)]
@@ -64,6 +65,7 @@ mod tests {
             polls.record_empty_poll(millis(took));
             assert_eq!(polls.interval(now, millis(120)), millis(interval), "{took}");
         }
+
         polls.record_failure();
         (0..2).for_each(|_| polls.record_empty_poll(millis(40)));
         assert_eq!(polls.interval(now, millis(120)), TICK);

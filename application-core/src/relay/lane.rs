@@ -165,6 +165,7 @@ impl ActiveLane {
         if backing_off || !self.state.may_fetch() || self.in_flight.len() >= max_in_flight {
             return None;
         }
+
         let excluded: Vec<_> = self.sent_positions().collect();
         let prefetched = self.prefetched.take();
         Some(FetchRequest {
@@ -201,6 +202,7 @@ impl ActiveLane {
         if let Some((_, outcome)) = self.in_flight.iter_mut().find(|(batch, _)| batch.id == id) {
             *outcome = Some(published);
         }
+
         let mut completed = Vec::new();
         while let Some((_, Some(_))) = self.in_flight.front()
             && let Some((batch, Some(published))) = self.in_flight.pop_front()
@@ -216,11 +218,13 @@ impl ActiveLane {
                     ending(&published.end),
                 )
             };
+
             if published.end != BatchOutcome::Complete {
                 self.on(LaneEvent::BatchIncomplete);
             }
             completed.push(Completed { batch, published, next });
         }
+
         if self.state.is_draining() {
             self.prefetched = None;
         }

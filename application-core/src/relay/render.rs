@@ -37,6 +37,7 @@ pub(crate) fn render(
         (metadata::TRACEPARENT, event.traceparent.as_deref()),
         (metadata::TRACESTATE, event.tracestate.as_deref()),
     ]);
+
     let payload = || (!tombstone).then(|| envelope.payload.as_bytes().to_vec());
     let (base, declared) = match format.destination.format {
         Format::Published(layout) => {
@@ -44,6 +45,7 @@ pub(crate) fn render(
         }
         base => (base, Vec::new()),
     };
+
     let (value, mut headers) = match base {
         Format::Published(_) => {
             return Err(RenderError::Format("a published layout cannot contain another"));
@@ -84,9 +86,11 @@ pub(crate) fn render(
             (payload(), headers.collect())
         }
     };
+
     // Kafka instrumentation looks for these headers in every format.
     headers.extend(plain(&trace));
     headers.extend(declared);
+
     let (key, scope) = match format.destination.key {
         KeySource::Hash => (event.key.as_str(), None),
         KeySource::AggregateId => (&*envelope.aggregate_id, scope_of(&envelope.aggregate_id)),

@@ -107,19 +107,23 @@ impl<'r> Worker<'r> {
             while let Some(Some(outcome)) = self.in_flight.next().now_or_never() {
                 self.collect(outcome);
             }
+
             if !self.stopping {
                 self.fetch().await;
             }
+
             let progressed = self.flush().await;
             if self.stopping && self.in_flight.is_empty() {
                 break;
             }
+
             let took = started.until(self.now());
             if let Some(cadence) = &mut self.cadence
                 && self.batches_opened > opened
             {
                 cadence.record(took);
             }
+
             if let Some(due) = self.next_tick(started, progressed) {
                 // A renewal during the pause does not delay the next cycle's events.
                 if self.renew_at.take_if(|at| *at <= due).is_some() {
@@ -129,10 +133,12 @@ impl<'r> Worker<'r> {
             } else if !progressed {
                 self.idle().await;
             }
+
             if !self.stopping && stop.is_requested() {
                 (self.stopping, self.renew_at) = (true, None);
             }
         }
+
         self.renew_at = None;
         self.renew().await;
     }
@@ -204,9 +210,11 @@ impl<'r> Worker<'r> {
         if !urgent && self.renew_at.is_some_and(|due| now < due) {
             return;
         }
+
         // One failed probe is not an outage: lanes are released after the second in a row.
         let leaving = self.stopping || (unavailable && self.brokers_unavailable);
         self.brokers_unavailable = unavailable;
+
         let duration = self.relay.settings.lease;
         let busy = self.lanes.iter().filter(|(_, lane)| lane.is_busy());
         let lease = LeaseRequest {
@@ -217,11 +225,13 @@ impl<'r> Worker<'r> {
             busy: busy.map(|(id, _)| id.0).collect(),
             leaving,
         };
+
         let store = &self.relay.store;
         let granted = match &routes {
             Some(routes) => store.lease_routes(&lease, routes).await,
             None => store.lease(&lease).await.map(|held| (held, Vec::new())),
         };
+
         match granted {
             Ok((held, problems)) => {
                 self.renew_at = Some(now.plus(MAX_RENEWAL_INTERVAL.min(duration / 3)));
@@ -251,10 +261,12 @@ impl<'r> Worker<'r> {
             });
             !lane.state().is_lost() || lane.is_busy()
         });
+
         for (id, lane) in held {
             let new = || ActiveLane::new(lane, self.relay.settings.limits);
             self.lanes.entry(id).or_insert_with(new);
         }
+
         let lanes: Vec<_> = self.lanes.values().map(|leased| leased.lane.clone()).collect();
         // An empty assignment is reported too: a worker without lanes is healthy.
         if self.reported_lanes.as_ref() != Some(&lanes) {
@@ -290,6 +302,7 @@ impl<'r> Worker<'r> {
         let Some(lane) = self.lanes.get_mut(&id) else {
             return;
         };
+
         match outcome {
             Outcome::Published(_, batch, published) => {
                 for completed in lane.complete(batch, published) {
@@ -317,6 +330,7 @@ impl<'r> Worker<'r> {
             BatchOutcome::Refused(failure) => Some(failure),
             BatchOutcome::Failed(fault) => Some(fault.failure),
         };
+
         let acknowledged = published.offsets.len();
         if let Some(failure) = failure.clone() {
             self.report(Observation::Unacknowledged {
@@ -325,12 +339,14 @@ impl<'r> Worker<'r> {
                 failure,
             });
         }
+
         let times = Times {
             wait: batch.age,
             send: published.send,
             acknowledge: published.took.saturating_sub(published.send),
             record: Duration::ZERO,
         };
+
         let answered_at = batch.sent_at.plus(published.took);
         let events = batch.events.iter().take(acknowledged);
         let entry = LaneWrite::Settle {
@@ -342,12 +358,14 @@ impl<'r> Worker<'r> {
             failure: failure.clone(),
         };
         self.queue(entry, FollowUp::ReportRecorded { times, answered_at });
+
         if acknowledged > 0 {
             if let Some(cadence) = &mut self.cadence {
                 cadence.fast_polls.record_event(answered_at);
             }
             self.resume(id);
         }
+
         match (next, failure, batch.events.get(acknowledged)) {
             (Next::Wait(delay), failure, _) => self.back_off(id, delay, failure),
             (Next::GiveUp, Some(failure), Some(event)) => {
@@ -374,6 +392,7 @@ impl<'r> Worker<'r> {
         let Some(failure) = failure else {
             return lane.back_off(until);
         };
+
         if lane.stall(Some(until), &failure) {
             let lane = lane.lane.clone();
             self.report(Observation::LaneWaits { lane, failure });

@@ -108,6 +108,7 @@ impl Actors {
     ) -> Result<Receipt, Refusal> {
         let (_, actor) = self.enter(principal, &command.session).await?;
         let validated = actor.validate(principal, command);
+
         match validated.and_then(|()| cancel_target(command)) {
             Ok(Some(target)) => {
                 if host.store.standing(&command.session, &target).await?.is_some() {
@@ -124,6 +125,7 @@ impl Actors {
             Ok(None) => {}
             Err(refusal) => host.reject_unless_admitted(command, refusal).await?,
         }
+
         let submitter = submitter::encode(principal);
         Ok(self.store.submit(command, &submitter).await?)
     }
@@ -141,6 +143,7 @@ impl Actors {
         if actor.profile() != profile {
             return Err(Refusal::UnsupportedProfile);
         }
+
         let session = Session {
             id: id.clone(),
             actor: actor.id().clone(),
@@ -186,6 +189,7 @@ fn cancel_target(command: &Command) -> Result<Option<CommandId>, Refusal> {
     if command.name.as_str() != CANCEL {
         return Ok(None);
     }
+
     let input = serde_json::from_str::<Input>(&command.input).ok();
     let target = input.and_then(|input| CommandId::parse(input.command_id).ok());
     target.map(Some).ok_or_else(|| {

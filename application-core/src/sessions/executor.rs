@@ -107,6 +107,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
             decision =
                 Decision::Abandon(UpdateKind::Uncertain, "uncertain", STILL_RUNNING.to_owned());
         }
+
         loop {
             // Unless it completes, a transactional handler or a failed hook is assumed to have been
             // rolled back. Check that it did not commit by itself, or a retry would repeat its
@@ -116,12 +117,14 @@ impl<Tx: Send + 'static> Executor<Tx> {
                 Decision::Retry { failed: true, .. } if claim.in_doubt => true,
                 _ => !handler.external,
             };
+
             if assumes_no_writes && self.retry_store(|| execution.has_committed()).await? {
                 let message = "the handler committed some of its writes, and the command did not complete; \
                                check its effect before resubmitting";
                 decision =
                     Decision::Abandon(UpdateKind::Uncertain, "uncertain", message.to_owned());
             }
+
             let (kind, data, executed) = match decision {
                 Decision::Complete(tx, output) => {
                     let completed = self.complete(claim, handler.external, tx, output, &execution);
@@ -144,6 +147,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
             };
             let settlement = only_outcome(kind, &data);
             let settled = self.retry_store(|| self.queue.settle(None, claim, &settlement));
+
             return Ok(match settled.await? {
                 CommandSettled::Saved => executed,
                 _ => Executed::Superseded,
@@ -189,6 +193,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
             let Some(hook) = hook.filter(|_| claim.failures <= MAX_FAILURES) else {
                 return uncertain();
             };
+
             match self.call(hook, execution).await {
                 Ok(Evidence::Completed(tx, output)) => return Decision::Complete(tx, output),
                 Ok(Evidence::NoEffect) => drop(execution.take_changes()),
@@ -200,6 +205,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
                 Err(error) => return after_error(error, true),
             }
         }
+
         if execution.is_cancelled() {
             return cancelled();
         }
@@ -209,6 +215,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
             );
             return Decision::Abandon(UpdateKind::Failed, "handler_failed", message);
         }
+
         let error = match self.call(&handler.run, execution).await {
             Ok(Evidence::Completed(tx, output)) => return Decision::Complete(tx, output),
             Ok(Evidence::NoEffect) => HandlerError::Later("the handler had no effect".to_owned()),
@@ -234,6 +241,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
                 Err(HandlerError::Unexpected("the handler panicked".to_owned()))
             })
         });
+
         let timeout = async {
             self.timer.sleep(self.timeout).await;
             let reason = format!("the handler timed out after {:?}", self.timeout);
@@ -255,9 +263,11 @@ impl<Tx: Send + 'static> Executor<Tx> {
                 let renewed = self.retry_store(|| self.queue.renew(claim, LEASE)).await;
                 renewed.unwrap_or(CommandLease::Lost)
             };
+
             // The last renewal may be as old as the whole previous round, so each round gets half a
             // lease.
             let expiry = self.timer.sleep(LEASE / 2).map(|()| CommandLease::Lost);
+
             match first(renewal, expiry).await {
                 CommandLease::Held => {}
                 CommandLease::CancelRequested if external => execution.cancel(),
@@ -284,11 +294,13 @@ impl<Tx: Send + 'static> Executor<Tx> {
         })?;
         let mut changes = execution.take_changes();
         changes.updates.push(outcome(UpdateKind::Completed, output));
+
         let settlement = CommandSettlement {
             updates: changes.updates,
             state: changes.state,
             cancellable: !external,
         };
+
         match self.queue.settle(Some(tx), claim, &settlement).await {
             Ok(CommandSettled::Saved) => Ok(Executed::Settled),
             Ok(CommandSettled::Lost) => Ok(Executed::Superseded),

@@ -100,6 +100,7 @@ impl Execution {
         if claim.cancel_requested {
             cancel.abort();
         }
+
         Self {
             command: claim.command.clone(),
             principal: submitter::decode(claim.submitter.as_deref()),

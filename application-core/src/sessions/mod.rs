@@ -131,6 +131,7 @@ impl Host {
         if let Some(actors) = self.actors_for(session) {
             return actors.open(who, session, actor, profile).await;
         }
+
         let (session, _) = self.declared_session(who, session)?;
         if session.profile != profile {
             return Err(Refusal::UnsupportedProfile);
@@ -157,6 +158,7 @@ impl Host {
                 self.store.admit(command).await?
             }
         };
+
         let (sequence, again) = match receipt {
             Receipt::Accepted(sequence) => (sequence, false),
             Receipt::Duplicate(sequence) => (sequence, true),

@@ -83,6 +83,7 @@ pub fn error(code: &str, message: &str, retryable: bool) -> Value {
     if !name.starts_with(|c: char| c.is_ascii_lowercase()) {
         name.insert_str(0, "error_");
     }
+
     name.truncate(128);
     let mut message = message.to_owned();
     if json!(message).to_string().len() > MAX_BYTES {
@@ -110,6 +111,7 @@ pub(super) fn quote_unsafe_numbers(text: &str) -> String {
             }
             continue;
         }
+
         in_string ^= next == '"' && !escaped;
         escaped = in_string && next == '\\' && !escaped;
         quoted.push(next);
@@ -122,10 +124,12 @@ pub(super) fn encode_within(value: &Value, limit: usize) -> Result<String, Paylo
     if !value.is_object() {
         return Err(PayloadError::NotObject);
     }
+
     let found = violations(value, MAX_DEPTH);
     if !found.is_empty() {
         return Err(PayloadError::Violations(found));
     }
+
     let text = value.to_string();
     if text.len() > limit {
         let bytes = text.len();
@@ -142,6 +146,7 @@ fn visit(value: &Value, pointer: &str, levels: usize, found: &mut Vec<String>) {
     if found.len() >= MAX_VIOLATIONS {
         return;
     }
+
     let rule = match value {
         Value::String(text) if text.len() > MAX_STRING_BYTES => {
             "a string must have at most 65,536 bytes"

@@ -97,6 +97,7 @@ impl Host {
                 }
             };
             let report = outcome.report();
+
             // Any response is final: the outcome is saved, an earlier attempt saved it, or another
             // worker has taken the command over.
             while let Err(error) = self.store.report(worker, &next.command.id, &report).await {

@@ -31,8 +31,10 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         (_, Some(name)) => format!("subscription {name}"),
         _ => format!("the {}", finding.about),
     };
+
     let is_nats = is_about_jetstream(finding, snapshot);
     let topic = if is_nats { "stream" } else { "topic" };
+
     let fixed = match finding.code.as_str() {
         _ if finding.is_about(&About::CONSUMER_GROUPS) => "A relay is waiting to start",
         _ if finding.is_about(&About::SCHEDULED_EVENTS) => "Scheduled events are overdue",
@@ -75,6 +77,7 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         code if code.starts_with("CDC_") => "A CDC connector needs attention",
         _ => "",
     };
+
     match finding.code.as_str() {
         _ if !fixed.is_empty() => format!("{fixed}."),
         "DESTINATION_MISSING" if is_unserved(finding, snapshot) => {
@@ -115,6 +118,7 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
         (_, Some(name)) => format!("--subscription {name}"),
         _ => "--all".to_owned(),
     };
+
     let name = finding.subscription.as_deref().unwrap_or_default();
     let subscriptions = || step("subscriptions list", "shows its state, lag and reason");
     let preflight = || {
@@ -125,6 +129,7 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
         };
         step("preflight", purpose)
     };
+
     let serve = || step("serve", "or start it with your service manager");
     match finding.code.as_str() {
         _ if finding.is_about(&About::SCHEDULED_EVENTS) => {
@@ -259,6 +264,7 @@ fn restore_topic(finding: &ReportedFinding, snapshot: &Snapshot) -> Option<Vec<S
         .destinations
         .iter()
         .find(|destination| Some(&destination.name) == finding.destination.as_ref())?;
+
     let create = match StreamSubject::parse(&destination.topic) {
         Some(StreamSubject { stream, subject }) => Step {
             command: format!("nats stream add {stream} --subjects {subject}"),
@@ -275,12 +281,14 @@ fn restore_topic(finding: &ReportedFinding, snapshot: &Snapshot) -> Option<Vec<S
     if destination.seconds_since_seen.is_none() {
         return Some(vec![create]);
     }
+
     let only = format!("--destination {}", destination.name);
     let pause = step(
         format_args!("outbox pause {only} {WHY}"),
         "keeps new events behind the restored ones",
     );
     let pause = (!snapshot.is_paused(&destination.name)).then_some(pause);
+
     let restore = [
         create,
         step(format_args!("outbox verify {only}"), "finds the lost events, and prints REPORT"),

@@ -61,6 +61,7 @@ impl Status {
         if !who.is_limited() {
             return;
         }
+
         let covers = |name: &String| {
             LogicalDestinationId::parse(name.as_str())
                 .is_ok_and(|name| who.destinations.covers(&name))
@@ -68,6 +69,7 @@ impl Status {
         self.problems.retain(|Problem { finding, .. }| {
             finding.subscription.is_none() && finding.destination.iter().all(covers)
         });
+
         let snapshot = &mut self.snapshot;
         let inventory = &mut snapshot.deployment.inventory;
         inventory.destinations.retain(|destination| covers(&destination.name));
@@ -75,6 +77,7 @@ impl Status {
         for relay in &mut inventory.relays {
             relay.destinations.retain(covers);
         }
+
         snapshot.deployment.adopted_tables.clear();
         snapshot.subscriptions.clear();
         snapshot.health.clear();

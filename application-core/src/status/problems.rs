@@ -64,6 +64,7 @@ pub(super) fn of(snapshot: &Snapshot, local: Vec<ReportedFinding>) -> Vec<Proble
     let relays = &snapshot.deployment.inventory.relays;
     let mut reported = local;
     reported.extend(relays.iter().flat_map(|relay| relay.findings.clone()));
+
     let current = reported.iter().filter(|finding| !DERIVED.contains(&&*finding.code));
     let mut findings: Vec<ReportedFinding> = Vec::new();
     for mut finding in current.cloned().chain(derived(snapshot)) {
@@ -73,6 +74,7 @@ pub(super) fn of(snapshot: &Snapshot, local: Vec<ReportedFinding>) -> Vec<Proble
             findings.push(finding);
         }
     }
+
     let problem = |finding: &ReportedFinding| Problem {
         summary: advice::summary(finding, snapshot),
         next: advice::steps(finding, snapshot),
@@ -87,6 +89,7 @@ pub(super) fn of(snapshot: &Snapshot, local: Vec<ReportedFinding>) -> Vec<Proble
         },
         finding: finding.clone(),
     };
+
     let distinct = findings.iter().filter(|finding| !is_repeated(finding, &findings));
     let mut problems: Vec<_> = distinct.map(problem).collect();
     problems.sort_by_key(|problem| rank(&problem.finding));
@@ -101,18 +104,22 @@ fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
     if snapshot.knows_relays && deployment.inventory.relays.is_empty() && !only_consumes {
         found.push(Finding::no_relay(outbox.backlog.unresolved));
     }
+
     for destination in &deployment.inventory.destinations {
         found.extend(of_destination(destination, snapshot));
     }
+
     if outbox.in_trouble() > 0 {
         found.push(Finding::failed_events(outbox.in_trouble()));
     }
+
     found.extend(deployment.inventory.schedule_stall.as_deref().map(Finding::schedule_stalled));
     found.extend(backlog::unverified(&deployment.depth));
     if outbox.epoch.frozen {
         let by_cutover = snapshot.cutover.as_ref().is_some_and(|cutover| cutover.frozen);
         found.push(backlog::appends_frozen(by_cutover));
     }
+
     found.extend(outbox.fences.iter().filter_map(backlog::paused));
     for mut account in snapshot.accounts.iter().cloned() {
         // Reconciliation is expected to fall behind if no relay runs it.
@@ -123,6 +130,7 @@ fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
         }
         found.extend(reconciliation::findings(&account));
     }
+
     found.extend(deployment.findings.iter().cloned());
     found.extend(snapshot.subscriptions.iter().filter_map(of_subscription));
     found.extend(snapshot.health.iter().flat_map(SubscriptionHealth::findings));
@@ -155,15 +163,18 @@ fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Ve
     let Ok(id) = LogicalDestinationId::parse(name) else {
         return Vec::new();
     };
+
     let about = || About::Destination(id.clone());
     let depths = &snapshot.deployment.depth.destinations;
     let pending = (depths.iter()).find(|depth| depth.destination == name && depth.events > 0);
+
     let mut found = Vec::new();
     let paused = snapshot.is_paused(name);
     let verifying = snapshot
         .accounts
         .iter()
         .find(|account| account.topic_pending && account.destination.as_ref() == Some(&id));
+
     let error = verifying.and_then(|account| account.topic_error.as_deref());
     if snapshot.relays_of(name).next().is_none() {
         // If no relay has a lease, the cause is reported once for all destinations.
@@ -172,6 +183,7 @@ fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Ve
             let unserved = RouteProblem::new(id.clone(), RouteProblemKind::Unserved);
             found.push(routes::finding(&unserved));
         }
+
         // A starting relay is only a notice, which must not hide a restore.
         // It may begin to verify before its first lease.
         let is_unverified = destination.replaced || verifying.is_some();
@@ -180,11 +192,13 @@ fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Ve
         }
         return found;
     }
+
     let age = pending.map_or(0, |pending| pending.age.as_secs());
     let mut relays = snapshot.relays_of(name);
     if age > OVERDUE_SECONDS && !paused && relays.any(|relay| relay.version.is_none()) {
         found.push(Finding::unexplained_backlog(about(), age));
     }
+
     let unseen = destination.seconds_since_seen.unwrap_or(0);
     if paused && unseen > UNSEEN_SECONDS && snapshot.relays_of(name).any(|relay| !relay.blocked) {
         found.push(Finding::topic_unseen(about(), &destination.topic, unseen));
@@ -217,6 +231,7 @@ fn of_subscription(subscription: &SubscriptionStatus) -> Option<Finding> {
         "CLUSTER_CHANGED" => "CLUSTER_CHANGED",
         _ => Finding::stall_code(reason.unwrap_or_default()),
     };
+
     let reason = reason.unwrap_or("it has stopped until an operator resets it");
     Some(Finding { code, ..Finding::subscription_stalled(name, &[reason.to_owned()]) })
 }

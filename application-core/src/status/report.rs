@@ -36,6 +36,7 @@ pub async fn report_findings(
             saved = job.check(result).and(current);
             ticks_left = REFRESH_TICKS;
         }
+
         ticks_left -= 1;
         timer.sleep(TICK).await;
     }

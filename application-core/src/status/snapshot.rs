@@ -52,11 +52,13 @@ impl Snapshot {
                 *snapshot.held.entry(consumer).or_default() += 1;
             }
         }
+
         snapshot.cutover = view.cutover().await?;
         snapshot.cdc_gap_seconds = view.cdc_gap_seconds().await?;
         if let Some(admin) = store.subscription_admin() {
             snapshot.subscriptions = snapshot.readable("subscriptions", admin.statuses().await)?;
         }
+
         // Read last, so that a replaced topic shows either in the inventory above or here as a
         // pending verification.
         if let Some(reconciliation) = store.reconciliation() {

@@ -35,6 +35,7 @@ fn snapshot() -> Snapshot {
         scopes: 0,
     });
     snapshot.knows_relays = true;
+
     let inventory = &mut snapshot.deployment.inventory;
     inventory.relays.extend(["a", "b"].map(|name| LiveRelay {
         name: name.to_owned(),
@@ -44,6 +45,7 @@ fn snapshot() -> Snapshot {
         destinations: vec!["shop".to_owned()],
         ..LiveRelay::default()
     }));
+
     inventory.destinations.push(PublishedDestination {
         name: "shop".to_owned(),
         topic: "shop.events".to_owned(),
@@ -136,6 +138,7 @@ fn a_starting_relay_does_not_hide_a_verification() {
         findings: vec![Finding::relay_starting().into()],
         ..LiveRelay::default()
     }];
+
     for (replaced, topic_pending) in [(false, false), (true, false), (false, true)] {
         snapshot.deployment.inventory.destinations[0].replaced = replaced;
         snapshot.accounts = vec![Account { topic_pending, ..account(None) }];
@@ -154,11 +157,13 @@ fn reports_pending_events_that_no_relay_serves_or_explains() {
         age: Duration::from_secs(61),
     });
     assert!(codes(&snapshot).is_empty());
+
     snapshot.deployment.inventory.relays[0].version = None;
     assert_eq!(codes(&snapshot), ["BACKLOG_AGE"]);
     for relay in &mut snapshot.deployment.inventory.relays {
         relay.destinations.clear();
     }
+
     let summary = of(&snapshot, Vec::new()).remove(0).summary;
     assert_eq!(summary, "No relay serves destination shop.");
     snapshot.deployment.inventory.relays.clear();
@@ -198,11 +203,13 @@ fn a_limited_principal_sees_only_its_destinations() {
     snapshot.accounts.push(account(None));
     let problems = of(&snapshot, Vec::new());
     assert_eq!(problems.len(), 3);
+
     let role = Role {
         permissions: [Permission::Read].into(),
         destinations: Reach::Only([id("mail")].into()),
         tenants: Reach::All,
     };
+
     let mut status = Status { snapshot, problems };
     status.limit_to(&Principal::with_roles(OperatorId::parse("grace").unwrap(), [&role]));
     let Status { snapshot, problems } = status;

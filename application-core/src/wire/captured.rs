@@ -87,6 +87,7 @@ impl<'a> Captured<'a> {
             Content::Foreign(payload) => (b'F', payload),
             Content::Malformed(reason) => (b'M', reason.as_bytes()),
         };
+
         let mut packed = [
             MAGIC,
             &[kind],
@@ -95,6 +96,7 @@ impl<'a> Captured<'a> {
             &self.timestamp.to_be_bytes(),
         ]
         .concat();
+
         let headers = self.headers.iter().flat_map(|(name, value)| [Some(*name), *value]);
         for part in [Some(content), self.value].into_iter().chain(headers) {
             // A Kafka record is smaller than 2 GiB.
@@ -111,6 +113,7 @@ impl<'a> Captured<'a> {
         let (sha256, rest) = rest.split_first_chunk()?;
         let (offset, rest) = rest.split_first_chunk()?;
         let (timestamp, mut rest) = rest.split_first_chunk()?;
+
         let mut parts = Vec::new();
         while !rest.is_empty() {
             let (length, after) = rest.split_first_chunk()?;
@@ -119,6 +122,7 @@ impl<'a> Captured<'a> {
             parts.push(length.map(|_| part));
             rest = after;
         }
+
         let ([content, value], headers) = parts.split_first_chunk()?;
         let headers = headers.as_chunks().0.iter();
         Some(Self {
@@ -173,6 +177,7 @@ mod tests {
             value: None,
             content: Content::Foreign(b"{}"),
         };
+
         let packed = [
             &b"\0countersign.captured.v1\0F"[..],
             &[7; 32],

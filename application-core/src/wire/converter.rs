@@ -14,6 +14,7 @@ pub fn unwrap_converter(document: &RawValue) -> &RawValue {
         #[serde(borrow)]
         payload: &'a RawValue,
     }
+
     let wrapper = serde_json::from_str::<Wrapper<'_>>(document.get()).ok();
     // Serde would also read a struct from an array.
     let wrapper =

@@ -76,6 +76,7 @@ pub(super) fn value_bytes(
     let Some(encoding) = encoding else {
         return Ok(value.map(String::into_bytes));
     };
+
     let encoding = Encoding::deserialize(encoding)
         .map_err(|_| RenderError::at("/encoding", "unsupported encoding"))?;
     if encoding.converter == Converter::Bytes {
@@ -85,10 +86,12 @@ pub(super) fn value_bytes(
         });
         return bytes.transpose();
     }
+
     let is_blank = |text: &String| text.chars().all(|letter| letter <= ' ');
     if encoding.tombstone && value.as_ref().is_none_or(is_blank) {
         return Ok(None);
     }
+
     let mut converted = encoding.payload(value)?;
     if let Some(envelope) = &encoding.envelope {
         converted = encoding.wrap(envelope, converted)?;
@@ -96,6 +99,7 @@ pub(super) fn value_bytes(
     if encoding.converter == Converter::String {
         return Ok(converted.text.map(String::into_bytes));
     }
+
     let mut json = converted.text.unwrap_or_else(|| "null".to_owned());
     if encoding.schema.is_some() {
         let schema = converted.schema.map_or("null".to_owned(), |members| format!("{{{members}}}"));
@@ -119,6 +123,7 @@ impl Encoding {
             }
             _ => Expanded::No,
         };
+
         let (text, schema) = match expanded {
             Expanded::No => (value.map(|text| self.string(text)), self.schema.clone()),
             Expanded::WithoutSchema => (value.map(|text| self.string(text)), None),
@@ -135,12 +140,14 @@ impl Encoding {
                 "must have one value for each field of the envelope",
             ));
         }
+
         let additional = envelope.fields.iter().zip(&self.values).map(|(field, value)| {
             let text =
                 value.clone().map(|text| if field.string { self.string(text) } else { text });
             let schema = field.schema.clone();
             (field.name.as_str(), Converted { text, schema })
         });
+
         let fields: Vec<_> = std::iter::once(("payload", payload)).chain(additional).collect();
         let schemas = fields.iter().map(|(name, field)| Some((*name, field.schema.clone()?)));
         let name = format!("{}.{}.Value", envelope.namespace, self.route);

@@ -97,6 +97,7 @@ fn check_name(name: &str) -> Result<(), DeclarationError> {
     if !(1..=MAX_NAME_BYTES).contains(&name.len()) || !name.bytes().all(is_legal) {
         return Err(DeclarationError::InvalidName);
     }
+
     let lower_case = name.to_ascii_lowercase();
     if RESERVED_NAMES.contains(&name)
         || RESERVED_PREFIXES.iter().any(|prefix| lower_case.starts_with(prefix))
@@ -115,6 +116,7 @@ impl Source {
         if !text.replace("{{", "").replace("}}", "").contains(['{', '}']) {
             return Ok(Self::Constant(text.replace("{{", "{").replace("}}", "}")));
         }
+
         let inner = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
         let inner = inner.filter(|inner| !inner.contains(['{', '}'])).unwrap_or_default();
         let field = metadata::ALL.into_iter().find(|field| field.header == inner);
@@ -173,11 +175,13 @@ mod tests {
         {
             assert!(parse(name, "x").unwrap_err().contains("the name"), "{name}");
         }
+
         for value in
             ["{}", "{eventType}", "order-{id}", "{/a}-{/b}", "{/a~2}", "a\nb", &"x".repeat(1_025)]
         {
             assert!(parse("h", value).unwrap_err().contains("the value"), "{value}");
         }
+
         let many = (0..17).map(|number| (format!("h{number}"), String::new()));
         assert!(HeaderSet::parse(&many.collect()).is_err());
     }

@@ -88,6 +88,7 @@ pub(crate) fn of(envelope: &Envelope<'_>, event_type: Option<&str>) -> Vec<(Fiel
         (OCCURRED_AT, envelope.occurred_at.to_owned()),
         (CORRELATION_ID, envelope.correlation_id.to_owned()),
     ];
+
     let optional =
         present([(CAUSATION_ID, envelope.causation_id), (TENANT_ID, envelope.tenant_id)]);
     required.into_iter().chain(optional).collect()

@@ -247,6 +247,7 @@ impl Formats {
                 "destination {name} has format = \"{format}\" and key = \"{key}\""
             ));
         }
+
         let ((name, version), _) =
             self.contracts.iter().find(|(_, contract)| contract.tombstone)?;
         Some(format!("contract {name} version {version} is a tombstone"))

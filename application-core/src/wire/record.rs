@@ -19,6 +19,7 @@ pub(crate) fn parse(payload: &str) -> Result<WireRecord, RenderError> {
     if timestamp.is_some_and(i64::is_negative) {
         return Err(RenderError::at("/timestamp", format!("must be {TIMESTAMP}")));
     }
+
     let encoding: Option<Value> = take(&mut members, "encoding", "an object")?;
     if !members.is_empty() {
         return Err(RenderError::Format(
@@ -26,6 +27,7 @@ pub(crate) fn parse(payload: &str) -> Result<WireRecord, RenderError> {
              headers, timestamp and encoding",
         ));
     }
+
     Ok(WireRecord {
         key: key.map(String::into_bytes),
         value: value_bytes(value, encoding.as_ref())?,

@@ -74,6 +74,7 @@ fn run_five_rounds(
     let store = FakeStore::new(time.clone(), None);
     let health = Arc::new(HealthMonitor::new(time.clone()));
     let log = Arc::new(Log::default());
+
     let mut jobs = BackgroundJobs {
         store: store.clone(),
         view: store.clone(),
@@ -95,10 +96,12 @@ fn run_five_rounds(
         },
     };
     configure(&mut jobs);
+
     let mut running = Box::pin(jobs.run());
     for _ in 0..5 {
         assert!(running.as_mut().now_or_never().is_none());
     }
+
     let reasons = health.report().reasons;
     let lines = log.0.lock().expect("the log").clone();
     (lines, reasons.iter().map(|one| one.finding.code).collect())
@@ -115,6 +118,7 @@ fn reports_each_series_of_refusals_once_and_keeps_going() {
         .withf(|truncate| *truncate == TruncatePolicy::Never)
         .times(5)
         .returning(move |_| results.next().unwrap());
+
     let (log, _) = run_five_rounds(|jobs| jobs.queue = Some(Arc::new(queue)));
     let line = r#"Refused { job: "queue maintenance", reason: "permission denied" }"#;
     assert_eq!(log, [line, line]);
@@ -162,10 +166,12 @@ fn a_handover_completes_only_at_the_saved_end_offsets() {
             }])
         });
         store.expect_complete_handover().times(if completes { 5 } else { 0 }).returning(|_| Ok(()));
+
         let mut inspector = MockInspector::new();
         inspector
             .expect_topics()
             .returning(|| vec![("shop-events".to_owned(), "shop.events".to_owned())]);
+
         inspector.expect_identify().returning(|_| None);
         inspector.expect_group_offsets().returning(move |_, _, _| {
             let stamp = None;
@@ -176,6 +182,7 @@ fn a_handover_completes_only_at_the_saved_end_offsets() {
             };
             Ok((TopicIdentity::default(), vec![offsets]))
         });
+
         let (_, findings) = run_five_rounds(|jobs| {
             jobs.topics =
                 Some(TopicWatch { store: Arc::new(store), inspector: Arc::new(inspector) });

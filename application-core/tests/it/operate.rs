@@ -36,6 +36,7 @@ fn freeze(store: MockStore, permission: Permission) -> Result<ActionOutcome, Den
         store: Arc::new(store),
         view: FakeStore::new(Arc::new(ManualTime::default()), None),
     };
+
     let mut operator = Principal::owner(OperatorId::parse("ada").expect("valid"));
     operator.permissions = [permission].into();
     let request = ActionRequest {
@@ -63,6 +64,7 @@ fn audits_a_denied_action_without_performing_it() {
         })
         .once()
         .returning(|_| Ok(()));
+
     let result = freeze(store, Permission::Read);
     assert!(matches!(result, Err(Denial::Missing(Permission::Control))));
 }

@@ -43,6 +43,7 @@ fn check_aggregate_id(text: &str) -> Result<(), IdentityError> {
         }
         previous_was_space = space;
     }
+
     if unicode_normalization::is_nfc(text) {
         Ok(())
     } else {
@@ -183,6 +184,7 @@ mod tests {
         for good in ["0", "null", "worklog-42", "작업-42", "é", "a b", "🛰", "''"] {
             assert!(AggregateId::parse(good).is_ok(), "{good:?}");
         }
+
         for bad in [
             "",
             " ",
@@ -202,6 +204,7 @@ mod tests {
         ] {
             assert!(AggregateId::parse(bad).is_err(), "{bad:?}");
         }
+
         assert!(AggregateId::parse("x".repeat(256)).is_ok());
         assert!(AggregateId::parse("x".repeat(257)).is_err());
     }

@@ -23,6 +23,7 @@ fn check_contract_id(text: &str) -> Result<(), IdentityError> {
         |byte| byte.is_ascii_lowercase(),
         |byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'.' | b'-'),
     )?;
+
     let refused =
         |offset| IdentityError::Character { what: "contract id", grammar: GRAMMAR, offset };
     let mut offset = 0;

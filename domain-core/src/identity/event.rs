@@ -43,6 +43,7 @@ mod tests {
         for good in ["a", "0", "019f.A_b:c-d", &"x".repeat(96)] {
             assert_eq!(EventId::parse(good).expect(good).as_str(), good);
         }
+
         for (bad, expected) in [
             ("", IdentityError::Empty { what: "event id" }),
             ("-a", IdentityError::Character { what: "event id", grammar: CANONICAL, offset: 0 }),
@@ -51,6 +52,7 @@ mod tests {
         ] {
             assert_eq!(EventId::parse(bad), Err(expected));
         }
+
         assert_eq!(
             EventId::parse("x".repeat(97)),
             Err(IdentityError::TooLong { what: "event id", actual: 97, maximum: 96 })

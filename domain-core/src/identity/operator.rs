@@ -131,6 +131,7 @@ mod tests {
         ] {
             assert!(ActReference::parse(accepted).is_ok(), "{accepted}");
         }
+
         for rejected in [
             "",
             "INC 7",

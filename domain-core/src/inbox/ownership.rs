@@ -105,6 +105,7 @@ mod tests {
         assert!(!ownership.pass(first, 10) && !ownership.pass(first, 9));
         assert_eq!(ownership.take(), [(3, 10)]);
         assert!(ownership.take().is_empty(), "it was taken");
+
         ownership.retake();
         assert_eq!(ownership.take(), [(3, 10)]);
 

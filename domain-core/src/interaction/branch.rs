@@ -146,6 +146,7 @@ impl Branch {
         if !self.state.is_open() {
             return Err(Ignored::Terminal);
         }
+
         let state = match (self.state, event) {
             (State::Waiting, Event::Claim) => {
                 return Ok(Self {
@@ -189,6 +190,7 @@ mod tests {
         let published = |attempt, awaits_result| Event::Published { attempt, awaits_result };
         let stopped = |attempt, fence| Event::Stopped { attempt, fence };
         let (stale, no) = (Err(Ignored::Stale), Err(Ignored::Inapplicable));
+
         // The next state from WAITING, CLAIMED and DISPATCHED, at attempt 2 and fence 2.
         let table = [
             (Event::Claim, [Ok(Claimed), no, no]),
@@ -209,6 +211,7 @@ mod tests {
             (stopped(1, 1), [stale; 3]),
             (Event::Abandon, [Ok(Indeterminate); 3]),
         ];
+
         let at = |state| Branch { state, attempt: 2, fence: 2 };
         for (event, expected) in table {
             let next = |state| at(state).next(event).map(|branch| branch.state);
@@ -217,6 +220,7 @@ mod tests {
                 assert_eq!(next(state), Err(Ignored::Terminal));
             }
         }
+
         let claimed = at(Waiting).next(Event::Claim).unwrap();
         assert_eq!((claimed.attempt, claimed.fence), (3, 3));
     }

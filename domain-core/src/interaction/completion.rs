@@ -109,6 +109,7 @@ impl Rule {
                 votes.push(vote);
             }
         }
+
         for (succeeded, open) in votes.into_iter().chain(peers.into_values()) {
             tally.units += 1;
             tally.succeeded += u64::from(succeeded);
@@ -183,6 +184,7 @@ mod tests {
         let tally = by_peer.tally(branches.into_iter());
         assert_eq!((tally.units, tally.succeeded, tally.open), (2, 1, 0));
         assert_eq!(by_peer.decide(tally), None);
+
         let tally = rule(Mode::AllTerminal, Unit::Branch).tally(branches.into_iter());
         assert_eq!((tally.units, tally.succeeded, tally.open), (4, 2, 1));
     }
@@ -197,6 +199,7 @@ mod tests {
             Mode::AllSuccessful,
             fraction(2, 3),
         ];
+
         for (succeeded, open, expected) in [
             (0, 3, [None; 5]),
             (1, 2, [None, yes, None, None, None]),

@@ -111,6 +111,7 @@ impl ChainHead {
         if link.previous != self.checksum {
             return Err(ChainBreak::Previous { stored: link.previous, expected: self.checksum });
         }
+
         let expected = self.next_sequence().ok_or(ChainBreak::Exhausted)?;
         if link.sequence != expected.value() {
             return Err(ChainBreak::Sequence { stored: link.sequence, expected });

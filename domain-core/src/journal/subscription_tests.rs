@@ -25,12 +25,14 @@ fn every_step_from_every_phase() {
         Step::Readied,
         Step::Failed,
     ];
+
     let on_the_way = at(5, Phase::Replaying { through: 6 });
     let replayed = at(5, Phase::Replaying { through: 5 });
     let cutting = at(5, Phase::CuttingOver { at: 6 });
     let cut_over = at(5, Phase::CuttingOver { at: 5 });
     let online = at(5, Phase::Online);
     let degraded = at(5, Phase::Degraded);
+
     // Each row has an initial state and the result of each step above.
     let table = [
         (
@@ -82,6 +84,7 @@ fn every_step_from_every_phase() {
         ),
         (degraded, [None; 9]),
     ];
+
     for (start, expected) in table {
         for (step, expected) in steps.into_iter().zip(expected) {
             let refused = IllegalStep { progress: start, step };
@@ -97,6 +100,7 @@ fn a_replay_begins_anywhere_up_to_the_next_record() {
         assert_eq!(registered.processed_through(), from - 1);
         assert_eq!(registered.state(), SubscriptionState::CatchingUp);
     }
+
     for (from, records) in [(2, 0), (5, 3)] {
         assert_eq!(
             Progress::registered(sequence(from), records),
@@ -113,6 +117,7 @@ fn a_barrier_looks_at_the_cursor_first() {
         (Phase::Online, Barrier::Pending),
         (Phase::Degraded, Barrier::Degraded),
     ];
+
     for (phase, beyond) in phases {
         let progress = at(5, phase);
         assert_eq!(progress.barrier(sequence(1)), Barrier::Reached);

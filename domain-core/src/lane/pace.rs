@@ -85,6 +85,7 @@ impl Pace {
         if acknowledged > 0 {
             self.failures = 0;
         }
+
         match ending {
             // Other lanes filled the send buffer, which does not count as a failure of this one.
             Ending::Short if acknowledged == 0 => Next::Wait(self.limits.first_wait),
@@ -147,6 +148,7 @@ mod tests {
             } else {
                 Ending::Complete
             };
+
             let acknowledged = if ending == Ending::Complete { sent } else { 0 };
             match pace.ended(sent, acknowledged, ending) {
                 Next::GiveUp => return (first, batches),
@@ -178,6 +180,7 @@ mod tests {
         let mut pace = Pace::new(LIMITS);
         pace.ended(1_000, 0, Ending::Refused);
         assert_eq!(pace.records(), 500);
+
         pace.ended(500, 500, Ending::Complete);
         assert_eq!((pace.records(), pace.alone()), (250, true));
         // The rejection does not recur, so the second half is acknowledged too.
@@ -196,6 +199,7 @@ mod tests {
         let mut pace = Pace::new(LIMITS);
         pace.ended(1, 0, Ending::Refused);
         assert_eq!(pace.ended(1, 0, Ending::Refused), Next::GiveUp);
+
         for _ in 0..=LIMITS.records.ilog2() {
             assert!(pace.alone());
             match pace.records() {

@@ -77,12 +77,14 @@ fn murmur2(data: &[u8]) -> u32 {
         k ^= k >> 24;
         hash = hash.wrapping_mul(M) ^ k.wrapping_mul(M);
     }
+
     if !tail.is_empty() {
         for (place, byte) in tail.iter().enumerate() {
             hash ^= u32::from(*byte) << (8 * place);
         }
         hash = hash.wrapping_mul(M);
     }
+
     hash ^= hash >> 13;
     hash = hash.wrapping_mul(M);
     hash ^ (hash >> 15)

@@ -167,6 +167,7 @@ impl Domain {
                 } else {
                     return None;
                 };
+
                 let alphabet = short.alphabet.min(long.alphabet);
                 let min = short.min.max(long.min);
                 let max = short.max.min(long.max);
@@ -237,6 +238,7 @@ impl Domain {
             .into_iter()
             .filter(|length| (min..=max).contains(length))
             .collect();
+
         let texts = move |first| alphabet.characters(first).map(String::from);
         Box::new(lengths.into_iter().flat_map(move |length| {
             let none = || vec![String::new()];
@@ -245,6 +247,7 @@ impl Domain {
                 1 => (texts(first).collect(), none()),
                 _ => (texts(first).collect(), texts(First::Any).collect()),
             };
+
             texts(First::Any).flat_map(move |filler| {
                 let lasts = lasts.clone();
                 heads.clone().into_iter().flat_map(move |head| {
@@ -283,6 +286,7 @@ fn canonical(
     if min > max {
         return None;
     }
+
     let heads = alphabet.characters(first).count() as u128;
     let others = alphabet.characters(First::Any).count() as u128;
     let count = (min..=max)
@@ -291,6 +295,7 @@ fn canonical(
             suffix => heads.saturating_mul(others.saturating_pow(suffix as u32 - 1)),
         })
         .fold(0_u128, u128::saturating_add);
+
     if count > MAX_ENUMERATED {
         return Some(Domain(Set::Rule(Rule {
             prefix: prefix.to_owned(),
@@ -300,6 +305,7 @@ fn canonical(
             max,
         })));
     }
+
     let mut values = BTreeSet::new();
     let mut grown = vec![prefix.to_owned()];
     for length in prefix.len()..=max {
@@ -340,6 +346,7 @@ impl fmt::Display for Domain {
                     Alphabet::Ascii => "A-Z a-z 0-9 _ -",
                 };
                 write!(f, "{min} to {max} bytes of {characters}")?;
+
                 if !prefix.is_empty() {
                     write!(f, " after `{prefix}`")?;
                 }

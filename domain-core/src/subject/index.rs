@@ -49,6 +49,7 @@ impl<T: Clone> Index<T> {
             self.others.values().for_each(|node| node.all(found));
             return;
         }
+
         // Look up an enumerated domain's values directly; otherwise test every child.
         match first {
             Segment::Token(domain) if domain.listed().is_some() => domain
@@ -66,6 +67,7 @@ impl<T: Clone> Index<T> {
                 })
                 .for_each(|(_, node)| node.search(rest, found)),
         }
+
         for (segment, node) in &self.others {
             match (segment, first) {
                 (Segment::Rest, _) => node.all(found),

@@ -51,6 +51,7 @@ impl Pattern {
         if tokens.len() > MOST_TOKENS {
             return Err(PatternError::TooLong(tokens.len()));
         }
+
         let last = tokens.len() - 1;
         let segment = |(position, token): (usize, &&str)| match *token {
             "*" => Ok(Segment::Any),
@@ -116,6 +117,7 @@ impl Pattern {
                 (Some(Segment::Any), Some(Segment::Token(theirs))) => Some(foreign(theirs)),
                 (Some(_), Some(Segment::Any)) => None,
             };
+
             if let Some(token) = outside {
                 return Some(self.example_with(position, &token));
             }
@@ -200,6 +202,7 @@ fn missed_here<'s>(
     if subjects.is_empty() {
         return Some(segments.iter().map(example_of).collect());
     }
+
     let mut named: Vec<&str> = subjects
         .iter()
         .filter_map(|subject| subject.first().copied())
@@ -210,6 +213,7 @@ fn missed_here<'s>(
         .collect();
     named.sort_unstable();
     named.dedup();
+
     let mut go_on = |token: &str, literal: Option<&str>| {
         let mut next: Vec<&[&str]> = subjects
             .iter()
@@ -219,6 +223,7 @@ fn missed_here<'s>(
             .collect();
         next.sort_unstable();
         next.dedup();
+
         // `>` is one token, or one token and `>` again.
         let again = match first {
             Segment::Rest => missed(segments, &next, covered),
@@ -227,6 +232,7 @@ fn missed_here<'s>(
         let rest = missed(others, &next, covered).or(again)?;
         Some([vec![token.to_owned()], rest].concat())
     };
+
     let unnamed = match first {
         Segment::Token(domain) => match Domain::values(named.iter().copied()) {
             Ok(named) => domain.example_outside(&named),
@@ -248,6 +254,7 @@ impl fmt::Display for Pattern {
             if position > 0 {
                 write!(f, ".")?;
             }
+
             match segment {
                 Segment::Any => write!(f, "*")?,
                 Segment::Rest => write!(f, ">")?,

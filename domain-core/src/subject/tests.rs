@@ -50,6 +50,7 @@ impl Spec {
                 let Some(suffix) = token.strip_prefix(prefix.as_str()) else {
                     return false;
                 };
+
                 let allowed = match alphabet {
                     Alphabet::Hex => "0123456789abcdef",
                     Alphabet::Lower => "abcdefghijklmnopqrstuvwxyz0123456789_-",
@@ -57,6 +58,7 @@ impl Spec {
                         "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-"
                     }
                 };
+
                 let starts = suffix.chars().next().is_some_and(char::is_alphabetic);
                 (*min..=*max).contains(&token.len())
                     && suffix.chars().all(|next| allowed.contains(next))
@@ -200,6 +202,7 @@ fn matches(pattern: &str, subject: &str) -> bool {
         Some(&">") => subject.len() >= pattern.len(),
         _ => subject.len() == pattern.len(),
     };
+
     long_enough
         && pattern.iter().zip(&subject).all(|(wanted, token)| match *wanted {
             "*" | ">" => true,
@@ -239,6 +242,7 @@ fn many_literal_positions_do_not_take_exponential_time() {
             subjects.push(subject.join("."));
         }
     }
+
     let all = Pattern::parse(&any.join("."), |_| None).unwrap();
     assert_eq!(all.missed_by(&subjects), None);
 }

@@ -48,6 +48,7 @@ async fn place(
         lines: order.lines,
         created_at: OffsetDateTime::now_utc(),
     };
+
     let commit = async {
         let mut tx = pool.begin().await?;
         let order = sqlx::query("INSERT INTO orders VALUES ($1, $2, $3)")

@@ -9,6 +9,7 @@ async fn main() -> Result<(), Error> {
     let kafka = Connection::plaintext(&[&setting("KAFKA_BROKER")?]);
     let consumer =
         orders::totals::consumer(&pool).subscribe(Configuration::new(kafka, "shop.events"))?;
+
     let listener = tokio::net::TcpListener::bind("127.0.0.1:8080").await?;
     let server = axum::serve(listener, orders::service(pool)).with_graceful_shutdown(stop());
     tokio::try_join!(

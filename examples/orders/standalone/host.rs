@@ -50,6 +50,7 @@ async fn tokio_postgres_commits_a_row_only_with_its_event(pool: PgPool) -> Resul
     let (mut client, connection) =
         tokio_postgres::connect(&url(&pool), tokio_postgres::NoTls).await?;
     tokio::spawn(connection);
+
     for (append, code) in [
         (
             Outbox::new().statement("1", None, &Renamed { order: 1 }),
@@ -63,6 +64,7 @@ async fn tokio_postgres_commits_a_row_only_with_its_event(pool: PgPool) -> Resul
             &[],
         )
         .await?;
+
         let error = tx.execute(append.sql(), &[&append.parameter()]).await.err();
         assert_eq!(
             error
@@ -70,10 +72,13 @@ async fn tokio_postgres_commits_a_row_only_with_its_event(pool: PgPool) -> Resul
                 .map(|error| error.code().map_or("", |state| state.code())),
             code
         );
+
         tx.commit().await?;
     }
+
     assert_eq!(client.query("TABLE orders", &[]).await?.len(), 1);
     assert_eq!(appended::<OrderPlaced>(&pool).await?.len(), 1);
+
     Ok(())
 }
 
@@ -84,6 +89,7 @@ async fn the_relay_starts_with_two_providers_and_leaves_the_choice_to_the_host(
     prepare_database(&pool, "messaging/contracts").await?;
     let secret = std::env::current_dir()?.join("database");
     std::fs::write(&secret, url(&pool))?;
+
     let profile = std::fs::read_to_string("countersign.toml")?
         .replace("env/DATABASE_URL", &format!("file{}", secret.display()))
         .replace(
@@ -92,6 +98,7 @@ async fn the_relay_starts_with_two_providers_and_leaves_the_choice_to_the_host(
         )
         .replace("shop.events", "shop-events");
     std::fs::write("test.toml", profile)?;
+
     let has_lease = async {
         let mut poll = tokio::time::interval(Duration::from_millis(100));
         while !matches!(
@@ -103,6 +110,7 @@ async fn the_relay_starts_with_two_providers_and_leaves_the_choice_to_the_host(
             poll.tick().await;
         }
     };
+
     tokio::time::timeout(
         Duration::from_secs(120),
         countersign_relay::run("test.toml", has_lease),
@@ -113,6 +121,7 @@ async fn the_relay_starts_with_two_providers_and_leaves_the_choice_to_the_host(
             .install_default()
             .is_ok()
     );
+
     let _ = rustls::ClientConfig::builder();
     Ok(())
 }

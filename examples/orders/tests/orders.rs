@@ -24,6 +24,7 @@ async fn database(name: &str) -> Result<PgPool, Error> {
     for action in ["DROP DATABASE IF EXISTS", "CREATE DATABASE"] {
         raw_sql(AssertSqlSafe(format!("{action} {name}"))).execute(&admin).await?;
     }
+
     let pool = PgPool::connect_with(server.database(name)).await?;
     raw_sql(include_str!("../migrations/1_orders.sql")).execute(&pool).await?;
     prepare_database(&pool, "messaging/contracts").await?;
@@ -68,9 +69,11 @@ async fn a_redelivered_order_is_counted_once() -> Result<(), Error> {
     assert_eq!(inbox.deliver(&first).await?, Delivery::Applied);
     assert_eq!(inbox.deliver(&second).await?, Delivery::Applied);
     assert_eq!(inbox.deliver(&first).await?, Delivery::Duplicate);
+
     let ordered: Decimal =
         sqlx::query_scalar("SELECT ordered FROM customer_totals").fetch_one(&pool).await?;
     assert_eq!(ordered, Decimal::new(3990, 2));
+
     Ok(())
 }
 
@@ -80,12 +83,14 @@ async fn an_order_has_its_event_and_expires_unless_paid() -> Result<(), Error> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     tokio::spawn(axum::serve(listener, orders::service(pool.clone())).into_future());
+
     let send = async |request: &str| {
         let (mut client, mut response) =
             (tokio::net::TcpStream::connect(address).await?, String::new());
         client.write_all(request.as_bytes()).await?;
         client.read_to_string(&mut response).await.map(|_| response)
     };
+
     let place =
         async || send(ORDER).await.map(|response| response.split('"').skip(1).collect::<String>());
     let pay = async |id: &str| send(&format!("POST /orders/{id}/payment HTTP/1.0\r\n\r\n")).await;
@@ -98,6 +103,7 @@ async fn an_order_has_its_event_and_expires_unless_paid() -> Result<(), Error> {
     assert!(pay(&paid).await?.contains(" 204 "));
     raw_sql(HALF_AN_HOUR_LATER).execute(&pool).await?;
     assert!(pay(&unpaid).await?.contains(" 409 "));
+
     let expired = appended::<OrderExpired>(&pool).await?;
     assert_eq!(Vec::from_iter(expired.iter().map(|order| order.id.to_string())), [unpaid]);
     Ok(())

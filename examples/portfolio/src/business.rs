@@ -113,6 +113,7 @@ impl Business {
                 "/edition: greater than the current edition is required",
             ),
         };
+
         with!(self, pool => {
             let mut tx = pool.begin().await?;
             let new = "INSERT INTO portfolio_command VALUES ($1, $2) ON CONFLICT DO NOTHING";

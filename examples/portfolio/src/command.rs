@@ -45,6 +45,7 @@ impl Command {
         let Value::Object(mut members) = value else {
             return Err(Findings::from("the line must be a JSON object".to_owned()));
         };
+
         let mut errors = Vec::new();
         let mut text = |name: &str, required: bool| match members.remove(name) {
             Some(Value::String(text)) => Some(text),
@@ -55,11 +56,13 @@ impl Command {
             }
         };
         let kind = text("kind", true);
+
         let occurred_at = text("occurredAt", true);
         let correlation_id = text("correlationId", true);
         let causation_id = text("causationId", false);
         let event_id = text("eventId", false);
         let traceparent = text("traceparent", false);
+
         let occurred_at = occurred_at.and_then(|at| {
             let parsed = OffsetDateTime::parse(&at, &Rfc3339);
             parsed
@@ -72,6 +75,7 @@ impl Command {
                 })
                 .ok()
         });
+
         let action = match kind.as_deref() {
             Some("reserve-work-log") => event(members).map(Action::Reserve),
             Some("complete-work-log") => event(members).map(Action::Complete),
@@ -92,12 +96,14 @@ impl Command {
         if let Some(id) = causation_id {
             outbox = outbox.causation_id(id);
         }
+
         if let Some(parent) = traceparent {
             outbox = outbox.trace(parent, "");
         }
         if let Some(at) = occurred_at {
             outbox = outbox.occurred_at(at);
         }
+
         match action {
             Some(action) if errors.is_empty() => Ok(Self { event_id, line: hash, outbox, action }),
             _ => Err(Findings(errors)),

@@ -49,6 +49,7 @@ async fn every_line_becomes_an_event_or_a_refusal() {
         None,
         Some("/edition: greater than"),
     ];
+
     let lines: Vec<_> = include_str!("../data/portfolio-with-refusals.ndjson").lines().collect();
     assert_eq!(lines.len(), expected.len());
     for (line, expected) in lines.iter().zip(expected) {

@@ -52,6 +52,7 @@ async fn main() -> Result<(), Error> {
     let receipt = session.submit("page-1", "add_page", page).await?;
     println!("{receipt:?}; the job is {job}");
     assert!(receipt.is_duplicate && job == json!({ "pages": 1, "copies": 1 }));
+
     Ok(())
 }
 
@@ -72,6 +73,7 @@ async fn follow(session: &mut Session, command: &str) -> Result<Value, Error> {
             }
             other => return Err(format!("unexpected update: {other:?}").into()),
         }
+
         saved.cursor = update.cursor;
         save(&saved)?;
         if update.command_id == command && matches!(update.change, Change::Outcome(_)) {

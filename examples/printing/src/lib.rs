@@ -46,6 +46,7 @@ async fn add_page(tx: &mut Transaction, command: Command<AddPage>) -> Result<Val
         .bind(&command.input.text)
         .execute(&mut **tx)
         .await?;
+
     command.emit("job.changed", &job)?;
     command.set_state(&job)?;
     Ok(json!({ "page": job.pages }))
@@ -60,6 +61,7 @@ async fn print(tx: &mut Transaction, command: Command<Value>, tray: &Path) -> Re
     if pages.is_empty() {
         return Err(Failure::new("no_pages", "the job has no pages; send add_page first").into());
     }
+
     // The rename is atomic, so a file under the final name is a complete copy.
     let copy = tray.join(file_name(&command));
     let partial = copy.with_extension("partial");

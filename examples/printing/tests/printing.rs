@@ -44,6 +44,7 @@ async fn prints_a_retried_command_once() -> Result<(), Error> {
             assert_eq!(call("command", command.clone()).await["disposition"], disposition);
         }
     }
+
     let printed = async {
         let mut poll = interval(Duration::from_millis(100));
         while call("outcome.read", json!({ "command_id": "c2" })).await["state"] != "settled" {
@@ -55,6 +56,7 @@ async fn prints_a_retried_command_once() -> Result<(), Error> {
     assert_eq!(call("view.read", json!({})).await["state"], json!({ "pages": 1, "copies": 1 }));
     assert_eq!(std::fs::read_to_string(tray.path().join("copy-c2.txt"))?, "Hello");
     assert_eq!(std::fs::read_dir(tray.path())?.count(), 1);
+
     testkit::postgres::drop_database(&database).await;
     Ok(())
 }

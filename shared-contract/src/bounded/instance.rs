@@ -171,6 +171,7 @@ impl<'a> Array<'a, Metered> for Items<&'a [Value]> {
         if <[Value]>::len(self.0) <= 16 {
             return Array::<SerdeJson>::is_unique(&self.0);
         }
+
         let state = RandomState::new();
         let mut seen = HashSet::with_capacity(<[Value]>::len(self.0));
         self.0.iter().all(|value| {

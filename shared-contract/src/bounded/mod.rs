@@ -89,6 +89,7 @@ impl Validator {
         if matches!(quick, Ok((true, _))) {
             return Ok(Vec::new());
         }
+
         let limit = BASE_STEPS + STEPS_PER_VALUE * size(payload);
         let too_complex = |Exhausted { address }| TooComplex {
             pointer: pointer_to(address, payload).unwrap_or_default(),
@@ -98,6 +99,7 @@ impl Validator {
         if verdict.map_err(too_complex)?.0 {
             return Ok(Vec::new());
         }
+
         let meter = Meter::new(limit).collecting(longest_pointer(payload));
         let (mut errors, truncated) = meter.run(collect).map_err(too_complex)?;
         if truncated {

@@ -16,6 +16,7 @@ pub(super) fn prepare(schema: &Value) -> Result<Value, ValidationError<'static>>
     // Only reads are counted, so every definition must read its value.
     // Any value has one of these types.
     let any = json!(["null", "boolean", "number", "string", "array", "object"]);
+
     let mut schema = schema.clone();
     let definitions = schema.get_mut("$defs").and_then(Value::as_object_mut);
     for definition in definitions.into_iter().flat_map(Map::values_mut) {
@@ -54,6 +55,7 @@ fn inlined_size<'s>(root: &'s Value, schema: &'s Value, sizes: &mut HashMap<&'s 
     let Some(pointer) = schema["$ref"].as_str().and_then(|uri| uri.strip_prefix('#')) else {
         return size;
     };
+
     if !sizes.contains_key(pointer) {
         // A cycle ends here.
         sizes.insert(pointer, 0);

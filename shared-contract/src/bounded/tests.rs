@@ -26,6 +26,7 @@ fn validation_is_bounded() {
             assert!(error.to_string().contains("more than 100000 subschemas"), "{error}");
             continue;
         }
+
         let parts: Vec<(String, usize)> = serde_json::from_value(case["value"].clone()).unwrap();
         let value: String = parts
             .iter()
@@ -33,6 +34,7 @@ fn validation_is_bounded() {
                 (0..*count).map(|index| text.replace('#', &index.to_string()))
             })
             .collect();
+
         let findings = findings_of(schema, &value);
         let too_complex = case["too_complex_in"]
             .as_array()
@@ -40,6 +42,7 @@ fn validation_is_bounded() {
         let is_expected = |finding: &String| {
             finding.starts_with("/value") && finding.contains("too complex") == too_complex
         };
+
         if case["valid"] != findings.is_empty()
             || findings.len() > 20
             || !findings.iter().all(is_expected)

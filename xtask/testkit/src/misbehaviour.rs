@@ -97,6 +97,7 @@ impl Misbehaviour {
         if self == Self::CancelsBeginFirst {
             cancel_begin(tx).await?;
         }
+
         (&mut **tx).execute(AssertSqlSafe(effect)).await?;
         match self {
             Self::UsesSavepoint => {

@@ -67,6 +67,7 @@ impl Plant {
             "WORKFLOW" => WORKFLOW.to_owned(),
             text => text.to_owned(),
         };
+
         match edit {
             [_, text] => {
                 std::fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -88,6 +89,7 @@ impl Plant {
             let Ok(mut text) = std::fs::read_to_string(self.path(name)) else {
                 continue;
             };
+
             let mark = ", sha256: '";
             let places: Vec<usize> = text.match_indices(mark).map(|(at, _)| at).collect();
             for at in places {
@@ -119,6 +121,7 @@ impl Plant {
         list(self.folder(), "", &mut files);
         files.retain(|path| path != "bundle.lock.json");
         files.sort();
+
         let entries: Vec<_> = files
             .iter()
             .map(|path| {

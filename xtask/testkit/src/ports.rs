@@ -23,6 +23,7 @@ fn reserve_in<const N: usize>(range: &Range<u16>) -> [u16; N] {
         let random = std::hash::RandomState::new().hash_one(()) as usize;
         let first = usize::from(range.start) + random % (range.len() - N);
         let ports = std::array::from_fn(|index| u16::try_from(first + index).unwrap());
+
         // Holding the UDP port of the same number is the reservation.
         let claim = |port| {
             let claim = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok()?;

@@ -76,6 +76,7 @@ pub async fn create_from_template(name: &str, key: impl Hash, fill: impl AsyncFn
     // The lock ends with the connection.
     let lock = sqlx::query("SELECT pg_advisory_lock(hashtext($1))").bind(&template);
     lock.execute(&mut connection).await.unwrap();
+
     let exists = sqlx::query("SELECT FROM pg_database WHERE datname = $1").bind(&template);
     if exists.fetch_all(&mut connection).await.unwrap().is_empty() {
         let draft = crate::unique_name("draft");
@@ -86,6 +87,7 @@ pub async fn create_from_template(name: &str, key: impl Hash, fill: impl AsyncFn
         );
         execute(&server, &publish).await;
     }
+
     connection.close().await.unwrap();
     create(&server, name, &template).await;
     execute(&url(&server, name), NEW_STORE_ID).await;

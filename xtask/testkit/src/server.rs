@@ -174,6 +174,7 @@ fn spawn(name: &str, folder: &Path, port: u16, arguments: &[String]) -> Child {
     let (name, version) =
         name.split_once('@').map_or((name, None), |(name, version)| (name, Some(version)));
     let variable = format!("COUNTERSIGN_TEST_{}_VERSION", name.to_uppercase());
+
     script(name)
         .envs(version.map(|version| (variable, version)))
         .arg(folder)

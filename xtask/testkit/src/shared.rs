@@ -28,6 +28,7 @@ impl Shared {
             Some(_) => parent_id(),
             None => std::process::id(),
         };
+
         // PostgreSQL runs as another user, who must be able to reach its folder. xtask removes
         // these by process id.
         let home = PathBuf::from(format!("/var/tmp/countersign-{run}-shared"));
@@ -45,6 +46,7 @@ impl Shared {
         let this = Self::join(folder).unwrap();
         let fifo = Command::new("mkfifo").arg(this.path("lifeline")).status();
         assert!(fifo.unwrap().success());
+
         let mut keeper = script("keep");
         keeper.arg(&this.folder).arg(run.to_string());
         detach(keeper.stdin(Stdio::null()), &this.path("keeper.log"));

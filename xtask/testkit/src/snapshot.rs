@@ -23,6 +23,7 @@ impl Snapshot {
         ] {
             execute(&server, &statement).await;
         }
+
         let database = database.to_owned();
         Self { database, copy }
     }

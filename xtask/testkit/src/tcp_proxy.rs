@@ -153,6 +153,7 @@ async fn forward(mut client: TcpStream, server: SocketAddr, shared: Arc<Shared>)
     let (from_server, to_server) = server.split();
     let requests = copy(from_client, to_server, &shared);
     let replies = copy(from_server, to_client, &shared);
+
     let mut outage = shared.outage.subscribe();
     let mut silenced = shared.silenced.subscribe();
     tokio::select! {
@@ -178,6 +179,7 @@ async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, shared: &Shared) ->
         if started.or(*outage.borrow()) == Some(Outage::Silent) {
             return std::future::pending().await;
         }
+
         outage.wait_for(Option::is_none).await.unwrap();
         to.write_all(&buffer[..length]).await?;
     }

@@ -45,6 +45,7 @@ pub fn output(limit: Duration, command: &mut Command) -> Output {
     while child.try_wait().unwrap().is_none() && start.elapsed() < limit {
         std::thread::sleep(Duration::from_millis(5));
     }
+
     let exited = child.try_wait().unwrap().is_some();
     child.kill().unwrap();
     let status = child.wait().unwrap();
@@ -56,6 +57,7 @@ pub fn output(limit: Duration, command: &mut Command) -> Output {
     });
     let (arguments, errors) = (command.get_args(), String::from_utf8_lossy(&stderr));
     assert!(exited, "no exit within {limit:?}: {arguments:?}\n{errors}");
+
     Output { status, stdout, stderr }
 }
 

@@ -37,6 +37,7 @@ pub(crate) fn build(files: &BTreeMap<String, String>) -> Graph {
         reader.module();
         reader.visit_file(&syntax);
     }
+
     let mut graph = Graph::new();
     for (path, module) in &modules {
         let targets = module.references.iter().filter_map(|reference| {
@@ -71,11 +72,13 @@ fn resolve(
     if visited.contains(&step) || reference.len() > 16 {
         return None;
     }
+
     visited.push(step);
     let module = modules.get(from)?;
     let Some((name, rest)) = reference.split_first() else {
         return Some(from.to_vec());
     };
+
     let child = [from, std::slice::from_ref(name)].concat();
     let mut follow = |from: &[String], path: &[String]| resolve(modules, from, path, visited);
     match name.as_str() {
@@ -119,6 +122,7 @@ impl Reader<'_> {
                 [prefix, &[name.to_string()]].concat()
             }
         };
+
         let (path, alias) = match tree {
             UseTree::Path(path) => {
                 return self.read_use(&extended(&path.ident), &path.tree, is_import);
@@ -131,6 +135,7 @@ impl Reader<'_> {
             UseTree::Name(name) => (extended(&name.ident), None),
             UseTree::Rename(name) => (extended(&name.ident), Some(name.rename.to_string())),
         };
+
         let module = self.module();
         let name = alias.unwrap_or_else(|| path[path.len() - 1].clone());
         module.bindings.insert(name, path.clone());
@@ -155,6 +160,7 @@ impl Visit<'_> for Reader<'_> {
             Item::Use(item) => (&item.attrs, None),
             _ => return,
         };
+
         if !attributes.iter().any(is_test_only) {
             self.module().items.extend(name.map(ToString::to_string));
             visit::visit_item(self, item);
@@ -203,6 +209,7 @@ pub(crate) fn cycles(graph: &Graph) -> BTreeSet<BTreeSet<&str>> {
             (start.as_str(), seen)
         })
         .collect();
+
     let groups = reach.iter().map(|(node, reached)| {
         let returns = |other: &&str| reach.get(other).is_some_and(|back| back.contains(node));
         reached.iter().copied().filter(returns).collect::<BTreeSet<_>>()

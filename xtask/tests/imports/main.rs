@@ -27,6 +27,7 @@ fn sources() -> BTreeMap<String, BTreeMap<String, String>> {
         .args(["ls-files", "--cached", "--others", "--exclude-standard", "*/src/*.rs"])
         .current_dir(root)
         .output();
+
     let mut sources = BTreeMap::<String, BTreeMap<String, String>>::new();
     for path in String::from_utf8(listed.unwrap().stdout).unwrap().lines() {
         let (folder, file) = path.split_once("/src/").unwrap();
@@ -39,6 +40,7 @@ fn sources() -> BTreeMap<String, BTreeMap<String, String>> {
         }
     }
     assert!(sources.contains_key("application-core"));
+
     sources
 }
 
@@ -72,6 +74,7 @@ fn feature_violations(core: &Graph) -> Vec<String> {
     for (from, to, _) in &between {
         features.entry((*from).into()).or_default().insert((*to).into());
     }
+
     let cycles = cycles(&features);
     let violations = between.iter().filter_map(|(from, to, import)| {
         let rule = match (*from, *to) {
@@ -124,6 +127,7 @@ fn other_crates_never_import_the_cores_deprecated_modules() {
     let sources = sources();
     let deprecated = graph::exports(&sources["application-core"]["deprecated/mod.rs"]);
     assert!(deprecated.contains("ports") && deprecated.contains("interaction"));
+
     let mut violations = Vec::new();
     for (folder, files) in &sources {
         for (file, text) in files.iter().filter(|(file, _)| module_of(file) != "deprecated") {

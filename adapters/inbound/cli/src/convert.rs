@@ -38,12 +38,14 @@ impl ConvertedProfile {
                 file.display()
             );
         }
+
         fs::create_dir_all(&contracts)
             .with_context(|| format!("cannot create directory {}", contracts.display()))?;
         for (file, text) in files {
             fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
             print_line(format_args!("wrote {}", file.display()))?;
         }
+
         print_line(contracts::command::lock(&contracts)?)?;
         self.notes.iter().try_for_each(print_line)?;
         if self.profile.is_some() {

@@ -54,6 +54,7 @@ mod tests {
         let rows = page
             .lines()
             .filter_map(|line| line.strip_prefix("| ")?.split(' ').next()?.parse().ok());
+
         let all = [
             Exit::Done,
             Exit::Failed,

@@ -73,6 +73,7 @@ impl Checkpoints {
         let points = store.resume(&self.owner, epoch.as_ref(), partitions);
         let points = points.await?.ok_or_else(|| self.record_conflict())?;
         epoch.get_or_insert(points.epoch);
+
         for (partition, offset) in &points.offsets {
             let grant = lock(&self.saved).assign(*partition);
             lock(&self.grants).insert(*partition, grant);
@@ -106,11 +107,13 @@ impl Checkpoints {
         let Some(epoch) = guard.as_ref().filter(|_| !updates.is_empty()) else {
             return Ok(());
         };
+
         let store = self.store()?;
         let count = filtered.load(Ordering::Relaxed);
         if store.save(&self.owner, epoch, &updates, count).await? == SaveOutcome::Conflict {
             return Err(self.record_conflict());
         }
+
         filtered.fetch_sub(count, Ordering::Relaxed);
         for (grant, update) in grants.into_iter().zip(updates) {
             if let Some(offset) = update.finished {

@@ -29,20 +29,24 @@ impl Member {
         let mut turn = interval(INTERVAL);
         let mut retry = RETRY;
         turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             turn.tick().await;
             let Some(client) = client.upgrade().filter(|_| self.replay.is_none()) else {
                 continue;
             };
+
             let session = &client.context().shared.session;
             if session.is_paused {
                 self.check_expiry(Arc::clone(&client), session).await;
             }
+
             let Err(reason) = self.delete_expired(client).await else {
                 self.note_incident("INBOX_KEEPS_ALL", None).await;
                 retry = RETRY;
                 continue;
             };
+
             if retry == RETRY || retry == INTERVAL {
                 report!(
                     self.status,
@@ -52,10 +56,12 @@ impl Member {
                     "inbox cleanup skipped; the inbox table grows until this is fixed"
                 );
             }
+
             // A single failure needs no operator, and an outage has its own finding.
             if retry > RETRY && self.status.stall_reasons().is_empty() {
                 self.note_incident("INBOX_KEEPS_ALL", Some(&reason)).await;
             }
+
             turn.reset_after(retry);
             retry = INTERVAL.min(retry * 2);
         }
@@ -78,10 +84,12 @@ impl Member {
             let topics: Vec<_> = topics.iter().flatten().map(String::as_str).collect();
             retention(&client, &topics, &options, timeout)
         };
+
         // Unlimited topic retention needs unlimited deduplication.
         let Some(kept) = tokio::task::spawn_blocking(fetch).await.unwrap_or(Ok(None))? else {
             return Ok(());
         };
+
         let age = kept.saturating_add(LONGEST_HORIZON);
         loop {
             let forgotten = self.inbox.forget(age, BATCH_ROWS).await;
@@ -104,10 +112,12 @@ fn retention(
         let topic = options
             .inspect_settings(client.client(), name, within)
             .map_err(|failure| failure.to_string())?;
+
         // Without `delete`, `retention.ms` does not apply.
         if topic.settings.get("cleanup.policy").is_some_and(|policy| !policy.contains("delete")) {
             return Ok(None);
         }
+
         let millis = topic.settings.get("retention.ms");
         let millis: i64 = millis.and_then(|millis| millis.parse().ok()).ok_or_else(|| {
             format!(

@@ -61,11 +61,13 @@ impl Configuration {
         if self.dead_letter_topic.as_ref() == Some(&self.topic) {
             findings.push("dead-letter-topic: must differ from the consumed topic".to_owned());
         }
+
         for (key, text) in [("topic", Some(&self.topic)), ("group", self.group.as_ref())] {
             if text.is_some_and(|text| text.is_empty() || text.chars().any(char::is_control)) {
                 findings.push(format!("{key}: must not be empty or contain control characters"));
             }
         }
+
         if !(1..=10_000).contains(&self.window_records) {
             findings.push(format!(
                 "window_records (the batch size) is {}; it must be between 1 and 10000",
@@ -78,6 +80,7 @@ impl Configuration {
     pub(crate) fn consumer(&self, name: &ConsumerId) -> ClientConfig {
         let group = self.group.as_deref().unwrap_or(name.as_str());
         let strategy = if self.eager { "range" } else { "cooperative-sticky" };
+
         let mut config = self.connection.client_config();
         config
             .set("group.id", group)
@@ -117,6 +120,7 @@ impl Configuration {
         // Leaves room for the dead-letter headers.
         let bytes = self.record_bytes + 4_096;
         let deadline = connection.timeout * 3;
+
         let mut config = connection.client_config();
         config
             .set("enable.idempotence", "true")

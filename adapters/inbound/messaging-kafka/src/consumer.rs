@@ -37,6 +37,7 @@ impl KafkaConsumer {
             let nothing = "the consumer has no contracts; subscribe to at least one".to_owned();
             return Err(ConfigurationError(vec![nothing]));
         }
+
         let status = Arc::new(ConsumerStatus::named(consumer.to_string()));
         let member = Member {
             configuration,

@@ -38,6 +38,7 @@ impl DeadLetterTopic {
         if let Some(security) = &owner.dead_letter_security {
             connection.security = security.clone();
         }
+
         let config = owner.configuration.producer(&connection, owner.options.compression);
         let diagnostics = Diagnostics::new(Arc::clone(&owner.status.throttle));
         Self {
@@ -85,6 +86,7 @@ impl DeadLetters for DeadLetterTopic {
             .get(&record.partition)
             .copied()
             .filter(|(offset, _)| *offset == record.offset);
+
         let last = UNIX_EPOCH.elapsed().unwrap_or_default();
         let first =
             last.saturating_sub(failing_since.map_or(failing_for, |(_, since)| since.elapsed()));
@@ -95,6 +97,7 @@ impl DeadLetters for DeadLetterTopic {
                 "the brokers did not report a cluster id, which is needed to identify dead letters",
             )
         })?;
+
         // Offsets can repeat after a reset, so the id then includes the reset.
         // Other ids stay as in earlier releases.
         let id = match self.session.incarnation(record.partition) {
@@ -103,11 +106,13 @@ impl DeadLetters for DeadLetterTopic {
             }
             None => identity(cluster, &self.consumer, record),
         };
+
         let source = format!("{}/{}/{}", record.topic, record.partition, record.offset);
         let consumer = self.consumer.id.as_str();
         let failure = failure.to_string();
         let own = &record.headers;
         let original = record.captured();
+
         let known = [
             (header::ID, own.id.as_deref()),
             (header::CONTRACT_ID, own.contract_id.as_deref()),
@@ -115,6 +120,7 @@ impl DeadLetters for DeadLetterTopic {
             (header::TRACEPARENT, own.traceparent.as_deref()),
             (header::TRACESTATE, own.tracestate.as_deref()),
         ];
+
         let added = [
             (header::DEAD_LETTER_ID, Some(id.as_str())),
             (header::DEAD_LETTER_SOURCE, Some(&source)),
@@ -123,6 +129,7 @@ impl DeadLetters for DeadLetterTopic {
             (header::DEAD_LETTER_FIRST_FAILURE, Some(&first)),
             (header::DEAD_LETTER_LAST_FAILURE, Some(&last)),
         ];
+
         // A record in another wire format keeps its value and all its headers, so it reads the same
         // when replayed.
         let kept = original
@@ -131,12 +138,14 @@ impl DeadLetters for DeadLetterTopic {
             .filter_map(|(name, value)| Some((std::str::from_utf8(name).ok()?, *value)))
             .filter(|(name, _)| !DERIVED_HEADERS.contains(name))
             .filter(|(name, _)| added.iter().all(|(other, _)| other != name));
+
         let known = known.into_iter().filter(|_| original.is_none());
         let own =
             known.chain(added).filter_map(|(name, value)| Some((name, Some(value?.as_bytes()))));
         let headers = kept
             .chain(own)
             .fold(OwnedHeaders::new(), |all, (key, value)| all.insert(Header { key, value }));
+
         let letter = || FutureRecord {
             payload: original.as_ref().map_or(Some(&record.value[..]), |original| original.value),
             key: record.key.as_deref(),
@@ -158,6 +167,7 @@ mod tests {
             id: ConsumerId::parse(id).expect("valid"),
             effect_generation,
         };
+
         let record = |offset| Record {
             topic: "t".into(),
             partition: 1,
@@ -169,6 +179,7 @@ mod tests {
         };
         let first = identity("c", &consumer("a", 0), &record(7));
         assert_eq!(first, identity("c", &consumer("a", 0), &record(7)));
+
         for other in [
             identity("d", &consumer("a", 0), &record(7)),
             identity("c", &consumer("b", 0), &record(7)),

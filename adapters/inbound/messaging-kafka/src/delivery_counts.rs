@@ -55,6 +55,7 @@ impl DeliveryCounts {
         if self.last_write.is_some_and(|at| now - at < SAVE_INTERVAL) {
             return None;
         }
+
         let unsaved = self.minutes.iter().filter(|(_, minute)| minute.counted != minute.saved);
         let counts = Vec::from_iter(unsaved.map(|(number, minute)| DeliveryCount {
             minute: *number,
@@ -65,6 +66,7 @@ impl DeliveryCounts {
         if counts.is_empty() {
             return None;
         }
+
         self.last_write = Some(now);
         Some(counts)
     }
@@ -100,6 +102,7 @@ mod tests {
         counts.add(at(1), 3, 1);
         let first = counts.start_write(at(2)).unwrap();
         assert_eq!(totals(&first), [(0, 2, 3, 1)]);
+
         // Counted while the write is in flight.
         counts.add(at(2), 1, 0);
         counts.mark_saved(&first);
@@ -118,6 +121,7 @@ mod tests {
         let at = |seconds| started + Duration::from_secs(seconds);
         counts.add(at(59), 1, 0);
         assert!(counts.start_write(at(59)).is_some());
+
         counts.add(at(60), 0, 2);
         assert_eq!(counts.start_write(at(61)), None);
         let repeated = counts.start_write(at(70)).unwrap();

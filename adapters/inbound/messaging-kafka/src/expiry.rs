@@ -21,6 +21,7 @@ impl Member {
         let positions: Offsets = partitions
             .filter_map(|(partition, state)| Some((partition, state.checkpoint?)))
             .collect();
+
         let member = self.clone();
         let check = tokio::task::spawn_blocking(move || member.expiring(&client, &positions));
         if let Ok(Some(partitions)) = check.await {
@@ -47,12 +48,14 @@ impl Member {
         let limit = |name: &str| {
             settings.get(name)?.parse::<i64>().ok().filter(|limit| deletes && *limit >= 0)
         };
+
         // A partition without a record after the given time is left out.
         let list = |at: Offset| -> Option<Offsets> {
             let mut request = TopicPartitionList::new();
             for partition in positions.keys() {
                 request.add_partition_offset(topic, *partition, at).ok()?;
             }
+
             let mut offsets = Offsets::new();
             for found in client.offsets_for_times(request, timeout).ok()?.elements() {
                 found.error().ok()?;
@@ -63,12 +66,14 @@ impl Member {
             Some(offsets)
         };
         let starts = list(Offset::Beginning)?;
+
         let ends = list(Offset::End)?;
         let now = i64::try_from(UNIX_EPOCH.elapsed().ok()?.as_millis()).ok()?;
         let young = match limit("retention.ms") {
             Some(millis) => list(Offset::Offset((now - millis / 2).max(0)))?,
             None => starts.clone(),
         };
+
         let mut expiring = Vec::new();
         for (partition, next) in positions {
             let start = *starts.get(partition)?;

@@ -78,8 +78,10 @@ impl Feed {
         if shared.status.is_truncated(self.partition) {
             return Vec::new();
         }
+
         let mut records = Vec::new();
         let mut bytes = 0;
+
         let mut granted = None;
         while records.len() < most && !shared.session.is_ended() {
             // The prefetcher must not wait while a record is decoded, so the record leaves the
@@ -92,6 +94,7 @@ impl Feed {
             }) else {
                 break;
             };
+
             let record = next.record.decode(&shared.subscription);
             let needs_peers = !next.checks_peers && shared.may_filter(record);
             if needs_peers || !self.admit(record) {
@@ -102,23 +105,28 @@ impl Feed {
                 }
                 break;
             }
+
             bytes += record.memory();
             records.push(lock(&self.buffer).release(next, &shared.subscription));
         }
+
         let mut buffer = lock(&self.buffer);
         self.fetched.add(bytes);
         if let Some(last) = records.last() {
             shared.status.queued(self.partition, last.offset);
         }
+
         let is_drained = buffer.is_empty();
         if is_drained
             && buffer.out_of_range.take_if(|ticket| shared.session.is_verified(*ticket)).is_some()
         {
             self.report_out_of_range(&buffer);
         }
+
         let needs_turn = self.fetched.is_empty() && is_drained && buffer.is_paused();
         let was_refused = self.fetched.is_empty() && granted == Some(0);
         shared.status.waits_for_memory(self.partition, needs_turn || was_refused);
+
         let is_starving = needs_turn && self.fetched.room(limit) > 0;
         buffer.starving_since =
             is_starving.then(|| buffer.starving_since.unwrap_or_else(Instant::now));
@@ -136,6 +144,7 @@ impl Feed {
             Some(Wait::Peer) => waiting_for_peer.insert(self.partition),
             _ => waiting_for_peer.remove(&self.partition),
         };
+
         if wait == Some(Wait::Short) {
             let ready = Arc::clone(&self.ready);
             tokio::spawn(async move {

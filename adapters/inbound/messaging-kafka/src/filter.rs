@@ -66,6 +66,7 @@ impl Member {
         };
         let next: Vec<i64> =
             (0..partitions).map(|partition| next(partition).unwrap_or(0)).collect();
+
         let contracts = self.subscription.contract_ids();
         let topic = &self.configuration.topic;
         let identity = &state.stamp.identity;

@@ -62,11 +62,13 @@ impl Inspector {
     pub async fn identify(&self) -> Result<(TopicIdentity, i32), String> {
         let shared = Arc::clone(&self.shared);
         let is_connected = self.connected.load(Ordering::Relaxed);
+
         let request = self.ask(move |client, topic, timeout| {
             if !is_connected {
                 let metadata = client.fetch_metadata(Some(topic), timeout);
                 metadata.map_err(|error| format!("no Kafka broker answered: {error}"))?;
             }
+
             let found = identify(
                 client.client(),
                 topic,
@@ -80,6 +82,7 @@ impl Inspector {
             Ok(found)
         });
         let result = request.await;
+
         self.connected.store(result.is_ok(), Ordering::Relaxed);
         result
     }
@@ -105,6 +108,7 @@ impl Inspector {
         if partitions.is_empty() {
             return Ok(BTreeMap::new());
         }
+
         let client = self.group_client().map_err(|error| creation_failure(&error).reason)?;
         let topic = Arc::clone(&self.topic);
         let timeout = self.shared.connection.timeout;
@@ -114,6 +118,7 @@ impl Inspector {
                 .map_err(|error| unreadable(&topic, &error))?;
             client.verify(&topic, &[]).map(|_| found).map_err(|failure| failure.reason)
         });
+
         let mut commits =
             request.await.ok_or(NO_THREAD)?.inspect_err(|_| self.close_group_client())?;
         let mut offsets = self.bounds(partitions).await?;
@@ -131,6 +136,7 @@ impl Inspector {
         if partitions.is_empty() {
             return Ok(BTreeMap::new());
         }
+
         let shared = Arc::clone(&self.shared);
         let is_connected = self.connected.load(Ordering::Relaxed);
         let request = self.ask(move |client, topic, timeout| {
@@ -176,11 +182,13 @@ impl Inspector {
         if let Some(client) = &*open {
             return Ok(Arc::clone(client));
         }
+
         let mut config = self.shared.connection.client_config();
         config
             .set("group.id", &self.group)
             .set("enable.auto.commit", "false")
             .set("isolation.level", "read_uncommitted");
+
         let client = Arc::new(WatchedConsumer::new(&self.shared.connection, &config)?);
         *open = Some(DropOffThread::new(Arc::clone(&client)));
         Ok(client)
@@ -227,6 +235,7 @@ fn bounds(
         Offset::Offset(offset) => Ok(offset),
         _ => Err(KafkaError::OffsetFetch(Code::OffsetNotAvailable)),
     };
+
     let mut offsets = BTreeMap::new();
     for start in starts.elements() {
         if let Some(end) = ends.find_partition(topic, start.partition()) {

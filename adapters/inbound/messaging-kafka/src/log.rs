@@ -47,6 +47,7 @@ impl Log {
             budget.dropped += 1;
             return None;
         }
+
         budget.written += 1;
         Some(std::mem::take(&mut budget.dropped))
     }

@@ -68,6 +68,7 @@ impl Membership {
             // The client is being closed.
             return;
         };
+
         let grant = self.shared.ownership().assign(partition);
         self.shared.status.assigned(partition);
         let ready = Arc::default();
@@ -87,18 +88,21 @@ impl Membership {
             None => std::mem::take(&mut *workers).into_iter().collect(),
         };
         drop(workers);
+
         let checkpoints = self.shared.checkpoints.as_ref();
         let grace = match (lost, checkpoints.is_some_and(Checkpoints::has_conflict)) {
             (true, _) => Duration::ZERO,
             (false, true) => self.grace.min(CONFLICT_GRACE),
             (false, false) => self.grace,
         };
+
         let until = Instant::now() + grace;
         let revoked: Vec<_> =
             revoked.into_iter().map(|(partition, worker)| (partition, worker.stop())).collect();
         for (_, stopping) in &revoked {
             stopping.wait(until);
         }
+
         if !lost {
             if checkpoints.is_some_and(|checkpoints| checkpoints.is_behind(&self.shared.ownership))
             {
@@ -110,6 +114,7 @@ impl Membership {
             let is_closing = self.shared.session.is_ended() || self.shared.watch.is_lost();
             self.commit(client, if is_closing { CommitMode::Async } else { CommitMode::Sync });
         }
+
         for (partition, _) in revoked {
             self.prefetcher.remove(client, partition);
             if let Some(checkpoints) = checkpoints {
@@ -126,6 +131,7 @@ impl Membership {
         if due.is_empty() || self.shared.watch.is_foreign(client.client()) {
             return;
         }
+
         let mut offsets = TopicPartitionList::with_capacity(due.len());
         let stamp = match self.shared.checkpoints {
             Some(_) => checkpointed_stamp(&self.shared.session.stamp),
@@ -137,6 +143,7 @@ impl Membership {
             let added = entry.set_offset(Offset::Offset(next));
             debug_assert!(added.is_ok(), "an offset is not negative");
         }
+
         if let Err(error) = client.commit(&offsets, mode) {
             // At worst the records are redelivered, and the inbox deduplicates them.
             tracing::debug!(%error, "offset commit failed; retrying");
@@ -161,6 +168,7 @@ impl Membership {
             if self.shared.session.is_ended() {
                 return;
             }
+
             let asked = client.committed_offsets(partitions.clone(), Duration::from_secs(5));
             match asked {
                 _ if self.shared.watch.is_foreign(client.client()) => {
@@ -173,9 +181,11 @@ impl Membership {
                 _ => return self.shared.session.end(),
             }
         };
+
         let Some(offsets) = self.resume(&committed) else {
             return self.shared.session.end();
         };
+
         for (partition, next) in offsets {
             self.shared.session.assign(partition, next);
             let offset = next.map_or_else(|| self.first(partition), Offset::Offset);
@@ -197,6 +207,7 @@ impl Membership {
             });
             return Some(offsets.collect());
         }
+
         let assigned = committed.iter().map(|found| {
             let partition = found.partition();
             let offset =
@@ -205,10 +216,12 @@ impl Membership {
             AssignedPartition { partition, commit }
         });
         let assigned: Vec<_> = assigned.collect();
+
         let shared = Arc::clone(&self.shared);
         if assigned.is_empty() {
             return Some(BTreeMap::new());
         }
+
         self.wait_for(RESUME_TIMEOUT, async move {
             let offsets = shared.checkpoints.as_ref()?.resume(&assigned).await;
             offsets.map_err(|error| shared.checkpoint_failed(error)).ok()
@@ -285,6 +298,7 @@ impl ConsumerContext for Membership {
     ) {
         let numbers: Vec<_> = partitions.elements().iter().map(|found| found.partition()).collect();
         let cooperative = matches!(client.rebalance_protocol(), RebalanceProtocol::Cooperative);
+
         let done = if code == RDKafkaRespErr::RD_KAFKA_RESP_ERR__ASSIGN_PARTITIONS {
             self.shared.consume.observer.rebalanced();
             tracing::info!(partitions = ?numbers, "partitions assigned");
@@ -292,6 +306,7 @@ impl ConsumerContext for Membership {
             for partition in numbers {
                 self.begin(partition);
             }
+
             if cooperative {
                 client.incremental_assign(partitions)
             } else {
@@ -308,6 +323,7 @@ impl ConsumerContext for Membership {
                 client.unassign()
             }
         };
+
         if let Err(error) = done {
             self.shared.status.client_error(
                 format!("cannot apply the consumer group's partition assignment: {error}"),
@@ -333,6 +349,7 @@ mod tests {
         let mut committed = TopicPartitionList::new();
         committed.add_partition_offset("t", 0, Offset::Invalid).expect("added");
         assert!(is_complete(&committed), "it has committed nothing");
+
         // The partition is not assigned, so the client sets an error on its entry.
         client.store_offsets(&committed).expect_err("refused");
         assert!(!is_complete(&committed));

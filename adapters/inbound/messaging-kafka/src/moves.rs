@@ -38,6 +38,7 @@ impl Member {
         let Some((topics, moves)) = topics.zip(topics.and_then(|topics| topics.moves())) else {
             return self.consume(stop).await;
         };
+
         let topic = self.configuration.topic.as_str();
         loop {
             let previous = tokio::select! {
@@ -50,6 +51,7 @@ impl Member {
                 }
                 return Ok(());
             };
+
             if !old.is_read {
                 let subscription = self.consumer.id.as_str();
                 tracing::info!(
@@ -57,6 +59,7 @@ impl Member {
                     topic = old.name,
                     "reading the previous topic to its end"
                 );
+
                 let reader = self.on_topic(&old.name);
                 let inspector = reader.inspector(&old.name).map_err(ConsumerError::Client)?;
                 let finished = reader.finished(topics, &inspector);
@@ -64,6 +67,7 @@ impl Member {
                     return Ok(());
                 }
             }
+
             let next = previous.get(1).map_or(topic, |next| next.name.as_str());
             tokio::select! {
                 () = &mut stop => return Ok(()),
@@ -135,6 +139,7 @@ impl Member {
                 missing_since = None;
                 false
             };
+
             if finished {
                 return;
             }
@@ -150,6 +155,7 @@ impl Member {
         else {
             return false;
         };
+
         state.stamp.identity.change_to(&end.identity).is_none()
             && end.offsets.iter().all(|(partition, end)| {
                 let saved = state.partitions.get(partition);
@@ -166,6 +172,7 @@ impl Member {
         let AttachOutcome::Ready(mut state) = attached.await? else {
             return Ok(false);
         };
+
         state.partitions.entry(0).or_default();
         let is_reset = |state: &PartitionState| {
             state.reset_revision > 0 && state.checkpoint.is_none() && !state.truncated
@@ -173,11 +180,13 @@ impl Member {
         if state.partitions.values().all(is_reset) {
             return Ok(true);
         }
+
         let truncated = |partition: &i32| PartitionReport {
             partition: *partition,
             offsets: None,
             truncated: true,
         };
+
         let report = MemberReport {
             revision: state.stamp.revision,
             reason: Some(format!(

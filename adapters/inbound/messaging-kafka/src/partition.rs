@@ -145,8 +145,10 @@ impl Partition {
             let stop = async { drop(stopped.changed().await) };
             return keyed.run(&self.shared.topic, self.grant.partition, &feed, stop).await;
         }
+
         let mut poll = interval(POLL_INTERVAL);
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let mut polled_at = None;
         let mut pause = POLL_INTERVAL;
         let has_none = |plan: &Arc<Plan>| plan.range(self.grant.partition).is_none();
@@ -158,6 +160,7 @@ impl Partition {
                 None => self.shared.consume.take(records, self).await?,
                 Some(plan) => over |= plan.take(&self.shared.consume, records, self).await?,
             }
+
             lock(&self.feed).holds(0, 0);
             if matches!(self.shared.mode, Mode::Batched)
                 && polled_at.is_none_or(|polled_at: Instant| polled_at.elapsed() >= pause)
@@ -174,6 +177,7 @@ impl Partition {
                     pause = (took * 10).clamp(POLL_INTERVAL, LONGEST_PAUSE.max(took));
                 }
             }
+
             if idle {
                 tokio::select! {
                     () = more.notified() => {}

@@ -45,6 +45,7 @@ impl Member {
         let dead_letters = self.configuration.dead_letter_topic.as_ref().map(|topic| {
             Arc::new(DeadLetterTopic::new(self, session, topic)) as Arc<dyn DeadLetters>
         });
+
         let subscription = Arc::clone(&self.subscription);
         let session = Arc::clone(session);
         let is_replay = self.replay.is_some();
@@ -55,6 +56,7 @@ impl Member {
             }
             reading
         };
+
         Consume {
             inbox: Arc::clone(&self.inbox),
             reader: Arc::new(reader),
@@ -76,6 +78,7 @@ impl Member {
         if let Some(timeout) = self.options.session_timeout {
             config.set("session.timeout.ms", timeout.as_millis().to_string());
         }
+
         // Statistics show refused commits and quota delays.
         config.set("statistics.interval.ms", "5000");
         // librdkafka requires that a fetch is no smaller than `message.max.bytes`, which limits
@@ -83,6 +86,7 @@ impl Member {
         for limit in ["fetch.max.bytes", "fetch.message.max.bytes", "message.max.bytes"] {
             config.set(limit, share.fetch_bytes().to_string());
         }
+
         config.set("queued.max.messages.kbytes", (share.fetch_bytes() / 1_024).to_string());
         // A resumed partition waits for the fetch in progress, and batches empty a buffer sooner
         // than single deliveries.
@@ -102,6 +106,7 @@ impl Member {
         let connection = &self.configuration.connection;
         let watch = ClientWatch::new(connection, &mut config).map_err(client_error)?;
         watch.pin(session.stamp.identity.cluster_id.as_deref());
+
         let (failed, mut failures) = mpsc::unbounded_channel();
         let consume = Arc::new(self.use_case(session));
         let by_key = self.by_key.as_ref();
@@ -111,6 +116,7 @@ impl Member {
             revision: session.stamp.revision,
             replay: self.replay.as_ref().map(|plan| plan.id().clone()),
         };
+
         let shared = Arc::new(Shared {
             checkpoints: Checkpoints::new(&self.inbox, owner),
             mode: match (by_key, &self.replay) {
@@ -140,6 +146,7 @@ impl Member {
             stored: Arc::default(),
             releases: Semaphore::new(CONCURRENT_RELEASES),
         });
+
         let grace = by_key.map_or(DRAIN_TIMEOUT, |by_key| by_key.policy.drain_timeout);
         let membership = Membership {
             shared: Arc::clone(&shared),
@@ -161,6 +168,7 @@ impl Member {
         let (closing, closed) = oneshot::channel::<()>();
         let outdated =
             watch.outdated(Arc::downgrade(&client), Client::client, &self.configuration.topic);
+
         let cleanup = self.clean_up(Arc::downgrade(&client));
         let status = Arc::clone(&self.status);
         std::thread::Builder::new()
@@ -196,10 +204,12 @@ impl Member {
         };
         drop(stopping);
         let end = ended.await.unwrap_or(Err("the group membership thread panicked".to_owned()));
+
         // A client that cannot leave its group closes in the background.
         if !is_replaced && !watch.is_lost() {
             let _ = tokio::time::timeout(connection.timeout, closed).await;
         }
+
         // A refusal can arrive just after the session was ended for it.
         match failure.or_else(|| failures.try_recv().ok()) {
             Some(failure) => Err(failure),
@@ -234,6 +244,7 @@ fn keep_membership(
 ) -> Result<(), String> {
     let membership = client.context();
     let subscribed = client.subscribe(&[&membership.shared.topic]);
+
     let mut end = subscribed.map_err(|error| error.to_string());
     let mut probed_at = Instant::now();
     while end.is_ok() && !stop.load(Ordering::Acquire) {
@@ -251,6 +262,7 @@ fn keep_membership(
                     .to_owned(),
             ),
         }
+
         membership.commit(client, CommitMode::Async);
         if status.needs_probe() && probed_at.elapsed() > PROBE_INTERVAL {
             let found = probe(client, &membership.shared.topic);
@@ -260,6 +272,7 @@ fn keep_membership(
             probed_at = Instant::now();
         }
     }
+
     membership.end(client, None, false);
     debug_assert!(lock(&membership.workers).is_empty());
     end

@@ -75,6 +75,7 @@ pub(crate) fn copy(message: &BorrowedMessage<'_>, origin: &Origin) -> Copied {
         let value = value.get(..HEADER_BYTES).unwrap_or(value);
         Some(String::from_utf8_lossy(value).replace('\0', "\u{fffd}"))
     };
+
     let record = Record {
         topic: Arc::clone(&origin.topic),
         partition: message.partition(),
@@ -90,12 +91,14 @@ pub(crate) fn copy(message: &BorrowedMessage<'_>, origin: &Origin) -> Copied {
         },
         timestamp: message.timestamp().to_millis(),
     };
+
     // The relay's envelopes need no further inspection.
     let is_envelope = names_contract(&record.headers)
         && last_header(message, metadata::SEQUENCE.header).is_none();
     if is_envelope && !origin.forwards_headers && !Captured::is_packed(&record.value) {
         return Copied { record, raw: None };
     }
+
     let mut headers = all_headers(message);
     // Record where the message was read.
     // The consumer's own dead letter keeps the position of its first read instead.
@@ -106,6 +109,7 @@ pub(crate) fn copy(message: &BorrowedMessage<'_>, origin: &Origin) -> Copied {
         let position = format!("{topic}/{}/{}", record.partition, record.offset);
         headers.push((ORIGIN_HEADER.to_owned(), Some(position.into_bytes())));
     }
+
     let is_null = message.payload().is_none();
     Copied { record, raw: Some(Raw { headers, is_null }) }
 }

@@ -42,6 +42,7 @@ impl Member {
         let subscription = Arc::clone(&self.subscription);
         let mut topics = vec![self.configuration.topic.as_str()];
         topics.extend(self.configuration.dead_letter_topic.as_deref());
+
         let replays = Replays {
             inbox: &*self.inbox,
             broker: &ports,
@@ -75,6 +76,7 @@ impl Broker for Ports<'_> {
         };
         let reader = Reader::new(&configuration, &self.0.consumer.id)
             .map_err(|error| creation_failure(&error).reason)?;
+
         Ok(Box::new(KafkaSession {
             live: self.0,
             replay: replay.clone(),
@@ -129,6 +131,7 @@ impl Session for KafkaSession<'_> {
         let replay = &self.replay;
         let shares_scheduler =
             replay.consumer == live.consumer && replay.topic == live.configuration.topic;
+
         let member = Member {
             configuration: self.configuration.clone(),
             options: live.options.clone(),
@@ -163,6 +166,7 @@ impl Session for KafkaSession<'_> {
             None => Ok(BTreeMap::new()),
         };
         let checkpoints = checkpoints.map_err(|error| chain(&error))?;
+
         // After a restore the commits are ahead of the database, and must not finish the replay.
         let offsets = commits.into_iter().filter_map(|(partition, offset, origin)| match origin {
             CommitOrigin::Checkpoint => {

@@ -99,11 +99,13 @@ impl Session {
             ready.notify_one();
             return 0;
         }
+
         let mut checks = lock(&self.checks);
         let ticket = checks.started + 1;
         if may_filter {
             checks.filtered = ticket;
         }
+
         checks.waiting.push((ticket, Arc::clone(ready)));
         self.attention.notify_one();
         ticket
@@ -171,6 +173,7 @@ mod tests {
         let check = session.start_check();
         let during = session.request_check(&ready, false);
         assert!(!session.is_verified(before));
+
         session.pass_check(check);
         assert!(session.is_verified(before) && !session.is_verified(during));
         session.pass_check(session.start_check());

@@ -87,6 +87,7 @@ impl Shared {
         if !self.may_filter(record) {
             return false;
         }
+
         let peers = lock(&self.session.peers);
         let is_accepted = match &record.headers.contract_id {
             Some(id) => {
@@ -109,6 +110,7 @@ impl Shared {
                 return Err(Wait::Registry);
             }
         }
+
         if self.session.is_id_rule_unsaved() {
             Err(Wait::Short)
         } else if self.is_for_peer(record) {
@@ -129,6 +131,7 @@ impl Shared {
         let Some(checkpoints) = &self.checkpoints else {
             return std::future::pending().await;
         };
+
         let mut saved_at = Instant::now();
         let mut changes = Changes::of(&*self.consume.inbox);
         loop {

@@ -120,18 +120,21 @@ impl Member {
         if state == StartState::Started {
             return Ok(());
         }
+
         let offsets = Offsets {
             configuration: self.configuration.clone(),
             consumer: self.consumer.id.clone(),
             group: self.group().to_owned(),
             partitions,
         };
+
         let resolver = offsets.clone();
         let start = self.start.clone();
         let first = match (state, &start) {
             (StartState::TopicWasMissing, Start::Latest) => (0..partitions).map(|_| 0).collect(),
             _ => blocking(move || resolver.resolve(&start)).await?,
         };
+
         if self.settings_store()?.start_at(topic, self.group(), identity, &first).await? {
             let stamp =
                 checkpointed_stamp(&OffsetStamp { identity: identity.clone(), revision: 0 });
@@ -164,6 +167,7 @@ impl Member {
         let Some(rule) = self.subscription.id_rule() else {
             return Ok(());
         };
+
         match self.settings_store()?.pin_id_rule(&self.configuration.topic, &rule, is_used).await? {
             Some(stored) if stored.strip_suffix(IGNORES_ID_HEADER) == Some(&rule) => {
                 Err(refused(ID_HEADER_CHANGED.to_owned()))
@@ -211,6 +215,7 @@ impl Offsets {
         let client = self.client(&self.group)?;
         let was_started =
             self.commits(&client)?.iter().flatten().any(|commit| commit.stamp.is_some());
+
         // The client reads committed records, so the end lies before any open transaction.
         let bound = |end| self.lookup(&client, end);
         let (fallback, preferred) = match start {
@@ -225,6 +230,7 @@ impl Offsets {
                 (bound(Offset::End)?, bound(Offset::Offset(millis.try_into().unwrap_or(i64::MAX)))?)
             }
         };
+
         let first = fallback
             .into_iter()
             .enumerate()

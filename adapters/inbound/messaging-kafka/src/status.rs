@@ -114,6 +114,7 @@ impl ConsumerStatus {
                 stalled.entry(reason).or_default().push(partition.to_string());
             }
         }
+
         let waiting = stalled.into_iter().map(|(reason, partitions)| {
             format!("consumption is stalled on partition {}: {reason}", partitions.join(", "))
         });
@@ -167,6 +168,7 @@ impl ConsumerStatus {
             let open = state.open_transactions.get(partition);
             (open.filter(|first| *first <= next), partition, next)
         });
+
         // Prefer a partition that no open transaction blocks, because only that case pages an
         // operator.
         Some(match causes.min()? {
@@ -329,6 +331,7 @@ impl Observer for ConsumerStatus {
                 if !answers.is_empty() {
                     self.state().progressed(partition);
                 }
+
                 let applied = answers.iter().filter(|answer| **answer == Answer::Applied);
                 lock(&self.deliveries).add(Instant::now(), applied.count() as u64, 0);
                 let progress = &mut self.state().progress;
@@ -357,6 +360,7 @@ impl Observer for ConsumerStatus {
                 let partition = record.partition;
                 let offset = record.offset;
                 let topic = &*record.topic;
+
                 report!(
                     self,
                     warn,
@@ -373,6 +377,7 @@ impl Observer for ConsumerStatus {
                 self.state().progress.stored += 1;
                 let partition = record.partition;
                 let offset = record.offset;
+
                 report!(
                     self,
                     error,

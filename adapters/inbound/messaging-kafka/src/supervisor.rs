@@ -56,6 +56,7 @@ impl Member {
                 () = &mut stop => return Ok(()),
                 session = self.attach(&inspector) => Arc::new(session.map_err(ConsumerError::Store)?),
             };
+
             let mut exit = None;
             let watch = async {
                 exit = tokio::select! {
@@ -66,6 +67,7 @@ impl Member {
                 session.end();
             };
             self.consume_session(&session, watch).await?;
+
             if let Some(result) = exit {
                 return result.map_err(ConsumerError::Store);
             }
@@ -95,6 +97,7 @@ impl Member {
                 self.read_peers(&session).await?;
                 Ok(session)
             };
+
             match attach.await {
                 Ok(session) => {
                     self.status.attached(&lock(&session.state));
@@ -120,14 +123,17 @@ impl Member {
                 return Err(AttachError::Transient(reason));
             }
         };
+
         if let Some(replay) = &self.replay {
             pin_topic(&*self.inbox, replay.id(), &observed, Stage::Running)
                 .await
                 .map_err(AttachError::Transient)?;
         }
+
         let Some(store) = self.topic_store() else {
             return self.replay_state(observed).await;
         };
+
         self.start_if_new(&observed, partitions).await?;
         match store.attach(topic, self.group(), &observed, partitions).await? {
             AttachOutcome::Ready(state) => {
@@ -161,6 +167,7 @@ impl Member {
         };
         state.stamp.identity = observed;
         state.recent_loss = None;
+
         for partition in state.partitions.values_mut() {
             partition.truncated = false;
         }
@@ -180,6 +187,7 @@ impl Member {
             .filter(|(_, partition)| partition.truncated)
             .map(|(partition, _)| *partition)
             .collect();
+
         for (partition, offsets) in
             inspector.offsets(truncated).await.map_err(AttachError::Transient)?
         {
@@ -201,6 +209,7 @@ impl Member {
         while !session.is_ended() {
             let check = session.start_check();
             let start = Instant::now();
+
             let consult_store = async {
                 if session.is_id_rule_unsaved() {
                     self.pin_id_rule(true).await.map_err(|error| {
@@ -208,9 +217,11 @@ impl Member {
                     })?;
                     session.id_rule_saved();
                 }
+
                 if !session.needs_peers() {
                     return Ok(());
                 }
+
                 self.read_peers(session).await.map_err(|error| {
                     let cause = chain(&error);
                     format!(
@@ -219,6 +230,7 @@ impl Member {
                     )
                 })
             };
+
             match tokio::join!(inspector.identify(), consult_store) {
                 (Ok((observed, _)), _) if is_outdated(session, &observed) => return,
                 (Ok(_), Ok(())) => {
@@ -245,16 +257,19 @@ impl Member {
     async fn monitor(&self, session: &Session, inspector: &Inspector) -> Result<(), StoreError> {
         let mut filter_recorded = Instant::now();
         let mut changes = Changes::of(&*self.inbox);
+
         let mut reported = None::<(MemberReport, Instant)>;
         loop {
             Sleep.sleep(REPORT_INTERVAL).await;
             let report = self.measure(session, inspector).await;
+
             // While other replicas accept contracts that this one lacks, always report: time alone
             // makes that overdue.
             let has_changed = changes.any() || !lock(&session.peers).contracts.is_empty();
             reported.take_if(|(last, at)| {
                 has_changed || *last != report || at.elapsed() >= IDLE_REPORT_INTERVAL
             });
+
             if let Some(store) = self.topic_store().filter(|_| reported.is_none()) {
                 let topic = &self.configuration.topic;
                 let group = self.group();
@@ -262,6 +277,7 @@ impl Member {
                     Some(checkpoints) => checkpoints.report_status(topic, group, &report).await,
                     None => store.checkpoint(topic, group, &report).await,
                 };
+
                 match saved {
                     Ok(state) if state.stamp != session.stamp => return Ok(()),
                     Ok(_) if self.is_paused() != session.is_paused => return Ok(()),
@@ -274,10 +290,12 @@ impl Member {
                         if is_due && self.record_filter(store, inspector, &state).await.is_ok() {
                             filter_recorded = Instant::now();
                         }
+
                         // If this read fails, the next report repeats it.
                         if has_changed && self.read_peers(session).await.is_ok() {
                             changes.polled();
                         }
+
                         reported = Some((report.clone(), Instant::now()));
                         *lock(&session.state) = state;
                     }
@@ -286,10 +304,12 @@ impl Member {
                     Err(_) => {}
                 }
             }
+
             // After a failed report, a second request would only wait for the store again.
             if reported.is_some() {
                 self.save_delivery_counts().await;
             }
+
             let state = lock(&session.state);
             for partition in &report.partitions {
                 if let Some((next, end)) = partition.offsets {
@@ -297,6 +317,7 @@ impl Member {
                     let stored = saved.map_or(0, |saved| saved.stored);
                     let checkpoint = saved.and_then(|saved| saved.checkpoint);
                     let next = checkpoint.filter(|_| self.has_checkpoints()).unwrap_or(next);
+
                     // A wait for another member has its own reason and limit.
                     let waits = lock(&session.waiting_for_peer).contains(&partition.partition);
                     self.status.measured(
@@ -304,6 +325,7 @@ impl Member {
                         next,
                         next < end && !waits && !session.is_paused,
                     );
+
                     self.status.lags(
                         partition.partition,
                         (end - next).max(0).saturating_add_unsigned(stored),
@@ -319,10 +341,12 @@ impl Member {
         let Some(store) = self.topic_store().and_then(TopicStore::checkpoints) else {
             return;
         };
+
         let deliveries = &self.status.deliveries;
         let Some(counts) = lock(deliveries).start_write(Instant::now()) else {
             return;
         };
+
         let member = lock(deliveries).member;
         match store.save_delivery_counts(member, &counts).await {
             Ok(()) => lock(deliveries).mark_saved(&counts),
@@ -344,12 +368,14 @@ impl Member {
         {
             owned = lock(&session.state).partitions.keys().copied().collect();
         }
+
         let offsets = if self.has_checkpoints() {
             inspector.close_group_client();
             inspector.bounds(owned.clone()).await
         } else {
             inspector.offsets(owned.clone()).await
         };
+
         // Offsets count only if the topic is still the same after they were read.
         let offsets = match offsets {
             Ok(offsets)
@@ -362,6 +388,7 @@ impl Member {
             }
             _ => BTreeMap::new(),
         };
+
         let wait = self.overdue_wait(session);
         self.status.waits_for_peer(wait.clone());
         let state = lock(&session.state);
@@ -376,6 +403,7 @@ impl Member {
             }),
             truncated: self.status.is_truncated(partition),
         };
+
         MemberReport {
             revision: session.stamp.revision,
             reason: self

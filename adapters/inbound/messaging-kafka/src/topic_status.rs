@@ -45,6 +45,7 @@ impl ConsumerStatus {
         let status = lock(&self.topic);
         let truncated =
             (!status.truncated.is_empty()).then(|| self.describe_truncation(&status.truncated));
+
         [
             ("DATABASE_COPY", true, status.copy.clone()),
             ("CLUSTER_CHANGED", true, status.cluster_changed.clone()),

@@ -64,6 +64,7 @@ impl Client for Caller {
                 (builder.method("POST").header("idempotency-key", key), path, body.to_vec())
             }
         };
+
         let response = match self {
             Self::Here(router) => {
                 let request = request
@@ -86,15 +87,18 @@ impl Client for Caller {
                 if !is_private(request.uri()) {
                     return Err(CallError::Open(server.clone()));
                 }
+
                 let response = remote::send(request, MAX_RESPONSE_BYTES).await;
                 response.map_err(|source| CallError::Away { server: server.clone(), source })?
             }
         };
+
         let status = response.status();
         let not_understood = |_| CallError::NotUnderstood(status.as_u16());
         if status.is_success() {
             return serde_json::from_slice(response.body()).map_err(not_understood);
         }
+
         let problem = serde_json::from_slice(response.body()).map_err(not_understood)?;
         Err(CallError::Refused(Box::new(problem)))
     }
@@ -134,6 +138,7 @@ mod tests {
             server: format!("http://{}", listener.local_addr().unwrap()),
             token: "token".into(),
         };
+
         let mut attempts = 0;
         let serve = async {
             for response in responses {
@@ -148,6 +153,7 @@ mod tests {
             }
             std::future::pending().await
         };
+
         let body = Value::Object(serde_json::Map::new());
         let response = tokio::select! {
             response = caller.act("/acts", "k", &body) => response,
@@ -165,6 +171,7 @@ mod tests {
             "HTTP/1.1 404 Not Found\r\ncontent-length: 6\r\nconnection: close\r\n\r\n<html>";
         let (response, attempts) = act(&[proxy, done]).await;
         assert!(response.is_ok() && attempts == 2, "{response:?}");
+
         let (response, attempts) = act(&[proxy; 3]).await;
         assert!(response.is_err_and(|error| error.is_unknown()) && attempts == 3, "{attempts}");
         let (response, attempts) = act(&[other, done]).await;

@@ -50,6 +50,7 @@ pub async fn fetch(socket: &Path, page: &str) -> Result<Option<Response<Bytes>>,
         Err(error) if matches!(error.kind(), NotFound | ConnectionRefused) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
+
     let exchange = async {
         let (mut sender, connection) = http1::handshake(stream).await?;
         let request = Request::get(page).header(HOST, "localhost");

@@ -111,6 +111,7 @@ impl Guard {
                 Reason::CrossOrigin.because("the request's `Origin` is not the console's"),
             );
         }
+
         let given = only(headers, &AUTHORIZATION).and_then(bearer);
         match given.or_else(|| self.forwarded(headers)) {
             Some(token) => Ok((self.recognize(token).await?, token.into())),
@@ -129,6 +130,7 @@ impl Guard {
         if !self.spend(&who.name) {
             return Err(Code::TOO_MANY.into());
         }
+
         let (mut head, body) = request.into_parts();
         let max_bytes = match head.uri.path() {
             SESSIONS => MESSAGE_BYTES,
@@ -137,6 +139,7 @@ impl Guard {
         let body = read_body(body, max_bytes).await?;
         head.extensions.insert(who);
         head.extensions.insert(VerifiedToken(self.clone(), token));
+
         let request = Request::from_parts(head, Body::from(body));
         let answer = timeout(ANSWER_TIME, next.run(request)).await;
         answer.map_err(|_| Code::OUTCOME_UNKNOWN.into())
@@ -146,11 +149,13 @@ impl Guard {
         let (burst, each_second) = RATE;
         let now = Instant::now();
         let mut spent = self.spent.lock().unwrap_or_else(PoisonError::into_inner);
+
         // A full bucket needs no entry.
         spent.retain(|_, (left, since)| *left + (now - *since).as_secs_f64() * each_second < burst);
         let (left, since) = spent.entry(who.clone()).or_insert((burst, now));
         *left += (now - *since).as_secs_f64() * each_second;
         *since = now;
+
         let enough = *left >= 1.0;
         if enough {
             *left -= 1.0;

@@ -79,16 +79,19 @@ async fn accept(mut listener: TcpListener, router: Router) {
         // Unlike tokio's `accept`, axum's backs off when file descriptors run out.
         let (stream, _) = Listener::accept(&mut listener).await;
         while serving.try_join_next().is_some() {}
+
         // The references are weak so that a slot is released as soon as its connection ends.
         waiting.retain(|(slot, _)| {
             let slot = slot.upgrade();
             slot.is_some_and(|slot| slot.get().is_none())
         });
+
         if waiting.len() == MAX_WAITING
             && let Some((_, oldest)) = waiting.pop_front()
         {
             oldest.abort();
         }
+
         let slot = Arc::new(Slot::new());
         let weak = Arc::downgrade(&slot);
         let connection = serve(stream, router.clone(), CONNECTION_LIFETIME, slots.clone(), slot);
@@ -118,6 +121,7 @@ async fn serve(
         response.headers_mut().entry(CONNECTION).or_insert(close);
         response
     };
+
     let service = service_fn(move |request: Request<Incoming>| {
         let router = router.clone();
         let slots = slots.clone();
@@ -130,12 +134,14 @@ async fn serve(
             router.oneshot(request).await.map(close)
         }
     });
+
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(MAX_HEADER_BYTES)
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection.with_upgrades());
+
     // Connection errors are ignored: they concern only this client.
     if timeout(lifetime, connection.as_mut()).await.is_err() && streaming.load(Ordering::Relaxed) {
         let _ = timeout(STREAM_EXTENSION, connection).await;
@@ -153,6 +159,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
+
         // Larger than the socket buffers.
         let router = Router::new().route("/", get(async || vec![0_u8; 64 * 1024 * 1024]));
         let request = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";

@@ -57,6 +57,7 @@ impl LocalServer {
         let _ = std::fs::remove_file(&path);
         let listener = UnixListener::bind(&path)?;
         std::fs::set_permissions(&path, Permissions::from_mode(0o600))?;
+
         let task = tokio::spawn(async move {
             if let Err(error) = axum::serve(listener, self::pages(pages)).await {
                 tracing::warn!(%error, "the local status socket failed; `countersign describe` cannot reach this process until it restarts");

@@ -21,6 +21,7 @@ pub(crate) fn explain(
         }
         _ => return error,
     };
+
     DecodeError::Unreadable(format!(
         "the record's {part} has Apicurio's framing, with its schema id {place}; set \
          apicurio.registry.headers.enabled=false, apicurio.registry.as-confluent=true and \

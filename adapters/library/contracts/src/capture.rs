@@ -54,8 +54,10 @@ pub(crate) fn pack(
         value: (!is_null).then_some(&record.value),
         content: Content::Malformed(NOT_READ),
     };
+
     let (rebuilt, payload);
     let is_encoded = SchemaId::split(&captured).is_some();
+
     if let Some(envelope) =
         rebuild(&captured, if is_encoded { Some(ENCODED_PAYLOAD) } else { captured.value })
     {
@@ -70,6 +72,7 @@ pub(crate) fn pack(
             Ok(envelope) => Content::Envelope(envelope.as_bytes()),
             Err(reason) => Content::Malformed(reason),
         };
+
         // Holds and replays identify a record by these headers, which `CloudEvents` do not have.
         if let Some(envelope) = rebuilt.as_deref().ok().and_then(|text| Envelope::read(text).ok()) {
             record.headers.id = EventId::parse(envelope.event_id).ok().map(|id| id.to_string());
@@ -102,9 +105,11 @@ pub(crate) fn pack(
         keeps_origin = true;
         captured.sha256 = envelope_sha256(&record.value);
     }
+
     if !keeps_origin {
         captured.headers.pop_if(|(name, _)| *name == ORIGIN_HEADER.as_bytes());
     }
+
     record.value = captured.pack();
     record
 }
@@ -118,6 +123,7 @@ pub(crate) fn is_envelope(record: &Record) -> bool {
     let Ok(members) = serde_json::from_slice::<Members<'_>>(&record.value) else {
         return marked.is_some();
     };
+
     // Other producers have envelopes with versions such as "2.0". Our other members identify one
     // whose version is damaged.
     members.get("envelopeVersion").is_some_and(|version| {
@@ -166,12 +172,14 @@ pub(crate) fn rebuild(
     if is_outbox_event(attribute) {
         return Some(envelope(attribute, |field| field.attribute, value));
     }
+
     // An adopted table may have headers of its own with some of these names.
     if [metadata::CONTRACT_ID, metadata::SEQUENCE].into_iter().all(|field| header(field).is_some())
         && has_outbox_syntax(header)
     {
         return Some(envelope(header, |field| field.header, value));
     }
+
     text(CONTENT_TYPE).filter(|kind| kind.starts_with(STRUCTURED))?;
     let members: Members<'_> = serde_json::from_slice(value?).ok()?;
     let member = |field: Field| -> Option<String> {
@@ -180,6 +188,7 @@ pub(crate) fn rebuild(
     if !is_outbox_event(member) {
         return None;
     }
+
     let data = members.get("data").map(|data| data.get().as_bytes());
     Some(envelope(member, |field| field.attribute, data))
 }
@@ -205,15 +214,18 @@ fn envelope(
         let quoted = Value::String(text).to_string();
         quoted[1..quoted.len() - 1].to_owned()
     };
+
     let text = |field| raw(field).map(escaped);
     let not_a_number =
         |field| format!("the record's `{}` is not an integer within its range", name(field));
     let payload = std::str::from_utf8(payload.unwrap_or(b"{}"))
         .ok()
         .filter(|text| serde_json::from_str::<&RawValue>(text).is_ok());
+
     let version = metadata::PAYLOAD_VERSION;
     let sequence = metadata::SEQUENCE;
     let index = metadata::EVENT_INDEX;
+
     Ok(Envelope {
         event_id: &text(metadata::ID)?,
         contract_id: &text(metadata::CONTRACT_ID)?,

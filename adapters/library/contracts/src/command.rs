@@ -48,6 +48,7 @@ pub fn add_type_to(
     let text = library_input::RUST_SOURCE
         .read_to_string(source)
         .map_err(|error| file_error(source, error))?;
+
     let mut draft = from_source(&text, type_name)?;
     for (name, declared, given) in
         [("to", &mut draft.destination, to), ("aggregate", &mut draft.aggregate, aggregate)]
@@ -122,11 +123,13 @@ pub fn add(
         Origin::Samples { files, open } => from_samples(stem, files, open)?,
         Origin::NoSchema => Draft::without_schema(stem),
     };
+
     if let Ok((id, number)) = parse_stem(name) {
         draft.notes.push(format!(
             "{WARNING}the name ends in a version, so applications must append {name}; did you mean --name {id} --version {number}?"
         ));
     }
+
     draft.destination = to.map(str::to_owned);
     draft.aggregate = aggregate.map(str::to_owned);
     write(folder, &draft, None)
@@ -153,6 +156,7 @@ pub fn add_registered(
         None => from_schema(stem, &file, registry.schema.as_bytes(), open)?,
     };
     (draft.destination, draft.aggregate) = (to, aggregate);
+
     let lock = Lock::read(folder)?;
     let stem = &draft.stem;
     let changes_openness = || {
@@ -160,6 +164,7 @@ pub fn add_registered(
             && from_schema(stem.clone(), &file, registry.schema.as_bytes(), !open)
                 .is_ok_and(|other| lock.has_schema(stem, &other.schema))
     };
+
     // An earlier release may have derived another JSON Schema from the same source.
     // The locked one stays.
     if lock.has_registry_schema(stem, Some(registry))
@@ -250,6 +255,7 @@ pub fn check_with(folder: &Path, rules: Option<EncodingRules>) -> Result<String,
     let lock = Lock::read(folder)?;
     let changed =
         contracts.iter().flat_map(|contract| lock.differences(folder, contract)).collect();
+
     let verdicts = versions::compare(folder, &contracts, rules)?;
     let report = contracts.iter().map(|contract| {
         let stem = contract.stem();
@@ -259,6 +265,7 @@ pub fn check_with(folder: &Path, rules: Option<EncodingRules>) -> Result<String,
         format!("{stem} → {}: {status}{compatibility}", contract.destination)
     });
     let report: Vec<String> = report.collect();
+
     Findings(changed).or(if report.is_empty() {
         format!(
             "{} has no contracts yet; create one with `countersign contracts add`",
@@ -306,6 +313,7 @@ pub fn require_compatibility_with(
             )
         })
         .collect();
+
     for (stem, verdicts) in versions::compare(folder, &contracts, rules)? {
         for verdict in verdicts {
             if !verdict.is_compatible()
@@ -347,6 +355,7 @@ fn write(
     let terms = folder.join(format!("{stem}{TERMS}"));
     admit(&draft.schema)?;
     settings::validate(draft)?;
+
     let lock = Lock::read(folder)?;
     if lock.has(stem)
         && !(lock.has_schema(stem, &draft.schema) && lock.has_registry_schema(stem, registry))
@@ -357,6 +366,7 @@ fn write(
         )
         .into());
     }
+
     let mut output = Vec::new();
     // Listing the folder keeps a version such as 2000000000 from probing every number below it.
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
@@ -368,11 +378,13 @@ fn write(
         let newest = numbers.filter(|number| *number < version.value()).max();
         newest.map(|number| read(folder, &format!("{id}.v{number}"), ending)).transpose()
     };
+
     let earlier_terms = earlier(TERMS)?;
     let earlier_schema = earlier(SCHEMA)?;
     let current = terms.exists().then(|| read(folder, stem, TERMS)).transpose()?;
     let text = settings::render(draft, current.as_deref().or(earlier_terms.as_deref()), &lock)?;
     fs::create_dir_all(folder).map_err(|error| file_error(folder, error))?;
+
     if current.as_ref() != Some(&text) {
         fs::write(&terms, &text).map_err(|error| file_error(&terms, error))?;
         output.push(match current {
@@ -382,6 +394,7 @@ fn write(
             None => format!("Wrote {}", terms.display()),
         });
     }
+
     output.extend(replace(&schema, Some(&draft.schema))?);
     let registry = registry.map(|registry| format!("{:#}\n", serde_json::json!(registry)));
     let file = folder.join(format!("{stem}{REGISTRY}"));
@@ -390,6 +403,7 @@ fn write(
         if note.starts_with(WARNING) { note.clone() } else { format!("Review {note}") }
     }));
     output.extend(settings::conflicts(draft, &lock, earlier_terms.as_deref()));
+
     let json = |schema: &str| serde_json::from_str(schema).unwrap_or_default();
     if let Some(earlier) = earlier_schema {
         newly_required(&json(&earlier), &json(&draft.schema), "", &mut output);
@@ -405,6 +419,7 @@ fn replace(file: &Path, text: Option<&str>) -> Result<Option<String>, Findings> 
         Some(text) => fs::write(file, text),
         None => fs::remove_file(file),
     };
+
     let report = if !file.exists() {
         match text {
             Some(_) => format!("Wrote {name}"),
@@ -419,6 +434,7 @@ fn replace(file: &Path, text: Option<&str>) -> Result<Option<String>, Findings> 
         let verb = text.map_or("Removed", |_| "Overwrote");
         format!("{verb} {name}; its previous contents are in {}", copy.display())
     };
+
     write().map_err(|error| file_error(file, error))?;
     Ok(Some(report))
 }
@@ -432,6 +448,7 @@ fn newly_required(before: &Value, now: &Value, at: &str, output: &mut Vec<String
                 .as_array()
                 .is_some_and(|names| names.iter().any(|candidate| candidate == name))
         };
+
         let at = format!("{at}/{name}");
         if requires(now) && !requires(before) {
             output.push(format!(
@@ -440,6 +457,7 @@ fn newly_required(before: &Value, now: &Value, at: &str, output: &mut Vec<String
         }
         newly_required(field, &now["properties"][name], &at, output);
     }
+
     if let Some(items) = before.get("items") {
         newly_required(items, &now["items"], &format!("{at}/0"), output);
     }

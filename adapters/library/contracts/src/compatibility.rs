@@ -99,6 +99,7 @@ impl Comparison<'_> {
         } else if self.steps > MAX_STEPS || self.assumed.len() > 64 {
             return problem("is too complex to compare");
         }
+
         if old.get("$ref").is_some() || new.get("$ref").is_some() {
             let pair = (old.to_string(), new.to_string());
             if !self.assumed.insert(pair.clone()) {
@@ -111,15 +112,18 @@ impl Comparison<'_> {
             self.assumed.remove(&pair);
             return found;
         }
+
         if let Some(values) = listed(old) {
             let rejected = values.iter().find(|value| !accepts(self.new, new, value));
             return rejected.map_or_else(Vec::new, |value| {
                 problem(&format!("{} {value}", self.wording.value))
             });
         }
+
         if let Some(branches) = branches(old) {
             return branches.iter().flat_map(|branch| self.compare(branch, new, at)).collect();
         }
+
         let kinds = types(old);
         let [kind] = kinds[..] else {
             let each = kinds
@@ -133,12 +137,14 @@ impl Comparison<'_> {
                 found
             };
         };
+
         if let Some(branches) = branches(new) {
             return self.one_branch(old, &branches, new.get("oneOf").is_some(), at);
         }
         if !allows(new, kind) {
             return problem(&format!("{} the type {kind}", self.wording.value));
         }
+
         let keywords = new.as_object().into_iter().flatten();
         keywords
             .flat_map(|(keyword, value)| self.keyword(old, new, kind, (keyword, value), at))
@@ -178,8 +184,10 @@ impl Comparison<'_> {
             Some(_) => any.clone(),
             None => schema.get("additionalProperties").unwrap_or(&any).clone(),
         };
+
         let number = |keyword: &str| old.get(keyword).and_then(Value::as_f64);
         let bound = value.as_f64().unwrap_or_default();
+
         let holds = match keyword {
             _ if keyword == "type" || is_annotation(keyword) || !applies(keyword, kind) => true,
             "required" => {
@@ -251,6 +259,7 @@ impl Comparison<'_> {
                         || self.old.get("$defs") == self.new.get("$defs"))
             }
         };
+
         Vec::from_iter(
             (!holds).then(|| problem(at, &format!("{} `{keyword}`", self.wording.keyword))),
         )
@@ -322,6 +331,7 @@ fn disjoint(one: &Value, other: &Value) -> bool {
             _ => false,
         })
     };
+
     let objects = types(one) == ["object"];
     !(meets(one, other) || meets(other, one))
         || (objects && (tells_apart(one, other) || tells_apart(other, one)))
@@ -338,6 +348,7 @@ fn merged(beside: &Value, schema: &Value) -> Option<Value> {
     if *schema == false {
         return Some(false.into());
     }
+
     let mut keywords: Map<_, _> = schema.as_object().cloned().unwrap_or_default();
     for (keyword, value) in
         beside.as_object()?.iter().filter(|(keyword, _)| !is_annotation(keyword))
@@ -394,6 +405,7 @@ mod tests {
             format!(r#"{{"oneOf":[{}]}}"#, variant("a")),
             format!(r#"{{"oneOf":[{},{}]}}"#, variant("b"), variant("a")),
         );
+
         for (narrow, wide, reason) in [
             (
                 r#"{"type":"integer"}"#,

@@ -61,6 +61,7 @@ impl Contract {
         if let Err(Findings(findings)) = reviewed {
             found.extend(findings.iter().map(|finding| format!("{stem}.schema.json: {finding}")));
         }
+
         let mut terms = Terms::parse(terms);
         let destination = terms.take("destination", None, str::parse::<LogicalDestinationId>);
         let aggregate = terms.take("aggregate", None, str::parse::<AggregateType>);
@@ -69,12 +70,14 @@ impl Contract {
         let sensitivity = terms.take("sensitivity", Some("internal"), parse_sensitivity);
         terms.take_retention();
         terms.take_sequence();
+
         let accepts_empty = |schema: Schema| schema.check(&serde_json::json!({})).is_ok();
         if terms.take_format().tombstone && !Schema::compile(&schema).map_or(true, accepts_empty) {
             found.push(format!(
                 "{stem}.schema.json: must accept `{{}}`, because consumers receive a tombstone without its payload"
             ));
         }
+
         found.extend(terms.findings().map(|finding| format!("{stem}.toml: {finding}")));
         let contract = || {
             let (id, version) = name.ok()?;
@@ -90,6 +93,7 @@ impl Contract {
                 schema,
             })
         };
+
         match contract() {
             Some(contract) if found.is_empty() => Ok(contract),
             _ => Err(Findings(found)),
@@ -151,6 +155,7 @@ pub(crate) fn parse_stem(stem: &str) -> Result<(ContractId, PayloadVersion), Str
     if number.to_string() != digits {
         return Err(form());
     }
+
     let id = ContractId::parse(name).map_err(|error| {
         format!(
             "{error}. Use lower-case words joined by dots, such as `clinic.appointment.booked`. \
@@ -158,6 +163,7 @@ pub(crate) fn parse_stem(stem: &str) -> Result<(ContractId, PayloadVersion), Str
              set `event-type = {name:?}` in the contract's .toml file"
         )
     })?;
+
     let version = PayloadVersion::new(number).map_err(|error| error.to_string())?;
     Ok((id, version))
 }
@@ -271,10 +277,12 @@ impl Terms {
         let Some(table) = &mut self.table else {
             return ContractFormat::default();
         };
+
         let tombstone = table.remove("tombstone").map(|value| value.as_bool());
         if tombstone == Some(None) {
             self.findings.push("`tombstone` must be true or false, without quotes".to_owned());
         }
+
         let named = table.contains_key("event-type");
         ContractFormat {
             event_type: named.then(|| self.take("event-type", None, parse_event_type)).flatten(),
@@ -316,6 +324,7 @@ mod tests {
         let terms = "destination = \"Shop\"\nordering = \"any\"\nrequeue-horizon = 7\nsensitivity = \"secret\"\nhorizon = \"1d\"";
         let schema = SCHEMA.replace("\"string\"", "\"text\"");
         let Findings(found) = Contract::read("shop.v01", terms, schema).expect_err("wrong");
+
         for (file, words) in [
             ("shop.v01", "CONTRACT.vN"),
             ("shop.v01.schema.json", "/properties/a/type"),

@@ -59,6 +59,7 @@ pub(crate) fn decode_with_payload(document: &[u8]) -> Result<(Event<'_>, Value),
         #[serde(borrow)]
         payload: &'a RawValue,
     }
+
     let refused = |error: serde_json::Error| {
         Findings::from(format!("the envelope is not strict JSON: {error}"))
     };
@@ -77,6 +78,7 @@ pub(crate) fn decode_with_payload(document: &[u8]) -> Result<(Event<'_>, Value),
     envelope.text("contentType", |kind| {
         (kind == "application/json").then_some(()).ok_or("must be application/json")
     });
+
     let value = envelope.0.remove("payload").unwrap_or_default();
     let event_id = envelope.text("eventId", str::parse::<EventId>);
     let contract_id = envelope.text("contractId", str::parse::<ContractId>);
@@ -86,6 +88,7 @@ pub(crate) fn decode_with_payload(document: &[u8]) -> Result<(Event<'_>, Value),
     let correlation_id = envelope.text("correlationId", str::parse::<CorrelationId>);
     let causation_id = envelope.optional("causationId", str::parse::<CausationId>);
     let tenant_id = envelope.optional("tenantId", str::parse::<TenantId>);
+
     let mut aggregate = envelope.inside("aggregate");
     let aggregate_type = aggregate.text("type", str::parse::<AggregateType>);
     let aggregate_id = aggregate.text("id", str::parse::<AggregateId>);
@@ -109,6 +112,7 @@ pub(crate) fn decode_with_payload(document: &[u8]) -> Result<(Event<'_>, Value),
             payload,
         })
     };
+
     match event() {
         Some(event) if findings.is_empty() => Ok((event, value)),
         _ => Err(Findings(findings)),

@@ -133,6 +133,7 @@ pub(crate) fn payload(record: &Captured<'_>) -> Result<String, &'static str> {
             Some(CloudEvent { data, .. }) => data.map_or_else(|| "{}".to_owned(), unwrap_payload),
             None => unwrap_payload(serde_json::from_slice(value).map_err(|_| NOT_JSON)?),
         };
+
     if payload.is_empty() || payload.starts_with('{') {
         Ok(payload)
     } else {

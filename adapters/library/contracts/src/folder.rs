@@ -32,6 +32,7 @@ pub fn load(folder: &Path) -> Result<Vec<Contract>, Findings> {
             Err(Findings(findings)) => found.extend(findings),
         }
     }
+
     // The record key depends on both, so changing either would break an aggregate's order across
     // versions.
     let mut firsts = BTreeMap::new();
@@ -115,6 +116,7 @@ pub(crate) fn read(folder: &Path, stem: &str, ending: &str) -> Result<String, St
         _ => library_input::CONTRACT,
     };
     let text = limit.read_to_string(folder.join(&name));
+
     // Normalize the byte order mark and line endings, so that the published text does not depend on
     // the checkout.
     text.map(|text| text.trim_start_matches('\u{feff}').replace("\r\n", "\n")).map_err(|error| {

@@ -161,6 +161,7 @@ impl Mapping {
                 )
             },
         );
+
         let no_rule = (self.ignores_id_header && self.id_rule.is_none())
             .then(|| "ignoring the `id` header needs an `id` rule; set one".to_owned());
         let two_sources = (self.reads_schema_type && self.type_header.is_some()).then(|| {
@@ -204,10 +205,12 @@ impl Mapping {
         if let Some(id) = header.or_else(attribute) {
             return (Some(id), false);
         }
+
         let apply = |rule: &IdRule| rule.id_of(record, captured, payload);
         if let Some(id) = self.id_rule.as_ref().and_then(apply) {
             return (Some(id), true);
         }
+
         let may_use_offset =
             payload.is_empty() && (self.id_rule.is_some() || self.tombstones.is_some());
         let id = may_use_offset.then(|| apply(&IdRule::Offset));
@@ -222,6 +225,7 @@ impl Mapping {
         if self.id_rule == Some(IdRule::Offset) || captured.header(ORIGIN_HEADER).is_none() {
             return None;
         }
+
         let text = |name: &str| key_text(captured.header(name).unwrap_or_default());
         let configured = self.type_header.as_deref().unwrap_or_default();
         let hash = CanonicalHasher::new("countersign.twin.v1")
@@ -234,6 +238,7 @@ impl Mapping {
             // The hash outlives an erasure, and a key alone would be easy to guess.
             .part(captured.value.unwrap_or_default())
             .finish();
+
         Some(
             [&Sha256Digest::of(configured.as_bytes()).as_bytes()[..4], &hash.as_bytes()[..]]
                 .concat(),
@@ -289,6 +294,7 @@ impl Mapping {
         if self.reads_schema_type {
             return Some(captured.schema_type()?.as_bytes().into());
         }
+
         let attribute = || {
             let unframed = self.framed_cloud_event(captured);
             let raw = CloudEvent::of(unframed.as_ref().unwrap_or(captured))?.kind.into_bytes();
@@ -299,6 +305,7 @@ impl Mapping {
             };
             Some(Cow::Owned(kind))
         };
+
         // The unreadable attribute of a damaged `CloudEvent` may be a mapped type.
         let is_conclusive = || self.type_header.is_none() && !CloudEvent::is_damaged(captured);
         self.header_type(captured)
@@ -314,6 +321,7 @@ impl Mapping {
     ) -> Result<Option<&Target>, Trouble> {
         let kind = self.type_of(captured);
         let by_type = self.mapped(kind.as_deref());
+
         let tombstone = self.tombstones.as_ref().filter(|_| is_tombstone);
         let Some(target) = tombstone.or(by_type).or(self.default.as_ref()) else {
             let reason = match (self.types.is_empty(), kind) {
@@ -347,10 +355,12 @@ impl Mapping {
             .id
             .as_deref()
             .ok_or_else(|| unreadable(missing_id(self.id_rule.as_ref())))?;
+
         let target = target?;
         let occurred_at =
             OccurredAt::from_epoch_millis(captured.timestamp.clamp(0, LATEST_TIMESTAMP))
                 .map_err(unreadable)?;
+
         let event = || {
             let aggregate_id = match (decoded_key(captured), &record.key) {
                 (Some(decoded), _) if self.decodes_keys => aggregate_id(decoded),
@@ -362,6 +372,7 @@ impl Mapping {
                 .get(target.0.as_str())
                 .cloned()
                 .map_or_else(|| AggregateType::parse(EXTERNAL), Ok)?;
+
             Ok::<_, IdentityError>(Event {
                 event_id: EventId::parse(id)?,
                 contract_id: target.0.clone(),

@@ -29,6 +29,7 @@ pub(crate) fn check_name(name: &str, listed: &[String]) -> Result<(), &'static s
     let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     let lower = name.to_ascii_lowercase();
     let letters = lower.replace(['.', '_', '-'], "");
+
     if !(1..=128).contains(&name.len()) || !name.bytes().all(is_legal) {
         Err(
             "a name must have 1 to 128 ASCII letters, digits, dots, underscores and hyphens, and no wildcard",
@@ -50,11 +51,13 @@ pub(crate) fn adopt_trace_context(record: &mut Record) {
     let Some(captured) = record.captured() else {
         return;
     };
+
     let names = [TRACEPARENT.header, TRACESTATE.header];
     let own = &record.headers;
     let valid = |[parent, state]: [Option<String>; 2]| {
         Some(normalize(parent.as_deref(), state.as_deref())).filter(|(parent, _)| parent.is_some())
     };
+
     let header = |name: &str| {
         String::from_utf8(key_text(captured.header_in_any_case(name)?).into_owned()).ok()
     };

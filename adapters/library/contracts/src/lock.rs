@@ -80,6 +80,7 @@ impl Lock {
         let Some(entry) = self.0.get(&stem) else {
             return Vec::new();
         };
+
         let optional = match optional_terms(folder, contract) {
             Ok(optional) => optional,
             Err(Findings(findings)) => return findings,
@@ -89,6 +90,7 @@ impl Lock {
             .map(|(name, value)| (name, Some(value)))
             .into_iter()
             .chain(optional.clone());
+
         terms
             .filter(|(name, now)| match *name {
                 TEXT_HASH => !self.has_schema(&stem, &contract.schema),
@@ -103,6 +105,7 @@ impl Lock {
                         "{FILE}: {stem} has no `{name}`; restore the file from version control"
                     );
                 };
+
                 let note = match name {
                     TEXT_HASH if !entry.contains_key(JSON_HASH) => {
                         " (if the file was only reformatted, \
@@ -110,6 +113,7 @@ impl Lock {
                     }
                     _ => "",
                 };
+
                 format!(
                     "{stem}: {name} changed from {was} to {now}{note}, \
                      but this version is locked; revert the change or add it as version {next}"
@@ -160,6 +164,7 @@ fn as_generated(json: &str) -> String {
     let mut escaped = false;
     let mut opened = false;
     let new_line = |text: &mut String, depth| text.extend(["\n", &"  ".repeat(depth)]);
+
     for next in json.chars() {
         if in_string {
             (in_string, escaped) = (escaped || next != '"', !escaped && next == '\\');
@@ -171,6 +176,7 @@ fn as_generated(json: &str) -> String {
             if opened != closes {
                 new_line(&mut text, depth);
             }
+
             text.push(next);
             (in_string, opened) = (next == '"', matches!(next, '{' | '['));
             depth += usize::from(opened);

@@ -131,10 +131,12 @@ mod tests {
         };
         let published = Published::new(Box::new(source));
         assert_eq!(published.requeue_horizon("shop.order.placed", 1), None);
+
         published.refresh().now_or_never().expect("at once").expect("refreshed");
         let horizon = published.requeue_horizon("shop.order.placed", 1).expect("known");
         assert_eq!(horizon, Duration::from_secs(60));
         assert_eq!(published.requeue_horizon("shop.order.placed", 2), None);
+
         let check = |payload| published.check("shop.order.placed", 1, payload);
         assert_eq!(check(r#"{"total":"1"}"#), Ok(()));
         for (payload, named) in [

@@ -56,6 +56,7 @@ impl Subscription {
             Ok(None) => Ok(None),
             Err(error) => Err(unreadable(error)),
         };
+
         match routed {
             Ok(None) => Reading::NotSubscribed(record),
             Ok(Some(event)) => {
@@ -76,6 +77,7 @@ impl Subscription {
                 add_header(record, header::ID, id.as_bytes());
             }
         }
+
         if self.mapping.reads_schema_type
             && let Err(wait @ (DecodeError::Loading | DecodeError::Unavailable(_))) =
                 self.look_up_type(record)
@@ -85,6 +87,7 @@ impl Subscription {
         if record.captured().is_some_and(|captured| self.filters_out(&captured)) {
             return Ok(None);
         }
+
         // The key comes first, so that erasure also finds a record that is held for its value.
         self.decode_key(record)?;
         self.check_size(record)?;
@@ -114,12 +117,14 @@ impl Subscription {
         else {
             return Ok(());
         };
+
         // A record that an earlier release decoded needs the registry again only if its type
         // changes the result.
         let is_needed = self.mapping.reads_schema_type
             || self.mapping.unwraps_unions
             || self.mapping.ignores_id_header
             || record.headers.id.is_none();
+
         let framed = match captured.content {
             Content::Foreign(_) if is_needed && self.decoder.is_some() => {
                 SchemaId::split(&captured)
@@ -129,6 +134,7 @@ impl Subscription {
         let Some((id, body)) = framed else {
             return Ok(());
         };
+
         let found = self
             .decoder()
             .and_then(|decoder| {
@@ -149,9 +155,11 @@ impl Subscription {
         let Some(mut captured) = Captured::unpack(&record.value) else {
             return Ok(Preparation::Ready);
         };
+
         let malformed = |reason: &str| DecodeError::Unreadable(reason.to_owned());
         let stored = captured.content;
         let text = self.decode(record, &captured)?;
+
         let (envelope, payload, data);
         captured.content = match (&text, stored) {
             (Some(json), _) => {
@@ -178,6 +186,7 @@ impl Subscription {
                 Content::Foreign(payload.as_bytes())
             }
         };
+
         if matches!(captured.content, Content::Foreign(_))
             && let Some(found) =
                 self.mapping.framed_cloud_event(&captured).map(|event| external::payload(&event))
@@ -185,6 +194,7 @@ impl Subscription {
             data = found.map_err(malformed)?;
             captured.content = Content::Foreign(data.as_bytes());
         }
+
         let is_changed = captured.content != stored;
         let mut is_by_rule = false;
         if let Content::Foreign(payload) = captured.content
@@ -193,6 +203,7 @@ impl Subscription {
             let payload = String::from_utf8_lossy(payload);
             (record.headers.id, is_by_rule) = self.mapping.identify(record, &captured, &payload);
         }
+
         let lacks_twin_hash = is_by_rule && captured.header(TWIN_HASH_HEADER).is_none();
         let twin_hash =
             lacks_twin_hash.then(|| self.mapping.twin_hash(record, &captured)).flatten();
@@ -241,6 +252,7 @@ impl Subscription {
         let Some((id, body)) = self.body_to_decode(record, captured) else {
             return Ok(None);
         };
+
         let topic = source_topic(record, captured);
         let json = self
             .decoder()?
@@ -267,6 +279,7 @@ impl Subscription {
         let Some((id, body)) = SchemaId::split_key(&captured, key) else {
             return Ok(());
         };
+
         let in_key = |reason| DecodeError::Unreadable(format!("cannot decode the key: {reason}"));
         let topic = source_topic(record, &captured);
         let json = match self.decoder()?.decode_key(topic, id, &body.concat()) {
@@ -275,6 +288,7 @@ impl Subscription {
             }
             other => other,
         }?;
+
         let id =
             aggregate_id(&key_text(json.as_bytes())).map_err(|error| in_key(error.to_string()))?;
         let header = (DECODED_KEY_HEADER.as_bytes(), Some(id.as_str().as_bytes()));
@@ -299,6 +313,7 @@ impl Subscription {
             let (event, payload) = decode_with_payload(bytes).map_err(unreadable)?;
             Ok::<_, Trouble>((event, Some(payload)))
         };
+
         let (event, payload) = match Captured::unpack(&record.value) {
             None => envelope(&record.value)?,
             Some(captured) if encoded_body(&captured).is_some() => return Ok(None),
@@ -315,6 +330,7 @@ impl Subscription {
                     let Some(target) = target.transpose() else {
                         return Ok(None);
                     };
+
                     let mut payload = std::str::from_utf8(payload).map_err(unreadable)?;
                     if self.mapping.unwraps_unions {
                         payload = union_branch(&captured, payload).unwrap_or(payload);
@@ -324,6 +340,7 @@ impl Subscription {
             },
         };
         check_headers(&record.headers, &event)?;
+
         if !self.accepts(event.contract_id.as_str()) {
             return Ok(None);
         }
@@ -332,6 +349,7 @@ impl Subscription {
         let start = event.payload.as_ptr().addr() - record.value.as_ptr().addr();
         let payload = start..start + event.payload.len();
         let sha256 = *Record::sha256_of(&record.value).as_bytes();
+
         let Event {
             event_id,
             contract_id,
@@ -344,6 +362,7 @@ impl Subscription {
             tenant_id,
             ..
         } = event;
+
         Ok(Some(move |record| Received {
             record,
             envelope_sha256: sha256,
@@ -376,6 +395,7 @@ impl Subscription {
             );
             return Err(Trouble::new(TroubleClass::UnknownContract, reason));
         };
+
         let payload = match (parsed, event.payload) {
             (Some(payload), _) => payload,
             (None, "") => Value::Object(serde_json::Map::new()),

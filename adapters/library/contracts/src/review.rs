@@ -41,12 +41,14 @@ pub(crate) fn review(document: &str) -> Result<(), Findings> {
     if schema["$schema"] != DIALECT {
         found.push(format!("`$schema` must be \"{DIALECT}\""));
     }
+
     if schema["type"] != "object" {
         found.push(
             "`type` must be \"object\" at the top level, because every payload is a JSON object"
                 .to_owned(),
         );
     }
+
     // A schema that closes a composed object as a whole must leave its parts open.
     let composed = document.contains("\"unevaluatedProperties\"");
     walk(&schema, "", composed, &mut found);
@@ -57,11 +59,13 @@ fn walk(schema: &Value, at: &str, composed: bool, found: &mut Vec<String>) {
     let Value::Object(keywords) = schema else {
         return;
     };
+
     if keywords.is_empty() {
         found.push(format!(
             "{at}: empty schema; specify a type, or write `true` to allow any value"
         ));
     }
+
     if !composed && is_open(keywords) {
         let place = if at.is_empty() { "top level" } else { at };
         found.push(format!(
@@ -69,9 +73,11 @@ fn walk(schema: &Value, at: &str, composed: bool, found: &mut Vec<String>) {
              set it to the schema of the values"
         ));
     }
+
     for (keyword, value) in keywords {
         let below = format!("{at}/{keyword}");
         let name = keyword.as_str();
+
         if ONE.contains(&name) {
             walk(value, &below, composed, found);
         } else if LIST.contains(&name) {
@@ -134,6 +140,7 @@ mod tests {
                 "additionalProperties":false,"x-owner":"shop"}"#,
         )
         .expect_err("wrong");
+
         for place in [
             "`$schema`",
             "`type`",

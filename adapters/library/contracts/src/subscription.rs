@@ -134,6 +134,7 @@ mod tests {
         let value = format!(
             r#"{{"envelopeVersion":1,"eventId":"e-1","contractId":"{contract}","payloadVersion":{version},"logicalDestination":"shop-events","aggregate":{{"type":"order","id":"o-1","sequence":3,"eventIndex":0}},"occurredAt":"2026-07-28T05:10:30.123Z","correlationId":"c-1","contentType":"application/json","payload":{payload}}}"#
         );
+
         Record {
             topic: "shop.events".into(),
             partition: 0,
@@ -155,6 +156,7 @@ mod tests {
                 plain.value = payload.into();
                 subscription.read(subscription.capture(plain, vec![(b"id", Some(b"1"))], false))
             };
+
             let (mut unchecked, mut checked) = (Subscription::new(99), Subscription::new(99));
             unchecked.add_unchecked("pay.paid");
             checked.add("pay.paid", 1, Arc::new(|_| Ok(())));
@@ -173,6 +175,7 @@ mod tests {
             _ => Err(Findings::from("/total: is a string".to_owned())),
         });
         subscription.add("shop.order.placed", 1, check);
+
         let good = record("shop.order.placed", 1, r#"{"total": "1.50"}"#);
         let Reading::Event(event) = subscription.read(good.clone()) else {
             panic!("an event");
@@ -185,8 +188,10 @@ mod tests {
 
         let mut lying = good.clone();
         lying.headers.id = Some("e-2".to_owned());
+
         let mut torn = good.clone();
         torn.value.truncate(100);
+
         for (record, class) in [
             (record("shop.order.placed", 2, "{}"), TroubleClass::UnknownContract),
             (record("shop.order.placed", 1, r#"{"total":1}"#), TroubleClass::InvalidPayload),

@@ -47,9 +47,11 @@ pub(crate) fn compare(
 ) -> Result<BTreeMap<String, [Verdict; 2]>, Findings> {
     let mut sorted: Vec<&Contract> = contracts.iter().collect();
     sorted.sort_by_key(|contract| (contract.id.as_str(), contract.version.value()));
+
     let parse = |contract: &Contract| -> Value {
         serde_json::from_str(&contract.schema).expect("a contract's schema is JSON")
     };
+
     let pairs = sorted.windows(2).filter(|pair| pair[0].id == pair[1].id);
     let verdicts = pairs.map(|pair| {
         let previous = parse(pair[0]);

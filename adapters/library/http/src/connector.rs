@@ -84,6 +84,7 @@ impl Connector {
             let stream = tcp().oneshot(url).await?.into();
             return Ok(Transport { stream, forwarding: false });
         };
+
         let forwarding = url.scheme_str() == Some("http");
         let connecting = async {
             let mut to_proxy = self.to_proxy;
@@ -96,6 +97,7 @@ impl Connector {
             }
             Ok(tunnel.call(url).await?)
         };
+
         let stream = timeout(CONNECT_TIMEOUT, connecting)
             .await
             .unwrap_or_else(|_| Err(format!("timed out after {CONNECT_TIMEOUT:?}").into()))

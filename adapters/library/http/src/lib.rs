@@ -172,11 +172,13 @@ impl Client {
         {
             request.headers_mut().insert(header::PROXY_AUTHORIZATION, credentials.clone());
         }
+
         let is_idempotent =
             request.method().is_idempotent() || request.extensions().get::<Idempotent>().is_some();
         let copy = is_idempotent.then(|| request.clone());
         let started = Instant::now();
         let connections = self.pool.connections();
+
         let mut outcome = Outcome { pool: &self.pool, has_failed: true };
         let mut result = connections.request(request).await;
         if let Some(copy) = copy
@@ -184,6 +186,7 @@ impl Client {
         {
             result = self.pool.unpooled().request(copy).await;
         }
+
         match &result {
             Ok(response) => {
                 let status = response.status();

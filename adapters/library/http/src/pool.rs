@@ -90,6 +90,7 @@ impl Pool {
             });
             state.tls = Expiring::new(tls);
         }
+
         if reloads_tls || state.connections.has_expired() {
             let replacement = connections(&state.tls.value, &self.proxies, usize::MAX);
             state.connections = Expiring::new(replacement);

@@ -30,6 +30,7 @@ impl Proxies {
             let values = [lookup(name), lookup(&name.to_lowercase())];
             values.into_iter().flatten().find(|value| !value.is_empty()).unwrap_or_default()
         };
+
         let proxy = |variable: &str| {
             let value = read(variable);
             if value.is_empty() || is_supported(&value) {
@@ -41,6 +42,7 @@ impl Proxies {
             );
             String::new()
         };
+
         let excluded = read("NO_PROXY");
         // The matcher applies `*` to host names only, not to IP addresses.
         let everything = excluded.split(',').any(|entry| entry.trim() == "*");
@@ -89,6 +91,7 @@ mod tests {
     fn selects_proxy_by_scheme_and_exclusions() {
         let both =
             "HTTPS_PROXY=http://secure:1 HTTP_PROXY=plain:2 no_proxy=.corp.test,192.0.2.0/24";
+
         for (variables, url, expected) in [
             ("", "https://a.test", None),
             (both, "https://a.test", Some("secure")),

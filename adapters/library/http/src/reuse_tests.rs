@@ -14,8 +14,10 @@ use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 fn serve(script: fn(usize, usize) -> Option<u16>) -> (String, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
+
     let requests = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&requests);
+
     std::thread::spawn(move || {
         for (connection, stream) in listener.incoming().flatten().enumerate() {
             let counter = Arc::clone(&counter);
@@ -105,6 +107,7 @@ async fn reloads_the_cas_after_a_failed_handshake_and_periodically() {
     const SERVER_CA: u8 = 1;
     const UNREADABLE: u8 = 2;
     static BUNDLE: AtomicU8 = AtomicU8::new(OTHER_CA);
+
     let load = || match BUNDLE.load(Ordering::SeqCst) {
         SERVER_CA => trusted(),
         UNREADABLE => Err(Error::Roots("half written".into())),
@@ -115,6 +118,7 @@ async fn reloads_the_cas_after_a_failed_handshake_and_periodically() {
             .with_no_client_auth()),
     };
     let client = Client::new(load, Proxies::read(|_| None)).unwrap();
+
     for (bundle, age, is_trusted) in [
         (OTHER_CA, Duration::ZERO, false),
         (SERVER_CA, SHORTEST_LIFETIME, true),
@@ -131,6 +135,7 @@ async fn reloads_the_cas_after_a_failed_handshake_and_periodically() {
             }
         });
         let result = get(&client, format!("https://{server}/")).await;
+
         if is_trusted {
             assert!(result.is_ok(), "{bundle}: {result:?}");
         } else {

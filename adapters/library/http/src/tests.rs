@@ -16,11 +16,13 @@ pub(crate) static TLS: LazyLock<(ClientConfig, Arc<ServerConfig>)> = LazyLock::n
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();
     roots.add(key.cert.der().clone()).unwrap();
+
     let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
+
     let private = PrivatePkcs8KeyDer::from(key.signing_key.serialize_der());
     let server = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -83,6 +85,7 @@ async fn tunnels_https_and_keeps_proxy_credentials_from_the_server() {
     fn tunnel(mut stream: impl Read + Write) -> (String, String) {
         (respond(&mut stream, 200, ""), respond(secure(stream), 200, "tunnelled"))
     }
+
     for scheme in ["http", "https"] {
         let (server, _) = listen(1, drop);
         let (proxy, seen) = listen(1, move |stream| match scheme {
@@ -91,6 +94,7 @@ async fn tunnels_https_and_keeps_proxy_credentials_from_the_server() {
         });
         let body = get(&client(scheme, &proxy), format!("https://{server}/keys")).await;
         assert_eq!(body.unwrap(), "tunnelled");
+
         let (outer, inner) = seen.join().unwrap().remove(0);
         assert!(outer.starts_with(&format!("connect {server} ")), "{outer}");
         assert!(outer.contains(CREDENTIALS), "{outer}");

@@ -66,6 +66,7 @@ pub(crate) fn present(builder: Builder, chain: &str, key: &str) -> Result<Client
     if chain.is_empty() {
         return Err("it must be one or more PEM certificates".into());
     }
+
     let key = PrivateKeyDer::from_pem_slice(pem::separate(key).as_bytes())
         .map_err(|_| "its key must be an unencrypted PEM private key")?;
     builder.with_client_auth_cert(chain, key).map_err(|error| explain("the client", error.into()))

@@ -55,6 +55,7 @@ impl Read for Source {
                     return result;
                 }
             };
+
             let waited = started.elapsed();
             if waited >= timeout {
                 let message = format!(

@@ -16,6 +16,7 @@ fn accepts_the_limit_and_refuses_one_byte_more() {
     let file = tempfile::NamedTempFile::new().unwrap();
     file.as_file().set_len(1 << 20).unwrap();
     assert_eq!(SECRET.read(&file).unwrap().len(), 1 << 20);
+
     SECRET.check(file.path()).unwrap();
     file.as_file().set_len((1 << 20) + 1).unwrap();
     for error in [
@@ -68,6 +69,7 @@ fn gives_up_on_a_pipe_without_a_writer_or_with_a_silent_one() {
         error.to_string()
     };
     assert!(refusal().starts_with("the pipe had no writer for 10ms"));
+
     let _reader = Source::open(&pipe).unwrap();
     let mut writer = fs::File::create(&pipe).unwrap();
     writer.write_all(b"the start").unwrap();

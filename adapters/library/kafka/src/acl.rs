@@ -33,6 +33,7 @@ impl Connection {
             .admin(Diagnostics::default())
             .map_err(|error| permanent(creation_failure(&error).reason))?;
         let client = producer.client();
+
         let mut writable = Vec::new();
         for topic in topics {
             let explain = |code| explain(topic, code);
@@ -103,6 +104,7 @@ mod tests {
             (&[("User:connect", "*", true), ("User:connect", "a", false)], true),
             (&[("User:connect", "a", true), ("User:*", "a", false)], false),
         ];
+
         for (acls, expected) in cases {
             let owned = acls.iter().map(|(principal, host, allows)| WriteAcl {
                 principal: (*principal).to_owned(),

@@ -79,6 +79,7 @@ pub fn provider_refusal(code: Code, message: &str) -> Option<Failure> {
         Code::BrokerTransportFailure if rejected_certificate => FailureClass::TlsFailed,
         _ => class(code),
     };
+
     let refusal = matches!(
         class,
         FailureClass::AuthenticationFailed | FailureClass::TlsFailed | FailureClass::Unauthorized
@@ -202,6 +203,7 @@ mod tests {
              InvalidRequiredAcks InvalidTimestamp MessageBatchTooLarge MessageSizeTooLarge \
              PolicyViolation TopicAuthorizationFailed UnsupportedForMessageFormat"
         );
+
         for status in [MessageStatus::PossiblyPersisted, MessageStatus::Persisted] {
             assert_eq!(certain(Phase::Delivery(status)), "");
         }

@@ -176,6 +176,7 @@ impl ClientWatch {
             self.cluster.prefer(&self.login);
             self.cluster.id(self.login.timeout)
         });
+
         let reason = match id {
             Some(id) if !self.is_foreign(client) => return Ok(id),
             Some(id) => {
@@ -236,6 +237,7 @@ impl ClientWatch {
         let failed_at = state.failing.filter(|_| state.foreign_at.or(state.moved_at).is_none());
         drop(state);
         self.cluster.alert();
+
         let reachable = self.cluster.reachable().filter(|series| series.asked_at >= since);
         let is_outdated = reachable.is_some_and(|series| match failed_at {
             Some((_, latest)) => latest >= since.max(series.since) + RECONNECT_GRACE + self.jitter,
@@ -253,6 +255,7 @@ impl ClientWatch {
         let is_foreign = self.is_foreign(client);
         let now = Instant::now();
         let brokers = metadata.as_ref().map_or(&[][..], |found| found.brokers());
+
         let mut state = lock(&self.state);
         if brokers.is_empty() {
             // The request was sent, and may wait behind a fetch or a quota. librdkafka closes a
@@ -263,6 +266,7 @@ impl ClientWatch {
             state.failing = (!is_slow).then_some((first, now));
             return;
         }
+
         state.failing = None;
         for broker in brokers {
             if *state.addresses.entry(broker.id()).or_insert_with(|| address(broker))
@@ -271,6 +275,7 @@ impl ClientWatch {
                 state.moved_at.get_or_insert(now);
             }
         }
+
         let is_first = state.answered_at.replace(now).is_none();
         drop(state);
         if !is_foreign {
@@ -315,6 +320,7 @@ impl ClientWatch {
         if self.is_confirmed(topic, partitions) {
             return;
         }
+
         let connections = || lock(&self.state).connections;
         let mut before = connections();
         for _ in 0..LEADER_REQUESTS {
@@ -329,6 +335,7 @@ impl ClientWatch {
                 self.mark_confirmed(topic, led_by(&found, found.orig_broker_id()), before, start);
             }
         }
+
         if !self.is_confirmed(topic, partitions) {
             self.confirm_addresses(client, topic, partitions, start);
         }
@@ -348,6 +355,7 @@ impl ClientWatch {
         if self.is_foreign(client) {
             return;
         }
+
         let start = Instant::now();
         for (address, led) in self.leaders(topic).unwrap_or_default() {
             let wanted = Vec::from_iter(
@@ -357,6 +365,7 @@ impl ClientWatch {
             if self.is_confirmed(topic, &wanted) || self.is_foreign(client) || left.is_zero() {
                 continue;
             }
+
             let before = lock(&self.state).connections;
             let ids = id_at(&self.login, &address, left).zip(cluster_id(client, Duration::ZERO));
             if ids.is_some_and(|(found, own)| found != own) {

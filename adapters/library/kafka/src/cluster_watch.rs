@@ -106,6 +106,7 @@ impl ClusterWatch {
                 .map_err(|error| KafkaError::ClientCreation(error.to_string()))?;
             watches.insert(login.brokers.clone(), watch);
         }
+
         let watch = Arc::clone(&watches[&login.brokers]);
         lock(&watch.state).logins.push_back(Arc::downgrade(login));
         Ok(watch)
@@ -182,10 +183,12 @@ impl ClusterWatch {
                 return;
             }
             drop(watches);
+
             if let Some(login) = login {
                 used_at = asked_at;
                 self.publish(self.find(&login).as_ref(), &login, asked_at);
             }
+
             let mut state = lock(&self.state);
             while let Some(left) = state.interval().checked_sub(asked_at.elapsed()) {
                 state = self
@@ -214,6 +217,7 @@ impl ClusterWatch {
         if known.is_none() || listed.as_ref().is_some_and(is_same_cluster) {
             return listed;
         }
+
         // During an outage, try one address per round.
         // Before accepting another cluster's id, try them all.
         let tries = if listed.is_some() { advertised.len() } else { 1 };
@@ -234,6 +238,7 @@ impl ClusterWatch {
             state.logins.extend(tried);
             return;
         };
+
         if state.id.replace(id.clone()).is_some_and(|old| old != *id) {
             state.advertised.clear();
         }
@@ -244,6 +249,7 @@ impl ClusterWatch {
                 "the listed Kafka brokers do not lead to the cluster; connecting through an advertised broker"
             );
         }
+
         state.verified.clone_from(through);
         let since = state.reachable.map_or_else(Instant::now, |series| series.since);
         state.reachable = Some(Reachable { since, asked_at });
@@ -265,8 +271,10 @@ fn probe_addresses(login: &Connection, addresses: &[String]) -> Option<Answer> {
 fn probe_within(login: &Connection, addresses: &[String], limit: Duration) -> Option<Answer> {
     let mut config = login.client_config();
     config.set("reconnect.backoff.ms", "500");
+
     let client =
         login.create_at(addresses, &config, Diagnostics::default(), BaseConsumer::client).ok()?;
+
     let start = Instant::now();
     while start.elapsed() < limit {
         let asked_at = Instant::now();
@@ -275,6 +283,7 @@ fn probe_within(login: &Connection, addresses: &[String], limit: Duration) -> Op
         if id.is_some() || asked_at.elapsed() < POLL / 2 {
             return Some(Answer { id, through: addresses.to_vec(), _client: client });
         }
+
         let mut errors = std::iter::from_fn(|| client.poll(Duration::from_millis(1))?.err());
         if errors.any(|error| {
             matches!(error.rdkafka_error_code(), Some(Code::AllBrokersDown | Code::Authentication))

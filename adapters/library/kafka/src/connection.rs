@@ -40,6 +40,7 @@ impl Connection {
         if self.brokers.is_empty() {
             findings.push("brokers: at least one `host:port` is required".to_owned());
         }
+
         for (index, broker) in self.brokers.iter().enumerate() {
             if !is_address(broker) {
                 let entry = index + 1;
@@ -48,6 +49,7 @@ impl Connection {
                 ));
             }
         }
+
         if !(Duration::from_secs(1)..=Duration::from_mins(2)).contains(&self.timeout) {
             findings.push(format!("timeout is {:?}; it must be between 1s and 2m", self.timeout));
         }
@@ -127,6 +129,7 @@ mod tests {
         };
         let findings = connection.findings();
         assert_eq!(findings.len(), 4, "{findings:?}");
+
         for (finding, what) in findings.iter().zip(["entry 2", "entry 4", "entry 5", "timeout"]) {
             assert!(finding.contains(what), "{finding}");
         }

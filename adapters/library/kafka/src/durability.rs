@@ -34,6 +34,7 @@ impl Durability {
                         .to_owned(),
                 );
             }
+
             let minimum = minimum.as_millis();
             let millis =
                 limit(topic, "retention.ms").filter(|millis| u128::from(*millis) < minimum)?;
@@ -41,6 +42,7 @@ impl Durability {
                 "retention.ms is {millis}, but must be at least {minimum} (minimum-retention)"
             ))
         });
+
         let replicas = self.minimum_replicas.and_then(|minimum| match replication_factor(topic) {
             None => Some(
                 "minimum-replication-factor is set, but the brokers list no replicas; remove it"
@@ -68,6 +70,7 @@ impl Durability {
                     "retention.ms is {millis}, so records can be deleted unread in less than a day"
                 )
             });
+
         let bytes = limit(topic, "retention.bytes")
             .filter(|bytes| *bytes < ADVISED_RETENTION_BYTES)
             .map(|bytes| {
@@ -76,6 +79,7 @@ impl Durability {
                      can be deleted unread"
                 )
             });
+
         let advised = self.advised_replicas;
         let replicas = replication_factor(topic)
             .filter(|replicas| self.minimum_replicas.is_none() && *replicas < advised)
@@ -135,6 +139,7 @@ mod tests {
             "" => found.is_empty(),
             start => found.len() == 1 && found[0].starts_with(start),
         };
+
         // The default's warning, and the violation of the configured minimums.
         #[rustfmt::skip]
         let table = [
@@ -149,6 +154,7 @@ mod tests {
             ("retention.ms=-1", 1, "the replication factor is 1,", "the replication factor is 1,"),
             ("retention.ms=-1", 0, "", "minimum-replication-factor is set"),
         ];
+
         for (settings, replicas, warning, violation) in table {
             let topic = topic(settings, replicas);
             assert!(is_only(default.warnings(&topic), warning), "{topic:?}");
@@ -156,6 +162,7 @@ mod tests {
             assert_eq!(default.violations(&topic).count(), 0, "{topic:?}");
             assert_eq!(configured.warnings(&topic), [""; 0], "{topic:?}");
         }
+
         let small = topic("retention.ms=-1 retention.bytes=1000", 3);
         assert!(is_only(configured.warnings(&small), "retention.bytes is 1000,"));
     }

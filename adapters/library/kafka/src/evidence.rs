@@ -86,11 +86,13 @@ impl Evidence {
         if !keys.iter().any(|key| signed(key).is_ok()) {
             return Err(EvidenceError::Untrusted);
         }
+
         let document: Document = serde_json::from_slice(document)
             .map_err(|error| EvidenceError::Document(error.to_string()))?;
         let expires_at = OffsetDateTime::parse(&document.expires_at, &Rfc3339).map_err(|_| {
             EvidenceError::Document("expiresAt must be an RFC 3339 timestamp".to_owned())
         })?;
+
         let mut findings = Vec::new();
         if document.environment != environment {
             findings
@@ -99,6 +101,7 @@ impl Evidence {
         if document.auto_create_topics {
             findings.push("autoCreateTopics is true, but must be false".to_owned());
         }
+
         let missing = REFUSED
             .iter()
             .filter(|required| !document.refused.iter().any(|found| found == *required));
@@ -129,6 +132,7 @@ impl Evidence {
         if now > self.expires_at {
             findings.push(format!("it expired at {}", self.document.expires_at));
         }
+
         let mut compare = |field: String, stated: &str, found: &str| {
             if stated != found {
                 findings.push(format!(
@@ -137,6 +141,7 @@ impl Evidence {
             }
         };
         compare("clusterId".to_owned(), &self.document.cluster_id, cluster_id);
+
         for (name, topic) in
             topics.iter().filter_map(|(name, topic)| Some((name, topic.as_ref().ok()?)))
         {
@@ -144,12 +149,14 @@ impl Evidence {
                 compare(format!("topic {name}"), "missing", "in use");
                 continue;
             };
+
             let partitions = topic.partitions.len().to_string();
             compare(
                 format!("topic {name}: partitions"),
                 &stated.partitions.to_string(),
                 &partitions,
             );
+
             // Use the minimum: during a reassignment, a partition lists both its old and its new
             // replicas.
             let least =
@@ -162,9 +169,11 @@ impl Evidence {
                 compare(format!("topic {name}: {setting}"), value, found);
             }
         }
+
         if findings.is_empty() {
             return Ok(());
         }
+
         let reason = format!(
             "the provisioning evidence is not valid for this deployment: {}",
             findings.join("; ")
@@ -202,6 +211,7 @@ mod tests {
             evidence.expect("signed by openssl").provenance().0,
             "platform team, change 4711"
         );
+
         let mut changed = DOCUMENT.to_vec();
         changed.push(b' ');
         let verify = |document, keys: &[String], environment| {
@@ -210,6 +220,7 @@ mod tests {
         assert_eq!(verify(&changed, &trusted(), "production"), EvidenceError::Untrusted);
         assert_eq!(verify(DOCUMENT, &[], "production"), EvidenceError::Untrusted);
         assert_eq!(verify(DOCUMENT, &["AAAA".to_owned()], "production"), EvidenceError::Key(1));
+
         let elsewhere = verify(DOCUMENT, &trusted(), "staging").to_string();
         assert!(elsewhere.contains("environment is production, expected staging"), "{elsewhere}");
     }
@@ -229,6 +240,7 @@ mod tests {
             };
             BTreeMap::from([("shop.events".to_owned(), Ok(topic))])
         };
+
         let at = |text| OffsetDateTime::parse(text, &Rfc3339).expect("an instant");
         let (before, after) = (at("2099-12-31T00:00:00Z"), at("2100-01-02T00:00:00Z"));
         // A partition has extra replicas during a reassignment.
@@ -237,9 +249,11 @@ mod tests {
                 evidence.check("MkU3OEVBNTcwNTJENDM2Qg", &topic(12, replicas, "delete"), before);
             assert_eq!(checked, Ok(()));
         }
+
         let failure = evidence.check("another", &topic(11, 2, "compact"), after);
         let failure = failure.expect_err("everything differs");
         assert_eq!(failure.class, FailureClass::EvidenceRefused);
+
         for field in ["expired", "clusterId", "partitions", "replicationFactor", "cleanup.policy"] {
             assert!(failure.reason.contains(field), "{field}: {failure}");
         }

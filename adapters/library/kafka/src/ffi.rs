@@ -65,6 +65,7 @@ pub fn last_header<'m>(message: &'m BorrowedMessage<'_>, name: &str) -> Option<&
     let mut headers: *mut rd_kafka_headers_t = std::ptr::null_mut();
     let mut value: *const c_void = std::ptr::null();
     let mut size = 0_usize;
+
     // SAFETY: the message outlives the calls and keeps ownership of the header list. The name is
     // NUL-terminated, and all out-pointers are valid.
     let found = unsafe {
@@ -72,6 +73,7 @@ pub fn last_header<'m>(message: &'m BorrowedMessage<'_>, name: &str) -> Option<&
             && !headers.is_null()
             && rd_kafka_header_get_last(headers, name.as_ptr(), &raw mut value, &raw mut size) == OK
     };
+
     // SAFETY: the value has `size` bytes inside the message's headers, which nothing changes as
     // long as the message is borrowed.
     (found && !value.is_null()).then(|| unsafe { std::slice::from_raw_parts(value.cast(), size) })
@@ -197,6 +199,7 @@ impl AdminRequest {
                 .fetch_metadata(topic, timeout.saturating_sub(start.elapsed()))
                 .map_err(|error| error.rdkafka_error_code().unwrap_or(Code::Fail))?;
             let id = metadata.orig_broker_id();
+
             if metadata.brokers().iter().any(|broker| broker.id() == id) {
                 let request = Self::new(client, kind, timeout)?;
                 // SAFETY: the options are alive; without a buffer no text is written.
@@ -256,6 +259,7 @@ fn describe_with<C: ClientContext, T>(
     let names: Result<Vec<_>, _> = names.iter().map(|name| CString::new(*name)).collect();
     let names = names.map_err(|_| Code::InvalidTopic)?;
     let mut pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
+
     // SAFETY: the names are NUL-terminated and outlive the calls, which copy them. The client,
     // options and queue are alive. We own a returned error, and the descriptions live as long as
     // the event.
@@ -268,6 +272,7 @@ fn describe_with<C: ClientContext, T>(
         if let Ok(error) = Owned::take(error, rd_kafka_error_destroy) {
             return Err(rd_kafka_error_code(error.pointer).into());
         }
+
         let queue = request.queue.pointer;
         rd_kafka_DescribeTopics(client.native_ptr(), topics.pointer, options, queue);
         let event = request.wait()?;
@@ -275,6 +280,7 @@ fn describe_with<C: ClientContext, T>(
         if result.is_null() {
             return Err(Code::Fail);
         }
+
         let mut count = 0;
         let described = rd_kafka_DescribeTopics_result_topics(result, &raw mut count);
         Ok(results(list(described, count))
@@ -305,6 +311,7 @@ unsafe fn topic_of(topic: *const rd_kafka_TopicDescription_t) -> Result<Describe
             (id, facts)
         });
         let partitions = partitions.collect();
+
         let allowed = rd_kafka_TopicDescription_authorized_operations(topic, &raw mut count);
         let allows = |operation: rd_kafka_AclOperation_t| {
             allowed.is_null() || list(allowed.cast::<u32>(), count).contains(&(operation as u32))
@@ -359,6 +366,7 @@ pub(crate) fn describe_settings<C: ClientContext>(
         let resource = unsafe { rd_kafka_ConfigResource_new(topic, name.as_ptr()) };
         owned.push(Owned::take(resource, rd_kafka_ConfigResource_destroy)?);
     }
+
     let mut resources: Vec<_> = owned.iter().map(|resource| resource.pointer).collect();
     // SAFETY: the arguments are alive, and the call copies the resources. The results live as long
     // as the event, and the out-pointers are valid.
@@ -370,11 +378,13 @@ pub(crate) fn describe_settings<C: ClientContext>(
             request.options.pointer,
             request.queue.pointer,
         );
+
         let event = request.wait()?;
         let result = rd_kafka_event_DescribeConfigs_result(event.pointer);
         if result.is_null() {
             return Err(Code::Fail);
         }
+
         let mut count = 0;
         let described = rd_kafka_DescribeConfigs_result_resources(result, &raw mut count);
         Ok(results(list(described, count))
@@ -431,6 +441,7 @@ pub(crate) fn send_with_header<C: ClientContext>(
 ) {
     let topic = CString::new(topic).expect("a topic's name");
     let length = |bytes: &[u8]| isize::try_from(bytes.len()).expect("a length");
+
     // SAFETY: the strings outlive the calls, which copy them. Each tag is followed by an argument
     // of its type, and the client takes ownership of the headers when it accepts the record.
     unsafe {
@@ -439,6 +450,7 @@ pub(crate) fn send_with_header<C: ClientContext>(
         let text = value.as_ptr().cast();
         let added = rd_kafka_header_add(headers, key, length(name), text, length(value));
         assert_eq!(added, OK);
+
         let sent = rd_kafka_producev(
             client.native_ptr(),
             rd_kafka_vtype_t::RD_KAFKA_VTYPE_TOPIC,

@@ -105,6 +105,7 @@ impl Connection {
                 ));
             }
         }
+
         match is_authorized(producer.client(), topic, access, self.timeout) {
             Ok(true) => Ok(()),
             Ok(false) => Err(refused(

@@ -74,6 +74,7 @@ pub fn read_back_topic(
     if partitions.is_empty() {
         return Err(ReadBackError::Deadline);
     }
+
     let mut ends = BTreeMap::new();
     let mut assignment = TopicPartitionList::new();
     for partition in partitions {
@@ -83,6 +84,7 @@ pub fn read_back_topic(
             assignment.add_partition_offset(topic, partition.id(), Offset::Beginning)?;
         }
     }
+
     consumer.assign(&assignment)?;
     let mut read = BTreeSet::new();
     while read.len() < assignment.count() {
@@ -125,6 +127,7 @@ mod tests {
         const LIMIT: Duration = Duration::from_mins(1);
         let cluster = MockCluster::new(1).expect("mock cluster");
         cluster.create_topic("t", 1, 1).expect("topic");
+
         let producer: BaseProducer = ClientConfig::new()
             .set("bootstrap.servers", cluster.bootstrap_servers())
             .create()
@@ -132,6 +135,7 @@ mod tests {
         for name in [&b"\xff\xfe"[..], b"id"] {
             send_with_header(producer.client(), "t", name, b"e-1");
         }
+
         producer.flush(LIMIT).expect("sent");
         let mut ids = Vec::new();
         let servers = [cluster.bootstrap_servers()];

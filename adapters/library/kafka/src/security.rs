@@ -126,6 +126,7 @@ impl Authorities {
             }
             last = Some(validity);
         }
+
         match (expire_at, last) {
             (Some(expire_at), _) => Ok(Self {
                 // Drops any text around the certificates.
@@ -213,6 +214,7 @@ mod tests {
         ] {
             assert_eq!(parse(&pem).map(|_| ()), Err(expected), "{pem}");
         }
+
         let expired = parse(&certificate(-9 * DAY, -1)).map(|_| ()).expect_err("over");
         assert!(expired.to_string().contains("to 2027-01-15T07:59:59Z)"), "{expired}");
     }
@@ -230,6 +232,7 @@ mod tests {
         assert_eq!(rejection("", "hunter2"), MaterialError::Credential("username"));
         assert_eq!(rejection("user", "hunter2\n"), MaterialError::Credential("password"));
         assert_eq!(rejection("user", &"p".repeat(1_025)), MaterialError::Credential("password"));
+
         let shown = format!("{:?}", Security::Scram(build("a-user", "hunter2").expect("fine")));
         for secret in ["a-user", "hunter2", "BEGIN"] {
             assert!(!shown.contains(secret), "{shown}");

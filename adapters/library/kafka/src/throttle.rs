@@ -84,9 +84,11 @@ mod tests {
         };
         throttle.record(Duration::ZERO, start);
         assert_eq!(throttle.recent(start), None);
+
         throttle.record(Duration::from_millis(20), start);
         assert_eq!(throttle.recent(at(14)), Some(Duration::from_millis(20)));
         assert_eq!(code(BrokerUnavailable, 0), "BROKER_UNAVAILABLE");
+
         throttle.record(Duration::from_secs(40), start);
         assert_eq!(code(DeadlineExceeded, 30), "THROTTLED");
         assert_eq!(code(Unauthorized, 30), "UNAUTHORIZED");

@@ -64,9 +64,11 @@ impl Tls {
             }
             pem.push_str("-----END CERTIFICATE-----\n");
         }
+
         if pem.is_empty() {
             return Err(LoginError::NoSystemCas);
         }
+
         Ok(Self::with_cas(Authorities {
             pem: pem.into(),
             expire_at: DatabaseInstant::from_epoch_micros(i64::MAX),
@@ -105,11 +107,13 @@ impl Tls {
             .set("enable.ssl.certificate.verification", "true")
             .set("ssl.endpoint.identification.algorithm", "https")
             .set("ssl.ca.pem", self.cas.pem.expose_secret());
+
         if let Some(ClientCertificate { chain, key }) = &self.certificate {
             config
                 .set("ssl.certificate.pem", chain.expose_secret())
                 .set("ssl.key.pem", key.expose_secret());
         }
+
         match &self.sasl {
             None => config.set("security.protocol", "ssl"),
             Some(Sasl(Method::Password { mechanism, username, password })) => config
@@ -156,6 +160,7 @@ impl ClientCertificate {
                 until: validity.not_after.to_string(),
             });
         }
+
         let pem = key.expose_secret();
         let encrypted = pem.contains("BEGIN ENCRYPTED") || pem.contains(",ENCRYPTED");
         if encrypted || !pem.contains("PRIVATE KEY-----") {
@@ -243,6 +248,7 @@ mod tests {
         assert_eq!(error(&chain, &key, 2030), None);
         assert_eq!(error(&key, &key, 2030), Some(LoginError::Certificate));
         assert_eq!(error(&chain, &chain, 2030), Some(LoginError::Key));
+
         let encrypted = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
         assert_eq!(error(&chain, &encrypted, 2030), Some(LoginError::Key));
         // rcgen's default validity is 1975 to 4096.

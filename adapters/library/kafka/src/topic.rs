@@ -76,6 +76,7 @@ fn describe<C: ClientContext>(
         describe_topics(client, topics, timeout, with_permissions).map_err(request_failed)?;
     let existing: Vec<_> =
         topics.iter().copied().filter(|name| matches!(found.get(*name), Some(Ok(_)))).collect();
+
     let mut settings = match existing.as_slice() {
         [] => BTreeMap::new(),
         existing => match describe_settings(client, existing, timeout) {
@@ -86,6 +87,7 @@ fn describe<C: ClientContext>(
             described => described.map_err(request_failed)?,
         },
     };
+
     let facts = topics.iter().map(|name| {
         let topic = found.remove(*name).unwrap_or(Err(Code::UnknownTopicOrPartition));
         let topic = topic.map_err(|code| refused(code, format!("topic {name}: {code}"))).and_then(
@@ -137,6 +139,7 @@ impl TopicBinding {
             let reason = format!("topic {name}: the principal lacks the Write ACL");
             return Err(Failure::new(Certainty::NotAccepted, FailureClass::Unauthorized, reason));
         }
+
         let value = |name: &str| topic.settings.get(name);
         let at_least = |name: &str, least: u32| {
             let value = value(name)?;
@@ -147,10 +150,12 @@ impl TopicBinding {
             let value = value(name)?;
             (value != needed).then(|| format!("{name} is {value}, but must be {needed} ({why})"))
         };
+
         // Since Kafka 4.2, an empty policy means infinite retention.
         let keeps_everything = value("cleanup.policy").is_some_and(String::is_empty);
         let mut unreported = REQUIRED_SETTINGS.to_vec();
         unreported.retain(|name| value(name).is_none());
+
         let findings = [
             at_least("max.message.bytes", self.message_bytes),
             at_least("min.insync.replicas", self.in_sync_replicas),
@@ -177,11 +182,14 @@ impl TopicBinding {
                 )
             }),
         ];
+
         let mut findings: Vec<_> = findings.into_iter().flatten().collect();
         findings.extend(options.durability_of(name).violations(topic));
+
         if findings.is_empty() {
             return Ok(());
         }
+
         let reason = format!("topic {name}: {}", findings.join("; "));
         Err(Failure::new(Certainty::NotAccepted, FailureClass::DestinationChanged, reason))
     }
@@ -193,6 +201,7 @@ impl TopicBinding {
     pub fn check_partition(&self, topic: &Topic, partition: i32) -> Result<(), Failure> {
         let needed = topic.settings.get("min.insync.replicas");
         let needed = needed.and_then(|needed| needed.parse().ok()).unwrap_or(1);
+
         let (class, problem) = match topic.partitions.get(&partition) {
             None => (FailureClass::DestinationChanged, "no longer exists".to_owned()),
             Some(found) if !found.has_leader => {
@@ -229,6 +238,7 @@ mod tests {
         for (name, value) in changes {
             settings.insert((*name).to_owned(), (*value).to_owned());
         }
+
         let partition = |has_leader, in_sync| Partition { has_leader, replicas: 3, in_sync };
         Topic {
             partitions: [
@@ -259,6 +269,7 @@ mod tests {
         ]);
         let failure = BINDING().check(&changed).expect_err("it differs");
         assert_eq!(failure.class, FailureClass::DestinationChanged);
+
         for name in changed.settings.keys() {
             assert!(failure.reason.contains(name.as_str()), "{failure}");
         }
@@ -274,6 +285,7 @@ mod tests {
             options.fill_unreported("another", &mut unreported);
             let reason = BINDING().check(&unreported).unwrap_err().reason;
             assert!(reason.contains(&format!("do not report {name};")), "{reason}");
+
             options.fill_unreported("t", &mut unreported);
             assert_eq!(BINDING().check(&unreported), Ok(()));
 

@@ -62,6 +62,7 @@ impl From<Filter> for EventSelection {
         let texts =
             |all: Vec<TenantScope>| all.iter().map(|name| name.as_str().to_owned()).collect();
         let destinations = filter.destinations;
+
         Self {
             state: filter.state.map(|state| state.to_string()),
             failure: filter.class.map(|class| class.to_string()),
@@ -150,6 +151,7 @@ impl From<BulkStatus> for BulkProgress {
             event_id: event_id.to_string(),
             why,
         };
+
         Self {
             bulk_id: status.id.to_string(),
             state: status.state.to_string(),

@@ -115,6 +115,7 @@ impl BulkDetails {
         if let Some(version) = self.extra.to_version {
             return format!("{}, re-appended as version {version}", self.events);
         }
+
         match (&self.extra.records, &self.extra.republish) {
             (Some(records), _) => records.to_string(),
             (_, Some(republish)) => republish.events.to_string(),
@@ -136,6 +137,7 @@ impl BulkDetails {
         fn only(values: Option<&[String]>) -> Option<&String> {
             values.filter(|all| all.len() == 1)?.first()
         }
+
         let events = &self.events;
         let extra = &self.extra;
         let requested_at = extra.requested.as_ref().map(|request| &request.at);
@@ -149,6 +151,7 @@ impl BulkDetails {
             ("before", events.before.as_ref().or(requested_at)),
         ];
         let present = members.into_iter().filter_map(|(name, value)| Some((name, value?.as_str())));
+
         let is_preview = self.state == BulkState::Previewed.as_str();
         (is_preview
             && extra.records.is_none()
@@ -180,6 +183,7 @@ impl fmt::Display for RecordFilter {
             Some(name) => write!(f, "subscription {name}")?,
             None => f.write_str("all subscriptions")?,
         }
+
         for (name, value) in [
             ("topic", &self.topic),
             ("failure", &self.failure),

@@ -165,6 +165,7 @@ impl From<port::Erasure> for Erasure {
     fn from(erasure: port::Erasure) -> Self {
         let matched =
             |(tenant, aggregate_type, events)| ErasureMatch { tenant, aggregate_type, events };
+
         Self {
             erasure_id: erasure.id.to_string(),
             state: erasure.state.to_string(),

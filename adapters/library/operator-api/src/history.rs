@@ -309,6 +309,7 @@ impl HistoryLine {
         let sent_again =
             matches!(event.state, State::Ready | State::Claimed | State::DeliveryRecorded);
         let failure = event.failure.filter(|_| !sent_again);
+
         Self {
             event_id: event.event_id.to_string(),
             position: event.position,
@@ -366,9 +367,11 @@ impl fmt::Display for SubscriptionDelivery {
             Some(Consumption::NotRecorded) => "no outcome recorded",
             None => &self.state,
         })?;
+
         if let Some(retry_at) = &self.retry_at {
             write!(out, ", next attempt due at {retry_at}")?;
         }
+
         match &self.reason {
             Some(reason) => write!(out, " ({reason})"),
             None => Ok(()),
@@ -413,6 +416,7 @@ impl EventTimeline {
             };
             (at, entry)
         };
+
         let appended = "appended".to_owned();
         let user = details.created_by.clone();
         let mut steps = vec![entry(details.created_at, "append", appended, user)];
@@ -420,6 +424,7 @@ impl EventTimeline {
             let what = HistoryEntry::from(attempt.clone()).what;
             steps.push(entry(attempt.sent_at, "publish", what, None));
         }
+
         for (at, state, failure) in notes.failures {
             steps.push(entry(
                 at,
@@ -428,9 +433,11 @@ impl EventTimeline {
                 None,
             ));
         }
+
         // In the order of the entries of `EventDetails::history`, whose approvals are reworded
         // below.
         history.decisions.sort_by_key(|row| row.acted_at);
+
         let mut explained = Vec::new();
         for row in &history.decisions {
             let action = &row.entry;
@@ -444,12 +451,14 @@ impl EventTimeline {
             step.approval = approval.cloned();
             steps.push((at, step));
         }
+
         let mut subscriptions = Vec::new();
         for outcome in outcomes {
             let mut delivery = SubscriptionDelivery::from(outcome);
             let stored = delivery.record.as_ref().and_then(|id| records.remove(id));
             delivery.details = stored.map(Into::into);
             let step = |at, what| entry(at, "subscription", what, Some(delivery.name()));
+
             // The current state comes after the attempts that led to it.
             let mut latest = outcome.at;
             for attempt in delivery.details.iter().flat_map(|details| &details.failures) {
@@ -457,6 +466,7 @@ impl EventTimeline {
                 steps.extend(at.map(|at| step(at, format!("attempt failed: {}", attempt.reason))));
                 latest = latest.max(at);
             }
+
             steps.extend(latest.map(|at| step(at, delivery.to_string())));
             subscriptions.push(delivery);
         }
@@ -467,6 +477,7 @@ impl EventTimeline {
         for (action, why) in actions.zip(explained) {
             action.why = why;
         }
+
         let (_, aggregate_id) = base.aggregate.split_once(' ').unwrap_or_default();
         let extra = Timeline {
             aggregate_id: aggregate_id.to_owned(),

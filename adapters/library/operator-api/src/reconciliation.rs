@@ -145,6 +145,7 @@ impl From<port::Account> for ReconciliationAccount {
         } else {
             "CHECKED"
         };
+
         let counted = |count: u64, text: &str| (count > 0).then(|| format!("{text}: {count}"));
         let not_checked = [
             account.not_checked.map(|reason| reason.describe().to_owned()),
@@ -152,6 +153,7 @@ impl From<port::Account> for ReconciliationAccount {
             counted(account.undecidable, "events without usable evidence"),
             counted(account.expired, "events that retention deleted first"),
         ];
+
         Self {
             destination: account.destination.as_ref().map(ToString::to_string),
             subscription: account.subscription,

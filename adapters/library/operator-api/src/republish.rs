@@ -125,10 +125,12 @@ impl Republish {
         if self.selected == 0 {
             return "the successors of events that a repair or a CDC backfill resent".to_owned();
         }
+
         let filter = match self.events.to_string() {
             filter if filter.is_empty() => "the filter".to_owned(),
             filter => filter,
         };
+
         let selected = self.selected;
         let later = matched.saturating_sub(self.selected);
         let scope = format!("{selected} matching {filter}, and {later} that followed them");

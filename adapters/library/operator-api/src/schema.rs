@@ -29,6 +29,7 @@ pub(crate) fn parameters<T: PartialSchema>() -> Vec<Parameter> {
     let RefOr::T(Schema::Object(query)) = T::schema() else {
         return Vec::new();
     };
+
     let parameter = |(name, schema): (String, RefOr<Schema>)| {
         let mut parameter = ParameterBuilder::new()
             .name(name)

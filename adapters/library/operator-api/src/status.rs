@@ -167,6 +167,7 @@ impl From<Status> for DeploymentStatus {
             .iter()
             .map(|entry| destination(entry, &snapshot))
             .collect();
+
         let outbox = snapshot.outbox;
         let deployment = snapshot.deployment;
         let contracts = (deployment.inventory.contracts.into_iter()).map(|contract| ContractLine {
@@ -178,12 +179,14 @@ impl From<Status> for DeploymentStatus {
             sensitivity: contract.sensitivity,
             retired: contract.retired,
         });
+
         let tables = (deployment.adopted_tables.into_iter()).map(|adopted| AdoptedTableLine {
             table: adopted.table,
             state: adopted.state,
             queued: adopted.queued,
             quarantined: adopted.quarantined,
         });
+
         let subscriptions = snapshot.subscriptions.into_iter().map(|subscription| {
             let oldest = deployment.inventory.retries.iter().find(|retry| {
                 retry.subscription == subscription.consumer && retry.topic == subscription.topic
@@ -195,6 +198,7 @@ impl From<Status> for DeploymentStatus {
             line.add_health(&snapshot.health);
             line
         });
+
         let pauses = outbox.fences.iter();
         Self {
             at: timestamp::format(outbox.backlog.at),
@@ -222,6 +226,7 @@ impl From<Problem> for StatusProblem {
             .next
             .into_iter()
             .map(|step| NextStep { command: step.command, purpose: step.purpose.to_owned() });
+
         Self {
             runbook: crate::findings::runbook(&finding.code),
             code: finding.code,
@@ -245,6 +250,7 @@ fn relay(relay: LiveRelay) -> RelayLine {
         LiveRelay { blocked: true, .. } => "STALLED",
         _ => "ACTIVE",
     };
+
     RelayLine {
         name: relay.name,
         state: state.to_owned(),
@@ -263,12 +269,14 @@ fn destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Desti
     let is_stalled = findings
         .filter(|finding| finding.stops_relay)
         .any(|finding| finding.destination.iter().all(|other| other == name));
+
     let state = match relays {
         _ if snapshot.is_paused(name) => "PAUSED",
         0 => "UNSERVED",
         _ if is_stalled => "STALLED",
         _ => "ACTIVE",
     };
+
     let pending = (depth.destinations.iter()).find(|destination| destination.destination == *name);
     let failed = depth.troubles.iter().filter(|(other, ..)| other == name);
     DestinationLine {

@@ -386,10 +386,12 @@ impl EventDetails {
             .map(|decision| (decision.acted_at, HistoryEntry::from(decision)));
         let mut entries: Vec<_> = attempts.chain(decisions).collect();
         entries.sort_by_key(|(at, _)| *at);
+
         let (contract, payload_version) = details.contract;
         let is_pending = details.standing.state == State::Ready;
         let kept_back = history.kept_back.filter(|_| is_pending);
         let failure = details.failure.as_ref().filter(|_| details.standing.state.is_trouble());
+
         Self {
             event_id: event_id.to_string(),
             state: details.standing.state.to_string(),

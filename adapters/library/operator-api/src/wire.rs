@@ -306,6 +306,7 @@ impl fmt::Display for Problem {
         for error in &self.errors {
             write!(f, " {error}.")?;
         }
+
         if let Some(permission) = &self.permission {
             write!(f, " Missing permission: {permission}.")?;
         }

@@ -80,9 +80,11 @@ impl Callback {
         if !matches!(url.scheme_str(), Some("http" | "https")) || url.host().is_none() {
             return Err(CallbackError::Url);
         }
+
         let client = client
             .map_or_else(Client::from_environment, Ok)
             .map_err(|_| CallbackError::Authorities)?;
+
         let key = key(secret.expose_secret()).ok_or(CallbackError::Secret)?;
         let (url, headers) = headers::defaults(url).ok_or(CallbackError::Url)?;
         Ok(Self {
@@ -158,6 +160,7 @@ impl Callback {
         let time = now().as_secs();
         let record = &event.record;
         let body = event.envelope(&self.destination);
+
         // Receivers deduplicate on `webhook-id`.
         let mut request = Request::post(&self.url)
             .extension(Idempotent)
@@ -165,6 +168,7 @@ impl Callback {
             .expect("the URL is valid");
         request.headers_mut().clone_from(&self.headers);
         metadata::add(request.headers_mut(), event, &self.forwarded);
+
         for (name, value) in [
             ("content-type", Some("application/json")),
             ("webhook-id", Some(id)),
@@ -195,6 +199,7 @@ impl Endpoint for Callback {
                     } else {
                         Some(response::read(&mut answer, now()).await)
                     };
+
                     // Reading the body to its end lets the connection be reused.
                     let rest = Limited::new(answer.into_body(), DRAIN_BYTES).collect();
                     tokio::spawn(timeout(self.timeout, rest));
@@ -211,6 +216,7 @@ impl Endpoint for Callback {
                 Err(_) => (format!("did not respond within {:?}", self.timeout), None),
             };
         let reason = format!("{} {what}", self.host());
+
         let error = match response.as_ref().map(|response| response.kind) {
             Some(FailureKind::Rejected) => {
                 ApplyError::Failed(Trouble::new(TroubleClass::HandlerFailed, reason))
@@ -258,6 +264,7 @@ mod tests {
         let signed =
             sign(&key, "msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, br#"{"test": 2432232314}"#);
         assert_eq!(signed, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
+
         for (url, secret, wrong) in [
             ("billing", SECRET, CallbackError::Url),
             ("ftp://billing/", SECRET, CallbackError::Url),
@@ -286,6 +293,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("http://{}/events?token=hunter2", listener.local_addr().expect("bound"));
         let callback = Callback::new(&url, &SECRET.into()).expect("a callback");
+
         let event = event("e-1", "k", 1);
         for (status, done, is_later) in [
             (204, true, false),
@@ -303,6 +311,7 @@ mod tests {
             assert!(request.starts_with("POST /events?token=hunter2 "));
             assert!(request.contains("webhook-id: e-1"));
             assert_eq!(delivered.is_ok(), done, "{status}");
+
             if let Err(error) = delivered {
                 assert_eq!(error.is::<Later>(), is_later, "{status}");
                 // This message ends up in logs, holds and dead letters.
@@ -315,6 +324,7 @@ mod tests {
                 );
             }
         }
+
         // The status decides the result, without waiting for the body.
         let endless = async {
             let (mut stream, _) = listener.accept().await.expect("a connection");
@@ -325,15 +335,18 @@ mod tests {
         };
         let (delivered, _stream) = tokio::join!(callback.deliver(&event), endless);
         delivered.expect("the event is acknowledged");
+
         let closing = async { drop(listener.accept().await.expect("a connection")) };
         let (closed, ()) = tokio::join!(callback.deliver(&event), closing);
         let closed = closed.expect_err("the connection was closed");
         assert!(closed.is::<Later>(), "{closed}");
+
         let expected = "127.0.0.1 closed the connection without a response";
         assert_eq!(closed.to_string(), expected);
         drop(listener);
         let gone = callback.deliver(&event).await.expect_err("the port is closed");
         assert!(gone.is::<Later>(), "{gone}");
+
         let gone = gone.to_string();
         assert!(gone.starts_with("127.0.0.1 cannot be reached: "), "{gone}");
         assert!(gone.contains("refused") && !gone.contains("hunter2"), "{gone}");

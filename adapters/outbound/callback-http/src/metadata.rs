@@ -32,6 +32,7 @@ pub(crate) fn add(headers: &mut HeaderMap, event: &Received, forwarded: &[String
         fields(event, forwarded).into_iter().partition(|(kind, name, value)| {
             insert(format!("countersign-{kind}-{name}"), value).is_some()
         });
+
     let not_repeated = sent
         .iter()
         .filter(|(_, name, _)| needs_escaping(name, forwarded))
@@ -39,6 +40,7 @@ pub(crate) fn add(headers: &mut HeaderMap, event: &Received, forwarded: &[String
             insert(format!("countersign-escaped-{kind}-{}", escape(name)), value).is_none()
         })
         .count();
+
     for (name, count) in [
         ("countersign-omitted-headers", omitted.len()),
         ("countersign-omitted-escaped-headers", not_repeated),
@@ -72,6 +74,7 @@ fn fields<'a>(event: &Received, forwarded: &'a [String]) -> Vec<(&'static str, &
     if let Some(name) = event.schema_type() {
         add("schema", "type", name.as_bytes());
     }
+
     let mut attributes = event.cloud_event_attributes();
     let is_cloud_event = !attributes.is_empty();
     for name in STANDARD_ATTRIBUTES {
@@ -79,6 +82,7 @@ fn fields<'a>(event: &Received, forwarded: &'a [String]) -> Vec<(&'static str, &
             add("ce", name, value.as_bytes());
         }
     }
+
     for name in forwarded {
         let prefixed = name.strip_prefix(ATTRIBUTE_PREFIX).filter(|_| is_cloud_event);
         let extension = prefixed.unwrap_or(name);

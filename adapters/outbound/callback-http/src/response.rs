@@ -18,6 +18,7 @@ pub(crate) async fn read(
     let retry_after =
         response.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
     let kind = classify(status, retry_after, now);
+
     let mut excerpt = Vec::new();
     let read = async {
         while excerpt.len() < EXCERPT.0
@@ -27,6 +28,7 @@ pub(crate) async fn read(
             excerpt.extend(frame.into_data().unwrap_or_default().into_iter().take(room));
         }
     };
+
     // A slow body is cut short.
     let _ = timeout(EXCERPT.1, read).await;
     let excerpt = String::from_utf8_lossy(&excerpt).replace('\0', "\u{fffd}");
@@ -40,6 +42,7 @@ fn classify(status: u16, retry_after: Option<&str>, now: Duration) -> FailureKin
         let until = || httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH + now).ok();
         text.parse().map(Duration::from_secs).ok().or_else(until)
     });
+
     match (status, pause) {
         (_, Some(pause)) => FailureKind::Throttled(pause),
         (429, _) => FailureKind::Throttled(Duration::ZERO),

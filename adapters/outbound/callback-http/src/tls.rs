@@ -57,6 +57,7 @@ impl Callback {
         if self.url.scheme_str() != Some("https") {
             return Ok(());
         }
+
         let result = self.client.handshake(&self.url, HANDSHAKE_TIMEOUT).await;
         result.map_err(|error| match error {
             library_http::Error::CertificateRequested => {

@@ -16,6 +16,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let folder = tempfile::tempdir()?;
         write(folder.path(), contracts)?;
         Bundle::read(folder.path())?.lock(None)?;
+
         let start = processor()?;
         let bundle = Bundle::read(folder.path())?;
         let between = processor()?;
@@ -23,6 +24,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let read = between - start;
         let proved = processor()? - between;
         assert!(proof.to_string().starts_with(&format!("{contracts} contracts")));
+
         println!("{contracts:9}  {:8}  {read:6.2}  {proved:7.2}", contracts * 10);
     }
     Ok(())
@@ -55,6 +57,7 @@ fn contract(at: usize, next: Option<&str>) -> Result<String, std::fmt::Error> {
     let mut parameters = String::new();
     let mut profile = String::new();
     let before = at.checked_sub(1);
+
     for number in 0..5 {
         let ends = [("out", Some(at), "send"), ("in", before, "receive")];
         for (name, team, action) in ends {
@@ -65,10 +68,12 @@ fn contract(at: usize, next: Option<&str>) -> Result<String, std::fmt::Error> {
                 channels,
                 "  {name}: {{address: '{team}.{{peer}}.c{number}', parameters: {{peer: {{}}}}, messages: {{it: {{payload: {{$ref: '#/components/schemas/It'}}}}}}}}"
             )?;
+
             writeln!(
                 operations,
                 "  {name}: {{action: {action}, channel: {{$ref: '#/channels/{name}'}}}}"
             )?;
+
             writeln!(parameters, "    {name}: {{parameters: {{peer: Peer}}}}")?;
             let transport = match action {
                 "send" => "publish: {api: jetstream, confirmation: stream-ack, stream: own}",
@@ -76,11 +81,13 @@ fn contract(at: usize, next: Option<&str>) -> Result<String, std::fmt::Error> {
             };
             writeln!(profile, "    {name}: {{{transport}}}")?;
         }
+
         writeln!(
             links,
             "    - {{send: out{number}, receive: {{contract: next, operation: in{number}}}}}"
         )?;
     }
+
     let imports = match next {
         None => String::new(),
         Some(sha256) => format!(
@@ -88,6 +95,7 @@ fn contract(at: usize, next: Option<&str>) -> Result<String, std::fmt::Error> {
             at + 1
         ),
     };
+
     Ok(format!(
         "asyncapi: 3.1.0
 id: urn:team:{at}

@@ -115,6 +115,7 @@ impl Bundle {
                 schema::check(&documents, path, &mut seen, &mut findings);
             }
         }
+
         let text = |file: &str| files.text(file);
         let paths = paths.located(text);
         let found = findings.located(text);
@@ -129,6 +130,7 @@ impl Bundle {
         let mut findings = Findings::default();
         lock::contents(self, previous, &mut findings);
         self.refuse(findings, true)?;
+
         let mut entries: BTreeMap<String, String> = self
             .files
             .0
@@ -139,6 +141,7 @@ impl Bundle {
         for (path, text) in validate::PROFILE {
             entries.insert(path.to_owned(), crate::files::sha256(text.as_bytes()));
         }
+
         let path = self.folder.join(LOCK);
         let text = lock::text(&entries).map_err(std::io::Error::from).and_then(|text| {
             std::fs::create_dir_all(self.folder.join("profile"))?;
@@ -210,9 +213,11 @@ fn application(documents: &Documents, path: &str, findings: &mut Findings) -> Op
     for (pointer, reason) in &errors {
         findings.add(READ_ASYNCAPI, (path, pointer), reason);
     }
+
     if !errors.is_empty() {
         return None;
     }
+
     if document.get("id").is_none() {
         findings.add(
             READ_PROFILE,
@@ -220,19 +225,23 @@ fn application(documents: &Documents, path: &str, findings: &mut Findings) -> Op
             "The document has no `id`; add one so that other contracts can import it.",
         );
     }
+
     let Some(extension) = document.get("x-nats-contract") else {
         let reason = "The document has no `x-nats-contract`; add it to describe how the application uses NATS.";
         findings.add(READ_PROFILE, (path, ""), reason);
         return None;
     };
+
     let errors = validate::errors_by_member(&validate::CONTRACT, extension, &PROFILE_MAPS);
     for (pointer, reason) in &errors {
         let at = format!("/x-nats-contract{pointer}");
         findings.add(READ_PROFILE, (path, at), reason);
     }
+
     if !errors.is_empty() {
         return None;
     }
+
     let server = extension
         .pointer("/deployment/minimumServerVersion")
         .and_then(|version| version.as_str())
@@ -242,6 +251,7 @@ fn application(documents: &Documents, path: &str, findings: &mut Findings) -> Op
         let at = "/x-nats-contract/deployment/minimumServerVersion";
         findings.add(READ_PROFILE, (path, at), "minimumServerVersion must be 2.11.0 or later.");
     }
+
     let misread = |error| {
         findings.add(
             READ_PROFILE,
@@ -274,6 +284,7 @@ impl Proof {
             (count(|profile| profile.pipelines.len()), "pipeline"),
             (count(|profile| profile.workflows.len()), "workflow"),
         ];
+
         let mut left = Vec::new();
         for contract in contracts {
             let binding = &contract.profile.deployment.binding;
@@ -286,6 +297,7 @@ impl Proof {
                     left.push((binding.clone(), format!("only peer P may publish to {address}")));
                 }
             }
+
             for (name, operation) in &contract.profile.operations {
                 if operation.request_reply.is_some() {
                     let text = format!("only the responders of `{name}` may reply to it");
@@ -293,6 +305,7 @@ impl Proof {
                 }
             }
         }
+
         left.sort();
         left.dedup();
         Self { counts, left }

@@ -147,6 +147,7 @@ impl Command {
             warnings = bundle.warnings();
             bundle.check(options)
         };
+
         let lines = match self {
             Self::Init { bundle } => {
                 let mut lines = written(&bundle, &crate::init(&bundle)?, json);
@@ -154,6 +155,7 @@ impl Command {
                     lines.push(locked);
                     Bundle::read(&bundle)?.check(&Options::default())
                 });
+
                 match checked {
                     Err(Refused::Findings(findings)) => {
                         passed = false;
@@ -168,6 +170,7 @@ impl Command {
                 if update_imports {
                     lines = written(&bundle, &crate::update_imports(&bundle)?, json);
                 }
+
                 match lock(&bundle, previous.as_deref(), json) {
                     Err(Refused::Findings(findings)) => {
                         passed = false;
@@ -247,6 +250,7 @@ impl ResourceArgs {
         for (name, value) in self.value {
             values.entry(name).or_default().push(value);
         }
+
         let binding = self.binding.as_deref();
         self.check.with(|bundle, options| {
             Ok((

@@ -59,6 +59,7 @@ impl Documents {
                 );
                 continue;
             };
+
             match strict::read(text, json, &mut budget) {
                 Ok(value) => {
                     documents.0.insert(path.clone(), value);
@@ -136,6 +137,7 @@ impl<'a> Node<'a> {
             "" => Some(self.file.to_owned()),
             path => joined(self.file, path),
         };
+
         let known = file.and_then(|file| self.documents.0.get_key_value(&file));
         let Some((file, document)) = known else {
             return Err(format!(
@@ -148,6 +150,7 @@ impl<'a> Node<'a> {
                 "`{reference}` points into another contract; move the shared schema to its own file."
             ));
         }
+
         let value = document.pointer(pointer).ok_or_else(|| {
             format!("`{reference}` does not exist in {file}; correct the reference.")
         })?;

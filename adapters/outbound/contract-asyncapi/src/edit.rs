@@ -17,6 +17,7 @@ pub(crate) fn replace(text: &str, changes: &[(String, String)]) -> Option<String
     strict::locate(text, &mut places);
     let lines: Vec<usize> =
         std::iter::once(0).chain(text.match_indices('\n').map(|(at, _)| at + 1)).collect();
+
     let mut edits = Vec::new();
     for (pointer, new) in changes {
         *expected.pointer_mut(pointer)? = Value::from(new.as_str());
@@ -25,6 +26,7 @@ pub(crate) fn replace(text: &str, changes: &[(String, String)]) -> Option<String
         let key = start + text[start..].char_indices().nth(column - 1)?.0;
         let after = text[key..].split_once(':')?.1.trim_start();
         let begin = text.len() - after.len();
+
         let (length, quote) = match after.chars().next()? {
             quote @ ('\'' | '"') => (after[1..].find(quote)? + 2, &after[..1]),
             _ => {
@@ -36,6 +38,7 @@ pub(crate) fn replace(text: &str, changes: &[(String, String)]) -> Option<String
         };
         edits.push((begin, begin + length, format!("{quote}{new}{quote}")));
     }
+
     edits.sort();
     let mut edited = String::new();
     let mut done = 0;
@@ -43,6 +46,7 @@ pub(crate) fn replace(text: &str, changes: &[(String, String)]) -> Option<String
         edited.extend([text.get(done..begin)?, &new]);
         done = end;
     }
+
     edited.push_str(&text[done..]);
     (parse(&edited)? == expected).then_some(edited)
 }

@@ -36,6 +36,7 @@ impl Files {
         let mut files = Self::default();
         let mut left = MAX_BYTES;
         let mut seen = BTreeMap::new();
+
         // The directories still to be read, relative to the bundle.
         let mut folders = vec![String::new()];
         while let Some(inside) = folders.pop() {
@@ -51,11 +52,13 @@ impl Files {
                     paths.add(LOCK_PATH, (&path, ""), reason);
                     continue;
                 }
+
                 if let Some(twin) = seen.insert(path.to_lowercase(), path.clone()) {
                     let reason =
                         format!("The path differs from `{twin}` only in case; rename one of them.");
                     paths.add(LOCK_PATH, (&path, ""), reason);
                 }
+
                 if seen.len() > MAX_FILES || path.split('/').count() > MAX_DEPTH {
                     let reason = format!(
                         "The bundle exceeds {MAX_FILES} files or {MAX_DEPTH} directory levels; split it."
@@ -63,8 +66,10 @@ impl Files {
                     sizes.add(READ_SYNTAX, (&path, ""), reason);
                     return Ok(files);
                 }
+
                 // The entry's own type; symbolic links are not followed.
                 let kind = entry.file_type()?;
+
                 if kind.is_dir() {
                     folders.push(path);
                 } else if kind.is_file() {
@@ -72,6 +77,7 @@ impl Files {
                     let mut bytes = Vec::new();
                     let file = std::fs::File::open(entry.path())?;
                     file.take(bound + 1).read_to_end(&mut bytes)?;
+
                     if bytes.len() as u64 > bound {
                         let reason = format!(
                             "The size limit is {} MiB per file and {} MiB per bundle; make the file smaller.",
@@ -81,6 +87,7 @@ impl Files {
                         sizes.add(READ_SYNTAX, (&path, ""), reason);
                         continue;
                     }
+
                     left -= bytes.len() as u64;
                     files.0.insert(path, bytes);
                 } else {

@@ -45,11 +45,13 @@ impl Findings {
         if self.0.len() == MAX_FINDINGS {
             return;
         }
+
         // Keep a malicious name from sending control sequences to the terminal.
         let shown = |text: &str| {
             let kept = &text[..text.floor_char_boundary(LONGEST_TEXT)];
             kept.replace(char::is_control, "\u{fffd}")
         };
+
         self.0.push(Finding {
             file: shown(file),
             line: 0,
@@ -80,21 +82,25 @@ impl Findings {
             let parents = ends.into_iter().rev().map(|end| pointer[..end].to_owned());
             std::iter::once(pointer.to_owned()).chain(parents).collect::<Vec<_>>()
         };
+
         let mut files: BTreeMap<String, strict::Places> = BTreeMap::new();
         for finding in self.0.iter().filter(|finding| finding.line == 0) {
             let places = files.entry(finding.file.clone()).or_default();
             places.extend(above(&finding.pointer).into_iter().map(|pointer| (pointer, None)));
         }
+
         for (file, places) in &mut files {
             if let Some(text) = text(file) {
                 strict::locate(text, places);
             }
         }
+
         for finding in self.0.iter_mut().filter(|finding| finding.line == 0) {
             let places = &files[&finding.file];
             let place = above(&finding.pointer).iter().find_map(|pointer| places[pointer]);
             (finding.line, finding.column) = place.unwrap_or_default();
         }
+
         self.0.sort();
         self.0.dedup();
         self.0

@@ -53,6 +53,7 @@ impl<'a> Source<'a> {
                     Some("integer") => Some("number"),
                     kind => kind,
                 };
+
                 let one = kind(source);
                 let other = kind(destination);
                 match identities {
@@ -78,6 +79,7 @@ impl<'a> Source<'a> {
                 let Some(schema) = inlined(destination, &mut left) else {
                     return Fit::Unproved;
                 };
+
                 // This engine runs in linear time for any pattern.
                 let patterns = jsonschema::PatternOptions::regex().size_limit(1 << 20);
                 let options = jsonschema::options().offline().with_pattern_options(patterns);
@@ -101,6 +103,7 @@ fn bounded(destination: &Node<'_>, types: &[&str], keys: [&str; 2], bounds: [f64
     let Ok(schema) = destination.resolved() else {
         return Fit::Unproved;
     };
+
     let mut fit = Fit::Yes;
     for (key, member) in schema.members() {
         let number = member.value.as_f64();
@@ -118,6 +121,7 @@ fn bounded(destination: &Node<'_>, types: &[&str], keys: [&str; 2], bounds: [f64
             (key, Some(most)) if key == keys[1] => within(most >= bounds[1], most < bounds[0]),
             _ => Fit::Unproved,
         };
+
         fit = match (fit, this) {
             (Fit::Never, _) | (_, Fit::Never) => Fit::Never,
             (Fit::Unproved, _) | (_, Fit::Unproved) => Fit::Unproved,

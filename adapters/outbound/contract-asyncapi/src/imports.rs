@@ -44,6 +44,7 @@ pub fn update_imports(folder: &Path) -> Result<Vec<String>, Refused> {
             pins.insert(path.clone(), pins_of(&document));
         }
     }
+
     let mut changed = Vec::new();
     let mut findings = Findings::default();
     for path in imported_first(&pins) {
@@ -61,9 +62,11 @@ pub fn update_imports(folder: &Path) -> Result<Vec<String>, Refused> {
                 }
             }
         }
+
         let Some((first, _)) = changes.first() else {
             continue;
         };
+
         if let Some(text) = files.text(path).and_then(|text| edit::replace(text, &changes)) {
             files.0.insert(path.to_owned(), text.into_bytes());
             changed.push(path.to_owned());
@@ -73,9 +76,11 @@ pub fn update_imports(folder: &Path) -> Result<Vec<String>, Refused> {
             findings.add(RESOLVE_IMPORT, (path, first), reason);
         }
     }
+
     if !findings.is_empty() {
         return Err(Refused::Findings(findings.located(|file| files.text(file))));
     }
+
     for path in &changed {
         let target = folder.join(path);
         std::fs::write(&target, &files.0[path]).map_err(|error| Refused::Folder(target, error))?;

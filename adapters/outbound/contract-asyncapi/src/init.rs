@@ -43,9 +43,11 @@ pub fn init(folder: &Path) -> Result<Vec<String>, Refused> {
              document to asyncapi.yaml",
         )));
     };
+
     if !findings.is_empty() {
         return Err(Refused::Findings(findings.located(|file| files.text(file))));
     }
+
     if !empty && !written.is_empty() {
         let mut extended = files.0.clone();
         extended.extend(
@@ -53,12 +55,14 @@ pub fn init(folder: &Path) -> Result<Vec<String>, Refused> {
         );
         Bundle::check_lockable(Files(extended), paths)?;
     }
+
     for (path, text) in &written {
         let target = folder.join(path);
         std::fs::create_dir_all(target.parent().unwrap_or(folder))
             .and_then(|()| std::fs::write(&target, text))
             .map_err(|error| Refused::Folder(target, error))?;
     }
+
     if empty {
         update_imports(folder)?;
     }
@@ -69,6 +73,7 @@ pub fn init(folder: &Path) -> Result<Vec<String>, Refused> {
 fn extend<'a>(files: &'a Files, findings: &mut Findings) -> Vec<(&'a str, String)> {
     let documents = Documents::parse(files, findings);
     let applications = files.0.keys().filter(|path| is_application(path));
+
     let mut extended = Vec::new();
     for path in applications {
         let (Some(root), Some(text)) = (documents.node(path, ""), files.text(path)) else {
@@ -77,6 +82,7 @@ fn extend<'a>(files: &'a Files, findings: &mut Findings) -> Vec<(&'a str, String
         if root.value.get("x-nats-contract").is_some() {
             continue;
         }
+
         if !matches!(root.text("asyncapi"), Some("3.0.0" | "3.1.0")) {
             let reason =
                 "Only AsyncAPI 3.0.0 and 3.1.0 documents can be extended; convert this one first.";
@@ -112,6 +118,7 @@ fn invalid_ids(root: &Node<'_>) -> Option<String> {
             && id.starts_with(|first: char| first.is_ascii_alphabetic())
             && domain_core::subject::is_token(id)
     };
+
     let ids = maps.iter().flat_map(Node::members).map(|(id, _)| id);
     let invalid: BTreeSet<_> = ids.filter(|id| !is_name(id)).collect();
     (!invalid.is_empty()).then(|| format!("`{}`", Vec::from_iter(invalid).join("`, `")))
@@ -131,6 +138,7 @@ fn with_profile(root: &Node<'_>, text: &str) -> Option<String> {
         };
         lines.push(format!("id: urn:app:{name}"));
     }
+
     lines.extend(
         [
             "x-nats-contract:",
@@ -139,6 +147,7 @@ fn with_profile(root: &Node<'_>, text: &str) -> Option<String> {
         ]
         .map(str::to_owned),
     );
+
     let mut types = Map::new();
     let channels = members(root, "channels", |channel| channel_profile(channel, &mut types));
     let operations = members(root, "operations", operation_profile);
@@ -150,6 +159,7 @@ fn with_profile(root: &Node<'_>, text: &str) -> Option<String> {
         let line = |(name, value)| format!("    {}: {value}", Value::String(name));
         lines.extend(members.into_iter().map(line));
     }
+
     // 3.1.0 only adds to 3.0.0.
     let mut text = match root.text("asyncapi") {
         Some("3.1.0") => text.to_owned(),
@@ -159,6 +169,7 @@ fn with_profile(root: &Node<'_>, text: &str) -> Option<String> {
     if !text.ends_with('\n') {
         text.push_str(newline);
     }
+
     text += &(lines.join(newline) + newline);
     edit::parse(&text)?.get("x-nats-contract").is_some().then_some(text)
 }

@@ -43,12 +43,14 @@ pub(crate) fn check(bundle: &Bundle, expected: Option<&str>, findings: &mut Find
         let reason = "The lock file is missing; create it with `countersign bundle lock`.";
         return findings.add(LOCK_DIGEST, (LOCK, ""), reason);
     };
+
     let actual = sha256(bytes);
     if expected.is_some_and(|expected| expected != actual) {
         let reason =
             format!("The lock file has sha256 {actual}, which differs from the expected digest.");
         findings.add(LOCK_DIGEST, (LOCK, ""), reason);
     }
+
     let lock = match serde_json::from_slice::<Lock>(bytes) {
         Ok(lock) if lock.version == VERSION => lock,
         _ => {
@@ -58,6 +60,7 @@ pub(crate) fn check(bundle: &Bundle, expected: Option<&str>, findings: &mut Find
             return findings.add(LOCK_DIGEST, (LOCK, ""), reason);
         }
     };
+
     let mut listed = BTreeSet::new();
     for (position, Entry { path, sha256 }) in lock.entries.iter().enumerate() {
         let at = (LOCK, format!("/entries/{position}"));
@@ -76,12 +79,14 @@ pub(crate) fn check(bundle: &Bundle, expected: Option<&str>, findings: &mut Find
             findings.add(LOCK_DIGEST, at, reason);
         }
     }
+
     for path in bundle.files.0.keys() {
         if path != LOCK && !listed.contains(path.as_str()) {
             let reason = "The file is not listed in the lock file; remove it, or run `countersign bundle lock`.";
             findings.add(LOCK_UNLISTED, (path, ""), reason);
         }
     }
+
     for (path, text) in PROFILE {
         if bundle.files.text(path) != Some(text) {
             let reason = "The file differs from the one in this version of countersign; run `countersign bundle \
@@ -103,6 +108,7 @@ pub(crate) fn contents(bundle: &Bundle, previous: Option<&Bundle>, findings: &mu
             );
             findings.add(LOCK_IDENTITY, (file, "/info/version"), reason);
         }
+
         let changed = before.get(&identity);
         if changed.is_some_and(|sha256| Some(sha256) != bundle.files.sha256(file).as_ref()) {
             let reason = format!(
@@ -111,6 +117,7 @@ pub(crate) fn contents(bundle: &Bundle, previous: Option<&Bundle>, findings: &mu
             findings.add(LOCK_IDENTITY, (file, "/info/version"), reason);
         }
     }
+
     for (path, bytes) in &bundle.files.0 {
         if let Some(what) = credential(&String::from_utf8_lossy(bytes)) {
             // Report no position, because tools may quote the line and so the secret.
@@ -143,15 +150,18 @@ fn credential(text: &str) -> Option<&'static str> {
     if text.contains("PRIVATE KEY-----") {
         return Some("a private key");
     }
+
     let seed = |word: &str| {
         word.len() == 58
             && word.starts_with('S')
             && word.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'2'..=b'7'))
     };
+
     let mut words = text.split(|next: char| !next.is_ascii_alphanumeric());
     if text.contains("BEGIN NATS USER JWT") || words.any(seed) {
         return Some("NATS credentials");
     }
+
     let secret = text.split("://").skip(1).any(|rest| {
         let end = rest.find(|next: char| next.is_whitespace() || "/?#\"'<>".contains(next));
         let authority = &rest[..end.unwrap_or(rest.len())];

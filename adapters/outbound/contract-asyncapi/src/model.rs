@@ -65,6 +65,7 @@ impl<'a> Model<'a> {
                 Contract::new(documents.node(path, "")?, sha256, profiles.get(path)?)
             })
             .collect();
+
         let positions = contracts.iter().enumerate();
         Self {
             documents,
@@ -144,6 +145,7 @@ impl<'a> Contract<'a> {
                 Some((name, Channel::new(&channel.resolved().ok()?, known, &domains)))
             })
             .collect();
+
         let operations = of("operations")
             .iter()
             .flat_map(Node::members)
@@ -151,6 +153,7 @@ impl<'a> Contract<'a> {
                 Some((name, Operation::new(operation.resolved().ok()?, &channels)?))
             })
             .collect();
+
         Some(Self {
             file: root.file,
             sha256,
@@ -197,6 +200,7 @@ impl<'a> Channel<'a> {
             let kind = profile?.parameters.get(name)?;
             domains.get(kind.as_str())?.clone().ok()
         };
+
         let address = node.text("address");
         Self {
             address,

@@ -78,6 +78,7 @@ impl Bundle {
                 return Err(ResourcesError::Binding(bindings));
             }
         };
+
         // Several contracts may describe one resource, all identically.
         // It is owned if any of them owns it.
         let mut resources: BTreeMap<(bool, String, Option<String>), Resource> = BTreeMap::new();
@@ -114,10 +115,12 @@ fn of(
             });
         }
     }
+
     for (name, native) in &contract.profile.consumers {
         let Some(consumer) = Consumer::of(model, contract, name) else {
             continue;
         };
+
         for (consumer_name, filter) in named(contract, name, &consumer, values)? {
             let mut config = consumer.config.clone();
             config["durable_name"] = consumer_name.clone().into();
@@ -146,6 +149,7 @@ fn named(
     let Some((parameter, _)) = placeholder else {
         return Ok(vec![(name.to_owned(), filter.to_owned())]);
     };
+
     let braced = format!("{{{parameter}}}");
     let pattern = native::filter(contract, key, &braced);
     let domain = match pattern.as_ref().map(|pattern| pattern.segments()) {
@@ -157,6 +161,7 @@ fn named(
     let Some(given) = given.or_else(listed) else {
         return Err(ResourcesError::Values(name.to_owned(), parameter.to_owned()));
     };
+
     if let Some(value) = given.iter().find(|value| !domain.contains(value)) {
         return Err(ResourcesError::Value {
             value: value.clone(),
@@ -164,6 +169,7 @@ fn named(
             domain: domain.to_string(),
         });
     }
+
     let filled = |text: &str, value: &str| text.replace(&braced, value);
     Ok(given.iter().map(|value| (filled(name, value), filled(filter, value))).collect())
 }

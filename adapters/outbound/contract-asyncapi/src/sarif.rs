@@ -9,17 +9,20 @@ pub fn sarif(folder: &str, findings: &[Finding]) -> Value {
     let rules = ALL
         .iter()
         .map(|(code, meaning)| json!({"id": code.as_str(), "shortDescription": {"text": meaning}}));
+
     let folder = folder.trim_start_matches("./").trim_end_matches('/');
     let results = findings.iter().map(|finding| {
         let uri = match folder {
             "" | "." => finding.file.clone(),
             folder => format!("{folder}/{}", finding.file),
         };
+
         // A finding about the whole file is placed at its start.
         let region = json!({
             "startLine": finding.line.max(1),
             "startColumn": finding.column.max(1),
         });
+
         json!({
             "ruleId": finding.code.as_str(),
             "level": "error",
@@ -30,6 +33,7 @@ pub fn sarif(folder: &str, findings: &[Finding]) -> Value {
             }],
         })
     });
+
     json!({
         "$schema": "https://json.schemastore.org/sarif-2.1.0.json",
         "version": "2.1.0",

@@ -121,10 +121,12 @@ impl Schemas {
         if self.digest(one, role, 0).ok()? == self.digest(other, role, 0).ok()? {
             return None;
         }
+
         let below = |key: &str, pair, role| {
             let (rest, values) = self.difference(pair, role)?;
             Some((format!("/{key}{rest}"), values))
         };
+
         let inner = match (one.value, other.value) {
             (Value::Object(_), Value::Object(_)) => {
                 one.members().chain(other.members()).find_map(|(key, member)| {
@@ -149,6 +151,7 @@ impl Schemas {
         if depth > MAX_DEPTH {
             return Err(Recursive);
         }
+
         if role == Role::Schema && reference(node.value).is_some() {
             let target = node.resolved().map_err(|_| Recursive)?;
             let key = (target.file.to_owned(), target.pointer.clone());
@@ -160,6 +163,7 @@ impl Schemas {
             self.known.borrow_mut().insert(key, Some(identity));
             return Ok(identity);
         }
+
         let mut text = Vec::new();
         match node.value {
             Value::Object(_) => {
@@ -211,6 +215,7 @@ pub(crate) fn fields<'a>(schema: &Node<'a>) -> Option<Fields<'a>> {
     if !plain || !closed || schema.text("type") != Some("object") {
         return None;
     }
+
     let required = schema.value.get("required").and_then(Value::as_array);
     Some(Fields {
         properties: schema
@@ -275,6 +280,7 @@ pub(crate) fn check<'a>(
     let Some(root) = documents.node(application, "") else {
         return;
     };
+
     let default = root.text("defaultContentType");
     let mut messages = Vec::new();
     let mut schemas = Vec::new();
@@ -284,6 +290,7 @@ pub(crate) fn check<'a>(
     for holder in holders.filter_map(|holder| holder.resolved().ok()?.get("messages")) {
         messages.extend(holder.members().filter_map(|(_, message)| message.resolved().ok()));
     }
+
     for message in messages {
         let kind = message.text("contentType").or(default);
         if !kind.is_none_or(|kind| kind == "application/json" || kind.ends_with("+json")) {
@@ -293,6 +300,7 @@ pub(crate) fn check<'a>(
         schemas.extend(message.get("payload"));
         schemas.extend(message.get("headers"));
     }
+
     let named = root.get("components").and_then(|all| all.get("schemas"));
     schemas.extend(named.iter().flat_map(|named| named.members().map(|(_, schema)| schema)));
     check_keywords(schemas, seen, findings);
@@ -316,6 +324,7 @@ fn check_keywords<'a>(
                 }
                 continue;
             }
+
             if let Some(format) = node.text("schemaFormat") {
                 let known = ["application/vnd.aai.asyncapi", "application/schema+"];
                 if known.iter().any(|known| format.starts_with(known)) {
@@ -328,6 +337,7 @@ fn check_keywords<'a>(
                 continue;
             }
         }
+
         for (key, member) in node.members() {
             let disputed = DISPUTED.contains(&key) || (key == "items" && member.value.is_array());
             if role == Role::Schema && disputed {
@@ -341,6 +351,7 @@ fn check_keywords<'a>(
                 values.push((member, role));
             }
         }
+
         if role == Role::Schemas {
             let objects = node.items().filter(|item| item.value.is_object());
             values.extend(objects.map(|item| (item, Role::Schema)));

@@ -17,6 +17,7 @@ const TOKEN_TYPE: usize = 40;
 pub(crate) fn check(documents: &Documents, findings: &mut Findings) -> bool {
     let mut parts = 0;
     let applications = documents.0.keys().filter(|path| is_application(path));
+
     for root in applications.filter_map(|path| documents.node(path, "")) {
         let profile = &root.value["x-nats-contract"];
         parts += TOKEN_TYPE * profile["tokenTypes"].as_object().map_or(0, |all| all.len());
@@ -27,6 +28,7 @@ pub(crate) fn check(documents: &Documents, findings: &mut Findings) -> bool {
             let config = external.map_or(&stream["config"], |node| node.value);
             parts += config["subjects"].as_array().into_iter().flatten().map(tokens).sum::<usize>();
         }
+
         for section in ["channels", "operations"].into_iter().filter_map(|key| root.get(key)) {
             for member in section.members().filter_map(|(_, member)| member.resolved().ok()) {
                 parts += 1 + tokens(&member.value["address"]) + count(&member, "parameters");
@@ -41,6 +43,7 @@ pub(crate) fn check(documents: &Documents, findings: &mut Findings) -> bool {
                 }
             }
         }
+
         if parts > MAX_PARTS {
             let reason = format!(
                 "With references followed, the contracts have more than {MAX_PARTS} channels, operations, subject \
@@ -63,6 +66,7 @@ fn count(node: &Node<'_>, key: &str) -> usize {
     let Some(holder) = node.get(key) else {
         return 0;
     };
+
     let mut count = 0;
     for one in holder.members().map(|(_, member)| member).chain(holder.items()).take(MAX_PARTS + 1)
     {

@@ -36,6 +36,7 @@ pub(crate) fn read(text: &str, json: bool, budget: &mut usize) -> Result<Value, 
             }]
         })?;
     }
+
     let mut reader = Reader::new(text, *budget);
     let value = reader.document();
     *budget = reader.budget;
@@ -79,6 +80,7 @@ impl<'a> Reader<'a> {
             emit_comments: false,
             emit_unresolved_aliases: true,
         };
+
         Self {
             events: Parser::new_from_str_with_options(text, options),
             budget,
@@ -133,12 +135,14 @@ impl<'a> Reader<'a> {
         self.budget = self.budget.checked_sub(cost).ok_or_else(|| {
             refusal(place, "The bundle contains too many values, or very long keys; split it.")
         })?;
+
         if self.depth == MAX_DEPTH {
             return Err(refusal(
                 place,
                 "Values are nested more than 64 levels deep; flatten them.",
             ));
         }
+
         self.record_location(place);
         if event.anchor_id().is_some() || event.is_alias() {
             self.refuse(place, "YAML anchors and aliases are not supported; use $ref.");
@@ -146,6 +150,7 @@ impl<'a> Reader<'a> {
         if event.tag().is_some() {
             self.refuse(place, "YAML tags are not supported; remove the tag.");
         }
+
         self.depth += 1;
         let value = match event {
             Event::Scalar(text, ScalarStyle::Plain, ..) => self.plain(&text, place),
@@ -154,6 +159,7 @@ impl<'a> Reader<'a> {
             Event::MappingStart(..) => self.map()?,
             _ => Value::Null,
         };
+
         self.depth -= 1;
         Ok(value)
     }
@@ -183,6 +189,7 @@ impl<'a> Reader<'a> {
             if key == "<<" {
                 self.refuse(place, "YAML merge keys are not supported; use $ref.");
             }
+
             let end = self.enter(&escaped(&key));
             self.record_location(place);
             let (event, at) = self.next()?;
@@ -203,9 +210,11 @@ impl<'a> Reader<'a> {
             "false" => return Value::Bool(false),
             _ => {}
         }
+
         if let Ok(number) = serde_json::from_str::<serde_json::Number>(text) {
             return Value::Number(number);
         }
+
         let lower = text.to_ascii_lowercase();
         if matches!(lower.as_str(), "true" | "false" | "null") {
             self.refuse(
@@ -213,6 +222,7 @@ impl<'a> Reader<'a> {
                 "Ambiguous value; write true, false and null in lower case, or quote the string.",
             );
         }
+
         let digits = lower.trim_start_matches(['+', '-']);
         let based = ["0x", "0o", "0b", ".inf", ".nan"];
         let numeric = digits.starts_with(|first: char| first.is_ascii_digit() || first == '.');
@@ -295,9 +305,11 @@ mod tests {
             "5:3 A key",
         ];
         assert_eq!(found.len(), expected.len(), "{found:#?}");
+
         for (found, expected) in found.iter().zip(expected) {
             assert!(found.starts_with(expected), "{found} instead of {expected}");
         }
+
         // Other parsers read these as a boolean, null and a number.
         for word in ["True", "NULL", "-.Inf"] {
             assert!(reasons(&format!("a: {word}"))[0].contains("quote the string"), "{word}");

@@ -56,6 +56,7 @@ pub(crate) fn errors_by_member(
     if weight(document, 0, 0) <= MAX_WEIGHT || validator.is_valid(document) {
         return errors(validator, document);
     }
+
     let mut rest = document.clone();
     let mut members = Vec::new();
     for at in maps {
@@ -63,10 +64,12 @@ pub(crate) fn errors_by_member(
             members.push((at, std::mem::take(map)));
         }
     }
+
     let mut found = errors(validator, &rest);
     if !found.is_empty() {
         return found;
     }
+
     for (at, map) in members {
         for (name, member) in map {
             let pointer = format!("{at}/{}", crate::strict::escaped(&name));
@@ -94,6 +97,7 @@ pub(crate) fn errors(validator: &Validator, value: &Value) -> Vec<(String, Strin
         let reason = "The value is invalid, and too large or too deeply nested to say where; split it with $ref.";
         return vec![(String::new(), reason.to_owned())];
     }
+
     let found = validator.iter_errors(value).take(MAX_ERRORS);
     found
         .map(|error| {
@@ -113,6 +117,7 @@ fn deepest<'e, 'i>(error: &'e ValidationError<'i>) -> &'e ValidationError<'i> {
         }
         _ => return error,
     };
+
     let no_reference = |error: &ValidationError<'_>| matches!(error.kind(), ValidationErrorKind::Required { property } if property == "$ref");
     let meant = context.iter().filter(|errors| !errors.iter().any(no_reference));
     let depth = |error: &ValidationError<'_>| error.instance_path().as_str().matches('/').count();

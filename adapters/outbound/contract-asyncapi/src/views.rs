@@ -98,16 +98,19 @@ impl Bundle {
                 receivers.insert(pattern, of);
             }
         }
+
         let linked = linked(&model);
         let mut pairs = Vec::new();
         for send in model.contracts.iter().flat_map(operations) {
             let (true, Some(pattern)) = (send.operation.sends, send.pattern()) else {
                 continue;
             };
+
             for receive in receivers.meeting(pattern) {
                 if receive.contract.file == send.contract.file {
                     continue;
                 }
+
                 if pairs.len() == MAX_PAIRS {
                     let mut findings = Findings::default();
                     let reason = format!(
@@ -116,6 +119,7 @@ impl Bundle {
                     findings.add(READ_SYNTAX, (send.contract.file, ""), reason);
                     return Err(Refused::Findings(findings.located(|_| None)));
                 }
+
                 let ends = ((send.contract.file, send.name), (receive.contract.file, receive.name));
                 let payloads = || match links::payloads(&model, &send, &receive) {
                     Ok(differs) => differs,
@@ -123,6 +127,7 @@ impl Bundle {
                         Some("recursive schemas cannot be compared.".to_owned())
                     }
                 };
+
                 pairs.push(Pair {
                     send: title(&send),
                     receive: title(&receive),
@@ -131,6 +136,7 @@ impl Bundle {
                 });
             }
         }
+
         pairs.sort();
         Ok(pairs)
     }
@@ -146,6 +152,7 @@ impl Bundle {
             let ids = model.contracts.iter().map(|contract| contract.id);
             several.extend(ids.filter(|id| !seen.insert(*id)));
         }
+
         let named = |contract: &Contract<'_>| {
             if several.contains(contract.id) {
                 format!("{} {}", contract.id, contract.version)
@@ -153,6 +160,7 @@ impl Bundle {
                 contract.id.to_owned()
             }
         };
+
         let [before, after] = [&old, &new].map(|model| {
             model
                 .contracts
@@ -160,16 +168,19 @@ impl Bundle {
                 .map(|contract| (named(contract), contract))
                 .collect::<BTreeMap<_, _>>()
         });
+
         let mut changes = Vec::new();
         let mut add = |breaks, subject: &str, text: String| {
             changes.push(Change { breaks, subject: subject.to_owned(), text });
         };
+
         for id in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
             let (Some(one), Some(other)) = (before.get(id), after.get(id)) else {
                 let gone = before.contains_key(id);
                 add(gone, id, if gone { "removed" } else { "added" }.to_owned());
                 continue;
             };
+
             if one.version != other.version {
                 add(
                     false,
@@ -179,6 +190,7 @@ impl Bundle {
             } else if one.sha256 != other.sha256 {
                 add(true, id, format!("content changed, but the version is still {}", one.version));
             }
+
             for name in
                 one.operations.keys().chain(other.operations.keys()).collect::<BTreeSet<_>>()
             {
@@ -193,6 +205,7 @@ impl Bundle {
                     _ => add(false, &subject, "added".to_owned()),
                 }
             }
+
             let one = settings(&old, one);
             let other = settings(&new, other);
             for resource in one.keys().chain(other.keys()).collect::<BTreeSet<_>>() {
@@ -219,12 +232,14 @@ impl Bundle {
             .enumerate()
             .map(|(position, contract)| (contract.file, format!("app{position}")))
             .collect();
+
         for contract in &model.contracts {
             let name = &names[contract.file];
             let id = contract.id;
             let version = contract.version;
             lines.push(format!("  {name}[\"{} {version}\"]", quoted(id)));
         }
+
         let linked = linked(&model);
         for send in model.contracts.iter().flat_map(operations).filter(|of| of.operation.sends) {
             let from = &names[send.contract.file];
@@ -238,9 +253,11 @@ impl Bundle {
                 .filter(|(sends, _)| *sends == end)
                 .map(|(_, (file, _))| file)
                 .collect();
+
             for file in &receivers {
                 lines.push(format!("  {from} -- \"{text}\" --> {}", names[*file]));
             }
+
             if receivers.is_empty() {
                 lines.push(format!("  {from} -- \"{text}\" --> anyone((anyone))"));
             }
@@ -259,6 +276,7 @@ fn differences(
     if one.operation.sends != other.operation.sends {
         texts.push("direction changed".to_owned());
     }
+
     match (one.pattern(), other.pattern()) {
         (Some(one), Some(other)) => {
             let lost =
@@ -270,6 +288,7 @@ fn differences(
         (None, None) => {}
         _ => texts.push("address changed between null and a subject".to_owned()),
     }
+
     let messages = |model: &Model<'_>, of: &OperationRef<'_, '_>| -> BTreeSet<_> {
         of.operation.messages.iter().map(|message| model.message(message).ok()).collect()
     };

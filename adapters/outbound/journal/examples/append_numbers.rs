@@ -64,11 +64,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let path = std::env::args_os().nth(1).ok_or("usage: append_numbers JOURNAL_FILE")?;
     let registry = Arc::new(Registry::of(NumberedV1));
     let journal = Journal::open(Path::new(&path), registry, Limits::default())?;
+
     loop {
         let mut appends = Vec::new();
         for number in 0..BATCH {
             appends.push(journal.append_event(&Numbered(OccurredAt::new(number, 0)?)));
         }
+
         for append in appends {
             match append.wait() {
                 AppendOutcome::Committed { sequence } => {
@@ -83,6 +85,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                 AppendOutcome::Refused(refusal) => return Err(refusal.into()),
             }
         }
+
         if let Some(failure) = journal.failure() {
             return Err(failure.into());
         }

@@ -64,10 +64,12 @@ fn main() -> Result<(), Box<dyn Error>> {
             return Err(format!("not committed: {outcome:?}").into());
         }
     }
+
     // The appends are durable, but the list includes them only once the subscription has caught up.
     if let Some(last) = journal.head().sequence() {
         subscription.barrier(last)?;
     }
+
     let names = owners.names.lock().unwrap_or_else(PoisonError::into_inner);
     println!("{} owners: {}", names.len(), names.join(", "));
     Ok(())

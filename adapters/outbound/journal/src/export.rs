@@ -73,14 +73,17 @@ pub fn export_valid(
         .metadata()
         .map(|metadata| metadata.len())
         .map_err(|source| ExportError::Open(OpenError::Open { path: from.to_owned(), source }))?;
+
     let unwritten = |source| ExportError::Write { path: to.to_owned(), source };
     if fs::symlink_metadata(to).is_ok() {
         return Err(unwritten(io::ErrorKind::AlreadyExists.into()));
     }
+
     let folder = match to.parent() {
         Some(parent) if parent != Path::new("") => parent,
         _ => Path::new("."),
     };
+
     // The temporary file is deleted on drop unless it is renamed.
     // Its suffix keeps it from being mistaken for a journal.
     let draft =
@@ -90,12 +93,14 @@ pub fn export_valid(
         .and_then(|copied| out.flush().map(|()| copied))
         .map_err(unwritten)?;
     drop(out);
+
     let reason = match reason {
         Some(ReadError::Rejected(refused)) if refused.layer() == Layer::Schema => {
             return Err(ExportError::Schema(refused));
         }
         reason => reason,
     };
+
     let published = draft.as_file().sync_all().and_then(|()| {
         // Do not overwrite a file that was created in the meantime.
         draft.persist_noclobber(to).map_err(|refused| refused.error)?;

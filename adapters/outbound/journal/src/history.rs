@@ -95,10 +95,12 @@ pub(crate) fn compare(
         }
         held => held.map_err(unread)?,
     };
+
     let shown = read_blocks(cached, offset, bytes as usize).map_err(unread)?;
     if shown == held {
         return Ok(ReadBack::Compared { bytes });
     }
+
     let same = common_prefix(&shown, &held);
     Err(not_on_disk(cached, length, offset + same as u64))
 }
@@ -122,6 +124,7 @@ fn read_blocks(source: &(impl Source + ?Sized), offset: u64, wanted: usize) -> i
     let mut buffer = vec![0; blocks + BLOCK];
     let start = buffer.as_ptr().align_offset(BLOCK);
     let target = &mut buffer[start..start + blocks];
+
     let mut filled = 0;
     while filled < wanted {
         match source.read_at(&mut target[filled..], offset + filled as u64) {
@@ -131,6 +134,7 @@ fn read_blocks(source: &(impl Source + ?Sized), offset: u64, wanted: usize) -> i
             Err(error) => return Err(error),
         }
     }
+
     buffer.truncate(start + filled.min(wanted));
     buffer.drain(..start);
     Ok(buffer)
@@ -147,6 +151,7 @@ fn not_on_disk(cached: &(impl Source + ?Sized), length: u64, at: u64) -> ReadErr
             return error;
         }
     }
+
     ReadError::Rejected(Rejection {
         sequence: record.records() + 1,
         offset: record.end_offset(),
@@ -164,11 +169,13 @@ mod tests {
         let path = folder.path().join("bytes");
         let bytes: Vec<u8> = (0..200_000_u32).map(|at| (at * 31 / 7) as u8).collect();
         std::fs::write(&path, &bytes).expect("written");
+
         let opened_file =
             crate::opened_file::OpenedFile::open(&path, crate::opened_file::Access::Read)
                 .expect("opened");
         opened_file.file.sync_all().expect("synced");
         let direct = opened_file.location.reopen_direct().expect("opened");
+
         // The temporary directory may be on a file system without direct reads.
         let direct = direct.unwrap_or(opened_file.file);
         for (block, wanted) in [(0, 1), (0, 200_000), (1, 5_000), (48, 9_000)] {

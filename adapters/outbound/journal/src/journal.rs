@@ -90,6 +90,7 @@ impl Journal {
             .name("journal-writer".to_owned())
             .spawn(move || writer.run())
             .map_err(OpenError::Thread)?;
+
         Ok(Journal {
             queue,
             published,
@@ -186,6 +187,7 @@ impl Journal {
         if thread::current().id() == self.writer {
             return;
         }
+
         let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(thread) = thread.take() {
             // A panic of the writer has latched the journal; there is nothing to add here.

@@ -66,6 +66,7 @@ impl OpenedFile {
         let metadata = file.metadata().map_err(|source| open_error(path, source))?;
         require_regular(path, metadata.file_type())?;
         require_local(path, &file)?;
+
         let path = path.canonicalize().map_err(|source| open_error(path, source))?;
         let identity = FileIdentity::of(&metadata);
         Ok(OpenedFile { file, location: Location { path, identity } })
@@ -182,6 +183,7 @@ fn require_regular(path: &Path, file_type: FileType) -> Result<(), OpenError> {
     if file_type.is_file() {
         return Ok(());
     }
+
     let found = if file_type.is_dir() {
         "a directory"
     } else if file_type.is_fifo() {

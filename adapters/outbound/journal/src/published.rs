@@ -126,11 +126,13 @@ impl Published {
         if state.closing {
             return Err(SubscribeError::Closed);
         }
+
         let address = Arc::as_ptr(consumer);
         let mut subscribers = state.subscribers.iter();
         if subscribers.any(|seat| std::ptr::addr_eq(seat.consumer.as_ptr(), address)) {
             return Err(SubscribeError::Duplicate);
         }
+
         let head = state.head;
         let progress =
             Progress::registered(replay_from, head.records()).map_err(SubscribeError::Range)?;
@@ -150,6 +152,7 @@ impl Published {
             if state.is_closed() {
                 return Next::Closed;
             }
+
             match state.subscribers[seat].queue.take() {
                 Taken::Batch(batch) => return Next::Batch(batch),
                 Taken::Rejoined => {
@@ -201,6 +204,7 @@ impl Published {
                 Barrier::Degraded => return Err(BarrierError::Degraded { processed_through }),
                 Barrier::Pending => {}
             }
+
             let head = state.head.records();
             if state.latched && minimum.value() > head {
                 return Err(BarrierError::Latched { head });
@@ -211,6 +215,7 @@ impl Published {
             if !may_wait {
                 return Err(BarrierError::OwnCallback);
             }
+
             let awaited = &mut state.subscribers[seat].awaited;
             *awaited = Some(awaited.map_or(minimum.value(), |least| least.min(minimum.value())));
             state = wait(&self.progressed, state);

@@ -89,6 +89,7 @@ impl OfflineReader {
         let mut storage = FileStorage::new(Arc::clone(&file), location.directory()?);
         let History { head, read_back } =
             history::open(&mut storage, &file, &location, schemas.clone(), &mut watch)?;
+
         Ok(OfflineReader {
             scanner: Scanner::new(file, schemas),
             end: head,

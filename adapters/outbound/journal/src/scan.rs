@@ -129,6 +129,7 @@ impl<S: Source> Scanner<S> {
         if offset >= limit {
             return Ok(None);
         }
+
         let length = self.frame(limit)?;
         let record = &self.buffer[self.start..self.start + length];
         let reject = |fault| {
@@ -138,11 +139,13 @@ impl<S: Source> Scanner<S> {
         let broken = |source| reject(Fault::Integrity(IntegrityError::Chain(source)));
         let sequence = self.head.next_sequence().ok_or(ChainBreak::Exhausted).map_err(broken)?;
         let head = self.head.accept(&parsed.link).map_err(broken)?;
+
         if let Schemas::Registry(registry) = &self.schemas {
             registry
                 .validate(parsed.event_type, parsed.event_version, parsed.payload)
                 .map_err(|error| reject(Fault::Schema(error)))?;
         }
+
         self.head = head;
         self.last = self.start;
         self.start += length;
@@ -180,12 +183,14 @@ impl<S: Source> Scanner<S> {
         self.buffer.copy_within(self.start..self.end, 0);
         self.end -= self.start;
         self.start = 0;
+
         let offset = self.head.end_offset() + self.end as u64;
         let room = (MAX_RECORD_BYTES - self.end) as u64;
         let wanted = room.min(limit.saturating_sub(offset)) as usize;
         if wanted == 0 {
             return Ok(false);
         }
+
         let target = &mut self.buffer[self.end..self.end + wanted];
         let read = loop {
             match self.source.read_at(target, offset) {

@@ -150,6 +150,7 @@ fn every_byte_changed_to_every_other_value_is_refused() {
             layers[rejection.layer() as usize] += 1;
         }
     }
+
     // Every layer before the schema catches some mutations.
     // None reaches the schema, because the checksum fails first.
     assert_eq!(layers.iter().sum::<usize>(), image.len() * 255);
@@ -169,6 +170,7 @@ fn a_cut_inside_a_record_is_a_truncated_tail_and_between_records_opens_shorter()
             assert_eq!(head.records(), whole as u64);
             continue;
         }
+
         let rejection = rejection(cut);
         assert!(rejection.is_truncated_tail(), "{length}: {rejection:?}");
         assert_eq!(rejection.layer(), Layer::Framing);
@@ -223,6 +225,7 @@ fn rejects_a_wrong_sequence_with_a_valid_checksum() {
     // The second record's sequence number follows its header and two checksums.
     let sequence_at = ends[0] + 3 + 34 + 34 + 1;
     assert_eq!(forged[sequence_at], 2);
+
     forged[sequence_at] = 3;
     let covered = ends[0] + 3 + 34;
     let checksum = domain_core::hashing::Sha256Digest::of(&forged[covered..]);

@@ -131,6 +131,7 @@ fn try_interleavings(syncs: u64, scenario: impl Fn(&Arc<Journal>) + Send + Sync 
             std::fs::remove_file(path).expect("removable");
         }
     };
+
     let config = Config::new;
     Runner::new(RandomScheduler::new(SCHEDULES), config()).run(run.clone());
     Runner::new(PctScheduler::new(3, SCHEDULES), config()).run(run);
@@ -180,6 +181,7 @@ fn registration_and_cut_over_lose_and_repeat_nothing() {
             assert_eq!(subscription.barrier(sequence(4)), Ok(()));
             assert_eq!(subscription.processed_through(), 4);
         }
+
         for producer in producers {
             assert_eq!(producer.join().expect("it ends"), 2);
         }
@@ -199,6 +201,7 @@ fn close_and_subscriptions_wait_for_the_writer() {
                     (closed, journal.head().records())
                 })
             };
+
             let first = record();
             journal.append_with(first, {
                 let journal = Arc::clone(journal);
@@ -209,6 +212,7 @@ fn close_and_subscriptions_wait_for_the_writer() {
                     }
                 }
             });
+
             let taken = journal.append(record());
             let closing = || {
                 let journal = Arc::clone(journal);
@@ -218,6 +222,7 @@ fn close_and_subscriptions_wait_for_the_writer() {
                 })
             };
             let heads = [closing(), closing()].map(|closer| closer.join().expect("it ends"));
+
             let committed = match taken.wait() {
                 AppendOutcome::Committed { sequence } => sequence.value(),
                 // The callback closed the journal first.
@@ -225,6 +230,7 @@ fn close_and_subscriptions_wait_for_the_writer() {
                 other => panic!("{other:?}"),
             };
             assert_eq!(heads, [committed; 2]);
+
             let (closed, head) = waiting.join().expect("it ends");
             assert!(matches!(closed, Err(BarrierError::Closed { .. })), "{closed:?}");
             assert_eq!(head, committed);
@@ -286,6 +292,7 @@ fn latched_journal_delivers_only_committed_records() {
             let subscription = subscription.clone();
             thread::spawn(move || subscription.barrier(sequence(5)))
         };
+
         let committed: u64 =
             producers.into_iter().map(|producer| producer.join().expect("it ends")).sum();
         assert!(journal.failure().is_some());
@@ -293,6 +300,7 @@ fn latched_journal_delivers_only_committed_records() {
         assert_eq!(journal.head().records(), committed);
         assert_eq!(subscription.barrier(sequence(committed)), Ok(()));
         assert_eq!(witness.events(), committed);
+
         let ended = Err(BarrierError::Latched { head: committed });
         assert_eq!(waiting.join().expect("it ends"), ended);
     });
@@ -310,9 +318,11 @@ fn barrier_wakes_on_progress_failure_and_close() {
             };
             let producer = appending(journal, 3);
             assert_eq!(producer.join().expect("it ends"), 3);
+
             if fails_at.is_none() {
                 journal.close();
             }
+
             let calls = waiting.join().expect("it ends");
             match calls {
                 Err(BarrierError::Degraded { processed_through }) => {
@@ -323,6 +333,7 @@ fn barrier_wakes_on_progress_failure_and_close() {
                 Err(BarrierError::Closed { .. }) => assert!(fails_at.is_none()),
                 other => panic!("there are three records: {other:?}"),
             }
+
             if fails_at == Some(Call::Online) {
                 assert!(!witness.was_online());
             }

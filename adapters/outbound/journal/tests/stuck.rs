@@ -61,6 +61,7 @@ impl Consumer for Stuck {
             let go = self.go.lock().unwrap_or_else(PoisonError::into_inner);
             go.recv()?;
         }
+
         let before = self.seen.swap(sequence.value(), Ordering::Relaxed);
         if before + 1 == sequence.value() {
             Ok(())
@@ -122,6 +123,7 @@ fn a_stuck_subscriber_changes_neither_append_rate_nor_memory_and_misses_nothing(
         target: facts::SUPPORTED_FORMAT,
     };
     let record = facts::registry().record_of(&event).expect("it is written");
+
     let mut ratios = Vec::new();
     let mut settled = None;
     for slice in 0..APPENDS / SLICE {
@@ -133,11 +135,13 @@ fn a_stuck_subscriber_changes_neither_append_rate_nor_memory_and_misses_nothing(
         if slice == 0 {
             stuck.recv_timeout(Duration::from_secs(20)).expect("the consumer is called");
         }
+
         // By then its queue has been full once.
         if slice == APPENDS / SLICE / 10 {
             settled = Some(resident());
         }
     }
+
     let grown = resident().saturating_sub(settled.expect("measured"));
     ratios.sort_by(f64::total_cmp);
     let median = ratios[ratios.len() / 2];

@@ -106,11 +106,13 @@ impl ConnectClient {
         if let Some(authorization) = &self.authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
+
         let request = request
             .body(body.unwrap_or_default())
             .map_err(|error| ConnectError::Rejected(error.to_string()))?;
         let host = self.client.route(request.uri());
         let timeout = if method == "GET" { READ_TIMEOUT } else { WRITE_TIMEOUT };
+
         let started = Instant::now();
         let response = loop {
             let response =
@@ -120,6 +122,7 @@ impl ConnectClient {
             if !is_rebalancing(&response) || started.elapsed() >= REBALANCE_LIMIT {
                 break response;
             }
+
             #[expect(
                 clippy::disallowed_methods,
                 reason = "Connect does not announce the end of a rebalance"
@@ -127,10 +130,12 @@ impl ConnectClient {
             tokio::time::sleep(REBALANCE_PAUSE).await;
         };
         let status = response.status();
+
         let detail = || {
             let message = wire::error_message(response.body(), config);
             format!("{host} responded with {status}{message}")
         };
+
         match status.as_u16() {
             200..300 => Ok(Some(response.into_body())),
             404 => Ok(None),
@@ -186,6 +191,7 @@ impl KafkaConnect for ConnectClient {
             }
             ConnectorAction::Delete => ("DELETE", ""),
         };
+
         match self.send(method, &connector(name, path), None).await? {
             None if action != ConnectorAction::Delete => {
                 Err(ConnectError::NotFound(name.to_owned()))

@@ -31,12 +31,14 @@ impl Buffer {
                 Some(record) => record.value.as_ref().map_or(0, Vec::len),
                 None => event.envelope.len(),
             };
+
             // A record that can never fit must reach the client, which rejects it.
             let bytes = if bytes > limit { 0 } else { bytes };
             let add = |used| Some(used + bytes).filter(|used| *used <= limit);
             if self.0.fetch_update(Relaxed, Relaxed, add).is_err() {
                 break;
             }
+
             reservation.bytes += bytes;
             reservation.events += 1;
         }
@@ -69,6 +71,7 @@ mod tests {
             traceparent: None,
             tracestate: None,
         };
+
         let buffer = Buffer::default();
         let reserve = |sizes: &[usize]| {
             buffer.reserve(100, &sizes.iter().map(event).collect::<Vec<_>>(), &WireRecords::new())

@@ -179,6 +179,7 @@ impl ClusterStatus {
         if view.brokers.is_err() {
             view.warnings = self.warnings();
         }
+
         view.brokers = view.brokers.map_err(|failure| self.explain(failure));
         self.last_probe_failed.store(view.brokers.is_err(), Ordering::Relaxed);
         let has_failure = view.first_failure().is_some();
@@ -196,6 +197,7 @@ impl ClusterStatus {
         if failed.is_ok() || self.check().is_err() {
             return;
         }
+
         let wanted = async {
             tokio::select! {
                 () = self.probe_now.notified() => {}
@@ -217,17 +219,20 @@ impl View {
             .values()
             .map(|destination| destination.topic.as_str())
             .collect();
+
         let mut found = inspect(producer.client(), &topics, timeout);
         for (name, topic) in found.iter_mut().flatten() {
             if let Ok(topic) = topic {
                 options.fill_unreported(name, topic);
             }
         }
+
         let verified = found.and_then(|found| {
             let cluster_id = producer.reports().watch.verify(producer.client())?;
             check_evidence(cluster_id.as_deref(), configuration, &found)?;
             Ok((cluster_id, found))
         });
+
         match verified {
             Ok((cluster_id, mut found)) => Self {
                 brokers: Ok(()),
@@ -344,6 +349,7 @@ mod tests {
             let class = FailureClass::Unauthorized;
             Failure::new(Certainty::NotAccepted, class, reason)
         };
+
         let view = |a: Result<(), Failure>, b: Result<(), Failure>| View {
             brokers: Ok(()),
             cluster_id: None,
@@ -355,10 +361,12 @@ mod tests {
                 .into(),
             warnings: Warnings::new(),
         };
+
         let cluster = ClusterStatus::new();
         cluster.update(view(Ok(()), Err(refused("b"))));
         let same = view(Ok(()), Err(refused("b")));
         assert_eq!(cluster.would_lose(&same), None);
+
         let less = view(Err(refused("a")), Ok(()));
         assert_eq!(cluster.would_lose(&less), Some(refused("a")));
         let denied = View::of(refused("nobody"));
@@ -370,6 +378,7 @@ mod tests {
         const REQUEST: Duration = Duration::from_secs(10);
         let cluster = ClusterStatus::new();
         assert_eq!(cluster.probe_timeout(REQUEST), PROBE_TIMEOUT);
+
         cluster.update(View::of(changed("too slow".to_owned())));
         assert_eq!(cluster.probe_timeout(REQUEST), REQUEST);
         cluster.update(View {

@@ -69,11 +69,13 @@ impl Configuration {
                     "destination {destination}: topic must be 1 to 249 characters of [A-Za-z0-9._-]"
                 ));
             }
+
             if let Some(other) = topics.insert(topic, destination) {
                 findings.push(format!(
                     "destinations {other} and {destination} share topic {topic}; give each destination its own topic"
                 ));
             }
+
             if binding.message_bytes < 4_096 || binding.message_bytes > self.buffer_bytes {
                 findings.push(format!(
                     "destination {destination}: message-bytes is {}; it must be between 4096 and buffer-bytes ({})",
@@ -81,6 +83,7 @@ impl Configuration {
                 ));
             }
         }
+
         if self.destinations.is_empty() {
             findings.push("destinations: at least one is required".to_owned());
         }
@@ -99,6 +102,7 @@ impl Configuration {
         let smallest = limits.clone().min();
         let largest = limits.max();
         let largest = largest.unwrap_or(TopicBinding::MESSAGE_BYTES);
+
         // The broker rejects a whole batch that exceeds the topic's limit. 1 KiB is reserved for
         // framing.
         let batch =
@@ -108,6 +112,7 @@ impl Configuration {
             // With one record per batch, a rejection identifies its record and affects no other.
             Role::Isolated => ("false", "1", "0"),
         };
+
         let mut config = self.connection.client_config();
         config
             .set("enable.idempotence", "true")
@@ -156,6 +161,7 @@ mod tests {
             message_bytes,
             in_sync_replicas: 1,
         };
+
         let destination = |name| LogicalDestinationId::parse(name).expect("valid");
         let configuration = Configuration {
             connection: Connection {
@@ -174,6 +180,7 @@ mod tests {
         };
         let ConfigurationError(findings) = configuration.check().expect_err("all wrong");
         assert_eq!(findings.len(), 4, "{findings:?}");
+
         for (finding, what) in
             findings.iter().zip(["brokers", "topic must be", "share", "message-bytes"])
         {

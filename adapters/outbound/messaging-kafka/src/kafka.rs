@@ -83,6 +83,7 @@ impl Kafka {
             cluster: Arc::new(ClusterStatus::new()),
         });
         parts.cluster.set_destinations(&parts.setup().configuration);
+
         let started = parts.producer(Role::MAIN);
         started.map_err(|failure| ConfigurationError(vec![failure.reason]))?;
         let watch = tokio::spawn(watch(Arc::clone(&parts)));
@@ -156,6 +157,7 @@ impl Kafka {
         let limit = self.parts.setup().configuration.buffer_bytes;
         let producers = lock(&self.parts.producers);
         let each = || producers.all();
+
         Usage {
             generation: producers.get(Role::MAIN).map_or(0, |main| main.number),
             in_flight: each().map(|producer| producer.in_flight()).sum(),
@@ -220,6 +222,7 @@ impl Kafka {
         if let Some(failure) = parts.cluster.would_lose(&view) {
             return Err(failure);
         }
+
         *lock(&parts.setup) = setup;
         lock(&parts.producers).replace_all(producer);
         parts.cluster.update(view);
@@ -250,6 +253,7 @@ impl Kafka {
             headers: headers_of(headers.iter().copied()),
         };
         let outcome = self.parts.send_one(&producer, record).await?;
+
         match (outcome.offsets.first(), outcome.record_error) {
             (Some(offset), _) => Ok(*offset),
             (None, Some(record_error)) => Err(record_error.failure),
@@ -280,6 +284,7 @@ impl Broker for Kafka {
         let parts = Arc::clone(&self.parts);
         let (ended, end) = oneshot::channel::<()>();
         let before = lock(&self.last_batches).insert(batch.lane.number, end);
+
         // A separate task enforces the deadline even while the caller is too busy to poll the
         // future.
         let task = tokio::spawn(async move {
@@ -292,6 +297,7 @@ impl Broker for Kafka {
             drop(ended);
             published
         });
+
         async move {
             task.await
                 .unwrap_or_else(|_| PublishResult::nothing(cluster_failure(closed())))
@@ -352,6 +358,7 @@ impl Parts {
         } else {
             lock(&self.producers).role_of(batch.lane.number)
         };
+
         let ready = self.topic(&batch.lane.destination);
         let (topic, producer) = match ready.and_then(|topic| Ok((topic, self.producer(role)?))) {
             Ok(ready) => ready,
@@ -360,6 +367,7 @@ impl Parts {
         if let Err(failure) = self.check_cluster(&producer, routes, Certainty::NotAccepted) {
             return PublishResult::nothing(cluster_failure(failure));
         }
+
         let since = Instant::now();
         let (send, outcome) = if batch.alone {
             let outcome = self.one_by_one(&producer, &topic, batch, records);
@@ -373,9 +381,11 @@ impl Parts {
         if !outcome.offsets.is_empty() {
             producer.confirm_leader(&topic, batch.lane.partition).await;
         }
+
         if let Err(failure) = self.check_cluster(&producer, routes, Certainty::Indeterminate) {
             return PublishResult::nothing(cluster_failure(failure));
         }
+
         let end = match outcome.record_error {
             None if outcome.offsets.len() == batch.events.len() => BatchOutcome::Complete,
             None => BatchOutcome::Short,
@@ -389,6 +399,7 @@ impl Parts {
                 self.handle_failure(&producer, role, batch.lane.number, since, record_error)
             }
         };
+
         PublishResult {
             offsets: outcome.offsets,
             end,
@@ -443,6 +454,7 @@ impl Parts {
         let since = Instant::now();
         let partition = batch.lane.partition;
         let limit = self.setup().configuration.deadline() / 2;
+
         let mut combined = SendOutcome { offsets: Vec::new(), record_error: None };
         for event in batch.events.iter() {
             let event = std::slice::from_ref(event);
@@ -475,6 +487,7 @@ impl Parts {
         if purged_by_other_lane(code, producer) {
             return BatchOutcome::Short;
         }
+
         self.retire(producer);
         // Count only recent acknowledgements: an outage may have begun while this batch was waiting
         // to time out.
@@ -496,6 +509,7 @@ impl Parts {
             Ok(producer) => self.cluster.update(probe(&producer, &setup, timeout).await),
             Err(failure) => self.cluster.request_probe(Some(failure)),
         }
+
         // A probe refreshes only the main producer's metadata.
         // The others could miss new partitions or brokers.
         if before.ok() != Some(self.cluster.partitions()) {

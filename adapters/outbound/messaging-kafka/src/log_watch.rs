@@ -49,6 +49,7 @@ impl LogWatch {
         if topic.partitions.values().any(|partition| !partition.has_leader) {
             return None;
         }
+
         let (identity, partitions) = identify(client, name, self.timeout).ok()?;
         let mut starts = self.offsets(name, partitions, Offset::Beginning)?;
         let ends = self.offsets(name, partitions, Offset::End)?;
@@ -57,6 +58,7 @@ impl LogWatch {
         if !topic.settings.contains_key("retention.ms") {
             starts.fill(0);
         }
+
         let size_limit = topic.settings.get("retention.bytes").filter(|_| cleanup.limits_size);
         Some(LogBounds {
             read_at,
@@ -73,6 +75,7 @@ impl LogWatch {
         for partition in 0..partitions {
             request.add_partition_offset(topic, partition, end).ok()?;
         }
+
         let response = self.consumer.offsets_for_times(request, self.timeout).ok()?;
         let offset = |partition| {
             let entry = response.find_partition(topic, partition)?;

@@ -74,12 +74,14 @@ impl Producer {
         let reports = Reports::new(Arc::clone(cluster), Arc::clone(&health));
         let client = connection.create(&config, reports, BaseProducer::client).map_err(explain)?;
         poll_in_background(Arc::clone(&client)).map_err(explain)?;
+
         let topic = configuration
             .destinations
             .values()
             .next()
             .map(|binding| binding.topic.clone())
             .unwrap_or_default();
+
         let owner = Arc::downgrade(&client);
         let cluster = Arc::clone(cluster);
         let (expire, outdated) = watch::channel(false);
@@ -88,6 +90,7 @@ impl Producer {
             expire.send_replace(true);
             cluster.request_probe(None);
         });
+
         let seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         Ok(Arc::new(Self {
@@ -185,6 +188,7 @@ impl Producer {
                 None => record(topic, partition, event),
             })
             .collect();
+
         let pending = self.begin(lane_batch, allowed);
         let mut enqueued = 0;
         let mut refused = None;
@@ -193,6 +197,7 @@ impl Producer {
                 let sent = self.send(pending.tag + enqueued, record);
                 sent.map_err(|code| RecordError { code, failure: failure(code, Phase::Send, None) })
             });
+
             match sent {
                 Ok(()) => enqueued += 1,
                 Err(record_error) if record_error.code == Code::QueueFull => break,
@@ -202,6 +207,7 @@ impl Producer {
                 }
             }
         }
+
         let complete = enqueued == events.len();
         self.reports().enqueued(pending.tag, enqueued, complete, refused);
         pending
@@ -290,6 +296,7 @@ fn record<'r>(
             "the stored envelope is malformed: its contract id and version cannot be read",
         ),
     })?;
+
     let headers = [
         (header::ID, Some(event.event_id.as_str())),
         (header::CONTRACT_ID, Some(contract_id)),
@@ -297,6 +304,7 @@ fn record<'r>(
         (header::TRACEPARENT, event.traceparent.as_deref()),
         (header::TRACESTATE, event.tracestate.as_deref()),
     ];
+
     Ok(Record {
         topic,
         partition: Some(partition),
@@ -317,6 +325,7 @@ pub(crate) fn formatted_record<'r>(
         let value = value.as_deref();
         headers.insert(Header { key, value })
     });
+
     Record {
         topic,
         partition: Some(partition),

@@ -54,6 +54,7 @@ impl RecordError {
         if self.code != Code::InvalidTimestamp || !records.into_iter().any(has_own) {
             return self;
         }
+
         let reason = "InvalidTimestamp: the timestamp in the event's payload is outside the topic's \
                       message.timestamp.before.max.ms or message.timestamp.after.max.ms";
         Self {
@@ -157,6 +158,7 @@ impl Reports {
         });
         let number = tracker.next;
         tracker.next = number.wrapping_add(1);
+
         let pending = SendState {
             lane,
             enqueued: None,
@@ -188,6 +190,7 @@ impl Reports {
                 pending.keep_first_error(records, record_error);
             }
         }
+
         if !complete {
             tracker.fail(lane);
         }
@@ -208,6 +211,7 @@ impl Reports {
         });
         let failure = self.cluster.explain(failure);
         let record_error = RecordError { code, failure };
+
         let mut tracker = self.tracker();
         match tracker.sends.remove(&split_tag(tag).0) {
             Some(mut pending) => {
@@ -244,6 +248,7 @@ impl Reports {
         let Some(pending) = tracker.sends.get_mut(&number) else {
             return;
         };
+
         pending.reported += 1;
         match result {
             Ok(offset) => {
@@ -296,6 +301,7 @@ impl Tracker {
         if pending.is_none_or(|pending| pending.enqueued != Some(pending.reported)) {
             return;
         }
+
         if let Some(mut pending) = self.sends.remove(&number) {
             let outcome = pending.outcome();
             if let Some(lane) = pending.lane.filter(|_| !outcome.offsets.is_empty()) {
@@ -372,11 +378,13 @@ mod tests {
         reports.report(tag, Ok(10));
         reports.enqueued(tag, 5, true, None);
         assert!(receiver.try_recv().is_err(), "two reports are missing");
+
         reports.report(tag + 2, Err(record_error(Code::InvalidRecord)));
         reports.report(tag + 1, Ok(-1));
         let outcome = receiver.try_recv().expect("all reported");
         assert_eq!(outcome.offsets, [10, -1]);
         assert_eq!(outcome.record_error, Some(record_error(Code::InvalidRecord)));
+
         // No batch may follow a failed one.
         assert_eq!(reports.send_limit(LANE, Some([1; 16])), 0);
     }
@@ -388,10 +396,12 @@ mod tests {
         let (tag, _receiver) = reports.begin(Some((LANE, [1; 16])), 1);
         reports.enqueued(tag, 1, true, None);
         assert_eq!(reports.send_limit(LANE, Some([1; 16])), 0, "not acknowledged yet");
+
         reports.report(tag, Ok(0));
         assert_eq!(reports.send_limit(LANE, Some([1; 16])), usize::MAX);
         assert_eq!(reports.send_limit(LANE, Some([9; 16])), 0);
         assert_eq!(reports.send_limit(LANE + 1, None), 1);
+
         let (tag, _receiver) = reports.begin(Some((LANE, [2; 16])), 3);
         reports.enqueued(tag, 2, false, None);
         assert_eq!(

@@ -83,6 +83,7 @@ impl KafkaTopicReader {
                 Err(error) => drop(opened.send(Err(error))),
             }
         });
+
         Ok(Cursor {
             topic: topic.to_owned(),
             ends: ends.await.map_err(|_| interrupted(topic))??,
@@ -163,6 +164,7 @@ impl Client {
             .set("queued.max.messages.kbytes", "8192")
             .set("fetch.queue.backoff.ms", "20")
             .set("fetch.wait.max.ms", "100");
+
         Ok(Self {
             consumer: WatchedConsumer::new(connection, &config).map_err(explain)?,
             topic: topic.to_owned(),
@@ -179,6 +181,7 @@ impl Client {
             FailureClass::Unauthorized => TopicReadError::Unauthorized(name.to_owned()),
             _ => unavailable(name, failure.reason),
         };
+
         let (identity, _) = identify(client, name, self.timeout).map_err(explain)?;
         let topic = options.inspect_settings(client, name, self.timeout);
         self.consumer.verify(name, &[]).map_err(explain)?;
@@ -202,6 +205,7 @@ impl Client {
             let Some((partition, offset)) = hidden else {
                 return Ok(());
             };
+
             if start.elapsed() > TRANSACTION_WAIT {
                 let reason = format!(
                     "another producer's open transaction hides partition {partition} from offset {offset}, so the \
@@ -209,6 +213,7 @@ impl Client {
                 );
                 return Err(unavailable(&self.topic, reason));
             }
+
             // Nothing is assigned, so this only waits.
             drop(self.consumer.poll(POLL));
         }
@@ -233,6 +238,7 @@ impl Client {
         if ends.len() < partitions.len() {
             return Err(KafkaError::OffsetFetch(Code::OffsetNotAvailable));
         }
+
         let starts = match from {
             None => Offsets::new(),
             // Negative timestamps have special meanings.
@@ -250,6 +256,7 @@ impl Client {
                 starts
             }
         };
+
         let mut assignment = TopicPartitionList::new();
         let mut unread = Offsets::new();
         for (partition, start) in starts {
@@ -258,6 +265,7 @@ impl Client {
                 unread.insert(partition, ends[&partition]);
             }
         }
+
         self.consumer.assign(&assignment)?;
         Ok((ends, unread))
     }
@@ -269,6 +277,7 @@ impl Client {
         for partition in partitions {
             request.add_partition_offset(&self.topic, *partition, position)?;
         }
+
         let response = self.consumer.list_offsets(&self.topic, request, self.timeout)?;
         let mut offsets = Offsets::new();
         for entry in response.elements() {
@@ -293,16 +302,19 @@ impl Client {
     fn fill(&self, unread: &mut Offsets, cancelled: impl Fn() -> bool) -> Batch {
         let mut records = Vec::new();
         let mut bytes = 0;
+
         let mut progressed = Instant::now();
         while !unread.is_empty() && records.len() < BATCH_RECORDS && bytes < BATCH_BYTES {
             if cancelled() || progressed.elapsed() > self.timeout * 3 {
                 return Err(unavailable(&self.topic, "the brokers stopped responding"));
             }
+
             match self.consumer.poll(POLL) {
                 Some(Ok(message)) => {
                     let Some(&end) = unread.get(&message.partition()) else {
                         continue;
                     };
+
                     progressed = Instant::now();
                     if message.offset() < end {
                         bytes += message.key_len() + message.payload_len();
@@ -321,6 +333,7 @@ impl Client {
                 None => {}
             }
         }
+
         if self.consumer.is_foreign() {
             return Err(unavailable(&self.topic, "a broker's address has led to another cluster"));
         }

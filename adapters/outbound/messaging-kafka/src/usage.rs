@@ -57,6 +57,7 @@ mod tests {
             throttle: Some(Window { max, ..Window::default() }),
             ..Broker::default()
         };
+
         let brokers = [("a", broker(0)), ("b", broker(70)), ("c", Broker::default())];
         let busy = Told::of(&Statistics {
             msg_size: 300,
@@ -66,6 +67,7 @@ mod tests {
         });
         let throttled = Duration::from_millis(70);
         assert_eq!(busy, Told { room: 700, throttled });
+
         let idle = Told { room: 1_000, throttled: Duration::ZERO };
         assert_eq!(idle.and(busy), busy);
     }

@@ -52,6 +52,7 @@ async fn main() {
     println!(
         "| Peers | Bare JetStream, ms | Executor, ms | Executor per peer, µs | Ratio |\n|---|---|---|---|---|"
     );
+
     let mut rows = Vec::new();
     for &peers in sizes {
         let [bare, executor] = measure(peers, turns, operations).await.map(|mut times| {
@@ -64,6 +65,7 @@ async fn main() {
         println!("| {peers} | {} | {} | {per_peer:.0} | {ratio:.2} |", cell(bare), cell(executor));
         rows.push(json!({"peers": peers, "bareMs": bare, "executorMs": executor, "ratio": ratio}));
     }
+
     println!("Medians of {} operations, with the 10th and 90th percentiles.", turns * operations);
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target/bench");
     std::fs::create_dir_all(&folder).unwrap();
@@ -81,11 +83,13 @@ async fn measure(size: usize, turns: usize, operations: usize) -> [Vec<Duration>
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let executor = prepare(&nats.url(), &peers, &folder.path().join("operations.db")).await;
     let (client, theirs) = (connect(&nats).await, connect(&nats).await);
+
     let mut responders = tokio::task::JoinSet::new();
     for peer in &peers {
         let asks = pull(&theirs, &format!("worker-{peer}")).await;
         responders.spawn(respond(theirs.clone(), asks));
     }
+
     let (mut bare, mut ours) = (Vec::new(), Vec::new());
     // The first operation of each turn only warms up.
     for turn in 0..turns {
@@ -95,6 +99,7 @@ async fn measure(size: usize, turns: usize, operations: usize) -> [Vec<Duration>
             scatter_gather(&client, &mut answers, &peers, &id).await;
             bare.extend((number > 0).then(|| start.elapsed()));
         }
+
         answers.unsubscribe().await.unwrap();
         // The response proves that the server has processed the unsubscription.
         client.request("$JS.API.CONSUMER.INFO.CREW.planner", "".into()).await.unwrap();
@@ -103,6 +108,7 @@ async fn measure(size: usize, turns: usize, operations: usize) -> [Vec<Duration>
         let running = executor.clone();
         let running =
             tokio::spawn(async move { running.run_until(async { stopped.await.unwrap() }).await });
+
         for number in 0..=operations {
             let input = json!({"crew": "all", "site": SITE});
             let (invocation, start) =
@@ -112,6 +118,7 @@ async fn measure(size: usize, turns: usize, operations: usize) -> [Vec<Duration>
             ours.extend((number > 0).then(|| start.elapsed()));
             assert_eq!(operation.output, Some(json!({"approvals": size})));
         }
+
         stop.send(()).unwrap();
         running.await.unwrap();
         server::until("the executor's last pull request is gone", || {
@@ -130,14 +137,17 @@ async fn prepare(url: &str, peers: &[String], store: &Path) -> Arc<Executor> {
         plant.edit(&["P", &format!("{field}: {old}"), &format!("{field}: {new}")]);
         plant.edit(&["S", &format!("\"{field}\": {old}"), &format!("\"{field}\": {new}")]);
     }
+
     plant.edit(&["P", "numerator: 2", "numerator: 3"]);
     plant.sign();
     plant.lock().unwrap();
+
     let (bundle, options) = (Bundle::read(plant.folder()).unwrap(), Options::default());
     let connection =
         Connection::open(&Settings { servers: vec![url.to_owned()], ..Settings::default() })
             .await
             .unwrap();
+
     let values = BTreeMap::from([("peer".to_owned(), peers.to_vec())]);
     for resource in bundle.resources(None, &values, &options).unwrap() {
         let wanted = Wanted {
@@ -151,10 +161,12 @@ async fn prepare(url: &str, peers: &[String], store: &Path) -> Arc<Executor> {
             State::Created
         );
     }
+
     let (runtime, time) = (bundle.runtime(None, &options).unwrap(), Arc::new(Time(Instant::now())));
     let groups = BTreeMap::from([("all".to_owned(), peers.to_vec())]);
     let [principal, sender_peer, system, account, jetstream_domain] =
         ["bench"; 5].map(str::to_owned);
+
     Arc::new(Executor::new(Setup {
         contract: runtime.contract().clone(),
         identity: Identity { principal, sender_peer, system, account, jetstream_domain },
@@ -211,6 +223,7 @@ async fn scatter_gather(client: &Client, answers: &mut Subscriber, peers: &[Stri
             json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "site": SITE});
         store(client, format!("crew.{peer}.ask"), format!("{id}.{peer}.1"), &ask).await;
     });
+
     let gather = async {
         let mut voters = BTreeSet::new();
         while voters.len() < peers.len() {

@@ -90,9 +90,11 @@ impl Connection {
                 headers.insert(name, value);
             }
         }
+
         let domain = self.domain.as_deref();
         let response = self.publish_to(Target { stream, domain }, subject, headers, payload);
         let PublishAck { stream, seq, error, .. } = response.await?;
+
         match error.filter(|_| !stream.is_empty()) {
             Some(error) if error.err_code == DUPLICATE_IN_PROGRESS => {
                 Err(Failure::Unknown(error.to_string()))
@@ -118,6 +120,7 @@ impl Connection {
         if self.has_other_streams.load(Ordering::Relaxed) {
             return self.publish_with_inbox(target, subject, headers, payload).await;
         }
+
         let request = Request::new().headers(headers).payload(payload.into());
         let response = self.exchange(subject, request, TIMEOUT, ABSENT).await?;
         let ack = PublishAck::of(&response);
@@ -153,6 +156,7 @@ impl Connection {
                 payload.into(),
             );
             sent.await.map_err(|error| Failure::Refused(error.to_string()))?;
+
             while let Some(response) = responses.next().await {
                 let ack = PublishAck::of(&response.payload);
                 if response.status == Some(StatusCode::NO_RESPONDERS) {
@@ -167,6 +171,7 @@ impl Connection {
             }
             Err(Failure::Unknown("the connection was closed".to_owned()))
         };
+
         let result = timeout(TIMEOUT, acknowledged).await;
         result.unwrap_or(fallback)
     }

@@ -96,6 +96,7 @@ impl ProvisionArgs {
             outcome.differs = true;
             return print(difference).map(|()| outcome);
         }
+
         let provisioner = Provisioner::new(connection);
         for wanted in resources {
             let state = if self.apply {
@@ -103,6 +104,7 @@ impl ProvisionArgs {
             } else {
                 provisioner.compare(&wanted).await
             };
+
             match state {
                 Ok(state) => {
                     outcome.differs |= !matches!(state, State::Equal | State::Created);
@@ -122,6 +124,7 @@ impl ProvisionArgs {
             .map(|file| connection::read(file, library_input::SECRET))
             .transpose()
             .map_err(Error::Credentials)?;
+
         let settings = Settings {
             servers: vec![self.server.expose_secret().to_owned()],
             credentials_file: self.credentials.clone(),

@@ -34,6 +34,7 @@ pub(crate) fn differences(wanted: &Value, found: &Value) -> Vec<Difference> {
         found: found.get(field).cloned(),
     };
     let mismatched = wanted.iter().filter(|(field, value)| found.get(*field) != Some(*value));
+
     // The server may also have settings that a contract cannot express.
     let unexpected = found.iter().filter(|(field, value)| {
         !wanted.contains_key(*field)
@@ -68,6 +69,7 @@ mod tests {
         let found = json!({"name": "A", "max_msgs": 10, "subjects": ["a.>"], "max_consumers": -1,
             "metadata": {"_nats.ver": "2.15.1"}, "compression": "none", "consumer_limits": {}});
         assert_eq!(differences(&wanted, &found), []);
+
         let found = json!({"name": "A", "max_msgs": 11, "max_msgs_per_subject": 1});
         let messages: Vec<_> =
             differences(&wanted, &found).iter().map(ToString::to_string).collect();

@@ -103,6 +103,7 @@ impl Connection {
                 }
             }
         }
+
         Err(Failure::Refused(match &*self.attempt.borrow() {
             Some(Err(cause)) => format!("not connected to NATS: {}", with_remedy(cause)),
             _ => "not connected to NATS".to_owned(),
@@ -112,8 +113,10 @@ impl Connection {
     async fn connect(settings: &Settings, options: ConnectOptions) -> Result<Self, Error> {
         let options = options.name("countersign").ping_interval(PING_INTERVAL);
         let (outcome, attempt) = watch::channel(None);
+
         let errors = ServerErrors::default();
         let reported = errors.clone();
+
         let options = options.event_callback(move |event| {
             match event {
                 Event::Connected => {
@@ -135,6 +138,7 @@ impl Connection {
             std::future::ready(())
         });
         let (servers, options) = settings.apply(options).map_err(Error::Credentials)?;
+
         Ok(Self {
             client: options.connect(servers).await.map_err(Error::Connect)?,
             api: match &settings.domain {
@@ -160,9 +164,11 @@ impl Settings {
             servers.push(server);
             logins.extend(login);
         }
+
         if servers.is_empty() {
             return Err(invalid("no server is set; add a URL such as nats://127.0.0.1:4222"));
         }
+
         match (&self.user, &self.password) {
             (Some(user), Some(password)) => {
                 logins.push((user.clone(), Some(password.expose_secret().to_owned())));
@@ -170,6 +176,7 @@ impl Settings {
             (None, None) => {}
             _ => return Err(invalid("the user and the password must be set together")),
         }
+
         logins.dedup();
         let files = [&self.credentials_file, &self.nkey_file];
         if logins.len() + files.into_iter().flatten().count() > 1 {
@@ -178,17 +185,20 @@ impl Settings {
                  or credentials in the URL",
             ));
         }
+
         options = match logins.pop() {
             Some((user, Some(password))) => options.user_and_password(user, password),
             Some((token, None)) => options.token(token),
             None => options,
         };
+
         if let Some(file) = &self.credentials_file {
             options = options.credentials(&read(file, CREDENTIALS)?).map_err(|_| {
                 let file = file.display();
                 invalid(format!("{file} is not a credentials file with a user JWT and seed"))
             })?;
         }
+
         if let Some(file) = &self.nkey_file {
             let text = read(file, CREDENTIALS)?;
             let mut words = text.split_whitespace();
@@ -199,6 +209,7 @@ impl Settings {
             })?;
             options = options.nkey(seed.to_owned());
         }
+
         if let Some(prefix) = &self.inbox_prefix {
             if !prefix.split('.').all(domain_core::subject::is_token) {
                 return Err(invalid(
@@ -231,9 +242,11 @@ impl Settings {
                 return Err(invalid(format!("{} is not a PEM file", file.display())));
             }
         }
+
         if let Some(file) = &self.ca_file {
             options = options.add_root_certificates(file.clone());
         }
+
         options = match (&self.certificate_file, &self.key_file) {
             (Some(certificate), Some(key)) => {
                 options.add_client_certificate(certificate.clone(), key.clone())
@@ -243,6 +256,7 @@ impl Settings {
                 return Err(invalid("the client certificate and its key must be set together"));
             }
         };
+
         if let Some([ca, certificate, key]) = self.preloaded_tls_files() {
             let config =
                 library_http::tls_config(ca.as_deref(), certificate.as_deref().zip(key.as_deref()));
@@ -263,6 +277,7 @@ fn split(url: &str) -> io::Result<(ServerAddr, Option<Login>)> {
         Some((login, address)) => (Some(login), address),
         None => (None, rest),
     };
+
     let known = ["nats", "tls"].contains(&scheme.to_ascii_lowercase().as_str());
     let server = format!("{scheme}://{address}").parse().ok().filter(|_| known);
     let server = server.ok_or_else(|| {

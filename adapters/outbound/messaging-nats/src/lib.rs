@@ -139,6 +139,7 @@ impl Provisioner {
         if state != State::Missing || !wanted.owned {
             return Ok(state);
         }
+
         let (subject, body) = match &wanted.consumer {
             None => (format!("STREAM.CREATE.{}", wanted.stream), wanted.config.clone()),
             // Without `action`, the request would update a consumer that was created concurrently.
@@ -176,6 +177,7 @@ fn state_from(wanted: &Wanted, response: &Value, equal: State) -> Result<State, 
             reason: format!("{description} ({})", error.get("err_code").unwrap_or(&Value::Null)),
         });
     }
+
     let found = response.get("config").ok_or_else(|| Error::Answer(name(wanted)))?;
     let differences = differences(&wanted.config, found);
     Ok(if differences.is_empty() { equal } else { State::Different(differences) })

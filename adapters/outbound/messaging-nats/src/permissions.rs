@@ -56,10 +56,12 @@ impl ServerErrors {
     ) -> bool {
         let started = Instant::now();
         let denial = denial(subject);
+
         // No stream has a dot in its name, so none would store the message if a server let it
         // through.
         let mut headers = HeaderMap::new();
         headers.insert("Nats-Expected-Stream", RESERVED_REPLY);
+
         let mut errors = self.0.subscribe();
         let probe = async {
             let sent = client.publish_with_reply_and_headers(
@@ -69,6 +71,7 @@ impl ServerErrors {
                 "".into(),
             );
             sent.await.ok()?;
+
             let answered = errors.wait_for(|recent| {
                 mentions(recent, &denial, started) || mentions(recent, RESERVED_REPLY, started)
             });

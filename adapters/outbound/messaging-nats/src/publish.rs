@@ -60,6 +60,7 @@ impl Connection {
         self.require_connected().await?;
         // The client's own timeout does not cover the wait for room in its queue.
         let response = self.client.send_request(subject.to_owned(), request.timeout(None));
+
         match timeout(limit, response).await.map_err(|_| timed_out())? {
             Ok(response) => Ok(response),
             Err(error) => Err(match error.kind() {

@@ -79,6 +79,7 @@ impl Subscription for PullSubscription {
         self.receipts.clear();
         self.pulls += 1;
         let reply = format!("{}.{}", self.inbox, self.pulls);
+
         // With both options, the server waits for one message and ends the request when it has no
         // more.
         let pull =
@@ -89,6 +90,7 @@ impl Subscription for PullSubscription {
             pull.into(),
         );
         timeout(TIMEOUT, sent).await??;
+
         let mut batch = Vec::new();
         while batch.len() < limit {
             let max_wait = if batch.is_empty() { PULL_TIMEOUT } else { LINGER };
@@ -99,6 +101,7 @@ impl Subscription for PullSubscription {
                 }
                 Err(_) => break,
             };
+
             match message.status {
                 None => {
                     if let Some(receipt) = &message.reply

@@ -85,6 +85,7 @@ impl Transport for Connection {
                     self.store(&message.subject, stream, Some(&message.message_id), payload).await
                 }
             };
+
             match outcome {
                 Ok(()) => Published::Acknowledged,
                 Err(Failure::Refused(reason)) => Published::Refused(reason),
@@ -165,10 +166,12 @@ impl Transport for Connection {
         });
         let size = headers + message.payload.len();
         let limit = self.client.max_payload();
+
         // Before the first connection, the limit is only the client's default.
         if size <= limit || self.client.try_server_info().is_none() {
             return Ok(());
         }
+
         Err(format!(
             "the message has {size} bytes with its headers, above the server's max_payload of {limit}; \
              pass a reference to the data, or raise max_payload"
@@ -201,6 +204,7 @@ impl History for Connection {
             else {
                 break;
             };
+
             page.messages.push(message);
             page.next = Some(sequence + 1);
         }
@@ -232,6 +236,7 @@ impl Connection {
         let Ok(Found { message }) = found.await? else {
             return Ok(None);
         };
+
         let time = OffsetDateTime::parse(&message.time, &Rfc3339)?;
         let incoming = Incoming {
             subject: message.subject,
@@ -260,6 +265,7 @@ impl Connection {
         let response = self.exchange(&subject, request, TIMEOUT, "JetStream is unavailable").await;
         let response: Value =
             serde_json::from_slice(&response.map_err(|error| format!("{subject}: {error}"))?)?;
+
         match response["error"]["err_code"].as_u64() {
             None => Ok(Ok(T::deserialize(response)?)),
             Some(code) if absent.contains(&code) => Ok(Err(code)),
@@ -282,6 +288,7 @@ fn response(subject: &str, message: Message) -> Response {
             "the service answered with error {code:.32}: {text:.512}"
         ));
     }
+
     match PublishAck::stream_of(&message.payload) {
         Some(stream) => Response::Unknown(format!(
             "stream {stream} captures {subject} and answered before any responder; remove the subject from the stream"

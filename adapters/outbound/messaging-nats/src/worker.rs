@@ -67,6 +67,7 @@ impl Worker {
         // running.
         let mut pulling = pin!(self.keep_pulling(inbox));
         let mut in_flight = FuturesUnordered::new();
+
         let mut missing = false;
         loop {
             tokio::select! {
@@ -119,10 +120,12 @@ impl Worker {
         let Some(receipt) = &message.reply else {
             return;
         };
+
         // A lost acknowledgement only causes a redelivery.
         let acknowledge = async |word: &'static str| {
             let _ = self.connection.client.publish(receipt.clone(), word.into()).await;
         };
+
         let id = message.headers.as_ref().and_then(|headers| headers.get("Nats-Msg-Id"));
         let id = id.map(|id| id.as_str());
         let Ok(request) = serde_json::from_slice(&message.payload) else {
@@ -132,6 +135,7 @@ impl Worker {
             );
             return acknowledge("+TERM").await;
         };
+
         let work = async {
             let result = handler(request).await.map_err(|error| error.to_string())?;
             let payload = serde_json::to_vec(&result).map_err(|error| error.to_string())?;
@@ -139,6 +143,7 @@ impl Worker {
             let stored = self.connection.store(&self.result_subject, None, id.as_deref(), payload);
             stored.await.map_err(|error| error.to_string())
         };
+
         let progress = async {
             let mut ticks = interval(PROGRESS_INTERVAL);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -148,12 +153,14 @@ impl Worker {
                 acknowledge("+WPI").await;
             }
         };
+
         let outcome = tokio::select! {
             outcome = AssertUnwindSafe(work).catch_unwind() => {
                 outcome.unwrap_or_else(|_| Err("the handler panicked".to_owned()))
             }
             never = progress => never,
         };
+
         match outcome {
             Ok(()) => acknowledge("+ACK").await,
             Err(error) => {

@@ -44,15 +44,18 @@ impl PostgresStore {
         if self.is_development().await? {
             return self.migrate_schema(report).await;
         }
+
         self.run(async |mut tx| {
             require_unused(&mut tx).await?;
             tx.commit().await
         })
         .await?;
+
         self.migrate_schema(&mut report).await?;
         if !self.is_migrated().await? {
             return Err(in_use("has a layout 1 outbox").into());
         }
+
         self.run(async |mut tx| {
             tx.simple("SELECT countersign.hold_appends()").await?;
             require_unused(&mut tx).await?;
@@ -110,6 +113,7 @@ impl PostgresStore {
                         .to_owned(),
                 ));
             }
+
             tx.simple("ALTER TABLE countersign.outbox_contract DISABLE TRIGGER only_grows").await?;
             for contract in contracts {
                 let changed = "DELETE FROM countersign.outbox_contract \
@@ -121,6 +125,7 @@ impl PostgresStore {
                 tx.execute(with_contract(changed, contract, formats)).await?;
                 tx.execute(with_contract(PUBLISH_CONTRACT, contract, formats)).await?;
             }
+
             tx.simple("ALTER TABLE countersign.outbox_contract ENABLE TRIGGER only_grows").await?;
             tx.commit().await
         })

@@ -109,6 +109,7 @@ impl From<sqlx::Error> for Fault {
                 _ => Self::Unavailable(what),
             };
         };
+
         match (answer.code(), &answer.code()[..2]) {
             ("40001" | "40P01", _) => Self::Again(what),
             // A migration changed the result type of a prepared statement.
@@ -206,16 +207,19 @@ pub(crate) fn describe_answer(answer: &PgDatabaseError) -> String {
         "22" | "23" | "XX" => {}
         _ => what = format!("{what}: {}", answer.message()),
     }
+
     if answer.code().starts_with("CS")
         && let Some(detail) = answer.detail()
     {
         what = format!("{what}: {detail}");
     }
+
     // Full disks, exceeded limits and missing prerequisites such as a replica identity: the server
     // knows the remedy.
     if let ("53" | "54" | "55", Some(hint)) = (&answer.code()[..2], answer.hint()) {
         what = format!("{what} ({hint})");
     }
+
     for (kind, name) in [("table", answer.table()), ("constraint", answer.constraint())] {
         if let Some(name) = name {
             what = format!("{what}, {kind} {name}");

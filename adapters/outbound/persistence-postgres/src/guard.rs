@@ -103,10 +103,12 @@ impl Guard {
             let committed = false;
             return Ok(Released { committed, rows });
         };
+
         let check = format!(
             "SELECT pg_catalog.pg_current_xact_id_if_assigned() = '{id}' IS TRUE, \
                     pg_catalog.pg_xact_status('{id}') = 'committed' IS TRUE; {next}"
         );
+
         let mut rows = tx.fetch_all(AssertSqlSafe(check)).await?.into_iter();
         let status = rows.next().ok_or(sqlx::Error::RowNotFound)?;
         let (open, committed): (bool, bool) = sqlx::FromRow::from_row(&status)?;
@@ -187,6 +189,7 @@ impl OwnedTransaction for TransactionStatus {
             let status: Option<String> = tx.scalar(sqlx::query(status).bind(self.id)).await?;
             tx.rollback().await.map(|()| status)
         };
+
         // The driver rolls a dropped transaction back in the background. One that outlasts the
         // polls is waiting for an abandoned statement, and will be rolled back too.
         let mut poll = tokio::time::interval(STATUS_POLLS.0);

@@ -123,6 +123,7 @@ impl Heartbeat {
         // The version is read after the wait, because a result that arrives meanwhile can make the
         // read unnecessary.
         let _permit = reads.acquire().await;
+
         let (version, drained) = self
             .with(consumer, |entry| (entry.version(&partition), entry.drained.remove(&partition)));
         let records =
@@ -162,6 +163,7 @@ mod tests {
         };
         let _stuck: Vec<_> = (0..60).map(|partition| start("billing", partition)).collect();
         assert_eq!(started.get(), CONCURRENT_READS);
+
         let _other = start("shipping", 0);
         assert_eq!(started.get(), CONCURRENT_READS + 1);
     }

@@ -28,16 +28,19 @@ impl PostgresStore {
         if matches!(fault, Fault::Unready(_)) && self.is_receipts_only().await {
             return Fault::Unready(RECEIPTS_ONLY.to_owned()).into();
         }
+
         let role = match (self.privilege_advice, &fault) {
             (PrivilegeAdvice::Role(role), Fault::Denied(_)) => role,
             (PrivilegeAdvice::Role(_), _) => return fault.into(),
             (PrivilegeAdvice::Text(advice), _) => return fault.into_error(advice),
         };
+
         // If the user has the role, or the server lacks it, the cause is another one.
         let grant = format!(
             "SELECT format('GRANT {role} TO %I%s', rolname, CASE WHEN NOT rolinherit THEN ' WITH INHERIT TRUE' END) \
                FROM pg_roles WHERE rolname = current_user AND NOT pg_has_role(to_regrole('{role}'), 'USAGE')"
         );
+
         match self.read_text(&grant).await {
             Some(grant) => fault.into_error(&format!(
                 "the database user lacks a role: have an administrator run `{grant}`, \

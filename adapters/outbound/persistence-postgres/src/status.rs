@@ -47,8 +47,10 @@ impl StatusStore for PostgresStore {
         let inventory = serde_json::from_str(rows.scalar()?).map_err(|error| {
             Fault::Refused(format!("cannot decode the list of relays: {error}"))
         })?;
+
         let (tables, mut findings) = inspect_adoptions(self).await?;
         findings.extend(self.citus_finding().await?);
+
         Ok(Deployment {
             inventory,
             depth: self.depth().await?,

@@ -212,6 +212,7 @@ impl PostgresStore {
                     }
                     Some(fault) => return Err(Box::pin(self.explain(fault)).await),
                 }
+
                 match self.begin(deadline, first).await {
                     Ok(begun) => return Ok(begun),
                     Err(next) => fault = Some(next),

@@ -29,6 +29,7 @@ impl CommandStore for SqliteStore {
         let mut tx = self.begin().await?;
         let open = "INSERT INTO command_session (session, actor, profile, capacity) \
                     VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING";
+
         let head =
             "SELECT head FROM command_session WHERE session = $1 AND actor = $2 AND profile = $3";
         let [open, head] = [open, head].map(|sql| {
@@ -38,6 +39,7 @@ impl CommandStore for SqliteStore {
                 .bind(&session.profile)
         });
         fetch(&mut *tx, open.bind(session.capacity)).await?;
+
         let head = fetch(&mut *tx, head).await?;
         commit(tx).await?;
         Ok(head.first(|row| row.get("head"))?)
@@ -74,11 +76,13 @@ impl CommandStore for SqliteStore {
                 .bind(&worker.as_bytes()[..])
                 .bind(i64::try_from(lease.as_micros()).unwrap_or(i64::MAX))
         });
+
         let next = fetch(&mut *tx, next).await?;
         let next = next.first(|row| rows::dispatched(row, session))?;
         if let Some(next) = &next {
             fetch(&mut *tx, take.bind(next.sequence)).await?;
         }
+
         commit(tx).await?;
         Ok(next)
     }
@@ -101,15 +105,18 @@ impl CommandStore for SqliteStore {
                 return Ok(outcome.map_or(Reported::NotYours, Reported::Ended));
             }
         };
+
         let name = report.name.as_ref();
         let saved = append(&mut tx, &session, command, report.kind, name, &report.data).await?;
         let Some(sequence) = saved else {
             return Ok(Reported::Full);
         };
+
         if report.kind.is_outcome() {
             let end = sqlx::query("DELETE FROM command_pending WHERE command_id = $1");
             fetch(&mut *tx, end.bind(command.as_str())).await?;
         }
+
         commit(tx).await?;
         Ok(Reported::Saved(sequence))
     }
@@ -160,12 +167,14 @@ pub(crate) async fn admit(tx: &mut SqliteConnection, command: &Command) -> Resul
     if let Some(receipt) = fetch(&mut *tx, known).await?.first(rows::receipt)? {
         return Ok(receipt);
     }
+
     let kind = UpdateKind::Accepted;
     let name = Some(&command.name);
     let admitted = append(tx, &command.session, &command.id, kind, name, &command.input).await?;
     if let Some(sequence) = admitted {
         return Ok(Receipt::Accepted(sequence));
     }
+
     let session = sqlx::query("SELECT 1 FROM command_session WHERE session = $1")
         .bind(command.session.as_str())
         .fetch_optional(tx)
@@ -200,6 +209,7 @@ pub(crate) async fn append(
     let Some(next) = next else {
         return Ok(None);
     };
+
     let sequence: i64 = next.try_get("head")?;
     let append = "INSERT INTO command_update (session, sequence, command_id, kind, name, data) \
                   VALUES ($1, $2, $3, $4, $5, $6)";

@@ -86,16 +86,19 @@ impl SqliteInbox {
         let handled = tokio::time::timeout(limit, call_handler(&self.handler, tx, event))
             .await
             .map_err(|_| failed(format!("the handler timed out after {limit:?}")))?;
+
         let mut tx = handled.map_err(|error| {
             Later::find(&*error).map_or_else(|| failed(error.to_string()), ApplyError::Later)
         })?;
         if tx.execute("RELEASE countersign_guard").await.is_ok() {
             return Ok(Some(tx));
         }
+
         if tx.is_in_transaction() {
             // This fails if the handler has begun a new transaction. Otherwise it makes sqlx's
             // transaction depth correct again.
             drop(tx.execute("BEGIN").await);
+
             if self.applied_hash(&mut tx, event).await?.is_some() {
                 self.commit_warning.call_once(|| {
                     tracing::warn!(
@@ -106,6 +109,7 @@ impl SqliteInbox {
                 return Ok(Some(tx));
             }
         }
+
         tracing::error!(
             subscription = %self.consumer,
             event_id = event.event_id.as_str(),
@@ -143,6 +147,7 @@ impl SqliteInbox {
     ) -> Result<Option<(Tx, Answer)>, ApplyError> {
         let record = &event.record;
         self.vacate_offset(&mut tx, record).await.map_err(store_error)?;
+
         let first = format!(
             "SELECT partition, record_offset, trouble IS NOT NULL AND NOT released FROM inbox_hold WHERE {THIS_KEY} \
              ORDER BY rowid LIMIT 1"
@@ -156,6 +161,7 @@ impl SqliteInbox {
             .await
             .map_err(store_error)?;
         let released = first == Some((record.partition, record.offset, false));
+
         if first.is_some() && !released {
             let stored = self.store_record(record, None).execute(&mut *tx).await;
             return match stored.map_err(store_error)?.rows_affected() {
@@ -163,6 +169,7 @@ impl SqliteInbox {
                 _ => Ok(Some((tx, Answer::Stored))),
             };
         }
+
         let insert = "INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256) \
                     VALUES ($1, $2, $3, $4, $5) ON CONFLICT DO NOTHING";
         let inserted = self
@@ -173,6 +180,7 @@ impl SqliteInbox {
             .execute(&mut *tx)
             .await
             .map_err(store_error)?;
+
         let answer = if inserted.rows_affected() == 1 {
             if let Some(at) = record.timestamp {
                 self.check_purge_horizon(&mut tx, at).await?;
@@ -191,6 +199,7 @@ impl SqliteInbox {
             }
             Answer::Duplicate
         };
+
         if released {
             let done = format!("DELETE FROM inbox_hold WHERE {THIS_RECORD}");
             let done = self.record_query(done, record);
@@ -221,6 +230,7 @@ impl SqliteInbox {
         if Some(timestamp) > horizon {
             return Ok(());
         }
+
         let reason = "the record is older than the inbox's retention, so it may have been applied";
         Err(ApplyError::Failed(Trouble::new(TroubleClass::Forgotten, reason)))
     }
@@ -242,6 +252,7 @@ impl SqliteInbox {
                 reason = coalesce(excluded.reason, reason), \
                 released = released AND excluded.trouble IS NULL, row_version = row_version + (excluded.trouble IS NOT NULL)"
         );
+
         let headers = &record.headers;
         self.record_query(store, record)
             .bind(record.scope())
@@ -268,6 +279,7 @@ impl Inbox for SqliteInbox {
         let Some(events) = self.pending_holds.screen(self, events).await? else {
             return Ok(vec![Answer::Stored]);
         };
+
         let mut tx = self.store.begin().await.map_err(StoreError::from)?;
         let mut answers = Vec::with_capacity(events.len());
         for event in events {
@@ -277,6 +289,7 @@ impl Inbox for SqliteInbox {
             tx = returned;
             answers.push(answer);
         }
+
         match commit(tx).await.map_err(StoreError::from) {
             Ok(()) => Ok(answers),
             // A deferred constraint that fails at commit is the handler's failure.
@@ -303,6 +316,7 @@ impl Inbox for SqliteInbox {
                     AND t.topic = $3 AND t.scope = h.scope AND t.trouble IS NOT NULL AND NOT t.released \
                     AND t.rowid <= h.rowid) \
              ORDER BY row_number() OVER (PARTITION BY scope ORDER BY rowid), rowid LIMIT 200";
+
         let rows = self
             .query(released)
             .bind(topic)
@@ -310,6 +324,7 @@ impl Inbox for SqliteInbox {
             .fetch_all(self.store.reads())
             .await
             .map_err(Fault::from)?;
+
         let topic: Arc<str> = topic.into();
         let record = |row: &SqliteRow| {
             Ok(Record {
@@ -337,6 +352,7 @@ impl Inbox for SqliteInbox {
              WHERE consumer_id = $1 AND effect_generation = $2 AND applied_at < (SELECT now FROM outbox_clock) - $3 LIMIT $4)";
         let save_horizon = "INSERT INTO inbox_forgotten SELECT $1, $2, now - $3 FROM outbox_clock WHERE $4 > 0 \
                     ON CONFLICT DO UPDATE SET before = max(before, excluded.before)";
+
         let mut tx = self.store.begin().await?;
         let mut purged = u64::from(limit);
         for sql in [forget, save_horizon] {
@@ -350,6 +366,7 @@ impl Inbox for SqliteInbox {
                 purged = done;
             }
         }
+
         commit(tx).await?;
         Ok(purged)
     }

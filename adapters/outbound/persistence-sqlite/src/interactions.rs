@@ -59,6 +59,7 @@ impl SqliteInteractions {
         let rows = query.bind(id).bind(signed(after)).fetch_all(self.file.reads()).await?;
         let first = rows.first().ok_or(sqlx::Error::RowNotFound)?;
         let entries = rows.iter().filter_map(|row| row.try_get(2).transpose());
+
         Ok(Loaded {
             now_ms: first.try_get(0)?,
             revision: first.try_get(1)?,
@@ -69,6 +70,7 @@ impl SqliteInteractions {
     async fn write(&self, change: &Commit) -> Result<Committed> {
         let row = &change.summary;
         let revision = signed(change.expected) + 1;
+
         let upsert = if change.expected == 0 {
             "INSERT INTO interaction_operation
                     (operation_id, invocation, name, closure_digest, state, revision, created_ms, updated_ms, due_ms)
@@ -89,16 +91,19 @@ impl SqliteInteractions {
             .bind(signed(row.created_ms))
             .bind(signed(row.updated_ms))
             .bind(row.due_ms.map(signed));
+
         let _writer = self.writer.lock().await;
         let mut tx = self.file.begin().await?;
         if upsert.execute(&mut *tx).await?.rows_affected() == 0 {
             tx.rollback().await?;
             return Ok(Committed::Conflict);
         }
+
         if change.snapshot && change.expected > 0 {
             let delete = sqlx::query("DELETE FROM interaction_entry WHERE operation_id = ?1");
             delete.bind(&row.id).execute(&mut *tx).await?;
         }
+
         let append = sqlx::query(
             "INSERT INTO interaction_entry (operation_id, revision, entry) VALUES (?1, ?2, ?3)",
         );
@@ -122,10 +127,12 @@ impl SqliteInteractions {
             );
             sqlx::query_scalar::<_, String>(select).bind(closure_digest).bind(limit)
         };
+
         // An idle poll does not take the write lock.
         if due().fetch_optional(self.file.reads()).await?.is_none() {
             return Ok(Vec::new());
         }
+
         let _writer = self.writer.lock().await;
         let mut tx = self.file.begin().await?;
         let ids = due().fetch_all(&mut *tx).await?;

@@ -58,15 +58,18 @@ impl SqliteStore {
                         contract.name, contract.destination
                     ))
                 })?;
+
             // A reformatted schema is the same contract, and keeps its published text.
             let published = "SELECT schema FROM outbox_contract WHERE contract_id = $1 AND payload_version = $2";
             let published =
                 sqlx::query_scalar(published).bind(&contract.name).bind(contract.version);
             let published: Option<String> =
                 published.fetch_optional(&mut *tx).await.map_err(Fault::from)?;
+
             let same = |text: &&String| {
                 identity(text).is_some_and(|hash| Some(hash) == identity(&contract.schema))
             };
+
             let schema = published.as_ref().filter(same).unwrap_or(&contract.schema);
             let publish = sqlx::query(include_str!("sql/publish.sql"))
                 .bind(&contract.name)
@@ -80,6 +83,7 @@ impl SqliteStore {
                 .bind(schema)
                 .bind(maximum_envelope_bytes)
                 .bind(tenants.as_str());
+
             if publish.fetch_optional(&mut *tx).await.map_err(Fault::from)?.is_none() {
                 let what =
                     "already published with different content; publish the change as a new version";
@@ -100,6 +104,7 @@ impl SqliteStore {
     pub async fn contracts(&self) -> Result<Vec<PublishedContract>, StoreError> {
         let contracts = sqlx::query("SELECT * FROM outbox_contract").fetch_all(self.reads());
         let contracts = contracts.await.map_err(Fault::from)?;
+
         let contract = |row: &SqliteRow| {
             Ok(PublishedContract {
                 name: row.try_get("contract_id")?,

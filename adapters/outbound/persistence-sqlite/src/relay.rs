@@ -57,6 +57,7 @@ async fn lease(store: &SqliteStore, lease: &LeaseRequest) -> Result<Vec<Lane>, F
         .bind(lease.leaving);
     let held = held.fetch_all(&mut *tx).await?;
     commit(tx).await?;
+
     let lane = |row: &SqliteRow| {
         Ok(Lane {
             number: row.try_get("lane")?,
@@ -77,6 +78,7 @@ async fn read(store: &SqliteStore, request: &FetchRequest) -> Result<Vec<Fetched
     let Some(first) = rows.first() else {
         return Ok(Vec::new());
     };
+
     Ok(vec![FetchedLane {
         rest: Vec::new(),
         lane: request.lane,
@@ -94,6 +96,7 @@ fn pending_event(row: &SqliteRow) -> Result<PendingEvent, Fault> {
     let hash: &[u8] = row.try_get("envelope_sha256")?;
     // The clock may have been set back meanwhile.
     let age = u64::try_from(row.try_get::<i64, _>("age")?).unwrap_or(0);
+
     Ok(PendingEvent {
         event: OutboxEvent {
             position: row.try_get("position")?,
@@ -126,6 +129,7 @@ async fn write(
     for entry in entries {
         written.push(write_entry(&mut tx, entry, held, revision).await?);
     }
+
     commit(tx).await?;
     Ok(written)
 }
@@ -143,6 +147,7 @@ async fn write_entry(
             let settles = held && is_opened(tx, *window).await?;
             let phase = if settles { "SETTLED" } else { "LATE" };
             let result = Some((offsets.as_slice(), &**producer, failure.as_ref()));
+
             // Repeating a recorded settlement changes nothing.
             if record_batch(tx, *window, phase, positions, result).await? && settles {
                 let dequeue = "DELETE FROM outbox_waiting WHERE position IN (SELECT value FROM json_each($1))";

@@ -67,14 +67,17 @@ impl SqliteStore {
         // process's POSIX locks on it.
         let mut file = OpenOptions::new();
         drop(file.write(true).create_new(true).mode(0o600).open(path));
+
         let options = SqliteConnectOptions::new()
             .filename(path)
             .foreign_keys(true)
             .synchronous(SqliteSynchronous::Full)
             .busy_timeout(LOCK_TIMEOUT)
             .disable_statement_logging();
+
         // WAL mode is persistent, and keeps readers and the writer from blocking each other.
         let first = options.clone().create_if_missing(true).journal_mode(SqliteJournalMode::Wal);
+
         // When two processes switch a new file to WAL at once, SQLite fails one without waiting.
         let started = Instant::now();
         let mut first = loop {
@@ -85,6 +88,7 @@ impl SqliteStore {
         };
         migrate(&mut first, table, migrations, report).await?;
         first.close().await.map_err(Fault::from)?;
+
         let pool = SqlitePoolOptions::new()
             .max_connections(4)
             // sqlx still counts a transaction that a handler has ended with SQL, and could begin no
@@ -139,6 +143,7 @@ async fn migrate(
     migrator.dangerous_set_table_name(table);
     let mut tx = connection.begin_with("BEGIN IMMEDIATE").await.map_err(Fault::from)?;
     let has_layout1 = table == TABLE && layout1::set_aside(&mut tx).await?;
+
     // `run` takes any `Acquire`, which makes this future not `Send`.
     migrator.run_direct(None, &mut *tx, false).await.map_err(|error| match error {
         MigrateError::Execute(error) | MigrateError::ExecuteMigration(error, _) => {
@@ -147,6 +152,7 @@ async fn migrate(
         // A migration was applied with different content, or by a later version.
         other => StoreError::Unavailable(Cause::from(other)),
     })?;
+
     if has_layout1 {
         layout1::import(&mut tx, &mut report).await?;
     }

@@ -96,6 +96,7 @@ impl Registry {
                 "its URL must be http or https, without credentials or a query".to_owned(),
             ));
         }
+
         let client = ca.map_or_else(Client::from_environment, Client::trusting);
         Ok(Self {
             client: client.map_err(|error| RegistryError::Configuration(chain(&error)))?,
@@ -149,6 +150,7 @@ impl Registry {
             let find = |name: &String| links.iter().find(|link| link.name == *name).cloned();
             imports.iter().filter_map(find).collect()
         };
+
         let mut links = Vec::new();
         let mut pending = Vec::from_iter(&schema.references);
         while !pending.is_empty() {
@@ -158,8 +160,10 @@ impl Registry {
             let next = pending.iter().position(|reference| !has_pending_import(reference));
             let one = pending.remove(next.unwrap_or(0));
             let imports = select(&links, &one.imports);
+
             let own = one.registered.as_ref().map_or(&one.name, |(own, _)| own);
             let qualified = in_context_of(subject, own);
+
             let version = match &one.registered {
                 Some((_, version))
                     if self.is_version(&qualified, *version, one, &imports).await? =>
@@ -180,6 +184,7 @@ impl Registry {
             };
             links.push(Link { name: one.name.clone(), subject: own.clone(), version });
         }
+
         let body = body(&schema.schema, &select(&links, &schema.imports));
         let found = self.look_up(subject, &body, register).await?;
         let id = found
@@ -306,6 +311,7 @@ impl Registry {
             RegistrySchema::new(root.schema_type.unwrap_or(SchemaType::Avro), root.schema);
         let mut pending = root.references.unwrap_or_default();
         schema.imports = names(&pending);
+
         while let Some(link) = pending.pop() {
             admit(&schema).map_err(|error| RegistryError::Rejected(error.into()))?;
             if schema.references.iter().all(|reference| reference.name != link.name) {
@@ -331,12 +337,14 @@ impl Registry {
             .filter(|letter| !letter.is_control())
             .take(2_000)
             .collect();
+
         let has_own_code = answer["error_code"].as_u64().is_some_and(|code| code > 40_400);
         let foreign = || {
             RegistryError::Unavailable(format!(
                 "its answer with status {status} is not a registry's; check the URL"
             ))
         };
+
         Err(match status {
             200 if answer.get("id").or(answer.get("schema")).is_some() => {
                 return serde_json::from_value(answer).map_err(|_| foreign());
@@ -370,9 +378,11 @@ impl Registry {
             request = request
                 .header(AUTHORIZATION, login().map_err(RegistryError::Configuration)?.header()?);
         }
+
         let request = request
             .body(body.map(Value::to_string).unwrap_or_default())
             .map_err(|error| RegistryError::Configuration(error.to_string()))?;
+
         let host = self.client.route(request.uri());
         let response =
             self.client.fetch(request, 4 * MAX_SCHEMA_BYTES, TIMEOUT).await.map_err(|error| {
@@ -383,6 +393,7 @@ impl Registry {
                     _ => RegistryError::Unavailable(format!("{host}: {}", chain(&error))),
                 }
             })?;
+
         Ok((
             response.status().as_u16(),
             serde_json::from_slice(response.body()).unwrap_or_default(),

@@ -86,12 +86,14 @@ impl Cache {
                 .clone();
             entries.remove(&oldest);
         }
+
         let entry = entries.entry(key.clone()).or_insert(Entry {
             codec: Err(DecodeError::Loading),
             fetched_at: None,
             used_at: now,
         });
         entry.used_at = now;
+
         if is_new
             || entry.codec.is_err()
                 && entry.fetched_at.take_if(|at| now - *at > FAILURE_LIFETIME).is_some()
@@ -110,6 +112,7 @@ impl Cache {
         let subject = key.1.as_deref();
         let look_up = || self.registry.by_id_with_rules(id, subject);
         let found = if is_new { despite_lag(look_up).await } else { look_up().await };
+
         let unreadable = |reason: String| DecodeError::Unreadable(format!("schema {id}: {reason}"));
         let codec = match found {
             Ok((schema, rules)) => match rules.for_reading() {

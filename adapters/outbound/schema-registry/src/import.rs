@@ -19,6 +19,7 @@ pub fn read_avro(files: &[PathBuf], message: Option<&str>) -> Result<RegistrySch
     };
     let documents = texts.iter().zip(files).map(parse).collect::<Result<Vec<_>, _>>()?;
     let root = avro::inline(&choose_record(&documents, message)?.into(), &documents)?;
+
     // A registry may compare texts, so a self-contained file keeps its own.
     let text = match &documents[..] {
         [Value::Object(_)] => avro::without_comments(&texts[0]),
@@ -40,12 +41,14 @@ fn choose_record(documents: &[Value], message: Option<&str>) -> Result<String, S
         .filter(|schema| schema["type"] == "record")
         .filter_map(|schema| avro::full_name(schema, ""))
         .collect();
+
     let needs_every_file = |name: &str| {
         (0..documents.len()).all(|omitted| {
             avro::inline(&name.into(), &[&documents[..omitted], &documents[omitted + 1..]].concat())
                 .is_err()
         })
     };
+
     let mut candidates = records.iter().filter(|name| match message {
         Some(message) => *name == message || name.rsplit('.').next() == Some(message),
         None => records.len() == 1 || needs_every_file(name),
@@ -86,6 +89,7 @@ fn add_import(
     if schema.references.iter().any(|reference| reference.name == name) {
         return Ok(());
     }
+
     if depth > MAX_REFERENCES
         || !Path::new(&name).components().all(|part| matches!(part, Component::Normal(_)))
     {
@@ -93,6 +97,7 @@ fn add_import(
             "the import of {name} is circular, or is not a plain relative path"
         )));
     }
+
     let found = origin
         .ancestors()
         .skip(1)
@@ -101,6 +106,7 @@ fn add_import(
     if found.is_none() && protobuf::built_in(&name).is_some() {
         return Ok(());
     }
+
     let text = read(&found.ok_or_else(|| {
         SchemaError(format!(
             "the import {name} is not in the file's directory or above it; copy it there"
@@ -110,6 +116,7 @@ fn add_import(
     for import in &imports {
         add_import(schema, origin, import.clone(), depth + 1)?;
     }
+
     schema.references.push(Reference::new(name, text, imports));
     admit(schema)
 }
@@ -137,6 +144,7 @@ pub fn ignored_logical_types(schema: &RegistrySchema) -> Vec<String> {
     let Ok(Codec::Avro(avro)) = Codec::compile(schema) else {
         return Vec::new();
     };
+
     let warning = |(field, name): &(String, String)| {
         format!(
             "{}: the logical type {name:?} is unknown or has invalid parameters, \

@@ -35,6 +35,7 @@ pub(crate) fn with_plain_integers(json: &str) -> Cow<'_, str> {
             _ => {}
         }
     }
+
     match copied {
         0 => json.into(),
         _ => (rewritten + &json[copied..]).into(),
@@ -48,6 +49,7 @@ fn plain(number: &str) -> Option<String> {
     {
         return None;
     }
+
     let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let point = whole.len().checked_add_signed(exponent.parse().ok()?)?;

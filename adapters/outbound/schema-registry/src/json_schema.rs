@@ -16,6 +16,7 @@ pub(crate) fn document(name: &str, mut definitions: Map<String, Value>) -> Value
     if !definitions.values().any(|definition| definition.to_string().contains(&own)) {
         definitions.remove(name);
     }
+
     root["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
     root["title"] = name.into();
     if !definitions.is_empty() {
@@ -55,6 +56,7 @@ pub(crate) fn integer_pattern(minimum: i64, maximum: u64) -> String {
         });
         Vec::from_iter([shorter, digits.clone()].into_iter().chain(smaller)).join("|")
     };
+
     match minimum {
         0 => format!("^(?:0|{})$", up_to(maximum)),
         _ => format!("^(?:0|{}|-(?:{}))$", up_to(maximum), up_to(minimum.unsigned_abs())),
@@ -103,9 +105,11 @@ fn sample<'a>(
     if path.len() > EXAMPLE_DEPTH * 16 || *count > EXAMPLE_VALUES * 16 {
         return Value::Null;
     }
+
     let is_minimal =
         path.len() > EXAMPLE_DEPTH || *count > EXAMPLE_VALUES || path.contains(&schema);
     path.push(schema);
+
     let mut inner = |schema| sample(schema, root, path, count);
     let value = if let Some(given) = schema["examples"].get(0).or(schema["enum"].get(0)) {
         given.clone()
@@ -128,6 +132,7 @@ fn sample<'a>(
                         .is_some_and(|all| all.iter().any(|candidate| candidate == name))
                 };
                 let properties = schema["properties"].as_object().into_iter().flatten();
+
                 // All but the first field of a oneof have a dependent schema.
                 properties
                     .filter(|(name, _)| {
@@ -140,6 +145,7 @@ fn sample<'a>(
             _ => Value::Null,
         }
     };
+
     path.pop();
     value
 }

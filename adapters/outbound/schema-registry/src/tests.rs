@@ -84,6 +84,7 @@ fn golden_bytes_never_change() {
 fn each_avro_type_keeps_a_fitting_value_and_rejects_another() {
     let logical = |base: &str, name: &str| json!({"type": base, "logicalType": name});
     let decimal = json!({"type": "fixed", "name": "D", "size": 3, "logicalType": "decimal", "precision": 4, "scale": 2});
+
     for (kind, good, golden, bad) in [
         (json!("int"), json!(i32::MIN), "ffffffff0f", json!(2_147_483_648_i64)),
         (json!("long"), json!(i64::MAX), "feffffffffffffffff01", json!(1.5)),
@@ -134,6 +135,7 @@ fn protobuf_fills_in_defaults_and_rejects_what_it_would_drop() {
         Ok(json!({"id": "", "itemCount": "0", "tags": {}}))
     );
     assert_eq!(PROTOBUF.decode(&bytes("00 0a0161")), Ok(json!({"id": "a"})));
+
     for bad in [
         json!({"card": "secret", "token": ""}),
         json!({"extra": 1}),
@@ -213,6 +215,7 @@ fn refuses_huge_lengths_and_deep_nesting() {
         prost_reflect::prost::encoding::bytes::encode(6, &inner, &mut outer);
         outer
     });
+
     for (case, body, expected) in [
         (&AVRO, bytes(huge), "truncated"),
         (&AVRO, bytes(&format!("{head} {huge}")), "exceeds the limit"),

@@ -19,6 +19,7 @@ pub fn log_entries(entries: Vec<LogEntry>) {
             Some(About::Subscription(name)) => (None, Some(name.as_str())),
             _ => (None, None),
         };
+
         let runbook = format!("runbooks/{code}.md");
         match level {
             Level::Info => tracing::info!(code, destination, subscription, "{text}"),

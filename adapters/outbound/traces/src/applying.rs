@@ -47,6 +47,7 @@ impl Inbox for TracedInbox {
         for (index, event) in events.iter().enumerate() {
             spans.extend(self.span(event).map(|span| (index, span)));
         }
+
         let applied = self.inbox.apply(events).await;
         for (index, mut span) in spans {
             match &applied {

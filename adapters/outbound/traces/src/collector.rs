@@ -45,6 +45,7 @@ impl HttpClient for Collector {
             Ok(response) => Some(format!("the collector responded with {}", response.status())),
             Err(error) => Some(chain(error)),
         };
+
         let was_failing = self.is_failing.swap(failure.is_some(), Ordering::Relaxed);
         if let (false, Some(failure)) = (was_failing, failure) {
             tracing::warn!(

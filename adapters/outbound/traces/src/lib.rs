@@ -45,6 +45,7 @@ impl Traces {
         if !has_endpoint || disabled {
             return Ok(Self(None));
         }
+
         let exporter =
             SpanExporter::builder().with_http().with_http_client(Collector::new()?).build()?;
         // The SDK's default detectors let OTEL_RESOURCE_ATTRIBUTES override OTEL_SERVICE_NAME,
@@ -55,6 +56,7 @@ impl Traces {
             .flatten()
             .find(|name| !name.is_empty())
             .unwrap_or_else(|| "countersign".to_owned());
+
         let resource = Resource::builder().with_service_name(service);
         let provider = SdkTracerProvider::builder()
             .with_batch_exporter(exporter)

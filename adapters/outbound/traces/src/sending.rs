@@ -40,6 +40,7 @@ impl Broker for TracedBroker {
             Some(_) => "messaging.nats.stream.sequence",
             None => "messaging.kafka.offset",
         };
+
         let mut spans = Vec::new();
         for (index, event) in batch.events.iter().enumerate() {
             let span = self.spans.begin(
@@ -59,11 +60,13 @@ impl Broker for TracedBroker {
             );
             spans.extend(span.map(|span| (index, span)));
         }
+
         let started_at = now();
         let publishing = self.broker.publish_formatted(batch, records);
         if spans.is_empty() {
             return publishing;
         }
+
         Box::pin(async move {
             let published = publishing.await;
             for (index, mut span) in spans {
@@ -77,6 +80,7 @@ impl Broker for TracedBroker {
                         span.set_status(Status::error("not sent yet; will be retried"))
                     }
                 }
+
                 // This future may be polled long after the broker has responded.
                 span.end_with_timestamp(started_at + published.took);
             }

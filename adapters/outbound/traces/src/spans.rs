@@ -39,6 +39,7 @@ impl Spans {
             Some(target) => ("nats", target.subject),
             None => ("kafka", topic),
         };
+
         let common = [
             KeyValue::new("messaging.system", system),
             KeyValue::new("messaging.operation.name", operation),
@@ -62,6 +63,7 @@ fn sampled(traceparent: &str) -> Option<SpanContext> {
     if !flags.is_sampled() {
         return None;
     }
+
     let trace = TraceId::from_hex(trace).ok()?;
     let span = SpanId::from_hex(span).ok()?;
     Some(SpanContext::new(trace, span, flags, true, TraceState::NONE))

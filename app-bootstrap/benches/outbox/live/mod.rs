@@ -111,6 +111,7 @@ pub(crate) async fn measure(
     for name in names {
         assert!(known.contains(&name.as_str()), "--case {name} is not one of {known:?}");
     }
+
     let mut comparison = Comparison { length, worker, is_cold: true, report };
     for case in &CASES {
         let by_default = names.is_empty() && (length != Length::Short || case.name != "single");
@@ -128,12 +129,14 @@ impl Comparison<'_> {
             Length::Short => (SECOND * 2 / 3, 1),
             Length::Full => (SECOND, 5),
         };
+
         let connect = self.worker.map(|worker| worker.pid);
         let thorough = case.name == LOCAL.name && self.length != Length::Short;
         let mut outboxes = vec![BenchOutbox::with_topology(topology).await];
         if prefix.is_empty() {
             outboxes.push(BenchOutbox::adopted().await);
         }
+
         let pipeline = match self.worker {
             Some(worker) => Some(Pipeline::start(worker, topology).await),
             None => None,
@@ -142,14 +145,17 @@ impl Comparison<'_> {
         for (bench, statement) in outboxes.iter().zip([APPEND, INSERT]) {
             subjects.push(Subject::countersign(bench, statement, 1, second, connect).await);
         }
+
         if let Some((pipeline, connect)) = pipeline.as_ref().zip(connect) {
             subjects.push(Subject::debezium(pipeline, second, connect).await);
         }
+
         let is_cold = std::mem::take(&mut self.is_cold);
         for subject in &mut subjects {
             warm_up(subject, is_cold).await;
             subject.pad(case.padding);
         }
+
         let mut figures = vec![Figures::new(); subjects.len()];
         for rates in rounds {
             let medians = take_turns(&mut subjects, rates, turns).await;
@@ -157,10 +163,12 @@ impl Comparison<'_> {
                 figures.extend(medians);
             }
         }
+
         for (figures, subject) in figures.iter_mut().zip(&subjects) {
             figures.insert("memory_mib".to_owned(), subject.memory_mib);
             show(self.report, &format!("{prefix}{}", subject.name()), figures);
         }
+
         if let (ours, [debezium]) = figures.split_at(outboxes.len()) {
             for (ours, kind) in ours.iter().zip(["", "adopted_"]) {
                 for name in COMPARED
@@ -174,14 +182,17 @@ impl Comparison<'_> {
                 }
             }
         }
+
         if thorough {
             show(self.report, "countersign", &subjects[0].saturation(turns.min(3)).await);
             show(self.report, "countersign", &subjects[0].retention().await);
         }
+
         subjects.into_iter().for_each(Subject::close);
         if let Some(pipeline) = pipeline {
             pipeline.remove().await;
         }
+
         for bench in outboxes {
             bench.remove().await;
         }
@@ -195,11 +206,13 @@ pub(crate) async fn compare(binaries: [&str; 2], topology: Topology, report: &mu
     for binary in binaries {
         outboxes.push(BenchOutbox::with_binary(binary, topology).await);
     }
+
     for bench in &outboxes {
         let mut subject = Subject::countersign(bench, APPEND, 1, SECOND, None).await;
         warm_up(&mut subject, true).await;
         subjects.push(subject);
     }
+
     // At the steady rate, a relay is still starting producers when the first lead-in ends.
     for rates in [&[IDLE][..], &[("starting", STEADY.1), STEADY], &[SATURATED]] {
         let medians = take_turns(&mut subjects, rates, 5).await;
@@ -209,6 +222,7 @@ pub(crate) async fn compare(binaries: [&str; 2], topology: Topology, report: &mu
             report.ratio(&format!("{name}_vs_baseline"), medians[0][name] / medians[1][name]);
         }
     }
+
     report.ratio("memory_vs_baseline", subjects[0].memory_mib / subjects[1].memory_mib);
     subjects.into_iter().for_each(Subject::close);
     for bench in outboxes {
@@ -228,6 +242,7 @@ pub(crate) async fn measure_rate(
     let bench = BenchOutbox::with_topology(topology).await;
     bench.add_recorded(stored).await;
     bench.finish_background_work().await;
+
     let mut subject = Subject::countersign(&bench, APPEND, relays, SECOND, None).await;
     if rate == 0 {
         show(report, "countersign", &subject.saturation(5).await);
@@ -237,6 +252,7 @@ pub(crate) async fn measure_rate(
         show(report, "countersign", &figures);
         subject.stop().await;
     }
+
     subject.close();
     bench.remove().await;
 }
@@ -268,12 +284,14 @@ async fn take_turns(
         [(_, Rate::Single)] => turns.min(3),
         _ => turns,
     };
+
     for turn in 0..turns {
         // Reversing every other turn cancels out the advantage of going first or last.
         let mut order = Vec::from_iter(subjects.iter_mut().zip(&mut samples));
         if turn % 2 == 1 {
             order.reverse();
         }
+
         for (subject, samples) in order {
             subject.start().await;
             settle();
@@ -289,6 +307,7 @@ async fn take_turns(
             subject.stop().await;
         }
     }
+
     let medians = |mut samples: Vec<(String, f64)>| {
         samples.sort_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
         let by_name = samples.chunk_by(|a, b| a.0 == b.0);

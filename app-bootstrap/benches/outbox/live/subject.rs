@@ -66,6 +66,7 @@ impl<'s> Subject<'s> {
             }
             System::Debezium(pipeline) => (&pipeline.database, &pipeline.topic, INSERT),
         };
+
         Self {
             system,
             database,
@@ -144,6 +145,7 @@ impl<'s> Subject<'s> {
         let cores = |group| (after.groups[group] - before.groups[group]) / elapsed;
         // The Connect worker also runs during Countersign's turn, with its connector stopped.
         let unused = if self.relays.is_empty() { 0.0 } else { cores("connect") };
+
         let mut figures = vec![
             ("cores", (after.machine - before.machine) / elapsed - unused),
             ("transactions_per_s", (after.transactions - before.transactions) / elapsed),
@@ -153,6 +155,7 @@ impl<'s> Subject<'s> {
             let share = (after.reconciliation - before.reconciliation) / elapsed / cores;
             figures.push(("reconciliation_percent", 100.0 * share));
         }
+
         let latencies = latencies(&ledger, |committed| period.contains(committed));
         if !latencies.is_empty() {
             let delivered = ledger.arrived.values().filter(|at| period.contains(*at));
@@ -169,6 +172,7 @@ impl<'s> Subject<'s> {
             ]);
             figures.extend(tail(&ledger, |committed| period.contains(committed)));
         }
+
         let groups = GROUPS.map(|group| (format!("cores_{group}"), cores(group)));
         let figures = figures.into_iter().map(|(name, value)| (name.to_owned(), value));
         figures.chain(groups).collect()
@@ -196,6 +200,7 @@ impl<'s> Subject<'s> {
             delivered += self.phase(Rate::Saturated, 2, 5).await["delivered_per_s"];
             self.stop().await;
         }
+
         Figures::from([
             ("no_relay_committed_per_s".to_owned(), alone / f64::from(turns)),
             ("saturated_vs_no_relay".to_owned(), delivered / alone),
@@ -223,12 +228,14 @@ impl<'s> Subject<'s> {
         let stored = sqlx::query_as(stored).fetch_one(&mut connection).await;
         let (events, last, bytes, batch_row_bytes): (f64, i64, f64, f64) =
             stored.expect("the table sizes");
+
         let age = "UPDATE countersign.outbox_event SET created_at = created_at - interval '90 days'; \
                    UPDATE countersign.outbox_window SET written_at = written_at - interval '90 days'";
         self.database.run(age.to_owned()).await;
         self.database.run("VACUUM ANALYZE".to_owned()).await;
         settle();
         self.traffic.start(Rate::Saturated, self.second);
+
         let (began, before) = (Instant::now(), self.traffic.started());
         self.spawn().await;
         until("retention has finished", Duration::from_millis(100), async || {
@@ -238,6 +245,7 @@ impl<'s> Subject<'s> {
             gone.fetch_one(&mut connection).await.expect("a lookup")
         })
         .await;
+
         let (elapsed, appended) = (began.elapsed().as_secs_f64(), self.traffic.started() - before);
         self.traffic.stop().await;
         self.traffic.settle().await;
@@ -269,6 +277,7 @@ fn tail(ledger: &Ledger, selected: impl Fn(&Instant) -> bool) -> [(&'static str,
     slowest
         .sort_by_key(|serial| std::cmp::Reverse(ledger.arrived[serial] - ledger.inserted[serial]));
     slowest.truncate(slowest.len().div_ceil(100));
+
     let stages = [
         ("tail_commit_ms", &ledger.inserted, &ledger.committed),
         ("tail_publisher_ms", &ledger.committed, &ledger.sent),

@@ -94,6 +94,7 @@ impl Traffic {
         for _ in 0..WRITERS {
             connections.push(database.connect().await);
         }
+
         let shared = Arc::<Shared>::default();
         let (consumer, for_consumer) = (assign(topic), Arc::clone(&shared));
         Self {
@@ -125,6 +126,7 @@ impl Traffic {
             Rate::Single => 1,
             _ => WRITERS,
         };
+
         let gap = move || match rate {
             Rate::Single => Some(second.mul_f64(1.5 + random() / 4.0)),
             Rate::PerSecond(rate) => {
@@ -132,6 +134,7 @@ impl Traffic {
             }
             _ => None,
         };
+
         let business: &[_] = if matches!(rate, Rate::TpcB) { &TPC_B } else { &[] };
         self.shared.writing.store(true, Ordering::Relaxed);
         for mut connection in self.connections.drain(..writers) {
@@ -208,6 +211,7 @@ async fn write(
         let done = sqlx::query(*sql).bind(account).execute(&mut *tx).await;
         done.expect("a business statement");
     }
+
     let work = sqlx::query("INSERT INTO work VALUES ($1::uuid, 'a business row')").bind(&id);
     work.execute(&mut *tx).await.expect("a business row");
     let event = sqlx::query(statement)
@@ -217,6 +221,7 @@ async fn write(
     let inserted = Instant::now();
     event.execute(&mut *tx).await.expect("an event");
     tx.commit().await.expect("a commit");
+
     let mut ledger = shared.ledger();
     ledger.inserted.insert(serial, inserted);
     ledger.committed.insert(serial, Instant::now());
@@ -229,11 +234,13 @@ fn assign(topic: &Topic) -> BaseConsumer {
         .set("enable.auto.commit", "false")
         .create()
         .expect("a consumer");
+
     let mut partitions = TopicPartitionList::new();
     for (partition, end) in (0..).zip(topic.ends()) {
         let added = partitions.add_partition_offset(&topic.name, partition, Offset::Offset(end));
         added.expect("a partition");
     }
+
     consumer.assign(&partitions).expect("an assignment");
     consumer
 }
@@ -243,6 +250,7 @@ fn consume(consumer: &BaseConsumer, shared: &Shared) {
         let Some(record) = consumer.poll(Duration::from_secs(1)) else {
             continue;
         };
+
         let (record, at) = (record.expect("a record"), Instant::now());
         let value = String::from_utf8_lossy(record.payload().expect("a value"));
         let (_, serial) = value.rsplit_once('#').expect("a serial number");
@@ -251,6 +259,7 @@ fn consume(consumer: &BaseConsumer, shared: &Shared) {
             + Duration::from_millis(
                 record.timestamp().to_millis().expect("a timestamp").unsigned_abs(),
             );
+
         let mut ledger = shared.ledger();
         ledger
             .sent

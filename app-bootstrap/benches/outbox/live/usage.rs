@@ -39,11 +39,13 @@ impl Usage {
             .fetch_one(&mut server().await)
             .await
             .expect("the database's counters");
+
         let timed = "SELECT coalesce(sum(total_time), 0) / 1000 FROM pg_stat_user_functions WHERE funcname = 'reconcile'";
         let reconciliation = sqlx::query_scalar(timed)
             .fetch_one(&mut database.connect().await)
             .await
             .expect("the function's statistics");
+
         let mut groups = BTreeMap::from(GROUPS.map(|group| (group, 0.0)));
         for entry in std::fs::read_dir("/proc").expect("/proc").flatten() {
             let pid = entry.file_name().to_str().and_then(|name| name.parse().ok());
@@ -51,6 +53,7 @@ impl Usage {
                 *groups.entry(group).or_default() += seconds;
             }
         }
+
         Self {
             at: Instant::now(),
             machine: machine_cpu(),
@@ -75,6 +78,7 @@ impl Processes {
             "java" => "broker",
             _ => return None,
         };
+
         // utime, stime, cutime and cstime
         let times = fields.split(' ').skip(11).take(4);
         let ticks: f64 = times.filter_map(|time| time.parse::<f64>().ok()).sum();

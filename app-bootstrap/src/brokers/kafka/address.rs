@@ -25,11 +25,13 @@ pub(super) async fn check(
         // A probe after a failed one has a longer timeout. `reachable` reports its result.
         let _ = candidate.look().await;
     }
+
     candidate.reachable().context("kafka.brokers")?;
     let old = cluster_id(current);
     let Some(new) = cluster_id(&candidate).filter(|new| Some(new) != old.as_ref()) else {
         return Ok(());
     };
+
     let mut errors = Vec::new();
     for recorded in store.destination_clusters().await? {
         let destination = &recorded.destination;
@@ -44,12 +46,14 @@ pub(super) async fn check(
             }
             store.refuse_cluster(destination, &new, &worker_name()).await?;
         }
+
         errors.push(format!(
             "kafka.brokers leads to cluster {new}, but {destination} is served on cluster {active}; correct the \
              profile, or run `countersign outbox accept-cluster {destination} --cluster-id={new}`"
         ));
     }
     anyhow::ensure!(errors.is_empty(), errors.join("\n"));
+
     Ok(())
 }
 

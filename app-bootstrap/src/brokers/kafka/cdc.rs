@@ -37,10 +37,12 @@ pub(crate) async fn partitions(
     if profile.connect_endpoint().is_none() {
         return Ok(None);
     }
+
     let connector = store.connector(ConnectorRole::Production).await?;
     if !connector.is_some_and(|connector| connector.active) {
         return Ok(None);
     }
+
     let reader = KafkaTopicReader::new(login::connection(profile, &profile.relay_login())?);
     let mut counts = BTreeMap::new();
     for destination in &profile.destinations {
@@ -66,6 +68,7 @@ pub(super) fn spawn(
         runtime.supervisor.spawn_background(NAME, watch);
         return Ok(());
     }
+
     runtime.spawn_reloadable(NAME, live, Part::Connect, move |profile| {
         let metrics = metrics.clone();
         let monitor = CdcMonitor {

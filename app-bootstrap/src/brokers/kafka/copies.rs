@@ -53,6 +53,7 @@ pub(crate) fn spawn(
         survey: GroupSurvey::new(topic.unwrap_or("countersign")),
     };
     watch.health.set_findings(COPIES, vec![Finding::relay_starting()]);
+
     let (inspected, may_start) = oneshot::channel();
     (runtime.supervisor).spawn_background(JOB, watch.run(inspected));
     may_start
@@ -102,6 +103,7 @@ impl Watch {
         } else {
             self.survey.disconnect();
         }
+
         let refusal = job.call(self.store.enter_service()).await?;
         let findings =
             refusal.iter().map(ToString::to_string).map(Finding::database_copy).collect();
@@ -116,6 +118,7 @@ impl Watch {
         for subscription in &profile.subscriptions {
             groups.push(group(profile, &self.store, subscription).await?);
         }
+
         let login = |name: &str| {
             let mut subscriptions = groups.iter().zip(&profile.subscriptions);
             let login = match subscriptions.find(|(group, _)| *group == name) {

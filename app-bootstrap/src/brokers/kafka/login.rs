@@ -40,6 +40,7 @@ impl SubscriptionLogins {
         let changed: Vec<_> = own_logins(profile)
             .filter(|(login, _, _)| self.0.get(&login.table) != current.0.get(&login.table))
             .collect();
+
         for (login, topic, access) in changed {
             if let Err(failure) = probe(profile, &login, topic, access).await?
                 && matches!(
@@ -68,6 +69,7 @@ fn own_logins(profile: &Profile) -> impl Iterator<Item = (Login, &str, Access)> 
             logins.push((profile.dead_letter_login(subscription), topic, Access::Write));
         }
     }
+
     logins.retain(|(login, _, _)| !login.is_the_relays());
     logins.into_iter()
 }
@@ -101,6 +103,7 @@ fn tls(login: &Login) -> anyhow::Result<Tls> {
     let secrets = read(login)?;
     let table = || login.table.clone();
     let secret = |key| secrets.get(login_key(key));
+
     let mut tls = match secret(keys::KAFKA_CA) {
         Some(pem) => Tls::with_cas(
             Authorities::parse(pem.expose_secret(), wall_clock()).context("kafka.ca")?,
@@ -112,6 +115,7 @@ fn tls(login: &Login) -> anyhow::Result<Tls> {
             ClientCertificate::parse(chain.expose_secret(), key.clone(), wall_clock());
         tls = tls.client_certificate(certificate.with_context(table)?);
     }
+
     if let Some(sasl) = sasl(login, &secrets).with_context(table)? {
         tls = tls.sasl(sasl);
     }
@@ -123,6 +127,7 @@ fn sasl(login: &Login, secrets: &Secrets<'_>) -> Result<Option<Sasl>, LoginError
     let secret = |key| secrets.get(login_key(key)).cloned().unwrap_or_default();
     let username = secret(keys::KAFKA_USERNAME);
     let password = secret(keys::KAFKA_PASSWORD);
+
     Ok(Some(match login.kind {
         LoginKind::Plaintext | LoginKind::MutualTls => return Ok(None),
         LoginKind::Plain => Sasl::plain(username, password)?,
@@ -137,6 +142,7 @@ fn sasl(login: &Login, secrets: &Secrets<'_>) -> Result<Option<Sasl>, LoginError
             for scope in login.find(keys::KAFKA_OAUTH_SCOPES).unwrap_or_default() {
                 client = client.scope(scope);
             }
+
             for extension in login.find(keys::KAFKA_OAUTH_EXTENSIONS).unwrap_or_default() {
                 client = client.extension(extension)?;
             }
@@ -164,5 +170,6 @@ fn read(login: &Login) -> anyhow::Result<Secrets<'_>> {
         }
     }
     anyhow::ensure!(errors.is_empty(), errors.join("\n"));
+
     Ok(secrets)
 }

@@ -69,6 +69,7 @@ impl ManagedBroker for KafkaBroker {
         let usage = self.producer.usage();
         let destinations = self.producer.destination_topics();
         let warnings = self.producer.topic_warnings().into_iter();
+
         Ok(BrokerStatus {
             findings: warnings
                 .map(|(id, warning)| Finding::topic_not_durable(id, &warning))
@@ -107,6 +108,7 @@ pub(crate) fn configuration(profile: &Profile) -> anyhow::Result<Configuration> 
         let environment = profile.environment.as_str();
         anyhow::Ok(Evidence::verify(&document, &signature, &files.keys, environment)?)
     });
+
     let binding = |destination: &Destination| {
         let binding = TopicBinding {
             topic: destination.topic.clone(),
@@ -115,6 +117,7 @@ pub(crate) fn configuration(profile: &Profile) -> anyhow::Result<Configuration> 
         };
         (destination.id.clone(), binding)
     };
+
     Ok(Configuration {
         connection,
         destinations: profile.destinations.iter().map(binding).collect(),

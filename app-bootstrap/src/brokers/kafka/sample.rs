@@ -14,14 +14,17 @@ pub(crate) async fn warnings(profile: &Profile, store: &PostgresStore) -> Vec<(S
     let Ok(connection) = login::connection(profile, &profile.relay_login()) else {
         return warnings;
     };
+
     let reader = KafkaTopicReader::new(connection);
     let written = store.written_topics().await.unwrap_or_default();
+
     for destination in &profile.destinations {
         let name = destination.id.as_str();
         let topic = &destination.topic;
         if written.get(name) == Some(topic) {
             continue;
         }
+
         match sample_topic(
             &reader,
             name,

@@ -55,6 +55,7 @@ pub(super) fn spawn(
     });
     let supervisor = &mut runtime.supervisor;
     let metrics = &runtime.metrics;
+
     let mut states = BTreeMap::new();
     for subscription in &profile.get().subscriptions {
         let name = subscription.consumer.to_string();
@@ -71,6 +72,7 @@ pub(super) fn spawn(
         supervisor.spawn_worker(&format!("subscription {name}"), consume.map(Ok));
         states.insert(name, state);
     }
+
     let monitor = monitor(states, stores.clone(), runtime.health.clone(), metrics.clone());
     supervisor.spawn_background("subscription monitor", monitor);
 }
@@ -85,6 +87,7 @@ async fn monitor(
     let mut is_known = false;
     let mut ticks = 0_u64;
     let job = health.job("subscription check", None);
+
     loop {
         if ticks.is_multiple_of(capped(HEALTH_INTERVAL).as_secs().max(1)) {
             let all = job.check(stores.relay.subscription_health().await);
@@ -96,6 +99,7 @@ async fn monitor(
                 held = holding.map(|subscription| (subscription.name, subscription.held)).collect();
             }
         }
+
         ticks = ticks.wrapping_add(1);
         for (name, state) in &states {
             let state = state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -103,6 +107,7 @@ async fn monitor(
             let held = held.get(name).copied().unwrap_or(0);
             metrics.set_consumer(name, lag, is_known.then_some(held));
         }
+
         let found = states.iter().flat_map(|(name, state)| {
             let state = state.lock().unwrap_or_else(PoisonError::into_inner);
             let reasons = match &*state {
@@ -115,6 +120,7 @@ async fn monitor(
                     let reason = state.as_ref().ok()?.without_progress(health.delivery_limit())?;
                     Some(Finding::subscription_without_progress(name, reason))
                 });
+
             let held = held.get(name).map(|records| Finding::records_held(name, *records));
             let delay = state.as_ref().ok().and_then(|status| status.throttling());
             let throttled =
@@ -157,11 +163,13 @@ async fn run_with_restarts(
                 _ = ending.wait_for(|stopped| *stopped) => {}
             }
         };
+
         let ended = match consumer(&shared, &profile, &name).await {
             Ok(consumer) => {
                 let status = consumer.status();
                 let consumer = consumer.observed_by(Arc::clone(&counts) as _);
                 let mut run = std::pin::pin!(consumer.run(stop));
+
                 // The previous error may recur, so it is reported until this consumer has run for a
                 // while.
                 let delay = if has_failed { STABLE_AFTER } else { Duration::ZERO };
@@ -177,6 +185,7 @@ async fn run_with_restarts(
             Err(error) => Err(error),
         };
         has_failed = ended.is_err();
+
         if let Err(error) = ended {
             set(Err(format!("{error:#}")));
             tokio::select! {
@@ -197,6 +206,7 @@ async fn consumer(shared: &Shared, profile: &Profile, name: &str) -> anyhow::Res
         callback,
         PostgresInbox::MOST_STORED,
     ));
+
     let reader = connection(profile, &profile.subscription_login(subscription))?;
     let dead_letters = connection(profile, &profile.dead_letter_login(subscription))?;
     let mut configuration = Configuration::new(reader, &subscription.topic);
@@ -204,10 +214,12 @@ async fn consumer(shared: &Shared, profile: &Profile, name: &str) -> anyhow::Res
     if let Some(unknown) = unknown(profile, subscription, &published) {
         anyhow::bail!(unknown);
     }
+
     configuration.group =
         Some(super::topics::group_to_join(profile, &stores.relay, subscription).await?);
     configuration.dead_letter_topic = subscription.dead_letter_topic.clone();
     configuration.record_bytes = subscription.record_bytes;
+
     // Replays post one event at a time.
     configuration.window_records = 1;
     let mut contracts = contracts::Subscription::new(if profile.is_external(subscription) {
@@ -218,14 +230,17 @@ async fn consumer(shared: &Shared, profile: &Profile, name: &str) -> anyhow::Res
     for contract in &subscription.contracts {
         contracts.add_unchecked(contract);
     }
+
     if let Some(registry) = profile.registry()? {
         contracts.set_decoder(registry.decoder());
     }
+
     contracts.set_mapping(
         published.iter().fold(profile.mapping(subscription), |mapping, contract| {
             mapping.aggregate_type(&contract.name, &contract.aggregate)
         }),
     )?;
+
     let consumer =
         KafkaConsumer::new(configuration, consumer, traces.applying(inbox.clone()), contracts)?;
     Ok(consumer

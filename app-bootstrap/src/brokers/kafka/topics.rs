@@ -64,6 +64,7 @@ pub(super) async fn group_to_join(
     let Some(former) = store.change_group_prefix(name, prefix, &group, None).await? else {
         return Ok(group);
     };
+
     let login = connection(profile, &profile.subscription_login(subscription))?;
     let is_vacant = GroupSurvey::new(&subscription.topic)
         .is_vacant(store, &former, login)
@@ -75,6 +76,7 @@ pub(super) async fn group_to_join(
         remaining.is_none(),
         "`group-prefix` has changed; this process joins {group} once no process has used {former} for 10 seconds"
     );
+
     Ok(group)
 }
 
@@ -166,6 +168,7 @@ impl TopicInspector for KafkaInspector {
             }
             return None;
         }
+
         let (mut slot, generation) =
             (self.log_watch.lock().await, self.producer.usage().generation);
         let open = slot.take();

@@ -53,6 +53,7 @@ impl Account {
         let mut lines: Vec<_> =
             refusals.iter().filter_map(|refusal| refusal.split(':').next()).collect();
         lines.dedup();
+
         let mut account = Self { applied, refused: lines.len() as u64, ..Self::default() };
         for id in business.committed().await? {
             account.committed += 1;
@@ -60,6 +61,7 @@ impl Account {
             let details = store.story(&EventId::parse(id.as_str())?).await?.with_context(|| {
                 format!("event {id} was committed but is missing from the outbox")
             })?;
+
             match details.standing.state {
                 State::DeliveryRecorded if broker.contains_key(&id) => account.recorded += 1,
                 State::DeliveryRecorded => account.missing.push(id),
@@ -69,6 +71,7 @@ impl Account {
                 _ => {}
             }
         }
+
         let found = account.recorded + account.exhausted + account.held + account.waiting;
         let explained = account.waiting == 0 || account.exhausted + account.held > 0;
         let applied = account.applied == account.recorded;
@@ -83,9 +86,11 @@ impl fmt::Display for Account {
         for line in self.refusals.iter().chain(&self.incident) {
             writeln!(f, "{line}")?;
         }
+
         writeln!(f, "{:>6} events committed with their business data", self.committed)?;
         writeln!(f, "{:>6} delivered: acknowledged and found in the broker", self.recorded)?;
         writeln!(f, "{:>6} sent twice or more, after a lost acknowledgement", self.retried)?;
+
         for (count, what) in [
             (self.exhausted, "failed (EXHAUSTED)"),
             (self.held, "failed (HOLD)"),
@@ -95,11 +100,13 @@ impl fmt::Display for Account {
                 writeln!(f, "{count:>6} {what}; needs an operator")?;
             }
         }
+
         writeln!(f, "{:>6} applied by the consumer, once each", self.applied)?;
         writeln!(f, "{:>6} input lines rejected", self.refused)?;
         for id in &self.missing {
             writeln!(f, "event {id} was acknowledged but is missing from the broker")?;
         }
+
         let verdict = if self.accounted {
             "Every committed event is accounted for."
         } else {

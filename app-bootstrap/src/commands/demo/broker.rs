@@ -31,12 +31,14 @@ impl Broker for LosesOneAck {
         if lost.is_some() && batch.follows == *lost {
             return ready(PublishResult::nothing(BatchOutcome::Short)).boxed();
         }
+
         let first = lost.is_none();
         lost.get_or_insert(batch.window);
         let publishing = self.broker.publish(batch);
         if !first {
             return publishing;
         }
+
         let lose = |mut published: PublishResult| {
             if published.offsets.pop().is_some() {
                 let reason = "the demo dropped this acknowledgement to show a retry";

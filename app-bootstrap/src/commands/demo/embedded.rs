@@ -22,6 +22,7 @@ pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
     let folder = demo.data_dir.unwrap_or_else(|| passing.path().to_owned());
     std::fs::create_dir_all(&folder)
         .with_context(|| format!("cannot create directory {}", folder.display()))?;
+
     let file = folder.join("countersign.db");
     let journal = folder.join("events.journal");
     let store = Arc::new(
@@ -41,6 +42,7 @@ pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
         relay(&store, Arc::new(failure::Rejecting(broker.clone())), contracts.clone()).await?;
         incident = failure::requeue(&business, &store).await?;
     }
+
     let broken = async {
         while broker.journal().failure().is_none() {
             ProcessTimer.sleep(Duration::from_secs(1)).await;
@@ -53,12 +55,14 @@ pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
 
     let inbox = store.inbox(super::consumer()?, portfolio::effect_in_file(), 0);
     let subscription = portfolio::subscription();
+
     let mut reader = broker.journal().reader()?;
     let mut times = BTreeMap::new();
     for offset in 0.. {
         let Some(record) = reader.next_record()? else {
             break;
         };
+
         let record = Record {
             topic: "journal".into(),
             partition: 0,
@@ -71,9 +75,11 @@ pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
         let Reading::Event(event) = subscription.read(record) else {
             anyhow::bail!("journal record {offset} is not a demo event; use an empty --data-dir");
         };
+
         *times.entry(event.event_id.to_string()).or_default() += 1;
         inbox.apply(&[event]).await?;
     }
+
     let applied = business.applied().await?.unsigned_abs();
     let account = Account::of(&business, &*store, &times, applied, refusals).await;
     store.close().await;

@@ -38,15 +38,18 @@ pub(super) async fn requeue(
         operators,
         Principal::owner("demo-operator".parse()?),
     ));
+
     let requeue = json!({
         "disposition": Disposition::Requeue.as_str(), "deliveryGeneration": status.generation, "rowVersion": status.row_version,
         "reasonCode": "BROKER_FIXED", "reason": "The broker accepts the record now", "reference": "INC-1",
     });
     api.act(&format!("{BASE}/outbox/{id}/dispositions"), "demo-requeue", &requeue).await?;
+
     let audited =
         store.history(&id).await?.decisions.pop().context("the requeue was not audited")?;
     let number = audited.number;
     let entry = audited.entry;
+
     Ok(vec![
         format!("The broker rejects event {id}:"),
         format!("{:>6} failed ({})", count(status.state), status.state),

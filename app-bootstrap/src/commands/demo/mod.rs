@@ -66,6 +66,7 @@ pub(crate) async fn run(
             .admit(line.len())
             .with_context(|| format!("--input: line {number}"))?;
     }
+
     let account = match profile {
         Some(_) if demo.data_dir.is_some() => {
             anyhow::bail!(
@@ -80,6 +81,7 @@ pub(crate) async fn run(
         Some(profile) => server::run(&profile, &input).await?,
         None => embedded::run(demo, &input).await?,
     };
+
     if json {
         writeln!(io::stdout(), "{}", serde_json::to_string(&account)?)?;
     } else {
@@ -99,6 +101,7 @@ async fn commit(business: &Business, input: &str) -> anyhow::Result<Vec<String>>
         if line.trim().is_empty() {
             continue;
         }
+
         let findings = match Command::parse(line) {
             Ok(command) => match business.execute(&command).await {
                 Ok(()) => continue,
@@ -136,6 +139,7 @@ async fn relay<S: RelayStore + OperatorView + 'static>(
             lease: Duration::from_secs(3),
         },
     };
+
     let mut runtime = Runtime::new("demo".to_owned(), &crate::runtime::Host::Binary);
     let broker = Arc::new(LosesOneAck::new(broker));
     runtime.spawn_relay(store.clone(), broker, contracts, options);

@@ -34,6 +34,7 @@ pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Accoun
         "{}: the demo creates tables and appends events, so it requires environment = \"development\"",
         profile.file.display()
     );
+
     let contracts = portfolio::contracts();
     let destination = contracts.first().map(|contract| &contract.destination);
     let topic = profile
@@ -45,6 +46,7 @@ pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Accoun
     owner.migrate().await?;
     publish(profile, &owner, &contracts, PublishMode::Online).await?;
     owner.close().await;
+
     let health = HealthMonitor::new(Arc::new(ProcessClock::start()));
     let (stores, broker) = connect(profile, &health).await?;
     let store = stores.relay;
@@ -65,6 +67,7 @@ pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Accoun
         anyhow::Ok(copies)
     });
     let copies = copies.await??;
+
     let committed = business.committed().await?;
     let published = committed.iter().filter(|id| copies.contains_key(*id));
     let applied = consume(profile, &store, &business, topic, published.count()).await?;
@@ -83,8 +86,10 @@ async fn consume(
     let url = profile.database.read()?;
     let database = Sha256Digest::of(url.expose_secret().as_bytes()).to_hex();
     let mut configuration = Configuration::new(kafka::configuration(profile)?.connection, &topic);
+
     // Each database has its own read model, and so needs its own consumer group.
     configuration.group = Some(format!("portfolio-activity-{}", &database[..12]));
+
     let max_stored = PostgresInbox::MOST_STORED;
     let inbox = store.inbox(super::consumer()?, portfolio::effect_on_server(), 4, max_stored);
     let consumer = KafkaConsumer::new(
@@ -93,6 +98,7 @@ async fn consume(
         Arc::new(inbox),
         portfolio::subscription(),
     )?;
+
     let published = u64::try_from(published)?;
     let all_applied = async {
         while business.applied().await.is_ok_and(|applied| applied.unsigned_abs() < published) {

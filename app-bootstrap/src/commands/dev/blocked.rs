@@ -36,6 +36,7 @@ pub(super) async fn report(store: Arc<PostgresStore>, profile: PathBuf) {
     } else {
         format!("countersign --profile {}", shell_word(&profile.to_string_lossy()))
     };
+
     let mut reporter = Reporter { store, program, failed: Vec::new(), parked: BTreeSet::new() };
     loop {
         // The relay reports an outage, and the next poll catches up.
@@ -52,6 +53,7 @@ impl Reporter {
         if failed == self.failed {
             return Ok(());
         }
+
         for event in &failed {
             let is_known = |old: &EventSummary| {
                 (old.position, old.standing) == (event.position, event.standing)
@@ -65,6 +67,7 @@ impl Reporter {
                 ));
             }
         }
+
         self.print_parked().await?;
         self.failed = failed;
         Ok(())
@@ -89,6 +92,7 @@ impl Reporter {
                     ));
                 }
             }
+
             request.cursor = page.next;
             if request.cursor.is_none() {
                 return Ok(());

@@ -47,6 +47,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
         "{} is a production profile; `countersign dev` needs one with environment = \"development\"",
         profile.file.display()
     );
+
     let mut runtime = Runtime::new(worker_name(), &crate::runtime::Host::Binary);
     runtime.health.set_development();
     let configured = profile.operators.as_ref().map(|operators| operators.listen.port());
@@ -55,6 +56,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
         Some(Operators { listen: SocketAddr::from((Ipv4Addr::LOCALHOST, port)), issuer: None });
     let store = Arc::new(database::open(&profile, DATABASE, &profile.database)?);
     migrate(&store).await?;
+
     let journal = journal::open(&journal_path(&profile, &store).await?)
         .context("cannot open the journal; stop any other `countersign dev` for this profile")?;
     let is_empty = journal.journal().head().records() == 0;
@@ -81,16 +83,19 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
             ));
             continue;
         }
+
         let supervisor = &mut runtime.supervisor;
         let deliver =
             webhooks::start(&profile, subscription, &store, &journal, supervisor.stopped())?;
         supervisor.spawn_worker(&format!("subscription {}", subscription.consumer), deliver);
     }
+
     let mut relay = RelayOptions::of(&profile);
     relay.settings.limits.longest_wait = LONGEST_BACKOFF;
     runtime.spawn_relay(store.clone(), journal, reloader.contracts(), relay);
     runtime.spawn_jobs(&profile, &Stores::shared(&store), None);
     runtime.supervisor.spawn_background("contract reload", reloader.run());
+
     let blocked = blocked::report(store.clone(), profile.file.clone());
     runtime.supervisor.spawn_background("blocked aggregates", blocked);
     print_stderr("waiting for events; press Ctrl-C to stop");
@@ -119,6 +124,7 @@ fn print_event(envelope: &[u8], console: SocketAddr, json: bool) {
         ),
         _ => printable(&String::from_utf8_lossy(envelope)),
     };
+
     // A closed terminal must not stop delivery.
     drop(print_line(line));
 }
@@ -155,6 +161,7 @@ async fn migrate(store: &PostgresStore) -> anyhow::Result<()> {
         }
     };
     store.migrate_for_development(report).await?;
+
     if migrated {
         print_stderr(format_args!("migrated the database to schema version {SCHEMA_VERSION}"));
     }

@@ -72,6 +72,7 @@ impl Reloader {
         if unchanged && self.failure.is_none() {
             return;
         }
+
         let failure = self.reload().await.err().map(|error| format!("{error:#}"));
         if let Some(reason) = failure.as_ref().filter(|_| failure != self.failure) {
             print_stderr(format_args!(
@@ -90,6 +91,7 @@ impl Reloader {
             contracts::load(&folder).map_err(|Findings(all)| anyhow::anyhow!(all.join("\n")))?;
         let (mut publication, mut formats) =
             publish::prepare(&profile, &self.store, &loaded, true).await?;
+
         // The journal stores envelopes, so it needs no registry.
         for one in formats
             .destinations
@@ -98,11 +100,13 @@ impl Reloader {
         {
             one.format = application_core::wire::Format::Payload;
         }
+
         let rules = crate::commands::append_rules::configured(&profile, &loaded)?;
         let edited = std::mem::take(&mut publication.contracts);
         // Without Kafka there are no consumer groups to wait for after a change of partitions.
         publication.handover_groups.clear();
         self.store.publish_catalog(&publication, &formats, &profile.destination_options()).await?;
+
         let published = overlay(edited.clone(), self.store.clone());
         published.refresh().await?;
         *self.contracts.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(published);
@@ -115,12 +119,14 @@ impl Reloader {
                 locked.join("\n")
             ));
         }
+
         let before = self.applied.as_ref().map(|(_, files)| files.get(&self.profile));
         if before.is_some_and(|before| before != files.get(&self.profile)) {
             print_stderr(
                 "the profile changed; restart `countersign dev` to apply anything but its destinations",
             );
         }
+
         let names: Vec<_> = loaded.iter().map(contracts::Contract::stem).collect();
         print_stderr(format_args!("loaded contracts: {}", names.join(", ")));
         self.applied = Some((folder, files));

@@ -39,10 +39,12 @@ pub(super) fn start<Stop: Future<Output = ()> + Send + 'static>(
     });
     let inbox =
         Arc::new(store.forwarding_inbox(consumer, printer.clone(), PostgresInbox::MOST_STORED));
+
     let mut contracts = contracts::Subscription::new(usize::MAX);
     for contract in &subscription.contracts {
         contracts.add_unchecked(contract);
     }
+
     let consume = Consume {
         inbox: inbox.clone(),
         reader: Arc::new(move |record| contracts.read(record)),
@@ -51,6 +53,7 @@ pub(super) fn start<Stop: Future<Output = ()> + Send + 'static>(
         timer: Arc::new(ProcessTimer),
         observer: printer,
     };
+
     let clock = Arc::new(ProcessClock::start());
     let policy = profile.webhook(subscription).policy;
     let keyed = Keyed::new(Arc::new(consume), inbox, clock, policy, std::process::id().into());
@@ -83,6 +86,7 @@ impl JournalFeed {
                 headers.contract_id = Some(event.contract_id.to_string());
                 headers.payload_version = Some(event.payload_version.value().to_string());
             }
+
             return Ok(Some(Record {
                 topic: Arc::clone(&self.topic),
                 partition: 0,

@@ -19,6 +19,7 @@ pub(super) async fn check(store: &PostgresStore, findings: &mut Findings) {
     if problems.is_empty() && !statuses.is_empty() {
         findings.pass(SUBJECT, "their rows are captured");
     }
+
     for problem in problems {
         match problem.stops {
             [] => findings.warn(SUBJECT, problem.text),

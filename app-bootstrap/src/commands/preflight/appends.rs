@@ -22,6 +22,7 @@ pub(super) async fn check(
         ),
         Err(error) => findings.fail("append rules", format!("{error:#}")),
     }
+
     match store.append_obstacles().await {
         // Missing contracts have a check of their own, which names them.
         Ok(obstacles) => {

@@ -25,6 +25,7 @@ pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &m
     if !profile.destinations.is_empty() {
         destinations(profile, bound, under_cdc, findings).await;
     }
+
     let mut checked = BTreeSet::new();
     if under_cdc {
         // The relay confirms the connector's events by reading its topics.
@@ -36,6 +37,7 @@ pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &m
             record(findings, label, &login, result);
         }
     }
+
     for subscription in &profile.subscriptions {
         let login = profile.subscription_login(subscription);
         let topic = &subscription.topic;
@@ -44,9 +46,11 @@ pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &m
             let result = login::probe(profile, &login, topic, Access::Read).await;
             record(findings, label, &login, result);
         }
+
         let Some(topic) = &subscription.dead_letter_topic else {
             continue;
         };
+
         let login = profile.dead_letter_login(subscription);
         let label = format!("dead-letter topic {topic}");
         if checked.insert((label.clone(), login.table.clone())) {
@@ -97,6 +101,7 @@ async fn destinations(
         Ok(kafka) => kafka,
         Err(error) => return findings.fail("brokers", format!("{error:#}")),
     };
+
     // Failures are reported below, for each topic.
     if kafka.partitions().await.is_ok()
         && let Ok(store) = database::open(profile, DATABASE, &profile.database)
@@ -105,17 +110,20 @@ async fn destinations(
             findings.warn(format!("records in topic {topic}"), warning);
         }
     }
+
     let partitions = kafka.topics();
     let warnings = kafka.topic_warnings();
     if let Some(routes) = kafka.routes().filter(|_| !bound.is_empty()) {
         super::clusters::check(profile, &routes, findings).await;
     }
+
     for destination in &profile.destinations {
         let label = format!("topic {}", destination.topic);
         if let Some(warning) = warnings.get(&destination.id) {
             let finding = Finding::topic_not_durable(destination.id.clone(), warning);
             findings.warn(format!("durability of {label}"), finding.text);
         }
+
         let lane = first_lane(&destination.id);
         if !under_cdc && kafka.ready(&lane).is_ok() {
             verifiable(profile, &destination.topic, findings).await;
@@ -124,9 +132,11 @@ async fn destinations(
                 consumer_groups(profile, destination, findings).await;
             }
         }
+
         let known = bound.iter().find(|bound| {
             bound.name == destination.id.as_str() && bound.topic == destination.topic
         });
+
         let found = partitions.get(&destination.id);
         match (kafka.ready(&lane), known, found) {
             (Err(failure), _, _) => findings.fail(label, with_advice(&failure)),
@@ -173,6 +183,7 @@ async fn consumer_groups(
             inspector.identify().await.map_err(anyhow::Error::msg)?;
             inspector.offsets(vec![0]).await.map_err(anyhow::Error::msg)
         };
+
         let label = format!("consumer group {group}");
         match read.await {
             Ok(_) => findings.pass(label, "its offsets are readable"),
@@ -207,6 +218,7 @@ async fn dead_letters(
     };
     let kafka = Kafka::start_with(configuration, profile.kafka_options())?;
     let _ = kafka.partitions().await;
+
     if let Some(warning) = kafka.topic_warnings().remove(&id) {
         findings.warn(format!("durability of dead-letter topic {topic}"), warning);
     }

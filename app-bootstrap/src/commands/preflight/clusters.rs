@@ -13,15 +13,18 @@ pub(super) async fn check(profile: &Profile, routes: &Routes, findings: &mut Fin
     else {
         return;
     };
+
     for recorded in store.destination_clusters().await.unwrap_or_default() {
         let destination = &recorded.destination;
         let active = &recorded.cluster_id;
         if active == own || !routes.destinations.iter().any(|entry| entry.as_str() == destination) {
             continue;
         }
+
         let subject = format!("cluster of {destination}");
         let difference =
             format!("it is served on cluster {active}, but kafka.brokers leads to cluster {own}");
+
         if recorded.refused_cluster_ids.contains(own) {
             let remedy = format!(
                 "correct the profile, or run `countersign outbox accept-cluster {destination} --cluster-id={own}`"

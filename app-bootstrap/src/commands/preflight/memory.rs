@@ -16,6 +16,7 @@ pub(super) fn check(profile: &Profile, findings: &mut Findings) {
     else {
         return;
     };
+
     let budget = profile.consumer_memory();
     let count = profile.subscriptions.len() as u64;
     let needed = count * RECORDS * u64::from(largest.record_bytes);
@@ -26,6 +27,7 @@ pub(super) fn check(profile: &Profile, findings: &mut Findings) {
             budget / count, largest.consumer
         ));
     }
+
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     if let Some(warning) = container_warning(budget, Path::new("/sys/fs/cgroup"), &groups) {
         findings.warn(KEY, warning);
@@ -44,10 +46,12 @@ fn container_warning(budget: u64, root: &Path, groups: &str) -> Option<String> {
             root.join("memory").join(group).join("memory.limit_in_bytes"),
         ]
     });
+
     let limits =
         files.filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse::<u64>().ok());
     let limit = limits.min()?;
     let needed = BASE + 2 * budget;
+
     (limit < needed).then(|| {
         format!(
             "this container may use {} MiB, but `serve` can need {} MiB during a backlog; \

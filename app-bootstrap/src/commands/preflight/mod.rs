@@ -55,10 +55,12 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
         Ok(()) => findings.pass("cards", "this build supports the profile"),
         Err(refused) => findings.fail("cards", refused.to_string()),
     }
+
     production(profile, &mut findings);
     memory::check(profile, &mut findings);
     let bound = database(profile, &mut findings).await;
     receivers::check(profile, &mut findings).await;
+
     if let Some(authenticator) = profile.authenticator() {
         for (key, result) in authenticator.preflight().await {
             findings.record(key, "usable for authentication", result.err().as_slice());
@@ -67,15 +69,18 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
             findings.warn("operators.person-claim", warning);
         }
     }
+
     if profile.uses_jetstream() {
         streams::check(profile, &mut findings).await;
     } else {
         brokers::check(profile, &bound, &mut findings).await;
     }
+
     let ready = !findings.results.iter().any(|(_, verdict)| matches!(verdict, Verdict::Failed(_)));
     if ready && !stage.is_last() {
         return Ok(true);
     }
+
     for (check, verdict) in findings.results {
         match (json, verdict) {
             (true, Verdict::Passed(_)) => print_line(json!({ "looked-at": check, "wrong": null }))?,
@@ -100,6 +105,7 @@ fn production(profile: &Profile, findings: &mut Findings) {
     if profile.environment != Environment::Production {
         return;
     }
+
     if profile.operators.is_none() {
         findings.warn(
             "operators.listen",
@@ -107,6 +113,7 @@ fn production(profile: &Profile, findings: &mut Findings) {
              see docs/guides/operators.md",
         );
     }
+
     if profile.kafka.evidence.is_none() && !profile.uses_jetstream() {
         findings.warn(
             "kafka.evidence",
@@ -129,6 +136,7 @@ pub(super) fn database_users(profile: &Profile) -> Vec<(User<'_>, Vec<&'static s
     if key == DATABASE && profile.operators.is_some() {
         roles.push("countersign_operator");
     }
+
     let mut users = vec![((DATABASE, &profile.database), roles)];
     if key != DATABASE {
         users.push(((key, url), vec!["countersign_operator"]));
@@ -145,6 +153,7 @@ async fn database(profile: &Profile, findings: &mut Findings) -> Vec<Destination
             check_connection(profile, user, if is_early { &[] } else { &roles }, findings).await;
         relay.get_or_insert(store);
     }
+
     match relay.flatten() {
         // The schema may be absent, old or not yet readable.
         Some(store) if is_early => store.destinations().await.unwrap_or_default(),
@@ -170,6 +179,7 @@ async fn check_connection(
         }
     };
     let server = async { Ok::<_, StoreError>((store.platform().await?, store.fitness().await?)) };
+
     let (platform, mut fitness) = match server.await {
         Ok(server) => server,
         Err(error) => {
@@ -180,10 +190,12 @@ async fn check_connection(
     if key == DATABASE && findings.stage != Stage::BeforeMigration {
         self::roles::check(&platform, findings);
     }
+
     if let Some(reason) = platform.unsupported {
         findings.fail(key, reason);
         return None;
     }
+
     if key == DATABASE && profile.max_connections() * 2 > platform.connection_limit {
         findings.warn(
             "postgres.max-connections",
@@ -195,6 +207,7 @@ async fn check_connection(
             ),
         );
     }
+
     fitness.durable |= profile.durable_storage() && !platform.asynchronous_commit;
     let now = wall_clock();
     let user = store.quoted_user().await;
@@ -232,6 +245,7 @@ fn database_problems(
     ];
     let problems =
         checks.into_iter().filter(|(failed, _)| *failed).map(|(_, message)| message.to_owned());
+
     let missing = roles.iter().filter(|role| !fitness.roles.iter().any(|granted| granted == *role));
     let missing = missing.map(|role| {
         let alternative = if *role == "countersign_operator" {
@@ -260,14 +274,17 @@ async fn schema(
         findings.fail("schema", "migrations are pending; run `countersign migrate`");
         return Ok(());
     }
+
     if let Some(reason) = crate::runtime::development_mark::rejection(profile, store).await? {
         findings.fail("environment", reason);
     }
+
     store.check_consistency().await?;
     if let Some(finding) = store.citus_finding().await? {
         findings.fail("schema", finding.text);
         return Ok(());
     }
+
     let drift = "functions or privileges differ from the installed ones, as after a restore with --no-acl; run \
                  `countersign migrate`";
     if !store.has_drifted().await? {
@@ -292,6 +309,7 @@ async fn published(
         findings.fail("schema", crate::chain(&error));
         return Vec::new();
     }
+
     adoption::check(store, findings).await;
     let (contracts, bound) = match (store.contracts().await, store.destinations().await) {
         (Ok(contracts), Ok(bound)) => (contracts, bound),
@@ -301,6 +319,7 @@ async fn published(
         }
     };
     let longest = contracts.iter().max_by_key(|contract| contract.requeue_horizon);
+
     if let Some(contract) = longest.filter(|contract| contract.requeue_horizon > profile.keep) {
         findings.warn(
             "retention.period",
@@ -313,13 +332,16 @@ async fn published(
             ),
         );
     }
+
     if let Err(error) = check_topics(profile, &bound) {
         findings.unpublished("topics", error.to_string());
     }
+
     let own = |destination: &Destination| {
         let mut names = profile.destinations.iter().map(|own| own.id.as_str());
         names.any(|name| name == destination.name)
     };
+
     let tenants = bound.iter().filter(|bound| own(bound));
     if let Some(one) = tenants.clone().find(|contract| contract.tenants != profile.tenants) {
         findings.unpublished(
@@ -330,11 +352,13 @@ async fn published(
             ),
         );
     }
+
     match crate::commands::publish::unpublished_formats(profile, store).await {
         Ok(differences) if differences.is_empty() => {}
         Ok(differences) => findings.unpublished("formats", differences.join("; ")),
         Err(error) => findings.fail("formats", crate::chain(&error)),
     }
+
     // The contract files are optional: `serve` does not need them, and they may live with the
     // appending service.
     let files = profile.contracts.exists().then(|| load(&profile.contracts));
@@ -348,12 +372,14 @@ async fn published(
     subscriptions(profile, contracts.clone(), &local, findings);
     registry::check(profile, store, &local, findings).await;
     appends::check(profile, store, &local, findings).await;
+
     let published = |contract: &contracts::Contract| {
         contracts.iter().find(|published| {
             published.name == contract.id.as_str()
                 && i64::from(published.version) == i64::from(contract.version.value())
         })
     };
+
     let changed = local.iter().filter(|contract| {
         published(contract).is_some_and(|published| published.schema != contract.schema)
     });
@@ -364,11 +390,13 @@ async fn published(
              revert the file and put the change in a new contract version",
         );
     }
+
     let missing: Vec<_> = local
         .iter()
         .filter(|contract| published(contract).is_none())
         .map(contracts::Contract::stem)
         .collect();
+
     match missing.as_slice() {
         [] if contracts.is_empty() && !profile.destinations.is_empty() => findings.unpublished(
             "contracts",
@@ -414,12 +442,14 @@ mod tests {
             durable: true,
             roles: vec!["countersign_relay".to_owned()],
         };
+
         let roles = ["countersign_relay", "countersign_operator"];
         assert!(database_problems(&fit, &roles[..1], "relay", at(14_000_000)).is_empty());
         assert!(
             database_problems(&fit, &roles, "relay", at(14_000_000))[0]
                 .contains("GRANT countersign_operator")
         );
+
         let unfit = Fitness {
             version: 160_014,
             clock: at(0),

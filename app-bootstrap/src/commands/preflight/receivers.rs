@@ -13,6 +13,7 @@ pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
         anyhow::Ok(if stage.is_last() { callback.handshake().await } else { Ok(()) })
     };
     let results = join_all(profile.subscriptions.iter().map(try_one)).await;
+
     for (subscription, result) in profile.subscriptions.iter().zip(results) {
         let what = format!("subscription {}", subscription.consumer);
         match result {

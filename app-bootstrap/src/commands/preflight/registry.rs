@@ -37,6 +37,7 @@ async fn run(
     if registrations.is_empty() && registry.is_none() {
         return Ok(());
     }
+
     let mut pins = store.schema_pins().await?;
     for one in registrations.iter().filter(|registration| registration.pin_in(&pins).is_none()) {
         findings.unpublished(
@@ -44,9 +45,11 @@ async fn run(
             "its schema id is not pinned; run `countersign contracts publish`",
         );
     }
+
     let Some(registry) = registry else {
         return Ok(());
     };
+
     // Removing a version's files ends the check of its schema.
     // A relay without any files checks all.
     if !local.is_empty() {
@@ -55,6 +58,7 @@ async fn run(
             .filter_map(|registration| registration.pin_in(&pins).cloned())
             .collect();
     }
+
     // A profile that only reads has no pins, so any id tests its address and login.
     if pins.is_empty()
         && let Err(error) = registry.by_id(SchemaId::Number(0)).await
@@ -62,6 +66,7 @@ async fn run(
     {
         return Err(error.into());
     }
+
     let mut problems = Vec::new();
     for pin in &pins {
         let (name, version) = &pin.contract;
@@ -83,6 +88,7 @@ async fn run(
             Some(None) => {}
         }
     }
+
     findings.record(CHECK, "reachable, with every pinned schema", &problems);
     Ok(())
 }

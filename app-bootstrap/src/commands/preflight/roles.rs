@@ -7,6 +7,7 @@ pub(super) fn check(platform: &Platform, findings: &mut Findings) {
     if platform.missing_roles.is_empty() {
         return;
     }
+
     findings.warn(
         "database roles",
         format!(

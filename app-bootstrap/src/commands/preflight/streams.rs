@@ -12,6 +12,7 @@ pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
         Err(error) => return findings.fail("nats", format!("{error:#}")),
     };
     probe.check_permissions(&connection, &profile.stream_bindings()).await;
+
     for destination in &profile.destinations {
         let subject = format!("stream {}", destination.topic);
         match probe.stream(&destination.id) {

@@ -12,6 +12,7 @@ pub(in crate::config) fn settings(file: &Path, values: Values<'_>) -> anyhow::Re
     let text = |key| values.find(key).map(str::to_owned);
     let path = |key| values.find(key).map(|path| beside(file, path));
     let password = values.find(keys::NATS_PASSWORD).map(Secret::read);
+
     Ok(Settings {
         servers: values.list(keys::NATS_SERVERS).to_vec(),
         credentials_file: path(keys::NATS_CREDENTIALS_FILE),

@@ -48,6 +48,7 @@ impl Nats {
         let Ok(text) = String::from_utf8(bytes) else {
             return Ok(None);
         };
+
         let (mut settings, mut problems) = read::read(&text).map_err(|problems| {
             let file = file.to_owned();
             ProfileError::Refused(Problems { file, problems })
@@ -56,12 +57,14 @@ impl Nats {
         if !rules::is_configured(Values(&settings)) && !misspelled {
             return Ok(None);
         }
+
         let is_ours = |name: &str| name.starts_with("nats.") || SHARED.contains(&name);
         let has_outbox =
             settings.iter().any(|setting| setting.line.is_some() && !is_ours(&setting.name));
         if has_outbox {
             return Ok(Some(Self { file: file.to_owned(), has_outbox, settings }));
         }
+
         settings.retain(|setting| is_ours(&setting.name));
         problems.retain(|problem| problem.line.is_some() || is_ours(&problem.key));
         let index = super::index::Index::new(&settings);
@@ -146,6 +149,7 @@ mod tests {
         assert_eq!(nats.path(keys::NATS_BUNDLE), Some(nats.file.with_file_name("plant")));
         assert!(load(&format!("{development}{outbox}{NATS}")).unwrap().unwrap().has_outbox);
         assert!(load(&format!("{development}{outbox}")).unwrap().is_none());
+
         let partial = load(&format!("{development}database = 'postgres://db.invalid'\n{NATS}"));
         assert!(partial.unwrap_err().contains("kafka.brokers: missing"));
     }

@@ -27,6 +27,7 @@ pub(in crate::config) fn check(validation: &mut Validation<'_>) {
     if !has_operations && jetstream::destinations(values).is_empty() {
         return;
     }
+
     if has_operations && !values.is_written(keys::NATS_BUNDLE) {
         validation.reject(keys::NATS_BUNDLE, "missing; set it to the directory of a locked bundle");
     }
@@ -36,15 +37,18 @@ pub(in crate::config) fn check(validation: &mut Validation<'_>) {
             "missing; set it to a list of URLs, such as [\"nats://nats.internal:4222\"]",
         );
     }
+
     for pair in PAIRS {
         validation.require_together(pair, pair.map(|name| values.line(name).is_some()));
     }
+
     if values.is_written(keys::NATS_DATABASE) && values.is_written(keys::NATS_STATE_FILE) {
         validation.reject(
             keys::NATS_STATE_FILE,
             "cannot be combined with nats.database; remove one of them",
         );
     }
+
     let servers = values.list(keys::NATS_SERVERS);
     if servers.iter().any(|url| url.contains('@')) {
         validation.reject(
@@ -54,6 +58,7 @@ pub(in crate::config) fn check(validation: &mut Validation<'_>) {
     } else if validation.is_production() && !servers.iter().all(|url| url.starts_with("tls://")) {
         validation.reject(keys::NATS_SERVERS, "must be tls:// URLs in production");
     }
+
     for (name, peers) in values.each(keys::NATS_GROUP_PEERS) {
         let key = keys::NATS_GROUP_PEERS.of(name);
         if !peers.iter().all(|peer| is_token(peer)) {

@@ -82,9 +82,11 @@ mod tests {
         let (catalog, schemas) = (hash(&contracts, definition), hash(&contracts, schema));
         contracts.reverse();
         assert_eq!(hash(&contracts, definition), catalog);
+
         contracts[0].requeue_horizon *= 2;
         assert_ne!(hash(&contracts, definition), catalog);
         assert_eq!(hash(&contracts, schema), schemas);
+
         contracts[0].schema = "true".into();
         assert_ne!(hash(&contracts, schema), schemas);
     }

@@ -106,6 +106,7 @@ impl Descriptor {
             maturity: card.maturity,
             evidence_fingerprint: card.evidence_fingerprint.clone(),
         };
+
         let not = tuple.cards.iter().flat_map(|card| card.explicit_non_guarantees.iter().cloned());
         let production = profile.environment == Environment::Production;
         let settings = profile.settings.iter().fold(String::new(), |mut all, setting| {
@@ -114,9 +115,11 @@ impl Descriptor {
             }
             all
         });
+
         let evidence = Status::of_this_build();
         let eligible = tuple.cards.iter().all(|card| card.maturity == Maturity::ReleaseEligible);
         let runbooks = tuple.cards.iter().flat_map(Card::runbook_ids);
+
         Self {
             expected_state: "ACTIVE",
             version: env!("CARGO_PKG_VERSION"),

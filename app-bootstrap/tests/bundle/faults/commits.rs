@@ -70,6 +70,7 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
         }
         cut
     });
+
     proxied.set_host(Some("127.0.0.1")).unwrap();
     proxied.set_port(Some(port)).unwrap();
     harness.write_profile("proxied", &harness.nats.urls(), Some(proxied.as_str()));
@@ -85,6 +86,7 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
                 "proxied",
                 &["operation", "start", "approveSite", "--key", &key, "--input", INPUT],
             );
+
             *armed = Some(Trap {
                 process,
                 fault,
@@ -93,6 +95,7 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
             });
             drop(armed);
             keys.push(key);
+
             let output = until("the command ends", || {
                 trap.lock().unwrap().take_if(|trap| trap.process.0.try_wait().unwrap().is_some())
             });
@@ -102,6 +105,7 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
                 break;
             }
         }
+
         if name == "inspect" {
             harness.lose_leader();
         }
@@ -112,6 +116,7 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
     for id in &ids {
         assert_eq!(harness.wait_for_success(id)["steps"][1]["state"], json!("SUCCEEDED"));
     }
+
     let count = ids.len() as u64;
     assert_eq!(
         (harness.stored_count("ask"), harness.stored_count("notice")),

@@ -60,6 +60,7 @@ impl Responder {
         connection.write_all(subscribe).unwrap();
         let mut reader = BufReader::new(connection.try_clone().unwrap());
         assert!(reader.by_ref().lines().any(|line| line.unwrap() == "PONG"));
+
         let inboxes: Arc<Mutex<Vec<String>>> = Arc::default();
         let received = inboxes.clone();
         std::thread::spawn(move || {
@@ -110,6 +111,7 @@ fn commands_leave_the_requests_of_other_pipelines_to_serve() {
         harness.start_workers();
         let ids: Vec<_> =
             (0..8).map(|key| harness.start("approveSite", &key.to_string())).collect();
+
         let mut commands = ["--key=a", "--key=b"].map(|key| {
             let arguments = ["operation", "start", "inspect", key, "--input", INPUT];
             harness.spawn("direct", &arguments)
@@ -118,10 +120,12 @@ fn commands_leave_the_requests_of_other_pipelines_to_serve() {
             // Ten operations with three requests each.
             (harness.stored_count("ask") == 30).then_some(())
         });
+
         harness.answering.send_replace(true);
         for command in &mut commands {
             assert_eq!(exit_code(command), Some(0));
         }
+
         (0..8).for_each(|index| responder.reply(index));
         for id in &ids {
             harness.wait_for_success(id);
@@ -140,12 +144,14 @@ fn stopping_finishes_the_request_in_flight_and_leaves_the_next_step() {
         command.signal(Signal::INT);
         harness.wait_for_log("waiting for steps in flight");
         responder.reply(0);
+
         // Exit code 11: the outcome is not known yet.
         assert_eq!((exit_code(&mut command), responder.count()), (Some(11), 1));
 
         let mut serve = harness.serve();
         responder.received(1);
         serve.signal(Signal::TERM);
+
         // Longer than the shutdown timeout of an executor without requests.
         let stopped = Instant::now();
         until("the reply is late", || (stopped.elapsed() > Duration::from_secs(11)).then_some(()));
@@ -201,6 +207,7 @@ fn two_bundle_versions_share_a_result_consumer() {
         let _new = harness.spawn("next", &["serve"]);
         harness.start_workers();
         let start = |key: u32| harness.start("inspect", &key.to_string());
+
         // The new version alone receives the first results.
         let mut ids: Vec<_> = (0..8).map(start).collect();
         wait_until_consumed(&harness, 24);
@@ -209,6 +216,7 @@ fn two_bundle_versions_share_a_result_consumer() {
         ids.extend((8..16).map(start));
         let arguments = ["operation", "start", "inspect", "--key=a", "--input", INPUT];
         assert_eq!(exit_code(&mut harness.spawn("next", &arguments)), Some(0));
+
         for id in &ids {
             assert_eq!(harness.wait_for_success(id)["ignored"], json!({}));
         }
@@ -225,15 +233,18 @@ fn results_that_the_consumer_lost_count_at_the_deadline() {
             ["P", "recoveryGraceMs: 600000", "recoveryGraceMs: 0"],
         ];
         let harness = PlantHarness::on_sqlite(deployment, &edits);
+
         // With another store, this executor discards every result.
         harness.write_next_version();
         harness.edit_profile("next", "[nats]", "[nats]\nstate-file = 'other.db'");
         let other = harness.spawn("next", &["serve"]);
         harness.wait_for_executor();
+
         let id = harness.start("inspect", "key");
         for peer in PEERS {
             harness.answer(peer, &harness.approval(peer));
         }
+
         wait_until_consumed(&harness, 3);
         drop(other);
         let _serve = harness.serve();
@@ -249,12 +260,14 @@ fn readiness_fails_while_a_stream_or_consumer_is_deleted() {
         let address = format!("127.0.0.1:{port}");
         let listen = format!("metrics.listen = '{address}'\n[nats]");
         harness.edit_profile("direct", "[nats]", &listen);
+
         let becomes_ready = |ready: bool| {
             let status = if ready { "200" } else { "503" };
             until("the readiness changes", || {
                 get(&address, "/readyz").filter(|page| page.split(' ').nth(1) == Some(status))
             });
         };
+
         let _serve = harness.serve();
         becomes_ready(true);
         for (call, name) in [
@@ -269,6 +282,7 @@ fn readiness_fails_while_a_stream_or_consumer_is_deleted() {
             harness.provision();
             becomes_ready(true);
         }
+
         harness.start_workers();
         harness.wait_for_success(&harness.start("approveSite", "key"));
     });

@@ -100,6 +100,7 @@ impl PlantHarness {
         ]);
         plant.sign();
         plant.lock().unwrap();
+
         let harness = Self {
             nats: Nats::start(deployment.version, deployment.nodes),
             plant,
@@ -132,6 +133,7 @@ impl PlantHarness {
             &values,
             &Options::default(),
         );
+
         let provisioner = Provisioner::new(self.connect());
         for resource in resources.unwrap() {
             let wanted = Wanted {
@@ -283,6 +285,7 @@ impl PlantHarness {
             consumer: format!("worker-{peer}"),
             result_subject: format!("crew.{peer}.answer"),
         };
+
         let answering = self.answering.subscribe();
         let handler = move |ask: Value| {
             let mut answering = answering.clone();

@@ -69,6 +69,7 @@ fn republishes_after_a_lost_acknowledgement_without_a_duplicate() {
             lost.fetch_or(acknowledged, Ordering::SeqCst) || acknowledged
         });
         harness.write_profile("proxied", &[format!("nats://127.0.0.1:{port}")], None);
+
         let arguments = [
             "--json",
             "operation",
@@ -82,6 +83,7 @@ fn republishes_after_a_lost_acknowledgement_without_a_duplicate() {
         ];
         let started = crate::capture(&mut harness.command("proxied", &arguments));
         assert_eq!(started.code, Some(0), "{}", started.err);
+
         let id =
             serde_json::from_str::<Value>(&started.out).unwrap()["id"].as_str().unwrap().to_owned();
         let unconfirmed = harness.wait_for(&id, "the timeout is recorded", |operation| {
@@ -91,6 +93,7 @@ fn republishes_after_a_lost_acknowledgement_without_a_duplicate() {
             !all_branches_are(&unconfirmed, "DISPATCHED") && harness.stored_count("ask") > 0,
             "{unconfirmed}"
         );
+
         harness.lose_leader();
         let _executor = harness.serve();
         harness.wait_for(&id, "the requests are confirmed", |operation| {
@@ -117,6 +120,7 @@ fn reports_a_full_stream_and_resumes_when_it_has_room() {
             })
         };
         limit(&harness, 1);
+
         let _executor = harness.serve();
         let id = harness.start("inspect", "key");
         harness.wait_for(&id, "the refusal is reported", |operation| {
@@ -124,9 +128,11 @@ fn reports_a_full_stream_and_resumes_when_it_has_room() {
             operation["lastError"].to_string().contains("10077")
         });
         assert_eq!(harness.stored_count("ask"), 1);
+
         harness.lose_leader();
         limit(&harness, 100);
         harness.start_workers();
+
         let operation = harness.wait_for_success(&id);
         assert!(
             operation["branches"].as_array().unwrap().iter().all(|branch| branch["attempt"] == 1),
@@ -152,6 +158,7 @@ fn ignores_forged_repeated_stale_and_invalid_results() {
         };
         harness.answer("east", &east);
         harness.lose_leader();
+
         let bad = [
             ("duplicate", "east", east),
             ("wrong-peer", "east", north.clone()),
@@ -161,10 +168,12 @@ fn ignores_forged_repeated_stale_and_invalid_results() {
             ("invalid", "north", changed("approved", json!("true"))),
             ("unknown-branch", "north", changed("branch", json!("other"))),
         ];
+
         harness.answer("north", &json!("not an answer"));
         for (_, peer, answer) in &bad {
             harness.answer(peer, answer);
         }
+
         let operation = harness.wait_for(&id, "every bad result is counted", |operation| {
             let sent = |reason| bad.iter().filter(|(other, ..)| *other == reason).count() as u64;
             bad.iter()
@@ -174,6 +183,7 @@ fn ignores_forged_repeated_stale_and_invalid_results() {
             (&operation["state"], &operation["votes"]["succeeded"]),
             (&json!("RUNNING"), &json!(1))
         );
+
         harness.answer("north", &north);
         harness.answer("south", &south);
         assert_eq!(harness.wait_for_success(&id)["output"], json!({"approvals": 3}));
@@ -189,17 +199,20 @@ fn judges_results_by_when_they_were_stored_after_sigkill() {
             [["P", "deadlineMs: 1800000, onTimeout: fail", "deadlineMs: 8000, onTimeout: partial"]];
         let mut harness = PlantHarness::on_sqlite(deployment, &edits);
         harness.replace_leader();
+
         let killed = harness.serve();
         harness.wait_for_executor();
         let id = harness.start("inspect", "key");
         let [east, north, south] = PEERS.map(|peer| harness.approval(peer));
         harness.answer("east", &east);
+
         let voted = harness
             .wait_for(&id, "one peer has voted", |operation| operation["votes"]["succeeded"] == 1);
         drop(killed);
         harness.answer("north", &north);
         wait_past(voted["deadlineMs"].as_u64().unwrap() + 1);
         harness.answer("south", &south);
+
         let _executor = harness.serve();
         let operation = harness.wait_for(&id, "it is decided", |operation| {
             operation["state"] != "RUNNING" && operation["ignored"]["late"].is_u64()
@@ -223,11 +236,13 @@ fn fences_a_silent_peer_while_an_executor_is_stopped_past_the_lease() {
         let (first, east) = (harness.serve(), harness.worker("east"));
         harness.worker("north");
         harness.wait_for_executor();
+
         let id = harness.start("inspect", "first");
         let old = harness.approval("east");
         wait_past(
             harness.wait_for(&id, "it is shown", |_| true)["createdMs"].as_u64().unwrap() + 6000,
         );
+
         let renewed = harness.wait_for(&id, "it is shown", |_| true);
         assert_eq!(renewed["branches"][0]["attempt"], 1, "a pulling peer keeps its claim");
 
@@ -238,10 +253,12 @@ fn fences_a_silent_peer_while_an_executor_is_stopped_past_the_lease() {
             operation["branches"][0]["peer"] == "north"
         });
         harness.answer("east", &old);
+
         let fenced = harness.wait_for(&id, "the old fence is ignored", |operation| {
             operation["ignored"]["stale"].is_u64()
         });
         assert_eq!(fenced["state"], "RUNNING");
+
         harness.answering.send_replace(true);
         let decided = harness.wait_for_success(&id);
         assert_eq!(
@@ -253,6 +270,7 @@ fn fences_a_silent_peer_while_an_executor_is_stopped_past_the_lease() {
         first.signal(Signal::CONT);
         harness.worker("east");
         harness.wait_for_success(&harness.start("inspect", "second"));
+
         let after = harness.wait_for_success(&id);
         assert_eq!(
             (&after["decidedMs"], &after["branches"]),
@@ -267,6 +285,7 @@ fn keeps_its_votes_and_asks_again_after_the_broker_is_emptied() {
         let mut harness = PlantHarness::on_sqlite(deployment, &LEASES);
         let _executor = harness.serve();
         harness.worker("east");
+
         let id = harness.start("inspect", "key");
         let before = harness.wait_for(&id, "one peer has voted", |operation| {
             let dispatched = |index: usize| operation["branches"][index]["state"] == "DISPATCHED";
@@ -275,11 +294,13 @@ fn keeps_its_votes_and_asks_again_after_the_broker_is_emptied() {
         harness.nats.wipe();
         harness.provision();
         harness.lose_leader();
+
         // The stream has a request again only after a lease has expired.
         for peer in ["north", "south"] {
             assert!(harness.approval(peer)["attempt"].as_u64() > Some(1));
         }
         assert_eq!(harness.wait_for(&id, "it is shown", |_| true)["votes"]["succeeded"], 1);
+
         harness.worker("north");
         harness.worker("south");
         assert_eq!(harness.wait_for_success(&id)["branches"][0], before["branches"][0]);
@@ -293,6 +314,7 @@ fn two_executors_finish_each_pipeline_once_when_the_cluster_loses_its_leader() {
         let _executors = [harness.serve(), harness.serve()];
         harness.answering.send_replace(false);
         harness.start_workers();
+
         let mut ids: Vec<_> = ["a", "b", "c"].map(|key| harness.start("approveSite", key)).into();
         harness.answering.send_replace(true);
         harness.lose_leader();
@@ -300,6 +322,7 @@ fn two_executors_finish_each_pipeline_once_when_the_cluster_loses_its_leader() {
         for id in &ids {
             harness.wait_for_success(id);
         }
+
         // Six pipelines, each with three requests and one notice.
         assert_eq!((harness.stored_count("ask"), harness.stored_count("notice")), (18, 6));
     });

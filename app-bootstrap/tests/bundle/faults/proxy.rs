@@ -13,12 +13,14 @@ pub(crate) fn proxy(
 ) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
+
     let cut = Arc::new(cut);
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
             let Ok(server) = TcpStream::connect(&upstream) else {
                 continue;
             };
+
             let (from, to, cut) =
                 (client.try_clone().unwrap(), server.try_clone().unwrap(), cut.clone());
             std::thread::spawn(move || forward(from, to, |_| false));

@@ -45,6 +45,7 @@ fn a_full_stream_rejects_new_operations_and_is_named_by_status() {
         assert_eq!(site.admit("inspect", "old"), id);
         set_stream_limit(&site, field, 100_000);
     }
+
     site.status(0);
     site.admit("inspect", "new");
     assert_eq!(site.stored()["messages"], 6);
@@ -64,13 +65,16 @@ fn without_stream_info_a_refused_request_is_admitted_and_ends_exhausted() {
         {"user": "admin", "password": "admin"},
         {"user": "planner", "password": "planner", "permissions": {"publish": {"deny": ["$JS.API.STREAM.INFO.*"]}}},
     ]);
+
     site.nats = Nats::configured(
         VERSIONS[1],
         &format!("no_auth_user: admin\nauthorization {{ users: {users} }}"),
     );
+
     site.configure("user = 'planner'\npassword = 'planner'");
     site.provision();
     set_stream_limit(&site, "max_msgs", 1);
+
     // The first operation fills the stream with one request, which a peer may have received.
     for (key, last) in [("a", "INDETERMINATE"), ("b", "EXHAUSTED")] {
         let failed = site.json(1, &["start", "inspect", "--key", key, "--input", INPUT]);
@@ -79,6 +83,7 @@ fn without_stream_info_a_refused_request_is_admitted_and_ends_exhausted() {
         states.sort_unstable();
         assert_eq!(states, ["EXHAUSTED", "EXHAUSTED", last], "{failed}");
     }
+
     let status = capture(&mut site.command(&["status"]));
     assert!(status.code == Some(0) && !status.err.contains("WARN"), "{}", status.err);
 }
@@ -104,6 +109,7 @@ fn a_revoked_principal_starts_nothing() {
 fn an_aggregation_that_cannot_fit_its_schema_is_rejected_before_any_request() {
     let array = ["P", "approvals: {type: integer}", "approvals: {type: array}"];
     let list = ["P", "count.v1", "list.v1"];
+
     for (edit, reason) in
         [(array, "count.v1 returns an integer"), (list, "list.v1 returns an array")]
     {
@@ -111,15 +117,18 @@ fn an_aggregation_that_cannot_fit_its_schema_is_rejected_before_any_request() {
         site.provision();
         assert_rejected(&site, EXIT_REJECTED, reason);
         assert_eq!(site.stored()["messages"], 0);
+
         let checked = bundle(&site.plant, &["check", "plant"]);
         assert!(checked.code == Some(0) && checked.err.contains(reason), "{}", checked.err);
         assert!(site.status(0).contains(reason));
+
         let input = format!(
             "--input={}",
             json!({"approvals": if edit == array { json!([]) } else { json!(1) }})
         );
         site.operation(0, &["start", "sendNotice", "--key=a", &input]);
     }
+
     let site = Site::new(&[array, list]);
     site.provision();
     site.admit("approveSite", "a");
@@ -150,6 +159,7 @@ fn status_reports_missing_expired_and_expiring_evidence() {
     write("server.key", tls.signing_key.serialize_pem().as_bytes());
     let tls = json!({"cert_file": home.join("server.pem"), "key_file": home.join("server.key"), "timeout": 30});
     site.nats = Nats::configured(VERSIONS[1], &format!("tls: {tls}"));
+
     let url = site.nats.url().replace("nats:", "tls:");
     let provision = [
         "provision",
@@ -161,6 +171,7 @@ fn status_reports_missing_expired_and_expiring_evidence() {
         &url,
     ];
     assert_eq!(bundle(&site.plant, &provision).code, Some(0));
+
     let profile = format!(
         "environment = 'production'\n[nats]\nbundle = 'plant'\nservers = ['{url}']\nca-file = 'server.pem'\n\
          groups.day.peers = ['ada']\n"
@@ -175,6 +186,7 @@ fn status_reports_missing_expired_and_expiring_evidence() {
     let profile = format!("{profile}evidence = 'evidence.json'\nevidence-keys = ['{public}']");
     write("countersign.toml", profile.as_bytes());
     assert!(site.status(EXIT_PROBLEM_FOUND).contains("cannot read nats.evidence"));
+
     let lock = std::fs::read(site.plant.path("bundle.lock.json")).unwrap();
     let sign = |days: i64| {
         let expiry = time::OffsetDateTime::now_utc() + time::Duration::days(days);
@@ -190,9 +202,11 @@ fn status_reports_missing_expired_and_expiring_evidence() {
     };
     sign(-1);
     assert!(site.status(EXIT_PROBLEM_FOUND).contains("evidence expired at"));
+
     sign(2);
     assert!(site.status(0).contains("? the NATS evidence expires in 47 hours"));
     sign(60);
     assert!(!site.status(0).contains('?'));
+
     site.admit("inspect", "a");
 }

@@ -16,6 +16,7 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
         testkit::replace_file(&file, text);
         file.display().to_string()
     };
+
     let (runtime, name) =
         (tokio::runtime::Runtime::new().unwrap(), testkit::unique_name("executor"));
     let admin = testkit::postgres::url(&testkit::postgres::server(), &name);
@@ -25,6 +26,7 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
     };
     runtime.block_on(testkit::postgres::create_migrated(&name));
     execute(format!("CREATE ROLE {name} LOGIN PASSWORD 'first' IN ROLE countersign_executor"));
+
     let database = write("database", &url("first"));
     let configure = |server: &Nats, login: &str| {
         let text = format!(
@@ -34,6 +36,7 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
         );
         write("countersign.toml", &text);
     };
+
     let becomes_ready = |is_ready: bool| {
         until("the readiness changes", || {
             get(port, "/livez")?;
@@ -50,12 +53,14 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
         let arguments = ["provision", "plant", "--apply", "--value=peer=ada", "--server", &url];
         assert_eq!(bundle(&site.plant, &arguments).code, Some(0));
     }
+
     let password = write("password", "revoked");
     configure(&first, &format!("user = 'ops'\npassword = 'secret://file{password}'"));
     let log = std::fs::File::create(site.plant.folder().with_file_name("log")).unwrap();
     testkit::require_qualification();
     let mut serve = site.command(&["serve"]);
     serve.env("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "300").env_remove("RUST_LOG");
+
     let _serve = Serve(serve.stderr(log).spawn().unwrap());
     becomes_ready(false);
     write("password", "current");

@@ -52,6 +52,7 @@ async fn a_service_error_fails_a_request_but_not_a_result() {
     let mut headers = HeaderMap::new();
     headers.insert("Nats-Service-Error-Code", "503");
     headers.insert("Nats-Service-Error", "no tariff");
+
     for (key, body) in [("valid", r#"{"approvals":0}"#), ("empty", "")] {
         let id = request(&site, key, "ada");
         let reply = next(&mut requests).await.reply.unwrap();
@@ -60,6 +61,7 @@ async fn a_service_error_fails_a_request_but_not_a_result() {
         assert_eq!((&failed["state"], &failed["output"]), (&json!("FAILED"), &Value::Null));
         assert!(failed["reason"].to_string().contains("error 503: no tariff"), "{failed}");
     }
+
     let id = site.admit("inspect", "interaction");
     for peer in ["ada", "bob"] {
         let answer = json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": true});
@@ -82,17 +84,20 @@ async fn requests_to_a_hung_service_delay_no_other_operation() {
     let mut config = Config::new(site.plant.folder(), store);
     config.nats.servers = vec![site.nats.url()];
     config.policy.attestation = Attestation::TrustSubjects;
+
     let caller = Operations::open(config).await.unwrap();
     for key in 0..HUNG {
         let mut invocation = Invocation::new("getPlan", key.to_string(), json!("hall"));
         invocation.parameters.insert("peer".into(), "ada".into());
         caller.start_detached(&invocation).await.unwrap();
     }
+
     let _serve = site.spawn(&["serve"]);
     for _ in 0..HUNG {
         next(&mut hung).await;
     }
     assert_eq!(site.wait_for_decision(&request(&site, "other", "bob"))["state"], "SUCCEEDED");
+
     let waiting = site.operation(0, &["list", "--unsettled", "--limit=500"]).out;
     assert_eq!(waiting.lines().count(), HUNG, "no request had to time out first");
 }
@@ -107,12 +112,14 @@ async fn a_pipeline_sends_nothing_after_its_principal_is_revoked() {
     site.provision();
     let (client, mut notices) = subscribe(&site, "sites.inspected").await;
     let id = site.admit("approveSite", "a");
+
     // The revocation ends every branch, which completes the first step.
     site.configure("principal = 'another'\nrevoked = ['countersign']");
     let _serve = site.spawn(&["serve"]);
     let failed = site.wait_for_decision(&id);
     assert_eq!(failed["steps"][1]["state"], "FAILED", "{failed}");
     assert!(failed["reason"].to_string().contains("is revoked"), "{failed}");
+
     round_trip(&client).await;
     assert!(notices.next().now_or_never().is_none());
 }
@@ -151,9 +158,11 @@ async fn a_peer_has_a_whole_lease_to_return_after_an_outage() {
         ],
     ]);
     site.provision();
+
     let mut worker = work(&site).await;
     let mut serve = Some(site.spawn(&["serve"]));
     let id = site.admit("inspect", "a");
+
     // NATS is down for 8 s, longer than the lease of 6 s.
     // The second time, `serve` restarts too, with a new log.
     for (restarts, connections) in [(false, 2), (true, 1)] {
@@ -162,6 +171,7 @@ async fn a_peer_has_a_whole_lease_to_return_after_an_outage() {
         worker.abort();
         site.nats.interrupt(8);
         serve.get_or_insert_with(|| site.spawn(&["serve"]));
+
         until("the executor is connected", || {
             let log = site.wait_for_log("connected to NATS");
             (log.lines()
@@ -170,12 +180,14 @@ async fn a_peer_has_a_whole_lease_to_return_after_an_outage() {
                 >= connections)
                 .then_some(())
         });
+
         pass(Duration::from_secs(2)).await;
         worker = work(&site).await;
         pass(Duration::from_secs(2)).await;
         let branch = &site.json(0, &["show", &id])["branches"][0];
         assert_eq!((&branch["peer"], &branch["attempt"]), (&json!("ada"), &json!(1)));
     }
+
     worker.abort();
     until("a peer that stays disconnected loses its job", || {
         (site.json(0, &["show", &id])["branches"][0]["peer"] == "bob").then_some(())

@@ -16,6 +16,7 @@ fn a_request_above_max_payload_is_rejected_and_leaves_its_key_unused() {
     site.nats = Nats::configured(VERSIONS[1], "max_payload: 4096");
     site.configure("");
     site.provision();
+
     // The payload fits, but not together with its headers.
     let (text, long) = ("x".repeat(3900), json!("x".repeat(5000)).to_string());
     let input = INPUT.replace("hall 7", &text);
@@ -32,6 +33,7 @@ fn a_request_above_max_payload_is_rejected_and_leaves_its_key_unused() {
             rejected.err
         );
     }
+
     site.operation(0, &["start", "inspect", "--key=a", "--no-wait", "--input", INPUT]);
     let stream = site.nats.answer("STREAM.INFO.CREW", &json!({}));
     assert_eq!(stream["state"]["messages"], 3);
@@ -49,6 +51,7 @@ fn a_server_below_the_minimum_version_is_refused() {
         assert!(refused.out.contains(refusal), "{}", refused.out);
     }
     assert_eq!(site.nats.answer("STREAM.NAMES", &json!({}))["total"], 0);
+
     let start = ["operation", "start", "inspect", "--key=a", "--input", INPUT];
     let refused = capture(&mut site.command(&start));
     assert!(refused.err.contains(refusal), "{}", refused.err);
@@ -74,6 +77,7 @@ async fn a_relay_is_not_ready_without_its_result_consumer() {
         site.nats.url()
     );
     std::fs::write(file, profile).unwrap();
+
     let _serve = app.serve_fast();
     until("serve is ready", || get(port, "/readyz"));
     site.nats.answer("CONSUMER.DELETE.CREW.planner", &json!({}));

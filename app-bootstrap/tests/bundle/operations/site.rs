@@ -127,6 +127,7 @@ impl Site {
         write!(connection.get_mut(), "CONNECT {{\"verbose\":false}}\r\nSUB {filter} 1\r\nPING\r\n")
             .unwrap();
         assert!(connection.by_ref().lines().any(|line| line.unwrap() == "PONG"));
+
         std::thread::spawn(move || {
             while let Some(message) = Message::read(&mut connection) {
                 if let Some((subject, payload)) =

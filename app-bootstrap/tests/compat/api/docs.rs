@@ -72,10 +72,12 @@ pub(super) fn exports(crates: &[Crate]) -> Vec<Export<'_>> {
             definitions.extend(home.key(&item["id"]).map(|key| (key, (home, item))));
         }
     }
+
     let mut modules: Vec<_> = crates
         .iter()
         .map(|home| (home.name.clone(), (home.item(&home.json["root"]), home)))
         .collect();
+
     let mut exports = Vec::new();
     while let Some((prefix, (module, home))) = modules.pop() {
         for item in home.items(&module["inner"]["module"]["items"]) {
@@ -96,6 +98,7 @@ pub(super) fn exports(crates: &[Crate]) -> Vec<Export<'_>> {
                 None => (text(&item["name"]), Some((home, item))),
             };
             let path = format!("{prefix}::{}", identifier(name));
+
             if let Some((home, item)) = definition
                 && variant(&item["inner"]).0 == "module"
             {
@@ -104,6 +107,7 @@ pub(super) fn exports(crates: &[Crate]) -> Vec<Export<'_>> {
             exports.push((path, definition));
         }
     }
+
     exports.sort_by(|a, b| a.0.cmp(&b.0));
     exports
 }
@@ -115,6 +119,7 @@ impl Names {
         own.sort_by_key(|(path, (home, _))| {
             (!path.starts_with(&format!("{}::", home.name)), path.len())
         });
+
         let mut names = BTreeMap::new();
         for (path, (home, item)) in own {
             if let Some(key) = home.key(&item["id"]) {
@@ -130,6 +135,7 @@ impl Names {
                 mentions(home, &item["inner"], &mut mentioned);
             }
         }
+
         mentioned.retain(|key| !names.contains_key(key));
         let import = |path: &str| format!("use {path} as _;");
         let imports = mentioned.iter().flat_map(|key| candidates(key));
@@ -163,11 +169,13 @@ fn candidates(key: &str) -> Vec<String> {
     let [home, modules @ .., name] = &segments[..] else {
         return Vec::new();
     };
+
     let facade = match home.split_once('_') {
         _ if ["core", "alloc"].contains(home) => "std".to_owned(),
         Some((facade, "core" | "builder")) => facade.to_owned(),
         _ => home.replace("sqlx_", "sqlx::"),
     };
+
     let mut paths = Vec::new();
     for root in [facade.as_str(), home] {
         for depth in (0..=modules.len()).rev() {

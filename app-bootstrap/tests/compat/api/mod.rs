@@ -28,6 +28,7 @@ fn released_rust_items_still_exist() {
         packages.retain(|package| !package.directory.starts_with(tree.join("examples")));
         storage::save(&release, &record(&released, &packages));
     }
+
     let output = tempfile::tempdir().unwrap();
     for release in oldest_and_newest(releases()) {
         let program = output.path().join(format!("api_{}.rs", release.commit));
@@ -69,6 +70,7 @@ fn errors(libraries: &Libraries, program: &str) -> Vec<(String, String)> {
     let scratch = tempfile::tempdir().unwrap();
     let file = scratch.path().join("api.rs");
     fs::write(&file, program).unwrap();
+
     let mut rustc = libraries.check(&file, scratch.path());
     let output = rustc.arg("--error-format=json").output().unwrap();
     let report = String::from_utf8(output.stderr).unwrap();
@@ -80,5 +82,6 @@ fn errors(libraries: &Libraries, program: &str) -> Vec<(String, String)> {
         }
     }
     assert_eq!(output.status.success(), errors.is_empty(), "{report}");
+
     errors
 }

@@ -18,6 +18,7 @@ fn client_crates_export_every_type_in_their_signatures() {
     run(Command::new("sh").args(["-c", copy]).arg(tree.path()).current_dir(root()));
     let (libraries, mut packages) = (Libraries::current(), Package::all(tree.path()));
     packages.retain(|package| !package.directory.starts_with(tree.path().join("examples")));
+
     let crates: Vec<_> =
         packages.iter().map(|package| Crate::document(&libraries, package)).collect();
     let mut definitions = BTreeMap::<_, (Definition<'_>, Vec<String>)>::new();
@@ -28,6 +29,7 @@ fn client_crates_export_every_type_in_their_signatures() {
             definitions.entry(key).or_insert(((home, item), Vec::new())).1.push(path);
         }
     }
+
     let mut missing = BTreeSet::new();
     for client in crates.iter().filter(|one| one.name.starts_with("countersign")) {
         let is_in = |key: &String, name: &str| {
@@ -36,30 +38,35 @@ fn client_crates_export_every_type_in_their_signatures() {
         let mut pending: Vec<_> =
             definitions.keys().filter(|key| is_in(key, &client.name)).cloned().collect();
         assert!(!pending.is_empty(), "{}", client.name);
+
         let mut seen = BTreeSet::from_iter(pending.clone());
         while let Some(key) = pending.pop() {
             let mut mentioned = BTreeSet::new();
             if !key.ends_with(OPAQUE) {
                 signatures(definitions[&key].0, &mut mentioned);
             }
+
             // `SendHandler` is a bound that every suitable closure meets.
             let is_private = |other: &&String| {
                 crates.iter().any(|one| other.contains(&format!(" {}::", one.name)))
                     && !definitions.contains_key(*other)
                     && !other.ends_with("::SendHandler")
             };
+
             missing.extend(
                 mentioned
                     .iter()
                     .filter(is_private)
                     .map(|other| format!("no crate exports {other}, in {key}")),
             );
+
             // Event types derive their trait from `countersign`, so every user has that crate.
             mentioned.retain(|other| {
                 definitions.contains_key(other)
                     && !is_in(other, "countersign")
                     && seen.insert(other.clone())
             });
+
             for other in mentioned {
                 missing.insert(format!(
                     "{} lacks {}, in {key}",

@@ -66,6 +66,7 @@ fn accepts_additions_aliases_and_moves_to_another_crate() {
         .replace("Handle(u8)", "Handle(u8, u8)")
         .replace("fn flush", "fn close(&self) {} fn flush")
         .replace("T: Ord", "T: PartialOrd");
+
     let facade = "
         pub mod queue {
             pub use moved::queue::{Repository as Store, *};
@@ -73,6 +74,7 @@ fn accepts_additions_aliases_and_moves_to_another_crate() {
             #[deprecated] pub type State = Status;
         }
         pub use queue::Job;";
+
     let scratch = tempfile::tempdir().unwrap();
     let packages = [("moved", moved.as_str()), ("sample", facade)]
         .map(|(name, source)| package(&scratch, name, source));

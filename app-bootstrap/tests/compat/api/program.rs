@@ -45,6 +45,7 @@ pub(super) fn generate(crates: &[Crate], libraries: &Libraries) -> String {
             program.note_if_unchecked(checked, path);
         }
     }
+
     for home in crates {
         for block in home.impls() {
             // Users cannot name the implementations of private types and traits either.
@@ -54,10 +55,12 @@ pub(super) fn generate(crates: &[Crate], libraries: &Libraries) -> String {
             };
         }
     }
+
     for (ty, traits) in std::mem::take(&mut program.traits) {
         let traits = Vec::from_iter(traits).join(" + ");
         program.add(&format!("fn f() where {ty}: {traits} {{}}"));
     }
+
     let selected = super::compiling(libraries, program.candidates);
     super::source(program.lines.iter().chain(&selected))
 }
@@ -78,6 +81,7 @@ impl Program {
         if kind == "function" {
             return self.function(syntax, &Generics::default(), path, it);
         }
+
         let generics = syntax.generics(&it["generics"])?;
         let (declared, applied, clause) =
             (generics.declared(), generics.applied(), generics.where_clause());
@@ -85,6 +89,7 @@ impl Program {
         let with_value = |body: &str| format!("fn f{declared}(v: &{this}){clause} {{ {body} }}");
         let primary = syntax.names.of(syntax.home, &item["id"]).unwrap_or(path);
         let own = Syntax { this: &this, ..syntax };
+
         let open = list(&item["attrs"]).any(|attribute| attribute == "non_exhaustive");
         match kind {
             "struct" | "enum" | "type_alias" if primary != path => {
@@ -105,6 +110,7 @@ impl Program {
                         fields(own, &case["inner"]["variant"]["kind"], open, open);
                     arms += &format!(" {path}::{}{pattern} => {{{checks} }}", text(&case["name"]));
                 }
+
                 if open || it["has_stripped_variants"] == true {
                     arms += " _ => {}";
                 }
@@ -131,6 +137,7 @@ impl Program {
         let own = syntax.generics(&it["generics"])?;
         let mut generics = outer.and(&own);
         let inputs = &it["sig"]["inputs"];
+
         // A result borrows from `&self`, which a free function must spell out.
         let mut receiver = syntax;
         if inputs[0][0] == "self"
@@ -142,6 +149,7 @@ impl Program {
                 generics.add_lifetime("'this");
             }
         }
+
         let parameters = join(list(inputs).enumerate(), ", ", |(index, input)| {
             let syntax = if index == 0 { receiver } else { syntax };
             Some(format!("a{index}: {}", syntax.ty(&input[1])?))
@@ -152,6 +160,7 @@ impl Program {
         if it["header"]["is_unsafe"] == true {
             call = format!("(unsafe {{ {call} }})");
         }
+
         let (head, clause) =
             (format!("fn f{}({parameters})", generics.declared()), generics.where_clause());
         let signature = format!("{head}{}{clause}", receiver.output(&it["sig"]["output"])?);
@@ -173,6 +182,7 @@ impl Program {
         if this.contains("'any") {
             generics.add_lifetime("'any");
         }
+
         for item in syntax.home.items(&block["items"]) {
             let path = format!("<{this}>::{}", identifier(text(&item["name"])));
             let checked = match variant(&item["inner"]) {
@@ -194,6 +204,7 @@ impl Program {
         {
             return Some(());
         }
+
         let syntax = Syntax { elided: "'any", ..syntax };
         let this = syntax.ty(&block["for"])?;
         let syntax = Syntax { this: &this, ..syntax };
@@ -205,6 +216,7 @@ impl Program {
             declared.predicates.append(&mut generics.predicates);
             generics = declared;
         }
+
         let mut bound = syntax.path(&block["trait"])?;
         for item in syntax.home.items(&block["items"]) {
             if let Some(ty) = item["inner"].get("assoc_type").and_then(|it| syntax.ty(&it["type"]))
@@ -215,6 +227,7 @@ impl Program {
                 bound = format!("{start}{} = {ty}>", text(&item["name"]));
             }
         }
+
         if this.contains("'any") || bound.contains("'any") {
             generics.add_lifetime("'any");
         }
@@ -234,6 +247,7 @@ impl Program {
         let mut user = own.clone();
         user.add_type("This");
         user.predicates.push(format!("This: {bound}"));
+
         for item in syntax.home.items(&it["items"]) {
             if let Some(function) = item["inner"].get("function") {
                 let method = format!("<This as {bound}>::{}", identifier(text(&item["name"])));
@@ -241,11 +255,13 @@ impl Program {
                 self.note_if_unchecked(checked, &method);
             }
         }
+
         if it["is_dyn_compatible"] == true {
             let (declared, clause) = (own.declared(), own.where_clause());
             let object = format!("fn f{declared}(_: &dyn {bound}){clause} {{}}");
             self.candidates.insert(scoped(&object));
         }
+
         // A sealed trait ends here, because its supertrait has no public path.
         self.add(&implies(&user, &format!("This: {}", on_parameter.bounds(&it["bounds"])?)));
 
@@ -262,6 +278,7 @@ impl Program {
         let mut generics = syntax.generics(&it["generics"])?;
         let mut parameters = vec!["This".to_owned()];
         generics.predicates.push(format!("Self: {}", syntax.bounds(&it["bounds"])?));
+
         let (mut required, mut provided) = (String::new(), String::new());
         for item in syntax.home.items(&it["items"]) {
             let name = identifier(text(&item["name"]));
@@ -281,6 +298,7 @@ impl Program {
             };
             *(if has_default { &mut provided } else { &mut required }) += &definition;
         }
+
         parameters.iter().for_each(|name| generics.add_type(name));
         // The type is generic so that its supertraits can be assumed instead of implemented.
         let (declared, clause, parameters) =
@@ -313,6 +331,7 @@ fn fields(syntax: Syntax<'_>, kind: &Value, mut open: bool, braced: bool) -> (St
             checks += &format!(" of(f{index}).is::<{ty}>();");
         }
     }
+
     bindings.extend(open.then(|| "..".to_owned()));
     let pattern = match (shape, named) {
         ("plain", _) if it.is_null() && !braced => String::new(),
@@ -329,6 +348,7 @@ fn method(syntax: Syntax<'_>, name: &str, it: &Value) -> Option<String> {
         let name = if input[0] == "self" { "self" } else { "_" };
         Some(format!("{name}: {}", syntax.ty(&input[1])?))
     })?;
+
     let output = syntax.output(&it["sig"]["output"])?;
     let body = match output.strip_prefix(" -> impl ") {
         Some(bounds) if bounds.contains("::Future<") => "async { loop {} }",

@@ -23,10 +23,12 @@ pub(super) fn save(release: &Release, program: &str) {
         })
     };
     let selected = Vec::from_iter(program.lines().map(number));
+
     let mut index = sha256(program) + "\n";
     for range in selected.chunk_by(|a, b| a + 1 == *b) {
         index += &format!("{}-{}\n", range[0], range[range.len() - 1]);
     }
+
     fs::write(release.fixtures.join(LINES), lines.join("\n") + "\n").unwrap();
     fs::write(release.fixtures.join(INDEX), index).unwrap();
 }

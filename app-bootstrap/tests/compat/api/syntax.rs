@@ -91,6 +91,7 @@ impl Syntax<'_> {
             };
             generics.others.push((declaration, name.to_owned()));
         }
+
         for predicate in list(&declared["where_predicates"]) {
             generics.predicates.push(match variant(predicate) {
                 ("bound_predicate", it) => {
@@ -192,15 +193,18 @@ impl Syntax<'_> {
         if arguments.is_null() {
             return Some(String::new());
         }
+
         let (style, it) = variant(arguments);
         if style == "parenthesized" {
             return self.call(list(&it["inputs"]), &it["output"]);
         }
+
         let arguments = list(&it["args"]).map(|argument| match variant(argument) {
             ("lifetime", name) => Some(self.lifetime(name).to_owned()),
             ("type", ty) => self.ty(ty),
             (_, constant) => Some(text(&constant["expr"]).to_owned()),
         });
+
         let constraints = list(&it["constraints"]).map(|constraint| {
             let name = text(&constraint["name"]);
             Some(match variant(&constraint["binding"]) {

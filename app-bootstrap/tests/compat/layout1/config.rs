@@ -42,6 +42,7 @@ fn converts_a_production_profile_and_its_manifests() {
     ] {
         assert!(profile.lines().any(|one| one == line), "{line}\n{profile}");
     }
+
     run(&mut countersign(directory, "config show"));
     assert!(read(directory.join("messaging/contracts/contracts.lock")).contains(SCHEMA_HASH));
 
@@ -81,6 +82,7 @@ fn converts_files_saved_on_windows_and_locates_syntax_errors() {
         ["countersign.toml", "messaging/contracts/contracts.lock"]
             .map(|file| read(directory.join(to).join(file)))
     };
+
     let expected = convert("unix");
     for file in [
         old,

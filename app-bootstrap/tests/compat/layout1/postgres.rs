@@ -33,6 +33,7 @@ impl Layout1Database {
         std::fs::remove_dir_all(app.path().join("messaging")).unwrap();
         let profile = fixture("config/profiles/local-kafka-window.toml");
         app.run(&["config", "convert", profile.to_str().unwrap()]);
+
         let converted = read(app.path().join("countersign.toml"));
         let brokers = converted.lines().find(|line| line.starts_with("brokers"));
         app.edit(brokers.unwrap(), &format!("brokers = [{:?}]", app.brokers));
@@ -164,6 +165,7 @@ async fn fill(old: &mut Layout1Database) {
     old.append("pending-2 pending-1 done-1 moved-1 retry-1 lapsed-1 failed-1 failed-2 held-1")
         .await;
     old.append("skipped-1 replaced-1 requeued-1 paused-1 fenced-1").await;
+
     let key = Event::named("done-1").key();
     let partition = old.column(&format!("SELECT countersign.partition_of('{key}', 6)::text")).await;
     let location = format!("{}/{}@4711", old.app.topic, partition[0]);
@@ -174,9 +176,11 @@ async fn fill(old: &mut Layout1Database) {
     for id in ["failed-1", "skipped-1", "replaced-1", "requeued-1"] {
         old.attempt(id, "EXHAUSTED", &failed("INDETERMINATE", "DEADLINE_EXCEEDED")).await;
     }
+
     old.dispose("held-1", "READY", "HOLD", "HOLD", "NULL | NULL").await;
     old.dispose("skipped-1", "EXHAUSTED", "SKIPPED", "SKIP_WITH_GAP", "'CHG-1' | NULL").await;
     old.dispose("replaced-1", "EXHAUSTED", "COMPENSATED", "COMPENSATE", "'CHG-2' | 'done-1'").await;
+
     let requeue =
         format!("{} | 'EXHAUSTED' | 900000000 | 900000000 | {ACTOR}", current("requeued-1"));
     old.run(&statement("postgres/requeue", &requeue)).await;
@@ -184,6 +188,7 @@ async fn fill(old: &mut Layout1Database) {
     old.fence("ORDERING_SCOPE", &Event::named("paused-1").key()).await;
     old.fence("EVENT", "fenced-1").await;
     old.run(&consume("done-1")).await;
+
     let epoch = |number: u32, authority: &str| {
         format!(
             "UPDATE outbox_publication_epoch SET state = 'RETIRED' WHERE state = 'ACTIVE'; \
@@ -202,6 +207,7 @@ async fn imports_every_state_and_resumes_delivery() {
     let report = old.app.run(&["migrate", "--import-from", "Old outbox"]);
     assert!(report.contains("15 events, 1 inbox rows, 7 audit rows"), "{report}");
     assert_eq!(old.column(CHANGED_EVENTS).await, [""; 0]);
+
     let states = "SELECT concat_ws(' ', event_id, state, delivery_generation, certainty, failure_class) \
                     FROM countersign.outbox_status ORDER BY event_id";
     assert_eq!(
@@ -224,15 +230,18 @@ async fn imports_every_state_and_resumes_delivery() {
             "skipped-1 SKIPPED 1 INDETERMINATE DEADLINE_EXCEEDED",
         ]
     );
+
     // `moved-1` went to an earlier topic, so its offset is imported as unknown (-1).
     let acknowledged = "SELECT event_id || ' ' || numbers[1] FROM countersign.outbox_window w, countersign.numbers(offsets), \
                         countersign.outbox_event e WHERE phase = 'SETTLED' AND e.position = w.last_position ORDER BY 1";
     assert_eq!(old.column(acknowledged).await, ["done-1 4711", "moved-1 -1"]);
     assert!(old.show("retry-1").to_string().contains("layout 1 recorded THROTTLED"));
+
     let inbox =
         "SELECT event_id || encode(envelope_sha256, 'hex') FROM countersign.inbox_consumption";
     assert_eq!(old.column(inbox).await, [format!("done-1{}", Event::named("done-1").hash())]);
     assert_eq!(old.column("SELECT epoch::text FROM countersign.outbox_gate").await, ["3"]);
+
     let audit = old.app.run(&["audit", "export"]);
     assert!(audit.contains("skip_with_gap") && audit.contains("CHG-2"), "{audit}");
     std::fs::write(old.app.path().join("audit.jsonl"), audit).unwrap();
@@ -245,6 +254,7 @@ async fn imports_every_state_and_resumes_delivery() {
     old.append("pending-3").await;
     old.run(&consume("moved-1")).await;
     assert_eq!(old.column(inbox).await.len(), 2);
+
     old.run(
         "INSERT INTO countersign.inbox_consumption VALUES ('billing', 0, 'system', 'retry-1', '')",
     )
@@ -255,6 +265,7 @@ async fn imports_every_state_and_resumes_delivery() {
     let first = ["lapsed-1", "pending-1", "pending-2", "pending-3", "requeued-1", "retry-1"];
     assert_eq!(old.delivered(6).await, first);
     assert_eq!(old.show("failed-2")["state"], "READY");
+
     run_action(&old.app, "events requeue failed-1");
     run_action(&old.app, &format!("aggregates release {}", Event::named("paused-1").key()));
     let mut later = old.delivered(9).await;
@@ -272,6 +283,7 @@ async fn merges_with_existing_events_and_resumes_after_sigkill() {
     let mut old = Layout1Database::new().await;
     old.app.run(&["migrate", "--skip-import"]);
     old.app.run(&["contracts", "publish"]);
+
     // Its sequence is its position, 1, which `shared-1` has too.
     let own = |id: &str| {
         format!(
@@ -281,6 +293,7 @@ async fn merges_with_existing_events_and_resumes_after_sigkill() {
     old.append("shared-1").await;
     old.run(&own("own-1")).await;
     old.append("shared-5").await;
+
     // Enough events for several import batches of 5,000.
     let history = "
          INSERT INTO outbox_event
@@ -298,6 +311,7 @@ async fn merges_with_existing_events_and_resumes_after_sigkill() {
     let mut migrate = migrate.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(migrate.stdout.take().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap() == "imported 5000 of 11002 events"));
+
     migrate.kill().unwrap();
     migrate.wait().unwrap();
     blocker.execute("ROLLBACK").await.unwrap();
@@ -308,6 +322,7 @@ async fn merges_with_existing_events_and_resumes_after_sigkill() {
     let report = old.app.run(&["migrate"]);
     assert!(!report.contains("imported 5000 of") && report.contains(": 11002 events"), "{report}");
     assert_eq!(old.column(&CHANGED_EVENTS.replace(", created_at", "")).await, [""; 0]);
+
     let _relay = old.app.serve();
     assert_eq!(old.delivered(4).await, ["shared-1", "own-1", "shared-5", "shared-6"]);
 }
@@ -322,6 +337,7 @@ async fn waits_for_the_old_relay_to_finish_its_claims() {
     let mut lines = BufReader::new(migrate.stdout.take().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().starts_with("waiting for the old relay")));
     assert_eq!(old.column("SELECT everything::text FROM outbox_claim_gate").await, ["true"]);
+
     old.run(&record("sent-1", "DELIVERY_RECORDED", &accepted("t/0@1"))).await;
     let status = eventually("migrate ends", async || migrate.try_wait().unwrap()).await;
     assert!(status.success());
@@ -335,6 +351,7 @@ async fn refuses_to_guess_and_changes_nothing() {
     old.append("good-1").await;
     let corrupt = Event::named("corrupt-1");
     old.run(&append(&corrupt).replace(&corrupt.hash(), SCHEMA_HASH)).await;
+
     let error = old.run_expecting_failure(&["migrate"]);
     assert!(error.contains("event corrupt-1 does not match its SHA-256 hash"), "{error}");
     assert_eq!(old.column("SELECT event_id FROM countersign.outbox_event").await, [""; 0]);
@@ -352,6 +369,7 @@ async fn refuses_to_guess_and_changes_nothing() {
         old.run_expecting_failure(&["migrate", "--import-from", "public"])
             .contains("does not hold")
     );
+
     old.app.run(&["migrate", "--skip-import"]);
     old.app.run(&["migrate"]);
     old.app.run(&["preflight"]);
@@ -363,6 +381,7 @@ async fn forwards_the_golden_envelopes_byte_for_byte() {
     old.app.run(&["migrate"]);
     let envelopes = read(fixture("envelopes.jsonl"));
     assert_eq!(envelopes.lines().count(), 20);
+
     for envelope in envelopes.lines() {
         let event = Event::of(envelope.to_owned());
         let [contract, version, destination, aggregate] =
@@ -375,10 +394,12 @@ async fn forwards_the_golden_envelopes_byte_for_byte() {
             append(&event)
         ))
         .await;
+
         let stored = "SELECT convert_from(envelope_bytes, \
                       'UTF8') || partition_key_text \
                       FROM countersign.outbox_event";
         assert_eq!(old.column(stored).await, [format!("{envelope}{}", event.key())]);
+
         old.run("ROLLBACK").await;
     }
 }
@@ -393,6 +414,7 @@ async fn an_erasure_clears_the_old_tables_too() {
         old.app.run(&arguments.split(' ').collect::<Vec<_>>());
     };
     run("events erase --aggregate gone --key e");
+
     // The rows that a second operator's approval writes.
     let approve = "UPDATE countersign.outbox_erasure SET state = 'APPROVED', approved_by = 'second'; \
                    INSERT INTO countersign.outbox_audit (operator, act, subject, details) VALUES ('second', 'approve_erasure', 'e', '{}')";
@@ -401,6 +423,7 @@ async fn an_erasure_clears_the_old_tables_too() {
     let payloads = "SELECT event_id FROM outbox_event WHERE position('workLogId' IN envelope_bytes) > 0 \
                     UNION ALL SELECT event_id FROM countersign.outbox_event";
     assert_eq!(old.column(payloads).await, ["kept-1", "kept-1"]);
+
     let error = old.error("UPDATE outbox_event SET envelope_bytes = 'x'").await;
     assert!(error.contains("outbox_event"), "{error}");
 }

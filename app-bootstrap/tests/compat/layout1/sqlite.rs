@@ -46,6 +46,7 @@ fn append(event: &Event) -> String {
         event.hex(),
         schema = format_args!("x'{SCHEMA_HASH}'"),
     );
+
     let delivery = format!("{} | 'polling' | 900000000", event.literal("/eventId"));
     statement("sqlite/insert_event", &arguments)
         + &statement("sqlite/insert_first_delivery", &delivery)
@@ -82,10 +83,12 @@ async fn imports_every_state_and_resumes_delivery() {
     let skip = format!(
         "'skipped-1' | 1 | NULL | 3 | 'SKIP_WITH_GAP' | 'SKIPPED' | {ACTOR} | 'CHG-1' | NULL"
     );
+
     let consumed = format!(
         "'billing' | 'system' | 'done-1' | 'portfolio.worklog.reserved' | 1 | x'{}'",
         Event::named("done-1").hash()
     );
+
     let history = [
         attempt("done-1", "DELIVERY_RECORDED", "ACCEPTED", "NULL | NULL", "'journal:7'"),
         attempt("failed-1", "EXHAUSTED", "INDETERMINATE", failure, "NULL"),
@@ -105,6 +108,7 @@ async fn imports_every_state_and_resumes_delivery() {
         statement("sqlite/insert_fence", "'EVENT' | 'fenced-1' | 9"),
     ];
     execute(&mut old, &history.concat()).await.unwrap();
+
     let events = "SELECT event_id || partition_key_text || hex(envelope_sha256) || hex(envelope_bytes) || created_at \
                     FROM outbox_event ORDER BY event_id";
     let before = column(&mut old, events).await;
@@ -118,16 +122,19 @@ async fn imports_every_state_and_resumes_delivery() {
         column(&mut old, &events.replace("outbox_event", "layout1_outbox_event")).await,
         before
     );
+
     let states = "SELECT event_id || ' ' || state FROM outbox_status ORDER BY event_id";
     assert_eq!(
         column(&mut old, states).await.join(", "),
         "done-1 DELIVERY_RECORDED, failed-1 EXHAUSTED, failed-2 READY, fenced-1 HOLD, paused-1 READY, \
          pending-1 READY, pending-2 READY, skipped-1 SKIPPED"
     );
+
     let contracts: Vec<_> = portfolio::contracts().iter().map(Into::into).collect();
     store.publish(&contracts, 800, TenantMode::Optional).await.unwrap();
     let done: Value = embedded_api(&store).see(&format!("{BASE}/outbox/done-1")).await.unwrap();
     assert!(done.to_string().contains(r#""offset":7"#), "{done}");
+
     let kept = "SELECT event_id FROM outbox_legal_hold JOIN outbox_event USING (position) \
                  UNION ALL SELECT event_id FROM inbox_consumption";
     assert_eq!(column(&mut old, kept).await, ["done-1", "done-1"]);
@@ -135,13 +142,16 @@ async fn imports_every_state_and_resumes_delivery() {
     for id in ["failed-1", "fenced-1"] {
         dispose(&store, id, "REMEDIATE_AND_REQUEUE").await;
     }
+
     let unpause = "DELETE FROM outbox_fence WHERE kind = 'SCOPE' RETURNING name; \
                    DELETE FROM outbox_parked WHERE position = 0 RETURNING partition_key_text";
     let key = Event::named("paused-1").key();
     assert_eq!(column(&mut old, unpause).await, [key.as_str(); 2]);
+
     std::fs::write(directory.join("audit.jsonl"), export_audit(&store).await).unwrap();
     run(&mut countersign(directory, "audit verify audit.jsonl audit.jsonl"));
     assert!(read(directory.join("audit.jsonl")).contains("CHG-1"));
+
     // The demo is a program that embeds the relay. Its own accounting does not know these events.
     std::fs::write(directory.join("empty"), "").unwrap();
     let demo = countersign(directory, "demo --data-dir . --input empty").output();

@@ -26,6 +26,7 @@ fn command_line(parent: &str, command: &clap::Command, interface: &mut Interface
         let subject = format!("{parent} {name}");
         let required = command.get_arguments().filter(|argument| argument.is_required_set());
         interface.add(&subject, format!("requires {}", required.count()));
+
         for argument in command.get_arguments().filter(|argument| argument.get_id() != "help") {
             let long = argument
                 .get_long()
@@ -35,23 +36,28 @@ fn command_line(parent: &str, command: &clap::Command, interface: &mut Interface
                 .map(|long| format!("--{long}"))
                 .chain(argument.get_short().map(|short| format!("-{short}")))
                 .chain(argument.get_index().map(|index| format!("#{index}")));
+
             for name in names {
                 if !argument.get_action().takes_values() {
                     interface.add(&subject, name);
                     continue;
                 }
+
                 interface.add(&subject, format!("{name}="));
                 for value in argument.get_possible_values() {
                     interface.add(&subject, format!("{name}={}", value.get_name()));
                 }
+
                 for value in argument.get_default_values() {
                     interface.add(&subject, format!("{name} default {}", value.display()));
                 }
             }
+
             if let Some(variable) = argument.get_env() {
                 interface.add(&subject, format!("${}", variable.display()));
             }
         }
+
         for child in command.get_subcommands() {
             command_line(&subject, child, interface);
         }
@@ -69,19 +75,23 @@ fn registries(interface: &mut Interface) {
             }
         }
     }
+
     for row in table("metrics") {
         for label in row[1].split(", ").filter(|label| !label.is_empty()).chain(["exists"]) {
             interface.add(&format!("metric {}", row[0]), label);
         }
     }
+
     for row in table("operator-codes") {
         interface.add("operator-codes", row[..2].join(" "));
     }
+
     for registry in ["exit-codes", "nats-codes"] {
         for row in table(registry) {
             interface.add(registry, &row[0]);
         }
     }
+
     for runbook in current_files("runbooks/[A-Z]*.md") {
         interface.add("log codes", runbook);
     }
@@ -108,6 +118,7 @@ fn packages(interface: &mut Interface) {
             interface.add(&subject, format!("feature {feature}"));
         }
     }
+
     for (file, start) in [
         ("shared-contract/clients/go/go.mod", "module "),
         ("shared-contract/clients/java/pom.xml", "<groupId>"),
@@ -124,6 +135,7 @@ fn packages(interface: &mut Interface) {
             line.unwrap_or_else(|| panic!("{file} lacks {start}")),
         );
     }
+
     for file in current_files("config/deploy").iter().filter(|file| !file.contains("test")) {
         interface.add("deployment files", file);
     }
@@ -140,6 +152,7 @@ pub(super) fn openapi(document: &Value, interface: &mut Interface) {
                 let name = format!("{} {}", text(&parameter["in"]), text(&parameter["name"]));
                 schema(&subject, &name, &parameter["schema"], interface);
             }
+
             for (status, response) in fields(&operation["responses"]) {
                 schema(
                     &subject,
@@ -148,6 +161,7 @@ pub(super) fn openapi(document: &Value, interface: &mut Interface) {
                     interface,
                 );
             }
+
             for (_, body) in fields(&operation["requestBody"]["content"]) {
                 schema(&subject, "body", &body["schema"], interface);
                 let reference = body["schema"]["$ref"].as_str();
@@ -159,6 +173,7 @@ pub(super) fn openapi(document: &Value, interface: &mut Interface) {
             }
         }
     }
+
     for (name, definition) in fields(&document["components"]["schemas"]) {
         schema(&format!("schema {name}"), "", definition, interface);
     }
@@ -171,15 +186,19 @@ fn schema(subject: &str, path: &str, definition: &Value, interface: &mut Interfa
         subject,
         format!("{path}:{}", kinds.join("/").trim_start_matches("#/components/schemas/")),
     );
+
     for value in items(&definition["enum"]) {
         interface.add(subject, format!("{path}={value}"));
     }
+
     for (name, property) in fields(&definition["properties"]) {
         schema(subject, &format!("{path}.{name}"), property, interface);
     }
+
     if let Some(item) = definition.get("items") {
         schema(subject, &format!("{path}[]"), item, interface);
     }
+
     for part in ["allOf", "anyOf", "oneOf"].iter().flat_map(|keyword| items(&definition[keyword])) {
         schema(subject, path, part, interface);
     }

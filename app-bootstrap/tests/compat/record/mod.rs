@@ -22,6 +22,7 @@ async fn released_interface_still_exists() {
     let mut interface = Interface::default();
     declared::record(&mut interface);
     sqlite::record(&scratch.path().join("sqlite"), &mut interface).await;
+
     let app = postgres::record(&scratch.path().join("postgres"), &mut interface).await;
     if let Some(release) = recording {
         std::fs::write(scratch.path().join("postgres/dump.sql"), postgres::dump(&app)).unwrap();
@@ -32,6 +33,7 @@ async fn released_interface_still_exists() {
             format!("adapters/outbound/persistence-postgres/packaged/{SCHEMA_VERSION:04}.sql");
         std::fs::write(crate::release::root().join(script), migration_script()).unwrap();
     }
+
     for release in releases() {
         let missing = interface.missing(&read(release.fixtures.join("interface.txt")));
         assert!(

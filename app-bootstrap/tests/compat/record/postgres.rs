@@ -28,6 +28,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
     let profile =
         profile.replace(&app.brokers, "localhost:9092").replace(&app.topic, "shop.events");
     fs::write(output.join("countersign.toml"), profile).unwrap();
+
     let receiver = Receiver::start(Some("rejected-1"));
     app.edit(WEBHOOK_URL, &receiver.url);
     interface.add_json("preflight", &query(&app, "preflight"));
@@ -41,12 +42,15 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
         action("outbox resume", "");
         append(&app, id).await;
     }
+
     for id in ["rejected-1", "rejected-2", "failed-1", "failed-2", "held-1", "held-2", "paused-1"] {
         append(&app, id).await;
     }
+
     for id in ["invalid-1", "skipped-1"] {
         append_payload(&app, id, "{}").await;
     }
+
     // The relay gives up on an event after three quarters of its requeue horizon.
     let age = "UPDATE countersign.outbox_event SET created_at = created_at - requeue_horizon * 0.8 \
                FROM countersign.outbox_contract WHERE event_id = 'failed-1'";
@@ -68,6 +72,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
         (counts == (0, 2, 1)).then_some(())
     })
     .await;
+
     action("events skip", "skipped-1 --approval CHG-1");
     action("events requeue --all", "--state EXHAUSTED --dry-run");
     run_action(&app, &format!("replay count billing --topic {}", app.topic));
@@ -81,10 +86,12 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
     for id in ["pending-1", "pending-2"] {
         append(&app, id).await;
     }
+
     let catalog = sqlx::query_as::<_, (String, String)>(include_str!("catalog.sql"));
     for (subject, fact) in catalog.fetch_all(&mut database).await.unwrap() {
         interface.add(&subject, fact);
     }
+
     let store = outbound_persistence_postgres::PostgresStore::new(app.url.parse().unwrap(), 1);
     crate::commands::admit(&store).await;
     fs::write(output.join("audit.jsonl"), app.run(&["audit", "export"])).unwrap();
@@ -113,6 +120,7 @@ async fn inspect(app: &TestApp, relay: &Serving, interface: &mut Interface) {
         (reasons.contains("TROUBLE") && reasons.contains("RECORDS_HELD")).then_some(described)
     });
     interface.add_json("describe", &described.await);
+
     for command in [
         "audit list",
         "bulk list",
@@ -143,6 +151,7 @@ async fn inspect(app: &TestApp, relay: &Serving, interface: &mut Interface) {
         let response = inbound_operator_http::fetch(&socket, page).await.unwrap().unwrap();
         interface.add_json(page, &parse(str::from_utf8(response.body()).unwrap()));
     }
+
     let metrics = inbound_operator_http::fetch(&socket, "/metrics").await.unwrap().unwrap();
     interface.add("route get /metrics", metrics.status().as_u16());
 
@@ -161,6 +170,7 @@ async fn inspect(app: &TestApp, relay: &Serving, interface: &mut Interface) {
             BufReader::new(stream).lines().next().unwrap().unwrap(),
         );
     }
+
     let api = inbound_operator_http::Caller::There {
         server: format!("http://{address}"),
         token: token.into(),
@@ -172,6 +182,7 @@ async fn inspect(app: &TestApp, relay: &Serving, interface: &mut Interface) {
 async fn topic(app: &TestApp, interface: &mut Interface) -> String {
     let consumer = consumer(&app.brokers, &app.topic, PARTITIONS);
     let text = |bytes: Option<&[u8]>| str::from_utf8(bytes.unwrap()).unwrap().to_owned();
+
     let mut lines = String::new();
     for _ in 0..3 {
         let record = eventually("a record", async || {
@@ -184,6 +195,7 @@ async fn topic(app: &TestApp, interface: &mut Interface) -> String {
             .iter()
             .map(|header| (header.key, text(header.value)))
             .collect();
+
         let value = text(record.payload());
         let line = json!({ "partition": record.partition(), "key": text(record.key()), "headers": headers, "value": value });
         lines += &format!("{line}\n");

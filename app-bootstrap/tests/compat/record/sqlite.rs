@@ -21,12 +21,14 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) {
         let command = format!("journal {command} events.journal");
         interface.add_json(&command, &documents(directory, &command));
     }
+
     append(&file, &["failed-1", "failed-2", "held-1", "held-2"]).await;
     // The relay gives up on an event after three quarters of its requeue horizon.
     let age = "UPDATE outbox_event AS e SET created_at = created_at - c.requeue_horizon * 4 / 5 \
                FROM outbox_contract c WHERE c.contract_id = e.contract_id AND event_id = 'failed-1'";
     let mut database = connect(&file).await;
     sqlx::query(age).execute(&mut database).await.unwrap();
+
     let store = Arc::new(SqliteStore::open(&file).await.unwrap());
     dispose(&store, "held-1", "HOLD").await;
     let account = &documents(directory, "demo --data-dir .")[0];
@@ -34,6 +36,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) {
         ["recorded", "exhausted", "held", "waiting"].map(|count| &account[count]),
         [12, 1, 1, 2]
     );
+
     append(&file, &["pending-1", "pending-2"]).await;
     crate::commands::admit(&*store).await;
 
@@ -47,6 +50,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) {
         headers: Headers::default(),
         timestamp: None,
     };
+
     let inbox = store.inbox(consumer, portfolio::effect_in_file(), 10);
     inbox.hold(&record, &Trouble::new(TroubleClass::Unreadable, "not JSON")).await.unwrap();
 

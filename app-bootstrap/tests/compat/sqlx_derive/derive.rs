@@ -16,8 +16,10 @@ pub fn derive(input: TokenStream) -> TokenStream {
     let Some(TokenTree::Group(body)) = name.pop() else {
         panic!("a row needs named fields");
     };
+
     let (name, body) = (TokenStream::from_iter(name), Vec::from_iter(body.stream()));
     let (mut fields, mut is_flattened) = (String::new(), false);
+
     for pair in body.windows(2) {
         match pair {
             [TokenTree::Group(attribute), _] => {
@@ -35,6 +37,7 @@ pub fn derive(input: TokenStream) -> TokenStream {
             _ => {}
         }
     }
+
     let implementation = format!(
         "impl<'r> sqlx::FromRow<'r, sqlx::postgres::PgRow> for {name} {{
              fn from_row(row: &'r sqlx::postgres::PgRow) -> sqlx::Result<Self> {{ Ok(Self {{ {fields} }}) }}

@@ -40,10 +40,12 @@ async fn record_on_release(output: &Path) {
     let route = "--set route.topic.replacement=${routedByValue}";
     run_command(&app, &format!("adopt plan routed {route} --topic {topic}"));
     run_command(&app, "adopt plan polled --view polled_records --quiet-seconds 0");
+
     let relay = app.serve();
     for table in ["routed", "polled"] {
         run_action(&app, &format!("adopt apply {table} --approval CHG-1"));
     }
+
     execute(&app, &row(ROWS, "routed", 1)).await;
     execute(&app, &row(NEW, "blocked", 1)).await;
     execute(&app, &row(NEW, "blocked", 2)).await;
@@ -73,15 +75,18 @@ async fn resume_after_upgrade(fixture: &Path) {
     let new_topic = format!("{}{NEW}", app.topic);
     app.create_topic(&new_topic, PARTITIONS).await;
     run_command(&app, &format!("adopt plan routed --topic {new_topic}"));
+
     let relay = app.serve();
     wait_for_sql_value(&app, DELIVERED, "6").await;
     wait_for_sql_value(&app, QUEUE, "QUARANTINED BLOCKED").await;
     for table in ["routed", "polled"] {
         run_action(&app, &format!("adopt apply {table} --approval CHG-2"));
     }
+
     wait_for_sql_value(&app, DELIVERED, "8").await;
     run_command(&app, "adopt status");
     assert_eq!(relay.stop().await, Some(0));
+
     // Up to 0.1.2 a row blocked its key on every topic, so those fixtures have the blocked row on
     // the first topic.
     assert_eq!(

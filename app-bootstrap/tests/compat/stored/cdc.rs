@@ -34,6 +34,7 @@ async fn record_on_release(output: &Path) {
     for suffix in [SENTINELS, ".heartbeat"] {
         app.create_topic(&format!("{name}{suffix}"), PARTITIONS).await;
     }
+
     let tables = format!(
         "[cdc]\nconnect-url = \"{connect}\"\nname = \"{name}\"\nproperties = \"secret://env/CDC_PROPERTIES\"\n\
          ordered-contracts = \"allow\"\nunvalidated-payloads = \"allow\"\n\n\
@@ -41,6 +42,7 @@ async fn record_on_release(output: &Path) {
     );
     app.edit("[kafka]", &tables);
     app.prepare();
+
     let relay = app.serve();
     cut_over(&app, "--to cdc").await;
     append(&app, "confirmed-1").await;
@@ -59,12 +61,14 @@ async fn record_on_release(output: &Path) {
         column(&app, "SELECT name FROM countersign.outbox_cdc_connector").await.remove(0);
     let client = ConnectClient::new(&connect).unwrap();
     client.apply(&connector, ConnectorAction::Delete).await.unwrap();
+
     let slot = "FROM pg_replication_slots WHERE database = current_database()";
     wait_for_sql_value(&app, &format!("SELECT active::text {slot}"), "false").await;
     execute(&app, &format!("SELECT pg_drop_replication_slot(slot_name) {slot}")).await;
     for id in ["missed-1", "missed-2"] {
         append(&app, id).await;
     }
+
     wait_for_sql_value(&app, STATES, RECORDED).await;
     save_fields(&reports(&app, &REPORTS), output);
     app.edit(&connect, CONNECT_URL);
@@ -76,6 +80,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     let unavailable = Receiver::answering(|_| 503);
     app.edit(CONNECT_URL, &unavailable.url);
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
+
     wait_for_sql_value(&app, STATES, RECORDED).await;
     // The released trigger still assigns new events to the connector.
     append(&app, "missed-3").await;
@@ -90,6 +95,7 @@ async fn resume_after_upgrade(fixture: &Path) {
         "SELECT count(*)::text FROM countersign.outbox_status WHERE state <> 'DELIVERY_RECORDED'";
     wait_for_sql_value(&app, pending, "0").await;
     assert_eq!(relay.stop().await, Some(0));
+
     let envelopes = records(&app, "").await.into_iter();
     let envelopes =
         envelopes.map(|record| serde_json::from_slice::<Value>(&record.value.unwrap()).unwrap());
@@ -106,6 +112,7 @@ async fn cut_over(app: &TestApp, flags: &str) {
         "true",
     )
     .await;
+
     let audited = |line: &str| {
         crate::release::run(command(app, line).args([
             "--reference",
@@ -115,6 +122,7 @@ async fn cut_over(app: &TestApp, flags: &str) {
         ]))
     };
     audited(&format!("cutover plan {flags} --freeze-limit 120"));
+
     let id = column(app, "SELECT max(id)::text FROM countersign.cutover").await.remove(0);
     run_action(app, &format!("cutover approve {id} --approval CHG-1"));
     audited("cutover run");
@@ -131,6 +139,7 @@ fn command(app: &TestApp, line: &str) -> std::process::Command {
         url.username(),
         url.password().unwrap_or_default()
     );
+
     let mut command = app.command(&Vec::from_iter(line.split(' ')));
     command.env("CDC_PROPERTIES", properties);
     command

@@ -42,12 +42,14 @@ async fn record_on_release(output: &Path) {
     let app = TestApp::ready().await;
     execute(&app, "CREATE TABLE applied (number serial, event_id text)").await;
     app.edit("[kafka]", &format!("{SUBSCRIPTION}retry-schedule = [\"1h\"]\n\n[kafka]"));
+
     let fails = |id: &str| !id.starts_with("applied");
     let receiver = Receiver::answering(move |id| if fails(id) { 503 } else { 200 });
     app.edit(WEBHOOK_URL, &receiver.url);
     for id in ["applied-1", "retried-1", "retried-2", "exhausted-1"] {
         append(&app, id).await;
     }
+
     let relay = app.serve();
     let stored = ["billing", "revenue"]
         .map(|name| format!("{name} exhausted-1 1, {name} retried-1 1, {name} retried-2 0"));
@@ -57,6 +59,7 @@ async fn record_on_release(output: &Path) {
     };
     keyed(&app, fails).await.run(settled).await.unwrap();
     assert_eq!(relay.stop().await, Some(0));
+
     app.edit(&receiver.url, WEBHOOK_URL);
     save_fields(&reports(&app, &REPORTS), output);
     save(&app, &[], output).await;
@@ -67,9 +70,11 @@ async fn resume_after_upgrade(fixture: &Path) {
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
     let (commits, topic) = (commits(&app).await, identity(&app, "").await);
     assert!(!commits.is_empty());
+
     for commit in commits {
         assert_eq!(OffsetStamp::parse(&commit.metadata).unwrap().identity, topic);
     }
+
     // Without the inbox rows, only the committed offsets prevent a second `applied-1`.
     execute(&app, "DELETE FROM countersign.inbox_consumption; DELETE FROM applied").await;
     execute(&app, "UPDATE countersign.inbox_hold SET retry_at = retry_at - interval '2 hours'")
@@ -81,6 +86,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     for id in ["applied-2", "retried-3"] {
         append(&app, id).await;
     }
+
     let relay = app.serve();
     let settled = async {
         all_committed(&app, 6).await;
@@ -91,6 +97,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     };
     keyed(&app, fails).await.run(settled).await.unwrap();
     assert_eq!(relay.stop().await, Some(0));
+
     let expected = ["applied-2", "retried-1", "retried-2", "retried-3"];
     let applied = column(&app, "SELECT event_id FROM applied ORDER BY number").await;
     for mut ids in [applied, receiver.wait_for(&expected).await] {
@@ -110,6 +117,7 @@ async fn keyed(app: &TestApp, fails: fn(&str) -> bool) -> KafkaConsumer {
     let pool = sqlx::PgPool::connect(&app.url).await.unwrap();
     let mut policy = Policy::default();
     policy.retry_schedule = vec![Duration::from_hours(1)];
+
     let brokers: Vec<_> = app.brokers.split(',').collect();
     Consumer::new("revenue", &pool)
         .on(move |mut tx, order: Received<OrderPlaced>| async move {

@@ -27,6 +27,7 @@ async fn held_records_keep_their_decoded_keys_and_responses() {
 async fn record_on_release(output: &Path) {
     let app = TestApp::migrated().await;
     let (receiver, registry) = (Receiver::answering(|_| 503), start_registry());
+
     let profile = format!(
         r#"environment = "development"
 database = "secret://env/DATABASE_URL"
@@ -50,13 +51,16 @@ retry-schedule = ["10ms"]
 "#,
         app.brokers, app.topic, receiver.url
     );
+
     fs::write(app.path().join("countersign.toml"), profile).unwrap();
     fs::remove_dir_all(app.path().join("messaging")).unwrap();
+
     let records = [message("retried", 1), message("erased", 1)];
     produce(&app, &app.topic, &records).await;
     let serving = app.serve();
     wait_for_sql_value(&app, HELD, "erased-1 retried-1").await;
     assert_eq!(serving.stop().await, Some(0));
+
     app.edit(&receiver.url, WEBHOOK_URL);
     app.edit(&registry, REGISTRY_URL);
     save_fields(&reports(&app, &REPORTS), output);
@@ -69,6 +73,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     let receiver = Receiver::start(None);
     app.edit(WEBHOOK_URL, &receiver.url);
     app.edit(REGISTRY_URL, &start_registry());
+
     let held = query(&app, "inbox list");
     let retried = held.iter().find(|it| it["eventId"] == "retried-1");
     let retried = retried.unwrap()["record"].as_str().unwrap();
@@ -87,6 +92,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     run_action(&app, &format!("inbox retry {retried}"));
     let accepted = receiver.wait_for(&["retried-2"]).await;
     assert_eq!(accepted, ["retried-1", "retried-2"]);
+
     let envelope = receiver.envelope("retried-1").await;
     assert_eq!(envelope["aggregate"]["id"], "retried");
     assert_eq!(serving.stop().await, Some(0));

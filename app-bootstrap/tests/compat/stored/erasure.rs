@@ -24,14 +24,17 @@ async fn record_on_release(output: &Path) {
     for id in ["done-1", "done-2", "approved-1", "previewed-1", "kept-1"] {
         append(&app, id).await;
     }
+
     let relay = app.serve();
     wait_for_sql_value(&app, "SELECT count(*)::text FROM countersign.outbox_waiting", "0").await;
     for aggregate in ["done", "approved", "previewed"] {
         run_action(&app, &format!("events erase --aggregate {aggregate}"));
     }
+
     for aggregate in ["done", "approved"] {
         approve(&app, &relay, aggregate).await;
     }
+
     apply(&app, "done");
     assert_eq!(relay.stop().await, Some(0));
     let offsets =
@@ -52,6 +55,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     };
     let released = offsets(serde_json::from_str(&read(fixture.join("offsets.json"))).unwrap());
     assert_eq!(released.len(), 2);
+
     // Only the hash of the aggregate's ID is left to find this erasure by.
     let done = id(&app, "done");
     assert_eq!(offsets(query(&app, &format!("erasures offsets {done}"))), released);

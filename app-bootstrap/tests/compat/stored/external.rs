@@ -26,6 +26,7 @@ async fn a_topic_subscription_keeps_its_start_ids_and_held_records() {
 async fn record_on_release(output: &Path) {
     let app = TestApp::migrated().await;
     let receiver = Receiver::start(Some("rejected-1"));
+
     let profile = format!(
         r#"environment = "development"
 database = "secret://env/DATABASE_URL"
@@ -44,8 +45,10 @@ retry-schedule = ["10ms"]
         app.brokers, app.topic, receiver.url
     );
     fs::write(app.path().join("countersign.toml"), profile).unwrap();
+
     fs::remove_dir_all(app.path().join("messaging")).unwrap();
     produce(&app, &app.topic, &[message("early", "early-1")]).await;
+
     let serving = app.serve();
     let started = "SELECT count(start_offsets)::text FROM countersign.inbox_subscription";
     wait_for_sql_value(&app, started, "1").await;
@@ -60,9 +63,11 @@ retry-schedule = ["10ms"]
         json!({ "partition": 0, "key": "unidentified", "headers": {}, "value": "{}" }),
     ];
     produce(&app, &app.topic, &records).await;
+
     wait_for_sql_value(&app, HELD, "HANDLER_FAILED UNREADABLE waiting waiting").await;
     await_commits(&app, 7).await;
     assert_eq!(serving.stop().await, Some(0));
+
     app.edit(&receiver.url, WEBHOOK_URL);
     save_fields(&reports(&app, &REPORTS), output);
     save(&app, &[], output).await;
@@ -78,6 +83,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     let (admin, options) = (app.admin(), AdminOptions::new());
     let deleted = admin.delete_groups(&[&group], &options).await;
     deleted.unwrap().remove(0).unwrap();
+
     let rewind = "UPDATE countersign.inbox_partition SET next_offset = start_offsets[partition + 1]
                     FROM countersign.inbox_subscription";
     execute(&app, rewind).await;
@@ -97,6 +103,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     wait_for_sql_value(&app, HELD, "UNREADABLE").await;
     let accepted = receiver.wait_for(&["rejected-2"]).await;
     assert_eq!(accepted[..3], ["applied-2", "rejected-1", "rejected-2"]);
+
     let envelope = receiver.envelope("rejected-1").await;
     assert_eq!(envelope["payload"], json!({ "messageId": "rejected-1" }));
     let tombstone = receiver.envelope(&accepted[3]).await;

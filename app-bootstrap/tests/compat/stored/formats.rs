@@ -88,11 +88,13 @@ async fn record_on_release(output: &Path) {
     for format in &FORMATS {
         add(&app, format).await;
     }
+
     app.edit(
         "format = 'avro'",
         "format = 'avro'\nkey = 'aggregate-id'\npartitioner = 'crc32'\n\
          headers = { source = 'old', item = '{/item}' }",
     );
+
     run_command(&app, "contracts lock");
     run_command(&app, "contracts publish --register");
     append_each(&app, "delivered").await;
@@ -114,6 +116,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     let lock = app.path().join("messaging/contracts/contracts.lock");
     let released_lock = read(&lock);
     assert_adding_again_changes_nothing(&app);
+
     run_command(&app, "contracts lock");
     assert_eq!(read(&lock), released_lock);
     run_command(&app, "contracts publish");
@@ -128,11 +131,13 @@ async fn resume_after_upgrade(fixture: &Path) {
         for record in &sent[1..] {
             assert_eq!((record.partition, &record.key, &record.value), released, "{name}");
         }
+
         if name == "avro" {
             let header = |name| Vec::from_iter(sent.iter().filter_map(|it| it.header(name)));
             assert_eq!(header("source"), ["old", "old", "new"]);
             assert_eq!(header("item"), ["café"; 3]);
         }
+
         let verified = run_command(&app, &format!("outbox verify --destination {name}"));
         assert!(verified.contains(" 3  found"), "{verified}");
     }

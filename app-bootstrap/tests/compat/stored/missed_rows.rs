@@ -24,6 +24,7 @@ async fn record_on_release(output: &Path) {
     app.create_topic(&topic, PARTITIONS).await;
     let route = "--set route.topic.replacement=${routedByValue}";
     run_command(&app, &format!("adopt plan routed {route} --topic {topic}"));
+
     let relay = app.serve_fast();
     run_action(&app, "adopt apply routed --approval CHG-1");
     execute(&app, &row(ROWS, "key", 1)).await;
@@ -32,6 +33,7 @@ async fn record_on_release(output: &Path) {
     execute(&app, &row(ROWS, "missed", 1)).await;
     wait_for_sql_value(&app, STATE, "queue true").await;
     assert_eq!(relay.stop().await, Some(0));
+
     execute(&app, "ALTER TABLE routed ENABLE TRIGGER countersign_adopt").await;
     execute(&app, &row(ROWS, "key", 2)).await;
     save(&app, &[ROWS], output).await;
@@ -41,6 +43,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     execute(&app, &row(ROWS, "key", 3)).await;
     assert_eq!(column(&app, QUEUE).await, ["WAITING WAITING"]);
+
     let relay = app.serve();
     wait_for_sql_value(&app, DELIVERED, "3").await;
     assert_eq!(by_key(&app, ROWS).await, ["key 1", "key 2", "key 3"]);

@@ -40,9 +40,11 @@ async fn scenario(name: &str, record: impl AsyncFn(&Path), resume: impl AsyncFn(
         }
         crate::release::copy_directory(scratch.path(), &release.fixtures.join(name));
     }
+
     let fixtures = releases().into_iter().map(|it| it.fixtures.join(name));
     let fixtures: Vec<_> = fixtures.filter(|fixture| fixture.exists()).collect();
     assert!(!fixtures.is_empty(), "no release has recorded {name}");
+
     for fixture in oldest_and_newest(fixtures) {
         resume(&fixture).await;
     }

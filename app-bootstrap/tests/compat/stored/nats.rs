@@ -38,6 +38,7 @@ async fn record_on_release(output: &Path) {
     let app = TestApp::ready().await;
     single_node_bundle(&app);
     copy_directory(&app.path().join("plant"), &output.join("plant"));
+
     let mut interface = Interface::default();
     for store in stores(&app) {
         let executor = Executor::open(&app, store).await;
@@ -53,6 +54,7 @@ async fn record_on_release(output: &Path) {
         executor.run_during(work).await;
         executor.report([&succeeded, &cancelled, &pipeline], &mut interface).await;
     }
+
     let copy = format!("VACUUM INTO '{}'", output.join(FILE).display());
     sqlite::column(&mut sqlite::connect(&app.path().join(FILE)).await, &copy).await;
     save_fields(&interface, output);
@@ -66,6 +68,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     let entries = postgres::column(&app, "SELECT entry FROM countersign.interaction_entry").await;
     postgres::execute(&app, &format!("SET search_path = countersign; {}", redate(&entries, now)))
         .await;
+
     let mut file = sqlite::connect(&app.path().join(FILE)).await;
     let entries = sqlite::column(&mut file, "SELECT entry FROM interaction_entry").await;
     sqlite::column(&mut file, &redate(&entries, now)).await;
@@ -109,6 +112,7 @@ impl Executor {
             app,
             &format!("bundle provision plant --apply --value peer=ada --server {}", nats.url()),
         );
+
         let mut config = Config::new(app.path().join("plant"), store);
         config.nats.servers = vec![nats.url()];
         config.policy.attestation = Attestation::TrustSubjects;

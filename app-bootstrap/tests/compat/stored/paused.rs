@@ -34,11 +34,13 @@ secret = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
     app.edit("[kafka]", &subscription);
     app.create_topic(&topic(&app), crate::app::PARTITIONS).await;
     produce(&app, &topic(&app), &["held", "applied"].map(message)).await;
+
     let serving = app.serve();
     wait_for_sql_value(&app, HELD, "held").await;
     receiver.wait_for(&["applied"]).await;
     run_action(&app, "subscriptions pause billing");
     assert_eq!(serving.stop().await, Some(0));
+
     produce(&app, &topic(&app), &[message("unread")]).await;
     app.edit(&receiver.url, WEBHOOK_URL);
     save_fields(&reports(&app, &REPORTS), output);
@@ -49,6 +51,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     let (app, receiver) = (restore(fixture).await, Receiver::start(None));
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
     app.edit(WEBHOOK_URL, &receiver.url);
+
     let started = column(
         &app,
         "SELECT greatest(now(), max(reported_at))::text FROM countersign.inbox_partition",
@@ -56,6 +59,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     .await
     .remove(0);
     let serving = app.serve();
+
     // Waits until the new process has reported on every partition, so that it could have delivered.
     let reported =
         format!("SELECT (min(reported_at) > '{started}')::text FROM countersign.inbox_partition");
@@ -70,6 +74,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     receiver.wait_for(&["unread"]).await;
     run_action(&app, &format!("inbox retry {}", field(&app, "inbox list", "record")));
     assert_eq!(receiver.wait_for(&["held"]).await, ["unread", "held"]);
+
     for (name, value) in [
         ("countersign-header-x-tenant", "caf%C3%A9"),
         ("countersign-ce-source", "/partner"),

@@ -33,6 +33,7 @@ async fn record_on_release(output: &Path) {
     append(&app, "lost-1").await;
     execute(&app, "DELETE FROM countersign.outbox_waiting").await;
     append(&app, "applied-1").await;
+
     let relay = app.serve_fast();
     eventually("the subscription commits its record", async || {
         (committed(&app).await == 1).then_some(())
@@ -41,6 +42,7 @@ async fn record_on_release(output: &Path) {
     wait_for_sql_value(&app, DISCREPANCIES, "NOT_PUBLISHED lost-1").await;
     wait_for_sql_value(&app, CHECKED_ACCOUNTS, "2").await;
     assert_eq!(relay.stop().await, Some(0));
+
     app.edit(&receiver.url, WEBHOOK_URL);
     save_fields(&reports(&app, &REPORTS), output);
     save(&app, &[], output).await;
@@ -50,6 +52,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
     assert_eq!(field(&app, "reconciliation list", "eventId"), "lost-1");
+
     let status = app.output(&["reconciliation", "status"]).status;
     // Exit code 7: a problem was found.
     assert_eq!(status.code(), Some(7));
@@ -68,9 +71,11 @@ async fn resume_after_upgrade(fixture: &Path) {
     append(&app, "applied-2").await;
     let relay = app.serve_fast();
     assert_eq!(receiver.wait_for(&["applied-2"]).await, ["applied-2"]);
+
     run_action(&app, "reconciliation repair");
     let received = receiver.wait_for(&["lost-1"]).await;
     assert_eq!(received, ["applied-2", "lost-1"]);
+
     wait_for_sql_value(&app, DISCREPANCIES, "").await;
     assert_eq!(relay.stop().await, Some(0));
 }

@@ -31,6 +31,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     let cancel = "SELECT countersign.cancel_by_key(key)::text FROM unnest('{cancelled, unknown}'::text[]) key";
     assert_eq!(column(&app, cancel).await, ["true", "false"]);
+
     schedule(&app, "replaced", "36 hours", 5).await;
     assert_eq!(column(&app, PENDING).await, ["pending", "replaced", "sent é"]);
 
@@ -40,6 +41,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     let relay = app.serve();
     wait_for_sql_value(&app, DELIVERED, "3").await;
     assert_eq!(relay.stop().await, Some(0));
+
     let mut records = app.records(3).await;
     records.retain(|event| event["aggregate"]["id"] == "a");
     let totals = Vec::from_iter(records.iter().map(|event| &event["payload"]["total"]));

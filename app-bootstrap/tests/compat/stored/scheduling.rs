@@ -26,11 +26,13 @@ async fn scheduled_events_fire_and_a_retired_version_stays_retired() {
 async fn record_on_release(output: &Path) {
     let app = TestApp::migrated().await;
     std::fs::write(app.path().join("note.json"), r#"{"note": "x"}"#).unwrap();
+
     let add = "contracts add --name shop.order.noted --to shop-events --aggregate order";
     run_command(&app, &format!("{add} --sample note.json"));
     run_command(&app, "contracts lock");
     run_command(&app, "contracts publish");
     run_action(&app, "contracts retire shop.order.noted.v1");
+
     for (id, delay) in [
         ("fired-1", "0"),
         ("due-2", "25 hours"),
@@ -44,9 +46,11 @@ async fn record_on_release(output: &Path) {
         );
         execute(&app, &schedule).await;
     }
+
     let relay = app.serve();
     wait_for_sql_value(&app, DELIVERED, "1").await;
     assert_eq!(relay.stop().await, Some(0));
+
     save_fields(&reports(&app, &REPORTS), output);
     save(&app, &[], output).await;
 }
@@ -67,14 +71,17 @@ async fn resume_after_upgrade(fixture: &Path) {
     let two_days_pass = "UPDATE countersign.outbox_scheduled
                             SET due_at = due_at - interval '2 days', attempt_at = attempt_at - interval '2 days'";
     execute(&app, two_days_pass).await;
+
     let relay = app.serve();
     wait_for_sql_value(&app, DELIVERED, "3").await;
     assert_eq!(relay.stop().await, Some(0));
+
     let sent = records(&app, "").await.into_iter();
     let sent: Vec<_> =
         sent.map(|record| String::from_utf8(record.value.unwrap()).unwrap()).collect();
     assert_eq!(sent[0].parse::<Value>().unwrap()["eventId"], "fired-1");
     assert_eq!(sent[1..], stored);
+
     let pending = "SELECT event_id FROM countersign.outbox_scheduled";
     assert_eq!(column(&app, pending).await, ["later-1"]);
 

@@ -58,6 +58,7 @@ pub(super) async fn save(app: &TestApp, suffixes: &[&str], output: &Path) {
             copy_directory(&app.path().join(directory), &output.join(directory));
         }
     }
+
     let profile = read(app.path().join("countersign.toml")).replace(&app.brokers, BROKERS);
     fs::write(output.join("countersign.toml"), profile).unwrap();
     fs::write(output.join("dump.sql"), crate::record::dump(app)).unwrap();
@@ -70,6 +71,7 @@ pub(super) async fn save(app: &TestApp, suffixes: &[&str], output: &Path) {
             records: records(app, suffix).await.iter().map(document).collect(),
         });
     }
+
     let kafka = Kafka {
         app_name: app.topic.clone(),
         cluster_id: identity(app, "").await.cluster_id.unwrap(),
@@ -89,6 +91,7 @@ fn document(record: &TopicRecord) -> Value {
             _ => json!({ "base64": STANDARD.encode(bytes) }),
         },
     };
+
     let headers = record.headers.iter();
     let headers: Value = headers.map(|(name, it)| json!([name, field(it)])).collect();
     json!({
@@ -119,6 +122,7 @@ pub(super) async fn restore(fixture: &Path) -> TestApp {
     copy_directory(fixture, app.path());
     let dump = rebuild_dump(fixture, fixture.parent().unwrap());
     fs::write(app.path().join("dump.sql"), dump).unwrap();
+
     let kafka: Kafka = serde_json::from_str(&read(fixture.join("kafka.json"))).unwrap();
     let mut names = vec![
         (kafka.app_name, app.topic.clone()),
@@ -130,6 +134,7 @@ pub(super) async fn restore(fixture: &Path) -> TestApp {
         produce(&app, &name, &topic.records).await;
         names.push((topic.id, identity(&app, &topic.suffix).await.topic_id.unwrap()));
     }
+
     let rename = |text: String| names.iter().fold(text, |text, (old, new)| text.replace(old, new));
     let plans = fs::read_dir(app.path().join("adoptions")).into_iter().flatten();
     let files = ["countersign.toml", "dump.sql"].map(|name| app.path().join(name));
@@ -149,6 +154,7 @@ pub(super) async fn restore(fixture: &Path) -> TestApp {
         })
         .await;
     }
+
     load(&app).await;
     migrate_whole(&app).await;
     app
@@ -165,6 +171,7 @@ pub(super) async fn commits(app: &TestApp) -> Vec<Commit> {
             partitions.add_partition_range(&app.topic, 0, PARTITIONS - 1);
             member.committed_offsets(partitions, LIMIT).ok()
         });
+
         for entry in committed.await.elements() {
             if let Offset::Offset(offset) = entry.offset() {
                 commits.push(Commit {

@@ -26,18 +26,21 @@ async fn record_on_release(output: &Path) {
     let registry = use_mock_with(&app, move |_, _| Some(schema.clone())).await;
     let topic = format!("{}.bank", app.topic);
     app.create_topic(&topic, PARTITIONS).await;
+
     let destination = format!("[destinations.bank]\ntopic = '{topic}'\nformat = 'avro'");
     app.edit("[kafka]", &format!("{destination}\n\n[kafka]"));
     for (contract, record) in CONTRACTS {
         let add = "contracts add --to bank --aggregate account --subject bank";
         run_command(&app, &format!("{add} --name {contract} --message {record}"));
     }
+
     run_command(&app, "contracts lock");
     run_command(&app, "contracts publish --register");
     append_each(&app).await;
     let relay = app.serve();
     wait_for_sql_value(&app, DELIVERED, "2").await;
     assert_eq!(relay.stop().await, Some(0));
+
     append_each(&app).await;
     app.edit(&format!("http://{}", registry.address), REGISTRY_URL);
     save(&app, &[".bank"], output).await;
@@ -51,11 +54,13 @@ async fn resume_after_upgrade(fixture: &Path) {
     append_each(&app).await;
     let relay = app.serve();
     wait_for_sql_value(&app, DELIVERED, "6").await;
+
     let sent = records(&app, ".bank").await.into_iter();
     assert_eq!(
         Vec::from_iter(sent.filter_map(|record| record.value)),
         [0, 1, 0, 1, 0, 1].map(|branch| bank_value(branch, "a", 1))
     );
+
     let verified = run_command(&app, "outbox verify --destination bank");
     assert!(verified.contains(" 6  found"), "{verified}");
     assert_eq!(relay.stop().await, Some(0));

@@ -31,10 +31,12 @@ async fn distrusts_another_cluster_that_gets_no_metadata_request() {
     });
     let unchecked: BaseConsumer = connection.client_config().create().unwrap();
     unchecked.fetch_watermarks(&topic, 0, LIMIT).unwrap();
+
     let assert_distrusted = |client: &WatchedConsumer| {
         let reason = client.verify(&topic, &[1]).unwrap_err().reason;
         assert!(reason.contains("another Kafka cluster"), "{reason}");
     };
+
     let metadata = first.fetch_metadata(Some(&topic), LIMIT).unwrap();
     let mut partitions = metadata.topics()[0].partitions().iter();
     let leader = partitions.find(|one| one.id() == 1).unwrap().leader();

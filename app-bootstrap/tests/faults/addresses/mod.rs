@@ -122,6 +122,7 @@ async fn run(steps: &[Step], time_to_resume: fn(Fault) -> Duration) {
     fault_run.traffic(Duration::from_secs(2)).await;
     fault_run.assert_delivery_within(LIMIT).await;
     await_row_count(&fault_run.app, "inbox_hold", 0).await;
+
     let threads = fault_run.threads();
     for &step in steps {
         println!("{step:?}");
@@ -130,14 +131,17 @@ async fn run(steps: &[Step], time_to_resume: fn(Fault) -> Duration) {
         if matches!(step, (Fault::OtherCluster, Scope::All, _)) {
             fault_run.await_return().await;
         }
+
         fault_run
             .assert_delivery_within(time_to_resume(step.0).saturating_sub(start.elapsed()))
             .await;
         println!("resumed after {:.1?}", start.elapsed());
+
         // A member that cannot reach its coordinator keeps fetching until its session times out.
         fault_run.traffic((SESSION_TIMEOUT * 4 / 3).saturating_sub(start.elapsed())).await;
         fault_run.assert_delivery_within(LIMIT).await;
     }
+
     fault_run.check(steps).await;
     eventually(&format!("at most {threads} Kafka threads"), async || {
         (fault_run.threads() <= threads).then_some(())
@@ -169,6 +173,7 @@ impl AddressFaultRun {
             app.create_topic(&topic, PARTITIONS).await;
             Topic::new(&network.other.url().await, &topic).create(PARTITIONS, &[]).await;
         }
+
         app.run(&["contracts", "publish"]);
         let receiver = subscribes.then(|| Receiver::start(Duration::ZERO));
         if let Some(receiver) = &receiver {
@@ -195,14 +200,17 @@ impl AddressFaultRun {
             Scope::Coordinator => vec![coordinator()],
             Scope::All => vec![1, 2, 3, LISTED],
         };
+
         for address in &addresses {
             self.network.begin(fault, *address).await;
         }
+
         match fault {
             Fault::Reload => self.serving.signal("-HUP"),
             Fault::RebootstrapRequired => pass(Gateway::REBOOTSTRAP_DELAY).await,
             _ => {}
         }
+
         self.traffic(Duration::from_secs(seconds)).await;
         for address in addresses {
             self.network.end(fault, address).await;
@@ -234,6 +242,7 @@ impl AddressFaultRun {
         let Some(receiver) = &self.receiver else {
             return await_row_count(&self.app, "outbox_waiting", 0).await;
         };
+
         within(limit, "delivery resumes", async || {
             let requests = receiver.requests();
             let new = requests.iter().filter(|it| it.aggregate.starts_with(&prefix));
@@ -245,10 +254,12 @@ impl AddressFaultRun {
     async fn check(&self, steps: &[Step]) {
         let (app, receiver) = (&self.app, self.receiver.as_ref().unwrap());
         await_row_count(app, "outbox_waiting", 0).await;
+
         let published = read(app, &app.topic);
         let mut missing =
             query_column(app, "SELECT event_id::text FROM countersign.outbox_event").await;
         missing.retain(|id| published.iter().all(|(other, ..)| other != id));
+
         eventually("every record is accepted or dead-lettered", async || {
             // A run of rejections opens the circuit breaker, which only a success closes.
             append(app, "order", 1, 1).await;
@@ -264,6 +275,7 @@ impl AddressFaultRun {
             published.iter().all(is_finished).then_some(())
         })
         .await;
+
         // A request whose partition was lost meanwhile is repeated.
         let mut requests = Vec::from_iter(
             receiver.requests().iter().map(|it| (it.aggregate.clone(), it.sequence)),
@@ -278,6 +290,7 @@ impl AddressFaultRun {
                 status["problems"].as_array().unwrap().iter().map(|it| it["code"].clone()),
             )
         };
+
         if !steps.iter().any(|step| matches!(step, (Fault::OtherCluster, Scope::All, _))) {
             assert_eq!(missing, [""; 0]);
             eventually("only the dead letters are reported", async || {

@@ -142,6 +142,7 @@ impl Writer {
         if self.random.one_in(12) {
             return transaction.rollback().await;
         }
+
         self.submitted.lock().unwrap().insert(id);
         transaction.commit().await?;
         self.commits.send_modify(|commits| *commits += 1);
@@ -163,6 +164,7 @@ impl Ledger {
             .on(record::<Order<true>>)
             .subscribe(Configuration::new(Connection::plaintext(&[brokers]), topic))
             .unwrap();
+
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(async move {
             let stopped = async { stopped.await.unwrap_or_default() };

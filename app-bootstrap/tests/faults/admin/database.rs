@@ -59,6 +59,7 @@ impl RestorableServer {
                 .arg("-D")
                 .arg(&data),
         );
+
         succeed(
             Command::new("chown").args(["-R", "--reference"]).args([original.join("data"), data]),
         );
@@ -85,6 +86,7 @@ impl RestorableServer {
         if backup.is_physical {
             return self.replace_primary(std::mem::take(&mut backup.folder)).await;
         }
+
         execute(&self.server_url, "CREATE DATABASE restored").await;
         succeed(
             tool("pg_restore")
@@ -92,6 +94,7 @@ impl RestorableServer {
                 .arg(url(&self.server_url, "restored"))
                 .arg(backup.folder.join("dump")),
         );
+
         for statement in [
             format!("ALTER DATABASE {database} ALLOW_CONNECTIONS false"),
             format!("DROP DATABASE {database} WITH (FORCE)"),

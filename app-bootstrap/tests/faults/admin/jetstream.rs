@@ -43,6 +43,7 @@ async fn accounts_for_every_event_on_jetstream() {
     };
     let shop = JetStreamApp::ready(1).await;
     shop.app.edit("[nats]", "relay.lease = '2s'\n[nats]");
+
     let mut system = JetStreamSystem {
         relay: Some(shop.app.serve_fast()),
         shop,
@@ -51,6 +52,7 @@ async fn accounts_for_every_event_on_jetstream() {
     };
     system.append().await;
     system.settle().await;
+
     let mut random = Random(crate::RunSettings::from_environment().seed);
     for action in random.shuffled([
         KillRelay,
@@ -71,6 +73,7 @@ async fn accounts_for_every_event_on_jetstream() {
             RestoreStreamUnderLoad => system.restore_stream(2).await,
             Republish => system.republish().await,
         }
+
         system.append().await;
         system.settle().await;
     }
@@ -111,14 +114,17 @@ impl JetStreamSystem {
         self.append().await;
         self.settle().await;
         let mut blocker = self.shop.app.connect().await;
+
         // This lock keeps the reconciliation job from running.
         let block = "SELECT pg_advisory_lock('countersign.outbox_account'::regclass::oid::integer, hashtext('shop-events'))";
         blocker.execute(block).await.unwrap();
         self.shop.nats.restore();
         assert_eq!(self.shop.stream().info()["created"], created);
+
         for _ in 0..bursts {
             self.append().await;
         }
+
         self.shop.wait_until_delivered().await;
         blocker.close().await.unwrap();
         self.wait_for_account("missing", BURST as usize).await;
@@ -136,6 +142,7 @@ impl JetStreamSystem {
             format!("ALTER DATABASE {name}_backup RENAME TO {name}"),
         ])
         .await;
+
         self.committed = committed;
         self.wait_for_account("unexplained", BURST as usize).await;
         (self.shop).run_audited("reconciliation acknowledge --kind UNEXPLAINED");

@@ -46,6 +46,7 @@ impl Kafka {
         let reader = client(&self.brokers, "oracle");
         let starts = unread.iter().map(|range| range.start);
         reader.assign(&positions(topic, starts)).unwrap();
+
         let mut ids = Vec::new();
         eventually("the whole topic is read", async || {
             while unread.iter().any(|range| !range.is_empty()) {

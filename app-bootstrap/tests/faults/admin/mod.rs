@@ -66,6 +66,7 @@ async fn run(
     let mut history = History { seed, steps: Vec::new() };
     let start = Instant::now();
     let announce = |step: &str| println!("{:5.1} s {step}", start.elapsed().as_secs_f32());
+
     let mut system = SystemUnderTest::start(&mut Random(seed)).await;
     while let Some((action, pick)) = next(&system) {
         let step = format!("{}:{pick}", action.name);
@@ -75,6 +76,7 @@ async fn run(
         (action.run)(&mut system, pick).await;
         system.writers.commit(4).await;
     }
+
     announce("final check");
     system.writers.stop().await;
     oracle::settle(&mut system).await;

@@ -36,16 +36,19 @@ impl Status {
         let is_verifying = problems.any(|problem| {
             problem["code"] == "VERIFICATION_PENDING" && problem["about"] == "shop-events"
         });
+
         let processes = system.processes.iter();
         let processes = processes.map(|process| system.readiness(process).unwrap_or_default());
         let status = system.query("reconciliation status").pop();
         let status = status.expect("`reconciliation status` answers");
         let mut accounts = status["accounts"].as_array().unwrap().clone();
         accounts.retain(|account| account["destination"] == "shop-events");
+
         let list = |counts: &[&str], command| {
             let has_any = |account: &Value| counts.iter().any(|count| account[count] != 0);
             if accounts.iter().any(has_any) { system.query(command) } else { Vec::new() }
         };
+
         Self {
             is_verifying,
             processes: processes.collect(),
@@ -65,6 +68,7 @@ impl Status {
         if self.is_verifying {
             alarms.push("the topic is being verified".to_owned());
         }
+
         for process in &self.processes {
             if process["ready"] != true {
                 alarms.push("a process is not ready".to_owned());
@@ -73,9 +77,11 @@ impl Status {
             let reasons = reasons.filter(|reason| !NOTICES.contains(&text(&reason["code"])));
             alarms.extend(reasons.map(Value::to_string));
         }
+
         let subscriptions = self.subscriptions.iter().filter(|line| {
             line["state"] != "ACTIVE" || line["held"] != 0 || (is_idle && line["lag"] != 0)
         });
+
         let accounts = self.accounts.iter().filter(|account| {
             let state = text(&account["state"]);
             if is_idle {
@@ -113,6 +119,7 @@ pub(super) async fn respond(system: &mut SystemUnderTest, status: &Status) {
             retire(system, name).await;
             continue;
         }
+
         if line["state"] == "LOG_TRUNCATED" {
             assert!(system.losses.caused > 0, "false alarm: {line}");
             attempt(system, &format!("subscriptions reset {name}"));
@@ -122,17 +129,20 @@ pub(super) async fn respond(system: &mut SystemUnderTest, status: &Status) {
             attempt(system, &format!("{retry} {name}"));
         }
     }
+
     let (unexplained, missing): (Vec<_>, Vec<_>) =
         status.discrepancies.iter().partition(|one| is_unexplained(one));
     if !unexplained.is_empty() {
         attempt(system, "reconciliation acknowledge --kind UNEXPLAINED");
     }
+
     let repaired_at = system.oracle_state.repaired_at;
     let is_overdue = repaired_at.is_none_or(|time| time.elapsed() > REPAIR_INTERVAL);
     if missing.iter().any(|one| is_overdue || one["resentAt"].is_null()) {
         attempt(system, "reconciliation repair");
         system.oracle_state.repaired_at = Some(Instant::now());
     }
+
     let dead_letters = system.kafka.written(&dead_letter_topic(system)).await;
     if dead_letters > system.oracle_state.replayed_dead_letters {
         replay_dead_letters(system).await;

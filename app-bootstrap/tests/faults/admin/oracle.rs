@@ -41,6 +41,7 @@ pub(super) async fn settle(system: &mut SystemUnderTest) {
     for webhook in &mut system.webhooks {
         webhook.behave(Behaviour::Accept);
     }
+
     if !system.is_consuming() {
         let (processes, _) = system.stop_all().await;
         system.start_all(processes, true);
@@ -48,6 +49,7 @@ pub(super) async fn settle(system: &mut SystemUnderTest) {
     if system.needs_repair() {
         system.app.await_topic_check("shop-events").await;
     }
+
     // In this order, a record without an event can only belong to a lost commit.
     let records = Ids::from_iter(system.kafka.event_ids(&system.app.topic).await);
     let due = events(system).await;
@@ -64,6 +66,7 @@ pub(super) async fn settle(system: &mut SystemUnderTest) {
             assert!(!claims_completion || is_excusable, "healthy, but {problem}");
             problems.push(problem);
         }
+
         if problems.is_empty() && !system.oracle_state.topic_has_changed {
             // A purge is noticed at the next reading of the offsets.
             let records = Ids::from_iter(system.kafka.event_ids(&system.app.topic).await);
@@ -73,6 +76,7 @@ pub(super) async fn settle(system: &mut SystemUnderTest) {
                 problems.push(format!("the topic lacks {}", sample(&absent)));
             }
         }
+
         let unlisted = &lost_commits - &system.oracle_state.reported_unexplained;
         if !unlisted.is_empty() {
             problems.push(format!("lost commits are not listed: {}", sample(&unlisted)));
@@ -83,6 +87,7 @@ pub(super) async fn settle(system: &mut SystemUnderTest) {
         problems
     })
     .await;
+
     system.losses.repaired = system.losses.caused;
     check_receptions(system, &due).await;
 }
@@ -101,6 +106,7 @@ pub(super) async fn await_report(system: &mut SystemUnderTest) {
         unlisted.collect()
     })
     .await;
+
     for process in &system.processes {
         system.await_finding(process, "EVENTS_MISSING").await;
     }
@@ -127,6 +133,7 @@ async fn poll(
         let status = Status::read(system);
         system.oracle_state.reported_unexplained.extend(status.unexplained());
         check_for_false_alarms(system).await;
+
         let problems = judge(system, &status).await;
         if problems.is_empty() {
             return;
@@ -136,6 +143,7 @@ async fn poll(
             "after {LIMIT:?}, with {} alarms: {problems:#?}",
             status.alarms(false).len()
         );
+
         if start.elapsed() > next_notice {
             next_notice *= 2;
             println!("        waiting: {}", problems.join("; "));
@@ -164,6 +172,7 @@ async fn check_receptions(system: &SystemUnderTest, due: &[Event]) {
     let submitted = system.writers.submitted();
     let foreign = &records - &submitted;
     assert!(foreign.is_empty(), "never committed here: {foreign:?}");
+
     accounts[1].late.extend(dead_letters);
     for account in &accounts {
         let (name, received) = (&account.name, Ids::from_iter(account.received.clone()));
@@ -201,6 +210,7 @@ async fn accounts(system: &SystemUnderTest) -> Vec<Account> {
         late: webhook.late.clone(),
         before_removal: webhook.before_removal.clone(),
     });
+
     let ledger = Account {
         name: LEDGER.to_owned(),
         contracts: &[PLACED, PAID],
@@ -257,6 +267,7 @@ fn finds_missing_reordered_and_unsubscribed_events() {
         aggregate: "order".to_owned(),
         sequence,
     };
+
     let due = [(1, PLACED), (2, PLACED), (3, PLACED), (4, PAID)].map(event);
     let account = |received: &str| Account {
         name: "billing".to_owned(),

@@ -107,6 +107,7 @@ impl SystemUnderTest {
             let [from, to] = [PLACED, PAID].map(|name| contracts.join(format!("{name}.{suffix}")));
             std::fs::copy(from, to).unwrap();
         }
+
         std::fs::write(app.path().join(SECRET_FILE), "x-token: first").unwrap();
         app.run(&["migrate"]);
         let sql = Sql::to(&app.url);
@@ -136,8 +137,10 @@ impl SystemUnderTest {
             names: 0,
             app,
         };
+
         system.app.topic = system.create_topic(system.partitions).await;
         system.webhooks[1].dead_letter_topic = Some(system.create_topic(1).await);
+
         system.write_profiles();
         system.app.run(&["contracts", "publish"]);
         system.writers.start(&system.sql, random);
@@ -219,6 +222,7 @@ consumer-groups = ["{}.{LEDGER}"]
         if let Ok(bytes) = std::env::var("COUNTERSIGN_ADMIN_MEMORY") {
             text.insert_str(0, &format!("kafka.consumer-memory = {bytes}\n"));
         }
+
         for webhook in self.webhooks.iter().filter(|_| site.has_subscriptions) {
             let receiver = site.receiver.unwrap_or(&webhook.receiver);
             text += &webhook.table(self.app.path(), receiver);
@@ -285,6 +289,7 @@ consumer-groups = ["{}.{LEDGER}"]
             let condition = format!("{} receives a new event", webhook.name);
             eventually(&condition, async || is_new(webhook.received()).then_some(())).await;
         }
+
         eventually("the Rust consumer applies a new event", async || {
             is_new(self.effects().await).then_some(())
         })

@@ -18,6 +18,7 @@ async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
     for command in ["outbox freeze", "outbox epoch --expected 1 CDC", "outbox resume"] {
         app.run(&with_audit_flags(command));
     }
+
     // The first ten are stored as an earlier release left them: without delivery rows.
     append_numbered(&app.url, 1, 10).await;
     let downgrade = "DELETE FROM countersign.outbox_delivery; DELETE FROM countersign.migration WHERE version = 11";
@@ -31,6 +32,7 @@ async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
     relay.logged("UNVERIFIED_EVENTS").await;
     let status = app.run(&["outbox", "status"]);
     assert!(status.contains("unresolved events: 20\n"), "{status}");
+
     let listed = app.run(&["events", "list", "--json", "--state", "LEGACY_RECORDED_UNVERIFIED"]);
     assert_eq!(listed.matches("LEGACY_RECORDED_UNVERIFIED").count(), 20, "{listed}");
     let id = value(&app.url, "SELECT min(event_id) FROM countersign.outbox_event").await;
@@ -40,6 +42,7 @@ async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
     let row_versions =
         "SELECT array_agg((ctid, xmin) ORDER BY position) FROM countersign.outbox_event";
     let before = value(&app.url, row_versions).await;
+
     for command in [
         "outbox freeze",
         "outbox epoch --expected 2 POLLING_V2",
@@ -49,6 +52,7 @@ async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
         app.run(&with_audit_flags(command));
     }
     assert_numbered_in_order(&app, 20).await;
+
     wait_until(&app.url, NOTHING_PENDING).await;
     assert_eq!(value(&app.url, row_versions).await, before);
     assert_eq!(value(&app.url, retention).await, "20");

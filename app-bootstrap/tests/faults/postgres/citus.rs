@@ -56,9 +56,11 @@ impl Cluster {
             .execute(AssertSqlSafe(format!("{conflict}; INSERT INTO orders VALUES (1); {write}")))
             .await
             .unwrap();
+
         execute(url, &format!("{conflict}; COMMIT")).await;
         let error = session.execute("COMMIT").await.unwrap_err();
         assert!(error.to_string().contains("could not serialize"), "{error}");
+
         value(url, "SELECT count(*) FROM orders").await == "0"
     }
 }
@@ -69,12 +71,14 @@ async fn pages_after_citus_is_added_until_migrate_makes_every_shared_write_atomi
     let app = &cluster.app;
     app.prepare();
     assert_eq!(value(&app.url, "to_regclass('countersign.citus_guard') IS NULL").await, "true");
+
     cluster.add_citus().await;
     execute(&app.url, "CREATE PUBLICATION everything FOR ALL TABLES").await;
     let schedule = |key: &str| {
         APPEND.replace("append(", &format!("schedule_by_key('{key}', now() + interval '1 day', "))
     };
     execute(&app.url, &schedule("pending")).await;
+
     let writes = [
         APPEND,
         RECEIVE,
@@ -89,6 +93,7 @@ async fn pages_after_citus_is_added_until_migrate_makes_every_shared_write_atomi
     }
     assert_fails(app, &["status"], "CITUS_UNGUARDED");
     assert_fails(app, &["preflight"], "guard for Citus");
+
     let relay = app.serve_fast();
     relay.logged("CITUS_UNGUARDED").await;
 
@@ -96,10 +101,12 @@ async fn pages_after_citus_is_added_until_migrate_makes_every_shared_write_atomi
     for write in writes {
         assert!(cluster.is_atomic(write).await, "{write}");
     }
+
     let shop = create_user(&app.url, "shop", "").await;
     execute(&app.url, "GRANT countersign_business TO shop; GRANT INSERT ON orders TO shop").await;
     execute(&shop, &format!("BEGIN; INSERT INTO orders VALUES (2); {APPEND}; COMMIT")).await;
     assert_numbered_in_order(app, 1).await;
+
     eventually("health", async || app.output(&["status"]).status.success().then_some(())).await;
     assert!(!app.run(&["preflight"]).contains("privileges differ"));
     assert!(!app.run(&["migrate"]).contains("installed"));
@@ -126,6 +133,7 @@ async fn refuses_unsupported_setups_by_name_and_guards_the_receipts_and_the_scri
         assert_fails(app, &["migrate"], &remedy);
         execute(&app.url, &remedy).await;
     }
+
     execute(&app.url, "SET citus.enable_schema_based_sharding = on; CREATE SCHEMA countersign")
         .await;
     let remedy = "SELECT citus_schema_undistribute('countersign')";

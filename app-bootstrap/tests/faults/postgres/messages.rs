@@ -15,6 +15,7 @@ async fn publish_distinguishes_new_unchanged_and_retired_versions() {
     };
     assert_prints("published", "");
     assert_prints("kept", "; its schema is unchanged");
+
     execute(
         &app.url,
         "SELECT countersign.set_retirement('shop.order.placed', 1, 'replaced', true)",
@@ -45,15 +46,18 @@ async fn a_denied_command_prints_the_grant_that_fixes_it() {
     let create = format!("`GRANT CREATE ON DATABASE {user} TO {user}`");
     assert_fails(&app, &["migrate"], &create);
     assert_fails(&app, &["migrate", "--only", "receipts"], &create);
+
     execute(&owner, &app.run(&["migrate", "--sql"])).await;
     assert_fails(&app, &["migrate"], "the schema belongs to ");
 
     let relay = format!("GRANT countersign_relay TO {user}");
     assert_fails(&app, &["serve"], &relay);
     assert_fails(&app, &["preflight"], &format!("then {relay}"));
+
     execute(&owner, &format!("{relay}; ALTER ROLE {user} NOINHERIT")).await;
     let operator = format!("GRANT countersign_operator TO {user} WITH INHERIT TRUE");
     assert_fails(&app, &["contracts", "publish"], &operator);
+
     execute(&owner, &operator).await;
     app.run(&["contracts", "publish"]);
     app.run(&["preflight"]);

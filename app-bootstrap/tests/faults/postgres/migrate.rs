@@ -28,6 +28,7 @@ pub(super) async fn apply_files(url: &str, count: usize) {
         env!("CARGO_MANIFEST_DIR"),
         "/../adapters/outbound/persistence-postgres/migrations"
     );
+
     let mut files: Vec<_> =
         std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "sql"));
@@ -42,6 +43,7 @@ async fn restores_roles_and_privileges_after_a_restore_without_acls() {
     let mut server = Server::start("postgres", &[]);
     let mut app = TestApp::ready().await;
     append_numbered(&app.url, 1, 5).await;
+
     let grants = |url: &str| {
         let mut lines = schema(url);
         lines.retain(|line| line.starts_with("GRANT") || line.starts_with("REVOKE"));
@@ -58,6 +60,7 @@ async fn restores_roles_and_privileges_after_a_restore_without_acls() {
         .await;
     app.url = create_user(&target, "relay", "IN ROLE countersign_relay").await;
     assert!(!app.run(&["preflight"]).contains("? "));
+
     let _relay = app.serve();
     assert_numbered_in_order(&app, 10).await;
 }
@@ -69,9 +72,11 @@ async fn completes_a_schema_only_restore() {
     dump_and_restore(&app.url, &copy, &["--schema-only", "--no-acl"]);
     app.url = copy;
     assert_fails(&app, &["preflight"], "run `countersign migrate`");
+
     // Deployments do not always run these two in order.
     app.run(&["contracts", "publish"]);
     assert!(app.run(&["migrate"]).contains("restored the initial rows"));
+
     app.run(&["preflight"]);
     append_numbered(&app.url, 1, 5).await;
     app.run(&["outbox", "freeze", "--reference", "CHG-1", "--reason", "test"]);
@@ -104,9 +109,11 @@ async fn concurrent_runs_by_a_restricted_owner_apply_each_migration_once() {
                     ALTER ROLE deployer SET default_transaction_isolation = serializable";
     execute(&app.url, restrict).await;
     app.url = owner;
+
     let runs = [(); 6].map(|()| app.command(&["migrate"]).stdout(Stdio::piped()).spawn().unwrap());
     let outputs = runs.map(|run| run.wait_with_output().unwrap());
     assert!(outputs.iter().all(|output| output.status.success()));
+
     let printed = String::from_utf8(outputs.map(|output| output.stdout).concat()).unwrap();
     let recorded = value(&app.url, "SELECT count(*) FROM countersign.migration").await;
     assert_eq!(printed.matches("applied migration").count().to_string(), recorded);
@@ -120,6 +127,7 @@ async fn upgrade_by_another_administrator_survives_a_kill_and_an_open_transactio
     let owner = create_user(&app.url, name, "CREATEROLE").await;
     execute(&app.url, &format!("ALTER DATABASE {name} OWNER TO {name}")).await;
     apply_files(&owner, 9).await;
+
     // `contracts publish` needs the current schema, so the first release's functions are called
     // directly.
     let publish = format!(
@@ -143,6 +151,7 @@ async fn upgrade_by_another_administrator_survives_a_kill_and_an_open_transactio
     append_numbered(&owner, 1, 2).await;
     let mut migration = start();
     wait_until(&app.url, blocked).await;
+
     // Appends get through between the migration's attempts.
     append_numbered(&owner, 3, 4).await;
     reader.execute("COMMIT").await.unwrap();
@@ -151,6 +160,7 @@ async fn upgrade_by_another_administrator_survives_a_kill_and_an_open_transactio
     let owners = "SELECT relowner::regrole FROM pg_class WHERE relnamespace = 'countersign'::regnamespace \
                   UNION SELECT proowner FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace";
     assert_eq!(&value(&app.url, &format!("({owners})::regrole")).await, name);
+
     let _relay = app.serve();
     assert_numbered_in_order(&app, 4).await;
 }

@@ -29,6 +29,7 @@ async fn a_full_migration_keeps_the_receipts_and_gives_the_usual_schema() {
     let (url, expected) = (app.url.clone(), schema(&app.url));
     let script = app.run(&["migrate", "--sql", "--only", "receipts"]);
     assert!(script.lines().count() < 300 && !script.contains("${"));
+
     for tool in ["command", "script"] {
         app.url = create_database(&url, tool, "").await;
         execute(&app.url, &script).await;
@@ -37,15 +38,18 @@ async fn a_full_migration_keeps_the_receipts_and_gives_the_usual_schema() {
                 .await;
         assert_eq!(value(&service, RECEIVE).await, "true");
         assert_eq!(value(&service, "countersign.purge_receipts('billing')").await, "0");
+
         let may_reset =
             "has_function_privilege('countersign.prepare_test_database(json)', 'EXECUTE')";
         assert_eq!(value(&service, may_reset).await, "false");
+
         app.run(&INSTALL);
         assert_eq!(value(&app.url, TABLES).await, "inbox_receipt inbox_receipt_horizon migration");
         match tool {
             "command" => drop(app.run(&["migrate"])),
             _ => execute(&app.url, &app.run(&["migrate", "--sql"])).await,
         }
+
         app.run(&INSTALL);
         assert!(schema(&app.url) == expected, "{tool}");
         assert!(app.run(&["migrate"]).starts_with("Schema `countersign` is up to date"));
@@ -96,6 +100,7 @@ async fn works_without_roles_after_a_restore_and_under_another_administrator() {
     app.url = create_database(&administrator, "copy", "").await;
     dump_and_restore(&administrator, &app.url, &["--schema-only", "--no-acl"]);
     assert!(app.run(&INSTALL).contains("GRANT countersign_consumer"));
+
     let roles = "SELECT rolname FROM pg_roles WHERE rolname LIKE 'countersign%'";
     assert_eq!(value(&app.url, roles).await, "countersign_consumer");
     let service = create_user(&app.url, "service", "IN ROLE countersign_consumer").await;

@@ -18,6 +18,7 @@ async fn sends_everything_under_a_publication_for_all_tables() {
     append_numbered(&app.url, 1, 50).await;
     let relay = app.serve();
     assert_numbered_in_order(&app, 50).await;
+
     wait_until(&app.url, NOTHING_PENDING).await;
     // PostgreSQL rejects updates and deletes on a published table without a replica identity.
     let without_identity = "ARRAY(SELECT relname FROM pg_class c WHERE relnamespace = 'countersign'::regnamespace \
@@ -33,6 +34,7 @@ async fn sends_everything_under_a_publication_for_all_tables() {
     let log = relay.log();
     let mut about_the_database = log.lines().filter(|line| line.contains("STORE_"));
     assert!(about_the_database.all(|line| !line.contains("reach")), "{log}");
+
     execute(&app.url, "ALTER TABLE countersign.outbox_waiting_0 REPLICA IDENTITY FULL").await;
     assert_numbered_in_order(&app, 51).await;
 }
@@ -45,6 +47,7 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     let mut app = app_on(&mut old).await;
     app.prepare();
     let (source, target) = (app.url.clone(), new.url().await);
+
     // Advance the sequences, as after long use. The new server's relay advances `logical_clock`
     // every second, so a small lag would disappear before `migrate` could find it.
     execute(
@@ -53,6 +56,7 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
                 setval('countersign.logical_clock', nextval('countersign.logical_clock') + 70000)",
     )
     .await;
+
     dump_and_restore(&source, &target, &["--schema-only", "--no-acl"]);
     execute(&source, "CREATE PUBLICATION upgrade FOR ALL TABLES").await;
     execute(
@@ -67,6 +71,7 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     append_numbered(&source, 1, 5).await;
     wait_until(&source, NOTHING_PENDING).await;
     assert_eq!(relay.stop().await, Some(0));
+
     append_numbered(&source, 6, 10).await;
     wait_until(&target, "SELECT count(*) = 10 FROM countersign.outbox_event").await;
     execute(&target, "DROP SUBSCRIPTION upgrade").await;
@@ -76,6 +81,7 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     append_numbered(&target, 11, 13).await;
     let lag = "outbox_position is at 3, behind the stored position 70010";
     assert_fails(&app, &["preflight"], lag);
+
     let relay = app.serve_fast();
     relay.logged(lag).await;
     // Readiness follows a finding only after it has lasted five seconds.
@@ -94,6 +100,7 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     ] {
         assert!(repairs.contains(repair), "{repairs}");
     }
+
     append_numbered(&target, 14, 15).await;
     assert_numbered_in_order(&app, 15).await;
     app.run(&["preflight"]);
@@ -101,12 +108,14 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
         (app.described().first()?["ready"] == true).then_some(())
     })
     .await;
+
     // Reconciliation has checked all 15 events.
     wait_until(
         &target,
         "SELECT checked_below > 70015 AND in_transit = '{}' FROM countersign.outbox_account",
     )
     .await;
+
     eventually("the deployment is healthy", async || {
         app.output(&["status"]).status.success().then_some(())
     })
@@ -123,12 +132,14 @@ async fn checks_every_sequence_and_tick_column_for_lag() {
         .join("adapters/outbound/persistence-postgres/src/migrate/lagging_sequences.sql");
     let query = std::fs::read_to_string(file).unwrap();
     execute(&app.url, &format!("ALTER DATABASE {} SET search_path = countersign", app.topic)).await;
+
     // Without its last filter, the product's query lists every sequence that it checks.
     let (listed, _) = query.rsplit_once("WHERE").unwrap();
     execute(&app.url, &format!("CREATE VIEW listed AS {listed}")).await;
     let sequences = "ARRAY(SELECT oid::regclass FROM pg_class WHERE relnamespace = 'countersign'::regnamespace AND relkind = 'S' \
                      EXCEPT SELECT sequence::regclass FROM listed)";
     assert_eq!(value(&app.url, sequences).await, "{}");
+
     let columns = "ARRAY(SELECT table_name || '.' || column_name FROM information_schema.columns WHERE column_default LIKE '%logical_clock%' \
                    EXCEPT SELECT table_name || '.' || column_name FROM information_schema.view_column_usage WHERE view_name = 'listed')";
     assert_eq!(value(&app.url, columns).await, "{}");
@@ -154,6 +165,7 @@ async fn dump_on_a_standby_neither_stalls_replay_nor_is_cancelled() {
     let mut primary = Server::start("postgres", &[]);
     let mut app = app_on(&mut primary).await;
     let admin = app.url.clone();
+
     // An ordinary owner sees few columns of the replication views.
     app.url = create_user(&admin, "shop", "CREATEROLE").await;
     execute(&admin, &format!("ALTER DATABASE {} OWNER TO shop", app.topic)).await;
@@ -161,6 +173,7 @@ async fn dump_on_a_standby_neither_stalls_replay_nor_is_cancelled() {
     append_numbered(&admin, 1, 6_000).await;
     let folder = primary.copy().await;
     std::fs::write(folder.join("data/standby.signal"), "").unwrap();
+
     // With no limit on the delay, a conflict would stall replay for as long as the dump runs.
     let upstream = format!("--primary_conninfo={admin}");
     let settings = [&upstream, "--hot_standby_feedback=on", "--max_standby_streaming_delay=-1"];
@@ -169,6 +182,7 @@ async fn dump_on_a_standby_neither_stalls_replay_nor_is_cancelled() {
     let replica = admin.replace(&primary.address().to_string(), &standby.address().to_string());
     wait_until(&admin, "EXISTS (SELECT FROM pg_stat_replication WHERE backend_xmin IS NOT NULL)")
         .await;
+
     // The dump holds its locks and snapshot until its output is read.
     let dump = tool("pg_dump").arg(&replica).stdout(Stdio::piped()).spawn().unwrap();
     wait_until(

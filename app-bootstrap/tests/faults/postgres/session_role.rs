@@ -13,12 +13,15 @@ async fn an_owner_without_createrole_can_migrate_and_add_the_role_later() {
     for role in ["business", "relay", "consumer", "operator", "reader"] {
         execute(&admin, &format!("CREATE ROLE countersign_{role}")).await;
     }
+
     app.url = create_user(&admin, "deployer", "").await;
     execute(&admin, "CREATE SCHEMA countersign AUTHORIZATION deployer").await;
     app.run(&["migrate"]);
+
     // The owner cannot grant itself the roles here, and does not need them.
     let preflight = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     assert!(preflight.contains("database") && !preflight.contains("lacks a role"), "{preflight}");
+
     for (role, table) in
         [("countersign_session", "command_update"), ("countersign_executor", "interaction_entry")]
     {

@@ -40,6 +40,7 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     let released = create_database(&usual.url, "released", "").await;
     apply_files(&released, 9).await;
     create_database(&admin, "upgrade", "OWNER plain").await;
+
     let upgraded = format!("{owner}_upgrade");
     dump_and_restore(&released, &upgraded, &["--no-acl", "--no-owner"]);
     for (url, has_changes) in
@@ -55,6 +56,7 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     let receiver = Receiver::start(Duration::ZERO);
     receiver.subscribe(&app, "billing", "");
     app.run(&["contracts", "publish"]);
+
     // The test's server may lack durable commits, so the exit code says nothing.
     let preflight = |app: &TestApp| String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     let report = preflight(&app);
@@ -64,6 +66,7 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
         "{report}"
     );
     assert!(!report.contains("lacks a role"), "{report}");
+
     let relay = app.serve_fast();
     append_numbered(&owner, 1, 5).await;
     receiver.accepts(5).await;

@@ -16,6 +16,7 @@ async fn follows_the_address(scope: &str) {
     app.prepare();
     let mut green = Server::start_on(blue.copy().await, "postgres", &[]);
     green.url().await;
+
     let (proxy, on_blue) = (TcpProxy::to(blue.address()).await, app.url.clone());
     app.url = on_blue.replace(&blue.address().to_string(), &proxy.address.to_string());
     let _relay = app.serve_fast();
@@ -29,10 +30,12 @@ async fn follows_the_address(scope: &str) {
         status.contains("leave it read-only").then_some(())
     })
     .await;
+
     proxy.redirect(green.address());
     append_numbered(&app.url, 1, 20).await;
     wait_until(&app.url, NOTHING_PENDING).await;
     assert_numbered_in_order(&app, 20).await;
+
     eventually("green is healthy", async || app.output(&["status"]).status.success().then_some(()))
         .await;
 }

@@ -43,6 +43,7 @@ pub(super) async fn exercise_prepare(site: &Site, mut random: Random) {
         }
     })
     .await;
+
     pass(outage.length).await;
     site.proxy.end_outage();
 

@@ -28,6 +28,7 @@ pub(super) async fn assert_size(
              END LOOP;
          END $$"
     );
+
     let mut session = site.app.connect().await;
     session.execute("BEGIN").await.unwrap();
 

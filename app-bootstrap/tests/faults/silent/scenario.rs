@@ -87,6 +87,7 @@ pub(super) async fn exercise<C: Component>(site: &Site, mut random: Random, mut 
     let signalled = Instant::now();
     let stopped = timeout(C::STOP_LIMIT, component.stop()).await;
     assert!(stopped.is_ok(), "{}: no stop within {:?}", site.case, C::STOP_LIMIT);
+
     println!("{}: stopped after {:.1?}", site.case, signalled.elapsed());
 }
 

@@ -25,6 +25,7 @@ async fn stops_on_another_cluster_until_reset() {
     app.edit(&app.brokers, &brokers);
     app.brokers = brokers;
     app.create_topic(&app.topic, 6).await;
+
     let serving = app.serve();
     app.append(0..10).await;
     await_row_count(&app, "outbox_waiting", 0).await;

@@ -29,6 +29,7 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
     let (start, rejected, mut coin) =
         (Instant::now(), Arc::new(AtomicU32::new(0)), random.branch());
     let counter = Arc::clone(&rejected);
+
     // In every 6 seconds the receiver is down for one and fails half of its requests for another.
     billing.respond(move |_| {
         let phase = start.elapsed().as_secs() % 6;
@@ -36,6 +37,7 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
         counter.fetch_add(fails.into(), Ordering::Relaxed);
         if fails { 503 } else { 200 }
     });
+
     let mut processes = [(); 2].map(|()| app.serve());
     let writers = Writers::start(&app, &mut random, Duration::from_secs(1));
     let progress = async || {
@@ -49,6 +51,7 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
     let (mut partitions, mut recreations) = (6_u16, 0);
     // Waits until the relay has stored the topic's id, by which it recognizes a recreation.
     await_row_count(&app, "outbox_topic", 1).await;
+
     while recreations == 0
         || rejected.load(Ordering::Relaxed) == 0
         || start.elapsed() < run_settings.faults
@@ -56,6 +59,7 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
         for fault in random.shuffled([Fault::Grow, Fault::Recreate, Fault::Kill]) {
             progress().await;
             random.pause(0, 3_000).await;
+
             match fault {
                 Fault::Grow => {
                     partitions += 1;
@@ -80,6 +84,7 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
             }
         }
     }
+
     writers.stop().await;
     billing.respond(|_| 200);
 
@@ -92,6 +97,7 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
         (&missed | &billing.ids() == written).then_some(missed.len())
     })
     .await;
+
     billing.assert_order();
     await_row_count(&app, "outbox_waiting", 0).await;
     resend_missed(&app).await;

@@ -32,6 +32,7 @@ impl Polled {
         let (mut admin, owner) = (app.connect().await, app.topic.clone());
         let topic = format!("{owner}.polled");
         app.create_topic(&topic, PARTITIONS).await;
+
         let setup = format!(
             "CREATE ROLE {owner} LOGIN PASSWORD 'owner' IN ROLE countersign_operator; CREATE ROLE {owner}_app;
              GRANT CREATE ON SCHEMA public TO {owner}; SET ROLE {owner}; {}
@@ -110,6 +111,7 @@ impl Polled {
         let expected = self.sql(&rows).await;
         let acknowledged = "SELECT count(*)::text FROM countersign.outbox_status WHERE state = 'DELIVERY_RECORDED'";
         self.await_value(acknowledged, &expected.len().to_string()).await;
+
         let reader = consumer(&self.app.brokers, &format!("{}.polled", self.owner), PARTITIONS);
         let (mut found, deadline) = (Vec::new(), Instant::now() + LIMIT);
         while found.len() < expected.len() {
@@ -120,6 +122,7 @@ impl Polled {
             }
         }
         assert_eq!(by_key(&found), by_key(&expected));
+
         // Imported rows have no delivery history, which must not make them missing.
         let steps = "SELECT countersign.reconcile(destination, false, 10000)::text FROM countersign.outbox_destination";
         let result = "SELECT format('%s behind, %s missing', count(behind), sum(missing)) FROM countersign.reconciliation_status()";
@@ -173,6 +176,7 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
           'SENDING'), ('stuck', '2', 'NEW')",
     )
     .await;
+
     let running = Arc::new(AtomicBool::new(true));
     let (connection, role) = (polled.app.connect().await, format!("{}_app", polled.owner));
     let writer = tokio::spawn(insert_continually(connection, role, Arc::clone(&running)));
@@ -180,17 +184,20 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
     // An uncommitted row stops the import in the middle of a batch, where it is killed.
     let imported = "SELECT count(*)::text FROM countersign.outbox_polled_row";
     let mut blocker = polled.app.connect().await;
+
     // Each pair is the blocked row, and the number of rows that are imported before its batch.
     for (row, before) in [(1200, "1000"), (2900, "2499")] {
         let block = format!(
             "BEGIN; INSERT INTO countersign.outbox_polled_row VALUES ('{row}', 0, '', '', '')"
         );
         blocker.execute(AssertSqlSafe(block)).await.unwrap();
+
         let mut apply = polled.start_apply();
         polled.await_value(imported, before).await;
         apply.kill().unwrap();
         apply.wait().unwrap();
         blocker.execute("ROLLBACK").await.unwrap();
+
         if row == 1200 {
             // The poller still runs: it sends a row, a person queues one again, and cleanup deletes
             // another.
@@ -200,12 +207,15 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
             polled.apply_until_killed_after("fence");
         }
     }
+
     assert!(polled.is_fenced("UPDATE outbox SET state = 'SENT' WHERE id = 2000").await);
     assert!(polled.is_fenced("DELETE FROM outbox WHERE id = 1").await);
+
     polled.apply_until_killed_after("import-rest");
     assert_eq!(polled.sql("SELECT count(*)::text FROM countersign.outbox_window").await, ["0"]);
     polled.apply_until_killed_after("switch");
     polled.assert_succeeds("adopt apply outbox");
+
     // Let the application insert 20 more rows after the switch.
     let last = polled.sql("SELECT (max(id) + 20)::text FROM outbox").await.remove(0);
     polled.await_value(&format!("SELECT (max(id) > {last})::text FROM outbox"), "true").await;
@@ -225,13 +235,16 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
             "outbox-3004 READY",
         ]
     );
+
     let audited = "SELECT subject FROM countersign.outbox_audit WHERE act = 'hold_in_flight_row'";
     assert_eq!(polled.sql(audited).await, ["outbox-3003"]);
     assert_eq!(polled.sql(imported).await, ["0"]);
+
     polled.assert_delivered("state <> 'SENT' AND aggregate LIKE 'key-%'").await;
     for id in ["outbox-3001", "outbox-3003"] {
         polled.app.run(&["events", "requeue", id, "--reference", "CHG-1", "--reason", "test"]);
     }
+
     polled.assert_delivered("state <> 'SENT'").await;
     polled.app.run(&["adopt", "status"]);
     assert!(polled.is_fenced("UPDATE outbox SET state = 'SENT' WHERE id = 2000").await);
@@ -241,11 +254,13 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
     // never had.
     polled.assert_succeeds("adopt revert outbox");
     polled.sql("INSERT INTO outbox (aggregate, body) VALUES ('key-0', 'for the poller')").await;
+
     let (_, sql) = GUIDE.rsplit_once("```sql\n").unwrap();
     let sql = sql.split_once("```").unwrap().0;
     polled.sql(&format!("SET ROLE {}; {sql} RESET ROLE", polled.owner)).await;
     let poll = "UPDATE outbox SET state = 'SENDING' WHERE state <> 'SENT' RETURNING body";
     assert_eq!(polled.sql(poll).await, ["for the poller"]);
+
     let functions = "SELECT proname::text FROM pg_proc WHERE pronamespace = 'public'::regnamespace";
     assert_eq!(polled.sql(functions).await, [""; 0]);
 }
@@ -279,6 +294,7 @@ async fn refuses_rows_that_it_cannot_import_and_an_abort_restores_the_poller() {
     polled.sql(behind_the_fence).await;
     polled.assert_fails("adopt apply outbox", "has 4 rows and 4 were imported; row '2' differs");
     polled.assert_succeeds("cutover abort");
+
     let left = "SELECT ((SELECT count(*) FROM countersign.outbox_event) + (SELECT count(*) FROM countersign.outbox_parked) \
                       + (SELECT count(*) FROM countersign.outbox_delivery) + (SELECT count(*) FROM countersign.outbox_adopted_row) \
                       + (SELECT count(*) FROM pg_trigger WHERE tgrelid = 'outbox'::regclass))::text";
@@ -291,6 +307,7 @@ async fn refuses_rows_that_it_cannot_import_and_an_abort_restores_the_poller() {
         "SELECT count(*)::text FROM countersign.cutover WHERE progress LIKE '%stop the poller%'";
     polled.await_value(asked, "1").await;
     polled.sql("UPDATE outbox SET state = 'SENT' WHERE id = 2").await;
+
     apply.kill().unwrap();
     apply.wait().unwrap();
     polled.assert_succeeds("cutover abort");
@@ -317,6 +334,7 @@ async fn no_insert_fails_after_the_adoption() {
     ] {
         polled.sql(&format!("BEGIN; {transaction}; COMMIT")).await;
     }
+
     let quarantined =
         "SELECT count(*)::text FROM countersign.outbox_adopted_row WHERE state = 'QUARANTINED'";
     polled.await_value(quarantined, "3").await;
@@ -324,6 +342,7 @@ async fn no_insert_fails_after_the_adoption() {
     for reason in [r#"status "PUBLISHED""#, r#""invoice" is not in the plan"#, "SQLSTATE 42P01"] {
         assert!(status.contains(reason), "{status}");
     }
+
     polled.assert_succeeds("adopt discard outbox 5");
     assert!(polled.assert_succeeds("adopt apply outbox").contains("restored its trigger"));
     polled.sql("INSERT INTO outbox (aggregate, body) VALUES ('a', '4')").await;
@@ -337,6 +356,7 @@ async fn an_erasure_deletes_the_source_rows_and_the_quarantined_ones() {
     polled.assert_succeeds("adopt apply outbox");
     let rows = "INSERT INTO outbox (aggregate, body, kind) VALUES ('a', 'Secret Name', 'order'), ('a', 'Secret Name', 'invoice')";
     polled.sql(rows).await;
+
     let quarantined =
         "SELECT count(*)::text FROM countersign.outbox_adopted_row WHERE state = 'QUARANTINED'";
     polled.await_value(quarantined, "1").await;
@@ -356,6 +376,7 @@ async fn inserts_survive_a_renamed_id_column() {
         polled.sql("SELECT state FROM countersign.outbox_adopted_row").await,
         ["QUARANTINED"]
     );
+
     polled.app.run(&["adopt", "plan", "outbox", "--rename-column", "id=number"]);
     polled.assert_succeeds("adopt apply outbox");
     polled.sql("INSERT INTO outbox (aggregate, body) VALUES ('a', '3')").await;

@@ -9,6 +9,7 @@ async fn is_not_ready_without_contracts_or_while_read_only() {
     let app = TestApp::migrated().await;
     let address = enable_metrics(&app);
     let _relay = app.serve_fast();
+
     let await_response = async |page: &str, status: &str, code: &str| {
         eventually(&format!("{page} answers {status} {code}"), async || {
             let answer = get(&address, page)?;
@@ -28,6 +29,7 @@ async fn is_not_ready_without_contracts_or_while_read_only() {
             "ALTER DATABASE {database} SET default_transaction_read_only = {value}"
         ))
     };
+
     session.execute(set("on")).await.unwrap();
     await_response("/readyz/append", "503", "DATABASE_READ_ONLY").await;
     await_response("/readyz/relay", "200", "").await;

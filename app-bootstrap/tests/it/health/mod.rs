@@ -25,6 +25,7 @@ async fn the_metrics_listener_serves_only_metrics_and_probes() {
     let address = enable_metrics(&app);
     let _relay = app.serve();
     app.append(0..7).await;
+
     let page = eventually("seven events are counted", async || {
         let page = get(&address, "/metrics")?;
         let sent =
@@ -40,10 +41,12 @@ async fn the_metrics_listener_serves_only_metrics_and_probes() {
     let page = page.await;
     assert!(page.contains("content-type: application/openmetrics-text"), "{page}");
     assert!(page.ends_with("# EOF\n"), "{page}");
+
     let lanes = format!(
         "countersign_relay_lanes{{messaging_destination_name=\"shop-events\"}} {PARTITIONS}"
     );
     assert!(page.contains(&lanes), "{page}");
+
     for (page, status) in [("/livez", "200"), ("/readyz", "200"), ("/descriptor", "404")] {
         let response = get(&address, page).unwrap();
         assert!(response.starts_with(&format!("HTTP/1.0 {status}")), "{page}: {response}");
@@ -59,6 +62,7 @@ async fn propagates_trace_context_to_the_record_headers() {
         '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}', traceparent => $1, tracestate => 'shop=1')";
     sqlx::query(append).bind(PARENT).execute(&mut app.connect().await).await.unwrap();
     app.records(1).await;
+
     let consumer = consumer(&app.brokers, &app.topic, PARTITIONS);
     let traces = eventually("the record", async || {
         let record = consumer.poll(Duration::from_millis(100))?.ok()?;
@@ -82,14 +86,17 @@ fn collect(listener: &TcpListener, spans: &Mutex<Vec<u8>>) {
             }
             head += &line.to_lowercase();
         }
+
         let Some((_, length)) = head.split_once("content-length: ") else {
             continue;
         };
+
         let mut body = vec![0; length.lines().next().unwrap().parse().unwrap()];
         reader.read_exact(&mut body).unwrap();
         if head.starts_with("post /v1/traces") {
             spans.lock().unwrap().extend(body);
         }
+
         let response = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
         reader.into_inner().write_all(response.as_bytes()).unwrap();
     }
@@ -106,6 +113,7 @@ async fn exports_send_and_process_spans_only_for_sampled_traces() {
         app.topic.replace('_', "-"),
     );
     app.edit("[destinations.shop-events]", &subscription);
+
     let spans = Arc::new(Mutex::new(Vec::new()));
     let kept = Arc::clone(&spans);
     std::thread::spawn(move || collect(&listener, &kept));
@@ -121,6 +129,7 @@ async fn exports_send_and_process_spans_only_for_sampled_traces() {
             sqlx::query(append).bind(format!("00-{}-00f067aa0ba902b7-{flags}", trace.repeat(32)));
         append.execute(&mut database).await.unwrap();
     }
+
     let has = |bytes: &[u8]| spans.lock().unwrap().windows(bytes.len()).any(|part| part == bytes);
     for operation in ["send", "process"] {
         let name = format!("{operation} {}", app.topic);

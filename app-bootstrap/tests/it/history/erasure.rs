@@ -70,12 +70,14 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     configure(&app, "format = \"cloudevents\"");
     app.prepare();
     use_least_privilege(&app).await;
+
     let billing = Billing::subscribe(&app, "retry-schedule = [\"1h\"]").await;
     billing.respond(|event| match event["aggregate"]["id"].as_str() {
         Some("person-4711") => 422,
         Some("other") => 200,
         _ => 500,
     });
+
     let relay = app.serve();
     let server = operator_api(&relay).await;
     // Two events are delivered and held by the subscription, one has failed and one is parked
@@ -84,6 +86,7 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     append_order(&app, "behind", "person-4711", "Secret Name").await;
     append_order(&app, "kept", "other", "Public Name").await;
     await_subscription(&app, json!({ "held": 1, "stored": 2 })).await;
+
     append(&app, "shop.order.placed", "failed", "person-4711", r#"{"wrong": "Secret Name"}"#).await;
     append_order(&app, "parked", "person-4711", "Secret Name").await;
     await_row_count(&app, "outbox_parked", 2).await;
@@ -94,6 +97,7 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     let (_, preview) = run_json(&app, &[], "events erase --aggregate person-4711");
     let counts = json!({ "events": 4, "undelivered": 2, "legalHolds": 0, "heldRecords": 2, "sourceRows": 0 });
     assert_eq!(preview["preview"], counts, "{preview}");
+
     let id = preview["erasureId"].as_str().unwrap();
     append_order(&app, "pending", "person-4711", "Secret Name").await;
     for step in ["apply", "approve"] {
@@ -103,6 +107,7 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
             "{message}"
         );
     }
+
     assert_eq!(run_json(&app, &server, &format!("erasures approve {id}")).1["state"], "APPROVED");
     assert_eq!(run_json(&app, &server, &format!("erasures apply {id}")).0, EXIT_REJECTED);
     assert!(dump_contains(&app, "Secret Name"));
@@ -112,11 +117,13 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     assert_eq!((code, &result["erased"]), (0, &counts), "{result}");
     assert!(!dump_contains(&app, "Secret Name") && !dump_contains(&app, "person-4711"));
     assert!(dump_contains(&app, "Public Name"));
+
     await_row_count(&app, "outbox_erased_event", 5).await;
     await_row_count(&app, "outbox_parked", 0).await;
     await_row_count(&app, "outbox_waiting", 0).await;
     assert!(app.run(&["erasures", "list", "--aggregate", "person-4711"]).contains(id));
     assert_eq!(audit_details(&app, "finish_erasure").await[0]["approvedBy"], "developer");
+
     std::fs::write(app.path().join("after.jsonl"), app.run(&["audit", "export"])).unwrap();
     app.run(&["audit", "verify", "before.jsonl", "after.jsonl"]);
 
@@ -150,6 +157,7 @@ async fn a_lagging_subscription_does_not_store_an_erased_event() {
         Some("retried") => 500,
         _ => 200,
     });
+
     let relay = app.serve_profile(crate::inbox::topics::fixture::RELAY_ONLY);
     append_order(&app, "rejected", "a", "Secret Name").await;
     append_order(&app, "retried", "a", "Secret Name").await;
@@ -175,6 +183,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
                          event_id => 'e-' || n, tenant_id => CASE n % 2 WHEN 0 THEN 'acme' ELSE 'acme-2' END) \
                     FROM generate_series(1, 2400) AS n";
     sql(&app, events).await;
+
     // `events keep` places a legal hold, and `events release` removes it.
     run_audited(&app, "events keep e-2");
     // Simulates a relay that has opened a batch with e-1000.
@@ -191,6 +200,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
     limited.tenants = Reach::Only([tenant("acme-2")].into());
     let mut reader = Principal::owner("reader".parse().unwrap());
     reader.permissions.remove(&Permission::Destroy);
+
     let (api, key, acme) =
         (operators(&app), "denied".parse().unwrap(), ErasureSubject::Tenant(tenant("acme")));
     for principal in [&limited, &reader] {
@@ -207,6 +217,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
     apply.kill().unwrap();
     apply.wait().unwrap();
     await_row_count(&app, "outbox_erased_event", 700).await;
+
     // Expire the lease, so that e-1000 is no longer in flight.
     // Of acme's 1,200 events, only e-2 then remains.
     sql(&app, "UPDATE countersign.outbox_worker SET lease_until = now()").await;
@@ -214,6 +225,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
     let result: Value = serde_json::from_slice(&output.stdout).unwrap();
     let counts = json!({ "events": 1199, "undelivered": 1199, "legalHolds": 1, "heldRecords": 0, "sourceRows": 0 });
     assert_eq!((output.status.code(), &result["erased"]), (Some(EXIT_PARTIAL), &counts));
+
     await_row_count(&app, "outbox_event", 1201).await;
     await_row_count(&app, "outbox_waiting", 1201).await;
     let offsets = app.run(&["erasures", "offsets", &id]);
@@ -234,14 +246,17 @@ async fn keeps_events_for_their_contracts_own_period() {
     add_contract(&app, "clinic.usual", "");
     add_contract(&app, "clinic.long", "retention = \"90d\"");
     app.prepare();
+
     let relay = app.serve();
     for name in ["short", "usual", "long"] {
         append(&app, &format!("clinic.{name}"), name, "a", "{}").await;
     }
+
     append(&app, "clinic.short", "held", "a", "{}").await;
     run_audited(&app, "events keep held");
     wait_until_delivered(&app).await;
     relay.stop().await;
+
     let after_days = async |days: u32| {
         let age = format!(
             "UPDATE countersign.outbox_event SET created_at = now() - interval '{days} days 1 hour'; \
@@ -254,6 +269,7 @@ async fn keeps_events_for_their_contracts_own_period() {
     assert_eq!(after_days(0).await, ["short", "usual", "long", "held"]);
     assert_eq!(after_days(1).await, ["usual", "long", "held"]);
     assert_eq!(after_days(30).await, ["long", "held"]);
+
     run_audited(&app, "events release held");
     assert_eq!(after_days(70).await, ["long"]);
 
@@ -262,16 +278,19 @@ async fn keeps_events_for_their_contracts_own_period() {
     let published = app.run(&["contracts", "publish"]);
     let short = "clinic.short.v1 for destination shop-events, with a retention period of 1d;";
     assert!(published.contains(short), "{published}");
+
     let audit = app.run(&["audit", "list", "--action", "set_retention"]);
     assert!(audit.contains("86400"), "{audit}");
     assert_eq!(after_days(70).await, [""; 0]);
     assert_eq!(audit_details(&app, "set_retention").await.len(), 3);
+
     let file = app.path().join("messaging/contracts/clinic.long.v1.toml");
     std::fs::write(
         file,
         "destination = \"shop-events\"\naggregate = \"appointment\"\nretention = \"0d\"",
     )
     .unwrap();
+
     let message = String::from_utf8(app.output(&["contracts", "publish"]).stderr).unwrap();
     assert!(message.contains("`retention`: must be a duration from 1s"), "{message}");
 }
@@ -288,6 +307,7 @@ async fn an_event_deleted_by_hand_leaves_the_backlog_and_is_audited() {
     sql(&app, "DELETE FROM countersign.outbox_event WHERE event_id IN ('failed', 'pending')").await;
     let deleted = audit_details(&app, "delete_unresolved_events").await;
     assert_eq!(deleted[0]["eventIds"], json!(["failed", "pending"]));
+
     run_audited(&app, "outbox unpause --all");
     assert_eq!(app.records(1).await[0]["eventId"], "parked");
     wait_until_delivered(&app).await;
@@ -304,11 +324,13 @@ async fn erases_rows_of_an_adopted_table_or_reports_that_it_could_not() {
     let (orders, users) = (format!("{}.order", app.topic), format!("{}.user", app.topic));
     app.create_topic(&orders, 1).await;
     app.create_topic(&users, 1).await;
+
     let table = "CREATE TABLE outbox (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregatetype text NOT NULL, \
                  aggregateid text NOT NULL, payload jsonb)";
     sql(&app, table).await;
     let route = format!("route.topic.replacement={}.${{routedByValue}}", app.topic);
     app.run(&["adopt", "plan", "outbox", "--set", &route, "--topic", &orders, "--topic", &users]);
+
     let relay = app.serve();
     run_audited(&app, "adopt apply outbox --approval CHG-1");
     relay.stop().await;
@@ -322,9 +344,11 @@ async fn erases_rows_of_an_adopted_table_or_reports_that_it_could_not() {
     let note = result["remaining"][0].as_str().unwrap();
     assert!(note.contains("public.outbox could not be deleted (SQLSTATE 42501)"), "{result}");
     assert_eq!(result["erased"]["events"], 2);
+
     sql(&app, &format!("GRANT SELECT, DELETE ON outbox TO {}_operator", app.topic)).await;
     let other_type = erase(&app, "--aggregate 1 --aggregate-type invoice").await;
     assert_eq!(other_type["erased"]["sourceRows"], 0);
+
     let result = erase(&app, "--aggregate 1").await;
     assert_eq!((&result["erased"]["sourceRows"], &result["remaining"]), (&json!(2), &json!([])));
     assert!(!dump_contains(&app, "Secret Name") && dump_contains(&app, "Public Name"));

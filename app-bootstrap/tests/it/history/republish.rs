@@ -65,6 +65,7 @@ async fn consume_until(app: &TestApp, events: u32) {
     let brokers = Connection::plaintext(&[app.brokers.as_str()]);
     let mut configuration = Configuration::new(brokers, &app.topic);
     configuration.group = Some(app.topic.clone());
+
     let consumer = Consumer::new("billing", &pool).on(apply);
     let applied = format!(
         "(SELECT max(number) FROM effect) >= {events} AND (SELECT count(*) FROM effect) >= {events}"
@@ -100,6 +101,7 @@ async fn assert_one_republish_restores<const EVENTS: u32>() {
     let app = TestApp::ready().await;
     let effect = "CREATE TABLE effect (number bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, position bigint)";
     sql(&app, effect).await;
+
     let _relay = app.serve();
     deliver(&app, APPLIED_BEFORE).await;
     consume_until(&app, APPLIED_BEFORE).await;
@@ -146,11 +148,13 @@ async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_ca
     let preview = run_json(&app, EXIT_REJECTED, command);
     assert_eq!(preview["republish"]["pastHorizon"], 5, "{preview}");
     assert_eq!(preview["requested"]["reference"], REASON[1], "{preview}");
+
     let text = app.run(&["bulk", "show", "lost"]);
     assert!(
         text.contains("republish 5 events of 3 aggregates: 5 matching destination shop-events"),
         "{text}"
     );
+
     let mut approve = app.command(&[&["bulk", "approve", "lost"][..], &REASON].concat());
     assert!(approve.envs(server).output().unwrap().status.success());
     let canary = run_json(&app, EXIT_PARTIAL, "bulk apply lost");
@@ -175,6 +179,7 @@ async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_ca
         steps[2]["what"] == "republish" && steps[2]["approval"]["approvedBy"] == "developer",
         "{shown}"
     );
+
     let latest = format!("sent; acknowledged by the broker at offset {}", shown["offset"]);
     assert!(steps[3]["what"] == latest && steps[1]["what"] != latest, "{shown}");
 }
@@ -184,6 +189,7 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
     let app = app().await;
     let relay = app.serve();
     let server = operator_api(&relay).await;
+
     // Each aggregate has three invalid events, and a valid one between them.
     let append = format!(
         "SELECT count(countersign.append('shop.order.placed', 'order-' || n % 100,
@@ -194,9 +200,11 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
     await_row_count(&app, "outbox_parked", 400).await;
     let causes = app.run(&["events", "causes"]);
     assert!(causes.starts_with("INVALID_PAYLOAD  300 failed  at least 100 parked"), "{causes}");
+
     let history = app.run(&["events", "history", "--aggregate", "order-7"]);
     let parked: Vec<_> = history.lines().map(|line| line.contains("  parked")).collect();
     assert_eq!(parked, [false, false, true, false], "{history}");
+
     let misused = String::from_utf8(app.output(&["events", "show", "order-7"]).stderr).unwrap();
     assert!(misused.contains("events history --aggregate"), "{misused}");
 
@@ -209,6 +217,7 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
     let skip = "events skip --all --failure INVALID_PAYLOAD --key deploy --no-input";
     let preview = run_json(&app, EXIT_REJECTED, skip);
     assert_eq!(["matched", "scopes", "waiting"].map(|count| &preview[count]), [300, 100, 100]);
+
     let typed = [&["bulk", "apply", "deploy", "--approval", "bob"][..], &REASON].concat();
     let typed = String::from_utf8(app.output(&typed).stderr).unwrap();
     assert!(typed.contains("An approval reference does not count"), "{typed}");
@@ -226,15 +235,18 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
     ] {
         assert!(list.contains(part), "{part}\n{list}");
     }
+
     let review = list.lines().find_map(|line| line.strip_prefix("  review: countersign "));
     let review = review.unwrap().split(" --server").next().unwrap().split(' ');
     let review: Vec<_> = review.chain(["--limit", "1000"]).collect();
     assert_eq!(app.run(&review).lines().count(), 300);
+
     let as_approver = |step| {
         let mut command = app.command(&[&["bulk", step, "deploy"][..], &REASON].concat());
         command.envs(server.clone()).output().unwrap()
     };
     assert!(as_approver("approve").status.success());
+
     let alone = String::from_utf8(as_approver("apply").stderr).unwrap();
     assert!(
         alone.contains("developer approved it, so a different operator must start it"),

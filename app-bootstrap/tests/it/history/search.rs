@@ -91,6 +91,7 @@ async fn search_is_complete_before_during_and_after_indexing() {
     database.execute(tenant).await.unwrap();
     append(&app, "order", 2_000, 500).await;
     assert_eq!(run_index_job(&mut database).await, 960, "a writer is still open");
+
     slow.execute("COMMIT").await.unwrap();
     restrict_to_roles(&mut app, "countersign_operator").await;
 
@@ -101,6 +102,7 @@ async fn search_is_complete_before_during_and_after_indexing() {
     assert_eq!(unindexed[2]["eventId"], late);
     assert_eq!(run_index_job(&mut database).await, 2_880);
     assert_eq!(run_json(&app, "events history order-7"), unindexed);
+
     let found = "SELECT countersign.aggregate_positions('order-7')";
     let found = sqlx::query_scalar::<_, Vec<i64>>(found).fetch_one(&mut database);
     assert_eq!(found.await.unwrap(), positions);
@@ -113,6 +115,7 @@ async fn search_is_complete_before_during_and_after_indexing() {
     assert_eq!(find(&late), [1_001]);
     assert!(find("--contract shop.order.paid").is_empty());
     assert!(find("--state DELIVERY_RECORDED").is_empty());
+
     let by_odd_id = app.run(&["events", "history", "--aggregate", odd]);
     assert!(by_odd_id.starts_with(&odd_event) && by_odd_id.contains(odd));
 
@@ -121,6 +124,7 @@ async fn search_is_complete_before_during_and_after_indexing() {
     let contract = "--contract shop.order.placed --state READY --limit 5000";
     let expected: Vec<_> = (1_510..=3_003).collect();
     assert_eq!(find(&format!("{contract} --since {}", at(5))), expected);
+
     let expected: Vec<_> = (507..2_010).rev().collect();
     let period = format!("--since {} --until {}", at(1), at(6));
     assert_eq!(find(&format!("{contract} {period} --newest-first")), expected);
@@ -155,10 +159,12 @@ async fn erased_events_are_named_and_tenants_see_only_their_own() {
                          'DELIVERY_RECORDED', now())";
     app.connect().await.execute(setup).await.unwrap();
     restrict_to_roles(&mut app, "countersign_operator").await;
+
     for command in [["events", "history", "order-1"], ["events", "show", "gone"]] {
         let printed = String::from_utf8(app.output(&command).stderr).unwrap();
         assert!(printed.contains("erased at") && printed.contains("gdpr-1"), "{printed}");
     }
+
     let listed = run(&app, "events history acme");
     assert!(listed.ends_with("tenant acme  billing=APPLIED  shipping=APPLIED\n"), "{listed}");
 
@@ -170,10 +176,12 @@ async fn erased_events_are_named_and_tenants_see_only_their_own() {
     let page = PageRequest { cursor: None, newest_first: false, limit: 10 };
     let found = operators.search_events(&ada, query(), page).await.unwrap().events;
     assert_eq!((found.len(), found[0].tenant.as_str()), (1, "acme"));
+
     let start = TailCursor::default();
     assert_eq!(operators.tail_events(&ada, query(), Some(&start), 0).await.unwrap().events, found);
     assert_eq!(operators.erased_events(&ada, query()).await.unwrap(), []);
     assert_eq!(operators.consumer_outcomes(&ada, &[found[0].position]).await.unwrap(), []);
+
     ada.permissions.clear();
     assert!(operators.search_events(&ada, query(), page).await.is_err());
 }
@@ -183,6 +191,7 @@ async fn timeline_reaches_each_subscription() {
     let mut app = TestApp::ready().await;
     let dead = format!("{}.dead", app.topic);
     app.create_topic(&dead, 1).await;
+
     let dead_letters = format!("dead-letter-topic = \"{dead}\"");
     let subscriptions = [
         ("applies", "200 OK", ""),
@@ -190,12 +199,14 @@ async fn timeline_reaches_each_subscription() {
         ("holds", "422 No", ""),
         ("retries", "500 Error", "retry-schedule = [\"1h\"]"),
     ];
+
     let receivers = subscriptions.map(|(name, status, settings)| {
         let receiver = Receiver::start(Duration::ZERO);
         receiver.answer(move |aggregate, _| if aggregate == "order-1" { status } else { "200 OK" });
         receiver.subscribe(&app, name, settings);
         receiver
     });
+
     let mut database = app.connect().await;
     let roles = "countersign_operator, countersign_relay, countersign_consumer";
     restrict_to_roles(&mut app, roles).await;
@@ -208,6 +219,7 @@ async fn timeline_reaches_each_subscription() {
         ["APPLIED", "DEAD_LETTERED", "BLOCKED", "BLOCKED"],
     ];
     let states = |event: &Value| column(event["subscriptions"].as_array().unwrap(), "state");
+
     let mut healthy = 0;
     let events = eventually("every subscription has an outcome", async || {
         // A failure counts against an event only while the receiver accepts others.
@@ -219,6 +231,7 @@ async fn timeline_reaches_each_subscription() {
     })
     .await;
     let record = events[0]["subscriptions"][2]["record"].as_str().unwrap();
+
     // It has been held since its last attempt, not since it was first stored for a retry.
     let attempts = run_json(&app, &format!("inbox attempts {record} {WHY}"));
     let attempts: Vec<_> = attempts.iter().map(|one| one["at"].as_str().unwrap()).collect();
@@ -229,6 +242,7 @@ async fn timeline_reaches_each_subscription() {
         .bind(events[0]["subscriptions"][2]["at"].as_str());
     let later: i64 = later.fetch_one(&mut database).await.unwrap();
     assert!(attempts.len() > 2 && later <= 1, "{attempts:?}: {}", events[0]);
+
     let shown = run(&app, &format!("events show {first}"));
     for text in [
         "  appended by postgres",
@@ -242,6 +256,7 @@ async fn timeline_reaches_each_subscription() {
         assert!(shown.contains(text), "{text}\n{shown}");
     }
     assert!(!shown.contains("private text"), "{shown}");
+
     let listed = run(&app, "events history --aggregate order-1 --limit 1");
     assert!(listed.contains("discards=DEAD_LETTERED  holds=HELD"), "{listed}");
 
@@ -258,6 +273,7 @@ async fn timeline_reaches_each_subscription() {
     let skip = "SELECT setval('countersign.outbox_position', 5000)";
     query_number(&mut database, skip).await;
     append_one(&mut database, "order-2", PAYLOAD).await;
+
     let indexed = "SELECT count(*) FROM countersign.outbox_history_index";
     eventually("the first range is indexed", async || {
         (query_number(&mut database, indexed).await == 1).then_some(())
@@ -275,6 +291,7 @@ async fn tail_prints_events_that_commit_out_of_order() {
     let file = app.path().join("tail.log");
     let mut tail = app.command(&["events", "tail", "-n", "1", "--aggregate", "order-1"]);
     tail.stdout(File::create(&file).unwrap());
+
     let _tail = Running(tail.spawn().unwrap());
     let printed = async |expected: &[String]| {
         let text = eventually("the events are printed", async || {
@@ -294,6 +311,7 @@ async fn tail_prints_events_that_commit_out_of_order() {
         expected.push(append_one(&mut database, "order-1", PAYLOAD).await);
         printed(&expected).await;
     }
+
     slow.execute("COMMIT").await.unwrap();
     expected.push(late);
     printed(&expected).await;
@@ -316,6 +334,7 @@ async fn audit_distinguishes_an_approval_reference_from_a_second_operators_appro
     // The relay's token belongs to `developer`, who approves only the bulk action.
     let relay = app.serve();
     run(&app, &format!("events skip {typed} --reference INC-2 --reason test --approval developer"));
+
     let preview = format!("events skip --all --key bulk-1 --dry-run {WHY}");
     let bulk = run_json(&app, &preview)[0]["bulkId"].as_str().unwrap().to_owned();
     let approve = format!("bulk approve {bulk} {WHY}");
@@ -331,6 +350,7 @@ async fn audit_distinguishes_an_approval_reference_from_a_second_operators_appro
     assert_eq!(column(&skips, "approval"), ["developer"; 2]);
     assert_eq!(column(&skips, "approvedBy"), [json!("developer"), Value::Null]);
     assert_eq!(column(&skips, "unverifiedReference"), [Value::Null, json!("developer")]);
+
     let words = ["approved by developer", "unverified approval reference \"developer\""];
     for (event, [shown, absent]) in [(&given, words), (&typed, [words[1], words[0]])] {
         for command in ["events show", "audit list --subject"] {
@@ -348,6 +368,7 @@ async fn audit_distinguishes_an_approval_reference_from_a_second_operators_appro
     let at = skips[0]["actedAt"].as_str().unwrap();
     assert_eq!(run_json(&app, &format!("audit list --action skip --since {at}")), skips[..1]);
     assert_eq!(run_json(&app, &format!("audit list --action skip --until {at}")), skips[1..]);
+
     std::fs::write(app.path().join("new"), run(&app, "audit export")).unwrap();
     assert!(run(&app, "audit verify old new").contains("intact"));
 }
@@ -361,6 +382,7 @@ async fn audit_finds_an_action_by_the_command_that_was_typed() {
     let schedule = sqlx::query_scalar(schedule).bind(PAYLOAD);
     let later: String = schedule.fetch_one(&mut database).await.unwrap();
     run(&app, &format!("events hold {event} {WHY}"));
+
     let preview = run_json(&app, &format!("events requeue --all --dry-run {WHY}"));
     let bulk = preview[0]["bulkId"].as_str().unwrap();
     let commands = [
@@ -369,6 +391,7 @@ async fn audit_finds_an_action_by_the_command_that_was_typed() {
         ("outbox fence --all".to_owned(), "raise_fence"),
         (format!("scheduled send-now {later}"), "send_scheduled_now"),
     ];
+
     for (command, logged) in commands {
         run(&app, &format!("{command} {WHY}"));
         let typed = command.split(' ').nth(1).unwrap();
@@ -400,6 +423,7 @@ async fn payloads_are_escaped_only_on_a_terminal() {
         on_terminal(&read),
         r#"{"customer": "\u009b2J\u202eAda\u007f",\u000d"total": "1", "lines": []}"#
     );
+
     let json = format!("{read} --json");
     assert_eq!(on_terminal(&json), run(&app, &json).trim_end());
 }

@@ -27,6 +27,7 @@ pub(crate) async fn use_least_privilege(app: &TestApp) {
     );
     sql(app, &users).await;
     app.edit("secret://env/DATABASE_URL", &format!("postgres://{name}_relay:test@{server}"));
+
     let operators = format!(
         "[operators]\nlisten = \"127.0.0.1:0\"\ndatabase = \"postgres://{name}_operator:test@{server}\"\n\n[kafka]"
     );
@@ -38,6 +39,7 @@ fn verify(app: &TestApp, environment: &[(String, String)], more: &[&str]) -> (Va
     let mut command = app.command(&VERIFY);
     let output = command.args(more).envs(environment.iter().cloned()).output().unwrap();
     let stdout = String::from_utf8(output.stdout).unwrap();
+
     let mut lines = stdout.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let stderr = String::from_utf8_lossy(&output.stderr);
     let (report, items) = (lines.next().expect(&stderr), lines.collect::<Vec<_>>());
@@ -49,6 +51,7 @@ fn verify(app: &TestApp, environment: &[(String, String)], more: &[&str]) -> (Va
         Some(if items.is_empty() { 0 } else { EXIT_UNHEALTHY }),
         "{stderr}"
     );
+
     (results.into_iter().filter(|(_, count)| *count > 0).collect(), items)
 }
 
@@ -62,17 +65,20 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     let app = TestApp::ready().await;
     use_least_privilege(&app).await;
     let relay = app.serve_fast();
+
     // More than one page of events and of records.
     let events = "SELECT countersign.append('shop.order.placed', 'order-' || n % 50, \
                   '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}', event_id => 'e-' || n) FROM generate_series(1, 4500) AS n";
     sql(&app, events).await;
     wait_until_delivered(&app).await;
     wait_for(&app, "EXISTS (SELECT FROM countersign.outbox_topic)").await;
+
     let server = operator_api(&relay).await;
     assert_eq!(verify(&app, &server, &[]).0, json!({ "found": 4500 }));
     assert_eq!(audit_details(&app, "verify_topic").await.len(), 1);
     assert_eq!(relay.warnings(), "");
     assert_eq!(relay.stop().await, Some(0));
+
     let later = ["--since", "2999-01-01T00:00:00Z"];
     assert_eq!(verify(&app, &[], &later).0, json!({}));
 
@@ -87,6 +93,7 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     app.kafka().delete_before(0, 10).await;
     let (counts, items) = verify(&app, &[], &[]);
     assert_eq!(counts, json!({ "found": 4490, "missing": 10 }));
+
     let offsets: Vec<_> = items.iter().map(|item| item["offset"].as_i64().unwrap()).collect();
     assert_eq!(offsets, (0..10).collect::<Vec<_>>());
     app.kafka().configure(&[("retention.bytes", "1000000000")]).await;
@@ -95,6 +102,7 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     app.kafka().delete().await;
     let (counts, items) = verify(&app, &[], &["--limit", "5000"]);
     assert_eq!(counts, json!({ "missing": 4500 }));
+
     let named = items.iter().map(|item| item["eventId"].as_str().unwrap().to_owned());
     assert!(named.eq((1..=4500).map(|number| format!("e-{number}"))));
 
@@ -104,6 +112,7 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     for _ in 0..10 {
         produce(&app, "other", "{}").await;
     }
+
     produce(&app, "e-7", "changed").await;
     app.kafka().delete_before(0, 10).await;
     let (counts, items) = verify(&app, &[], &[]);
@@ -130,6 +139,7 @@ async fn verifies_every_wire_format() {
     add_contract(&app, "clinic.booked", "event-type = \"Booked\"");
     add_contract(&app, "clinic.deleted", "tombstone = true");
     app.prepare();
+
     let relay = app.serve();
     let mut previous = "envelope";
     for (sequence, format) in
@@ -140,12 +150,14 @@ async fn verifies_every_wire_format() {
         append(&app, "clinic.deleted", &format!("{format}-null"), "b", "{}").await;
         previous = format;
     }
+
     wait_until_delivered(&app).await;
     assert_eq!(verify(&app, &[], &[]).0, json!({ "found": 8 }));
 
     // The `record` format needs a topic of its own.
     // Its records have no id, and two of them are identical.
     assert_eq!(relay.stop().await, Some(0));
+
     let mut app = app;
     let topic = format!("{}-records", app.topic);
     app.edit(&format!("topic = \"{}\"", app.topic), &format!("topic = \"{topic}\""));
@@ -153,16 +165,19 @@ async fn verifies_every_wire_format() {
     app.create_topic(&app.topic, 1).await;
     app.edit("key = \"aggregate-id\"\n", "");
     switch_format(&app, previous, "record").await;
+
     let _relay = app.serve();
     wait_for(&app, "(SELECT count(*) = 2 FROM countersign.outbox_topic)").await;
     let twin = r#"{"key": "k", "value": "v", "headers": [["h", null]]}"#;
     for (id, payload) in [("twin-1", twin), ("twin-2", twin), ("null", "{}")] {
         append(&app, "clinic.booked", id, "c", payload).await;
     }
+
     wait_until_delivered(&app).await;
     assert_eq!(verify(&app, &[], &[]).0, json!({ "found": 3, "otherTopic": 8 }));
     app.kafka().delete_before(0, 1).await;
     assert_eq!(verify(&app, &[], &[]).0, json!({ "found": 2, "missing": 1, "otherTopic": 8 }));
+
     recreate(&app, 1).await;
     assert_eq!(verify(&app, &[], &[]).0, json!({ "missing": 3, "otherTopic": 8 }));
 }
@@ -177,12 +192,14 @@ async fn allows_for_compaction() {
     app.kafka().configure(&compact).await;
     app.prepare();
     let _relay = app.serve();
+
     // Each event starts a segment.
     // The cleaner ignores the active one, so it keeps e-4 as the key's latest record.
     for number in 1..=5 {
         append(&app, "clinic.booked", &format!("e-{number}"), "a", "{}").await;
         wait_until_delivered(&app).await;
     }
+
     eventually("the cleaner has run", async || {
         let first = read(&app, &app.topic, 1).remove(0);
         (first.header("id") == Some("e-4")).then_some(())

@@ -26,11 +26,13 @@ async fn installs_and_inspects_an_inbox_with_only_a_database() {
     assert!(
         error(&["--profile=typo.toml", "migrate", database]).contains("cannot read the profile")
     );
+
     let text = "environment = 'development'\ndatabase = 'secret://env/DATABASE_URL'\n";
     std::fs::write(&profile, text).unwrap();
     service.run(&["migrate"]);
     assert!(service.run(&["subscriptions", "list"]).contains("revenue"));
     assert!(error(&["serve"]).contains("kafka.brokers: missing"));
+
     // Production still insists on TLS, which this server lacks.
     std::fs::write(&profile, text.replace("development", "production")).unwrap();
     let refusal = error(&["migrate"]);

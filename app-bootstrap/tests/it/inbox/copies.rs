@@ -35,6 +35,7 @@ async fn logical_copy(original: &TestApp) -> TestApp {
         .unwrap();
     let errors = String::from_utf8_lossy(&restored.stderr);
     assert!(restored.status.success(), "{errors}");
+
     copy
 }
 
@@ -76,6 +77,7 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
     let brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
     let original = TestApp::on(server.url().await, brokers).await;
     original.prepare();
+
     let production = Billing::subscribe(&original, "").await;
     let serving = original.serve_fast();
     original.append(0..1).await;
@@ -89,6 +91,7 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
     original.append(1..2).await;
     production.receives(2).await;
     await_row_count(&original, "inbox_consumption", 2).await;
+
     let mut copy = TestApp::new().await;
     copy.url = testkit::postgres::url(&clone.url().await, &original.topic);
     copy.edit(&copy.topic, &original.topic);
@@ -103,6 +106,7 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
         (!copy.output(&["describe"]).status.success()).then_some(())
     })
     .await;
+
     original.append(2..61).await;
     production.receives(61).await;
     assert!(staging.ids().is_empty());
@@ -112,10 +116,12 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
     // Stop the original, so that the copy takes over as a restored database would.
     // The update shortens the delay.
     assert_eq!(serving.stop().await, Some(0));
+
     let shorten = "UPDATE countersign.inbox_group SET refused_since = rival_seen_at";
     sql(&copy, shorten).await;
     eventually("the restore continues", async || staging.ids().contains("test").then_some(()))
         .await;
+
     // The copy lacks the 60 events that the original committed after the copying, so it reports
     // their records.
     await_row_count(&copy, "outbox_discrepancy WHERE kind = 'UNEXPLAINED'", 60).await;
@@ -136,6 +142,7 @@ async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
     production.await_applied(1).await;
     run_audited(&original, "outbox pause --all");
     append(&original, "shop.order.placed", "pending", "a", ORDER).await;
+
     let copy = logical_copy(&original).await;
     run_audited(&original, "outbox unpause --all");
     use_least_privilege(&copy).await;
@@ -155,6 +162,7 @@ async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
     let message = assert_rejected(&original, "outbox detach --approval CHG-1 --confirm 0");
     assert!(message.contains("is not 0"), "{message}");
     assert!(assert_rejected(&copy, "outbox detach").contains("approval"));
+
     run_audited(&copy, "outbox detach --approval CHG-1");
     let audit = audit_details(&copy, "detach_outbox").await.remove(0);
     let id = audit["storeId"].as_str().unwrap();
@@ -169,9 +177,11 @@ async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
     assert_eq!(groups, [format!("{}.{id}", original.topic)]);
     assert_eq!(sent(&copy).await, ["applied", "later"]);
     assert!(copy.run(&["events", "list"]).contains("pending"));
+
     run_audited(&copy, "events requeue pending");
     wait_until_delivered(&copy).await;
     assert_eq!(sent(&copy).await, ["applied", "later", "pending"]);
+
     await_ready(&copy).await;
 }
 
@@ -183,6 +193,7 @@ async fn a_detached_copy_with_its_own_topic_receives_nothing_from_production() {
     append(&original, "shop.order.placed", "before", "a", ORDER).await;
     production.receives(1).await;
     await_row_count(&original, "outbox_topic", 1).await;
+
     let copy = logical_copy(&original).await;
     append(&original, "shop.order.placed", "production", "a", ORDER).await;
     production.receives(2).await;
@@ -194,6 +205,7 @@ async fn a_detached_copy_with_its_own_topic_receives_nothing_from_production() {
     copy.run(&["contracts", "publish"]);
     append(&copy, "shop.order.placed", "staging", "a", ORDER).await;
     let _staging = copy.serve_fast();
+
     // A subscription that followed a move would finish production's topic before its own.
     staging.receives(1).await;
     assert_eq!(staging.ids(), ["staging".to_owned()].into());
@@ -231,6 +243,7 @@ async fn a_returning_original_stops_a_copy_that_has_not_joined_its_group() {
     production.stop().await;
     let copy = logical_copy(&original).await;
     use_least_privilege(&copy).await;
+
     let setting = |app: &TestApp| format!("\"{}\"", app.topic);
     copy.edit(&setting(&copy), &setting(&original));
     let _staging = copy.serve_fast();
@@ -250,6 +263,7 @@ async fn members_without_a_rank_and_crashed_members_are_not_copies() {
     let _billing = Billing::subscribe(&app, "").await;
     let store = PostgresStore::new(app.url.parse().unwrap(), 1);
     let id = store.store_id().await.unwrap();
+
     // A member of an earlier release, whose client id has no rank.
     let released: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", &app.brokers)
@@ -259,6 +273,7 @@ async fn members_without_a_rank_and_crashed_members_are_not_copies() {
         .create()
         .unwrap();
     released.subscribe(&[&app.topic]).unwrap();
+
     let owns = async |partitions| {
         eventually("the group has rebalanced", async || {
             drop(released.poll(Duration::ZERO));
@@ -274,6 +289,7 @@ async fn members_without_a_rank_and_crashed_members_are_not_copies() {
     let replacement = app.serve();
     await_ready(&app).await;
     assert_eq!(store.refusal().await.unwrap(), None);
+
     for log in [crashed.log(), replacement.log()] {
         assert!(!log.contains("DATABASE_COPY"), "{log}");
     }
@@ -294,6 +310,7 @@ async fn a_refusal_outlasts_its_rival_only_if_the_rival_outlived_a_session() {
         let check = GroupCheck { group: "g", cluster: "c", members: members.as_deref(), role };
         store.check_group(check).await.unwrap()
     };
+
     let update = async |columns: &str| {
         let update = format!("UPDATE countersign.inbox_group SET {columns}");
         sql(&app, &update).await;
@@ -308,9 +325,11 @@ async fn a_refusal_outlasts_its_rival_only_if_the_rival_outlived_a_session() {
     assert_eq!(store.refusal().await.unwrap().unwrap().host, "10.0.0.7");
     assert_eq!(check(None, GroupRole::Member(first)).await, Some(first));
     assert_eq!(store.refusal().await.unwrap(), None);
+
     update(restart).await;
     assert_eq!(check(Some(&[first]), candidate).await, None);
     assert_eq!(check(None, candidate).await, None);
+
     // The group is empty, but the refusal continues, because the rival may be about to rejoin.
     assert_eq!(check(Some(&[]), candidate).await, None);
     update("rival_seen_at = rival_seen_at - interval '10 s'").await;
@@ -320,6 +339,7 @@ async fn a_refusal_outlasts_its_rival_only_if_the_rival_outlived_a_session() {
     // A rival that was seen for an hour was alive and may only be restarting, so the longer delay
     // applies.
     assert_eq!(check(Some(&[first]), candidate).await, None);
+
     update("refused_since = refused_since - interval '1 hour'").await;
     assert_eq!(check(Some(&[]), candidate).await, None);
     update("rival_seen_at = rival_seen_at - interval '30 s'").await;

@@ -62,6 +62,7 @@ async fn adding_a_contract_loses_no_event() {
     await_row_count(&app, "inbox_partition", 2).await;
     let profile = std::fs::read_to_string(app.path().join("countersign.toml")).unwrap();
     std::fs::write(app.path().join("new.toml"), profile.replace(NARROW, WIDE)).unwrap();
+
     let _new = app.serve_with("new.toml", &[TestApp::SHORT_INTERVALS]);
     await_row_count(&app, "inbox_filter", 2).await;
     let paid = format!(
@@ -111,10 +112,12 @@ async fn skip_beside_a_peer() -> (TestApp, Billing) {
                         LANGUAGE sql AS $$ SELECT '{}'::text[], false $$";
     sql(&app, ignore_peers).await;
     append(&app, PAID, "before-the-deploy", "b", "{}").await;
+
     let old = app.serve_fast();
     await_row_count(&app, "inbox_partition WHERE next_offset = 1", 1).await;
     renew_wide_filter(&app).await;
     append(&app, PAID, "paid", "a", "{}").await;
+
     let missing = eventually("a discrepancy", async || {
         renew_wide_filter(&app).await;
         let missing = query_column(
@@ -126,6 +129,7 @@ async fn skip_beside_a_peer() -> (TestApp, Billing) {
     });
     assert_eq!(missing.await, ["NOT_CONSUMED paid"]);
     assert_eq!(old.stop().await, Some(0));
+
     (app, billing)
 }
 
@@ -164,6 +168,7 @@ async fn a_replica_leaves_a_peers_stored_record_in_backoff() {
     app.edit(NARROW, WIDE);
     append(&app, PAID, "paid", "a", "{}").await;
     app.append(0..1).await;
+
     let new = app.serve();
     await_row_count(&app, "inbox_hold WHERE attempts = 1", 2).await;
     assert_eq!(new.stop().await, Some(0));
@@ -174,6 +179,7 @@ async fn a_replica_leaves_a_peers_stored_record_in_backoff() {
     let old = app.serve();
     billing.receives(1).await;
     assert_eq!(old.stop().await, Some(0));
+
     let retrying = "SELECT event_id FROM countersign.inbox_hold WHERE trouble IS NULL";
     assert_eq!(query_column(&app, retrying).await, ["paid"]);
 }

@@ -30,6 +30,7 @@ async fn a_replay_skips_an_erased_dead_letter() {
     let topic = dead_letter_topic(&app).await;
     let billing = Billing::subscribe(&app, &format!("dead-letter-topic = \"{topic}\"")).await;
     billing.respond(|_| 422);
+
     let _serving = app.serve_fast();
     append_order(&app, "erased", "a", "Secret Name").await;
     append_order(&app, "kept", "b", "Public Name").await;
@@ -67,6 +68,7 @@ async fn a_lagging_batched_consumer_applies_an_erased_event_but_does_not_dead_le
     let reader = crate::app::consumer(&app.brokers, &topic, 1);
     assert_eq!(reader.fetch_watermarks(&topic, 0, LIMIT).unwrap(), (0, 1));
     assert_eq!(read(&app, &topic, 1)[0].header("id"), Some("bad-new"));
+
     await_row_count(&app, "inbox_hold", 0).await;
     assert!(!dump_contains(&app, "Secret Name"));
 }

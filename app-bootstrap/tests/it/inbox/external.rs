@@ -59,6 +59,7 @@ impl Reader {
             .set("bootstrap.servers", &self.app.brokers)
             .create()
             .unwrap();
+
         let value = json!({ "n": number }).to_string();
         producer
             .send(
@@ -79,11 +80,13 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
     let reader = Reader::new("id = 'json:/n'\nrecord-bytes = 8192").await;
     let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
     alter_topic(app, &[("max.message.bytes", "500000")]).await;
+
     let cloud = |source| {
         [("ce_specversion", "1.0"), ("ce_id", "1"), ("ce_source", source), ("ce_type", "Paid")]
     };
     let structured =
         br#"{"specversion": "1.0", "id": "1", "source": "/c", "type": "Paid", "data": {"c": 1}}"#;
+
     let key = b"\0\0\xff\x07";
     for _ in 0..2 {
         reader.send(key, Some(br#"{"n": 9007199254740993}"#), &[("contract-id", "policy 7")]).await;
@@ -94,11 +97,13 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
             .send(key, Some(structured), &[("content-type", "application/cloudevents+json")])
             .await;
     }
+
     reader.send(key, None, &[]).await;
     app.run(&["config", "check"]);
     app.run(&["prepare"]);
     let _serving = app.serve();
     wait_for_offset(app, 11).await;
+
     let bodies = bodies.lock().unwrap().clone();
     let payloads: Value = bodies.iter().map(|body| body["payload"].clone()).collect();
     assert_eq!(
@@ -110,6 +115,7 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
         [&bodies[0]["contractId"], &bodies[5]["contractId"], &bodies[0]["logicalDestination"]],
         ["external.record", "external.tombstone", "external"]
     );
+
     for body in &bodies {
         contracts::decode(body.to_string().as_bytes()).unwrap();
     }
@@ -122,6 +128,7 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
         ("<a/>", "not JSON"),
         (&large, "limit of 8192"),
     ];
+
     for (value, reason) in held {
         reader.send(reason.as_bytes(), Some(value.as_bytes()), &[]).await;
         await_row_count(app, &format!("inbox_hold WHERE strpos(reason, $${reason}$$) > 0"), 1)
@@ -137,6 +144,7 @@ async fn a_corrected_id_rule_delivers_a_held_record_and_then_cannot_change() {
     let serving = app.serve();
     await_row_count(app, "inbox_hold", 1).await;
     assert_eq!(serving.stop().await, Some(0));
+
     // This is how 0.1.3 stored the record.
     sql(app, r#"UPDATE countersign.inbox_hold SET record_value = '{"n":1}', contract_id = NULL, payload_version = NULL"#).await;
     app.edit("json:/typo", "json:/n");
@@ -160,12 +168,14 @@ async fn an_offset_id_survives_a_dead_letter_but_not_a_recreated_topic() {
             .await;
     let (app, dead) = (&reader.app, format!("{}.dead", reader.app.topic));
     app.create_topic(&dead, 1).await;
+
     let (rejected, mut ids) = tokio::sync::mpsc::unbounded_channel();
     reader.billing.respond(move |body| {
         rejected.send(body["eventId"].clone()).unwrap();
         422
     });
     reader.produce_numbered(3, 1).await;
+
     let _serving = app.serve();
     crate::wire::read(app, &dead, 1);
     await_row_count(app, "inbox_hold", 0).await;
@@ -188,11 +198,13 @@ async fn a_subscription_without_contracts_owes_all_events_from_its_start() {
     app.append(0..3).await;
     crate::wire::wait_until_delivered(&app).await;
     assert_eq!(relay.stop().await, Some(0));
+
     let billing = Billing::subscribe(&app, "start = 'latest'").await;
     app.edit(OWN_SOURCE, &format!("topic = '{}'", app.topic));
     let bodies = accept_and_record_bodies(&billing);
     let _serving = app.serve_fast();
     await_row_count(&app, "inbox_filter", 1).await;
+
     // The inbox loses every event.
     sql(&app, "CREATE FUNCTION lose() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN DELETE FROM countersign.inbox_consumption; RETURN NULL; END';
                  CREATE TRIGGER lose AFTER INSERT ON countersign.inbox_consumption EXECUTE FUNCTION lose()").await;
@@ -212,11 +224,13 @@ async fn records_with_equal_values_are_delivered_and_skipped_separately() {
     let reader = Reader::new("id = 'offset'").await;
     let app = &reader.app;
     reader.billing.respond(|body| if body["aggregate"]["sequence"] == 0 { 422 } else { 200 });
+
     // Three records for each of 26 keys.
     // The first is rejected, and its key's other two wait behind it.
     for key in (b'a'..=b'z').cycle().take(78) {
         reader.send(&[key], Some(b"{}"), &[]).await;
     }
+
     let _serving = app.serve();
     await_row_count(app, "inbox_hold", 3).await;
     resolve_held_record(app, "skip", "HANDLER_FAILED").await;
@@ -231,6 +245,7 @@ async fn a_rust_handler_takes_any_record() {
     for (id, value) in [("m-1", r#"{"n": 2}"#), ("m-1", r#"{"n": 2}"#), ("m-2", r#"{"n": 3}"#)] {
         reader.send(b"k", Some(value.as_bytes()), &[("message-id", id)]).await;
     }
+
     sql(&reader.app, "CREATE TABLE seen (line text)").await;
     let consumer = Consumer::new("revenue", &sqlx::PgPool::connect_lazy(&reader.app.url).unwrap())
         .on_any(|mut tx, received: Received<Value>| async move {
@@ -266,6 +281,7 @@ async fn needs_only_a_principal_that_can_read() {
     let (brokers, _lock) = Brokers::exclusive().await;
     let app = TestApp::at(brokers.addresses(Listener::Plain).join(",")).await;
     app.run(&["migrate"]);
+
     let reader = Reader::of(app, "id = 'json:/n'\nstart = 'latest'").await;
     let (app, (user, password)) = (&reader.app, USERS[0]);
     let group = "SELECT current_database() || '.billing.' || left(store_id::text, 8) FROM countersign.outbox_gate";
@@ -274,6 +290,7 @@ async fn needs_only_a_principal_that_can_read() {
     let [plain, safe] =
         [Listener::Plain, Listener::Safe].map(|api| brokers.addresses(api).join("\", \""));
     app.edit(&plain, &safe);
+
     let ca = app.path().join("ca.pem");
     std::fs::write(&ca, &brokers.authority.pem).unwrap();
     app.edit(
@@ -289,6 +306,7 @@ async fn needs_only_a_principal_that_can_read() {
     reader.produce_numbered(0, 1).await;
     reader.billing.receives(1).await;
     app.run(&["preflight"]);
+
     // Without DescribeConfigs, the inbox cannot tell when an id may be deleted.
     await_status_problems(app, &["INBOX_KEEPS_ALL"]).await;
     eventually("the process is ready", async || {

@@ -25,10 +25,12 @@ async fn assert_outcomes(settings: &str, cases: &[Case<'_>]) {
     for (offset, (value, headers, _)) in cases.iter().enumerate() {
         reader.send(offset.to_string().as_bytes(), Some(value.as_bytes()), headers).await;
     }
+
     let _serving = app.serve();
     wait_for_offset(app, cases.len()).await;
     let held = query_column(app, "SELECT record_offset::text FROM countersign.inbox_hold").await;
     let bodies = bodies.lock().unwrap();
+
     for (offset, (_, headers, expected)) in cases.iter().enumerate() {
         let outcome = match bodies.iter().any(|body| body["aggregate"]["sequence"] == offset) {
             true => Delivered,
@@ -46,6 +48,7 @@ async fn assert_outcomes(settings: &str, cases: &[Case<'_>]) {
 async fn skips_an_unlisted_type_whatever_its_content() {
     let (lost, sent, large) = (("type", "Lost"), ("type", "Sent"), "x".repeat(9_000));
     let binary_data = r#"{"specversion": "1.0", "id": "1", "source": "/a", "type": "Lost", "data_base64": "AA=="}"#;
+
     let cases: &[Case<'_>] = &[
         ("<a/>", &[lost], Skipped),
         ("[1]", &[lost], Skipped),
@@ -86,6 +89,7 @@ async fn reads_a_quoted_or_wrapped_cloud_event_type() {
 async fn countersign_field_names_with_foreign_values_do_not_mark_an_outbox_record() {
     let (own, other) = (("contract-id", "shop.paid"), ("contract-id", "C-7"));
     let (version, sequence) = (("payload-version", "1"), ("aggregate-sequence", "3"));
+
     let cases: &[Case<'_>] = &[
         (r#"{"body":{},"envelopeVersion":"2.0"}"#, &[], Delivered),
         (r#"{"envelopeVersion":1.5,"body":{}}"#, &[], Delivered),

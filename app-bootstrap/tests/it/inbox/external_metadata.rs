@@ -21,6 +21,7 @@ pub(crate) fn record_requests(billing: &Billing) -> impl Fn(&str) -> (Value, Val
         log.lock().unwrap().push((body.clone(), metadata.clone()));
         200
     });
+
     move |field| {
         let requests = requests.lock().unwrap();
         let fields = requests.iter().map(|(body, _)| body[field].clone()).collect();
@@ -44,6 +45,7 @@ async fn send_cloud_events(reader: &Reader) {
         ("X-Tenant", "acme"),
     ];
     reader.send(b"k", Some(b"{}"), &binary).await;
+
     let structured = json!({
         "specversion": "1.0", "id": "2", "source": "/pay", "type": "Paid", "datacontenttype": "application/json",
         "subject": null, "region": 7, "unlisted": "x", "traceparent": TRACE, "tracestate": "a=b", "data": {},
@@ -69,6 +71,7 @@ async fn always_passes_standard_attributes_and_a_valid_trace() {
     let dropped =
         [("traceparent", "invalid"), ("tracestate", "a=b"), ("countersign-schema-type", "forged")];
     reader.send(b"k", Some(b"{}"), &dropped).await;
+
     let _serving = reader.app.serve();
     wait_for_offset(&reader.app, 3).await;
     assert_eq!(
@@ -84,16 +87,19 @@ async fn forwards_listed_headers_of_stored_records_within_the_limit() {
     let reader =
         Reader::new("id = 'offset'\nforward-headers = ['note', 'X-Tenant', 'ce_region']").await;
     let (app, requests) = (&reader.app, record_requests(&reader.billing));
+
     // The other records are stored behind this one.
     reader.send(b"k", Some(b"<a/>"), &[]).await;
     send_cloud_events(&reader).await;
     for note in ["a b+\"%é\r\n", &" ".repeat(1_400)] {
         reader.send(b"k", Some(b"{}"), &[("note", note), ("X-Tenant", "")]).await;
     }
+
     let _serving = app.serve();
     await_row_count(app, "inbox_hold", 5).await;
     resolve_held_record(app, "skip", "UNREADABLE").await;
     reader.billing.receives(4).await;
+
     let [binary, structured] = ["1", "2"].map(|id| {
         let mut metadata = standard_metadata(id);
         metadata["countersign-header-x-tenant"] = "acme".into();
@@ -113,6 +119,7 @@ async fn forwards_a_header_of_an_envelope_and_keeps_its_hash() {
     let billing = Billing::subscribe(&app, "forward-headers = ['region']").await;
     let requests = record_requests(&billing);
     app.append(0..1).await;
+
     let _serving = app.serve();
     await_row_count(
         &app,
@@ -128,6 +135,7 @@ async fn a_rust_handler_reads_the_metadata() {
     let reader = Reader::new("").await;
     let (app, (sender, events)) = (&reader.app, std::sync::mpsc::channel());
     send_cloud_events(&reader).await;
+
     let consumer = Consumer::with_pool("revenue", &sqlx::PgPool::connect_lazy(&app.url).unwrap())
         .handle_any(async move |_, received: Received<Value>| {
             sender.send(received.event).unwrap();
@@ -137,6 +145,7 @@ async fn a_rust_handler_reads_the_metadata() {
         .subscribe(super::rust_consumer::configuration(app))
         .unwrap();
     consumer.run(wait_for_offset(app, 2)).await.unwrap();
+
     for id in ["1", "2"] {
         let event = events.try_recv().unwrap();
         assert_eq!(event.header("X-Tenant").unwrap(), b"acme");
@@ -175,6 +184,7 @@ async fn escaped_names_use_only_the_room_that_the_plain_ones_leave() {
     reader.send(b"k", Some(b"{}"), &headers).await;
     let _serving = reader.app.serve();
     crate::wire::consumers::wait_for_offset(&reader.app, 1).await;
+
     let expected = json!([{
         "countersign-header-big_one": long, "countersign-header-a.b": "dot",
         "countersign-header-a-b": "hyphen", "countersign-header-c-d": long,

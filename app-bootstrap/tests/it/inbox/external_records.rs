@@ -41,6 +41,7 @@ async fn a_cloud_events_type_decides_unless_a_header_is_mapped() {
         let value = format!(r#"{{"n": {id}}}"#);
         reader.send(b"k", Some(value.as_bytes()), &cloud_event(id, &[header])).await;
     }
+
     let structured = json!({ "specversion": "1.0", "id": "6", "source": "/pay", "type": "Paid", "data": { "n": 6 } });
     reader.send(b"k", Some(structured.to_string().as_bytes()), &[("id", "e-6")]).await;
     let _serving = app.serve();
@@ -48,6 +49,7 @@ async fn a_cloud_events_type_decides_unless_a_header_is_mapped() {
     let (paid, refunded) = ("payment.paid", "payment.refunded");
     assert_eq!(fields(&bodies, "contractId"), json!([paid, paid, paid, refunded, paid]));
     assert_eq!(fields(&bodies, "payload"), json!([1, 2, 3, 4, 6].map(|n| json!({ "n": n }))));
+
     await_subscription(app, json!({ "filtered": 1, "stored": 0 })).await;
     assert!(app.run(&["subscriptions", "list"]).contains("filtered out: 1"));
 }
@@ -64,9 +66,11 @@ async fn holds_the_second_of_two_records_that_arrive_together_with_one_id() {
             reader.send(format!("{key}{pair}").as_bytes(), Some(value.as_bytes()), &[]).await;
         }
     }
+
     let _serving = app.serve();
     wait_for_offset(app, 20).await;
     assert_eq!(bodies.lock().unwrap().len(), 10);
+
     await_row_count(app, "inbox_hold WHERE trouble = 'IDENTITY_COLLISION'", 10).await;
 }
 
@@ -82,6 +86,7 @@ async fn erases_held_records_by_the_aggregate_that_the_webhook_showed() {
         noted.lock().unwrap().push(body.clone());
         400
     });
+
     let keys: [&[u8]; 4] = [
         b"\0\xff\x07",
         br#"{"schema": {"type": "string", "optional": false}, "payload": "wrapped"}"#,
@@ -92,10 +97,12 @@ async fn erases_held_records_by_the_aggregate_that_the_webhook_showed() {
         let value = json!({ "secret": format!("private-{number}") }).to_string();
         reader.send(key, Some(value.as_bytes()), &[]).await;
     }
+
     let _serving = app.serve();
     await_row_count(app, "inbox_hold WHERE trouble IS NOT NULL", 4).await;
     let other_type = erase(app, "--aggregate text --aggregate-type order").await;
     assert_eq!(other_type["erased"]["heldRecords"], 0);
+
     for (number, option) in [(0, ""), (1, ""), (2, ""), (3, " --aggregate-type external")] {
         let (secret, shown) = (format!("private-{number}"), shown.lock().unwrap().clone());
         let body = shown.iter().find(|body| body["payload"]["secret"] == secret);
@@ -118,6 +125,7 @@ async fn the_id_rule_outranks_an_id_header_only_after_an_opt_in_that_is_kept() {
         async |value: Option<&[u8]>| reader.send(b"k", value, &[("id", "customer-7")]).await;
     update(Some(br#"{"n": 1}"#)).await;
     update(Some(br#"{"n": 2}"#)).await;
+
     let serving = app.serve();
     await_row_count(app, "inbox_hold WHERE reason LIKE '%id-header%'", 1).await;
     assert_eq!(serving.stop().await, Some(0));
@@ -128,9 +136,11 @@ async fn the_id_rule_outranks_an_id_header_only_after_an_opt_in_that_is_kept() {
     for value in [None, Some(&br#"{"n": 3}"#[..]), None] {
         update(value).await;
     }
+
     reader.billing.receives(5).await;
     let ids = fields(&bodies, "eventId");
     assert_eq!([&ids[0], &ids[1], &ids[3]], ["customer-7", "2", "3"]);
+
     await_row_count(app, "inbox_hold", 0).await;
     assert_eq!(serving.stop().await, Some(0));
 
@@ -151,11 +161,13 @@ async fn delivers_a_nul_and_a_cloud_event_with_its_own_contract_id() {
     let structured = json!({ "specversion": "1.0", "id": "2", "source": "/pay", "type": "Paid", "contractid": "C-7", "data": { "n": 2 } });
     let content_type = [("content-type", "application/cloudevents+json")];
     reader.send(b"k", Some(structured.to_string().as_bytes()), &content_type).await;
+
     // This tombstone is filtered out, because `contracts` does not list `external.tombstone`.
     reader.send(b"k", None, &[]).await;
     let _serving = app.serve();
     wait_for_offset(app, 4).await;
     assert_eq!(fields(&bodies, "payload"), json!([{ "text": "a\0b" }, { "n": 1 }, { "n": 2 }]));
+
     await_row_count(app, "inbox_hold", 0).await;
 }
 
@@ -172,6 +184,7 @@ async fn a_misspelled_rule_can_be_corrected_after_records_that_did_not_need_it()
     let serving = app.serve();
     wait_for_offset(app, 3).await;
     assert_eq!(serving.stop().await, Some(0));
+
     app.edit("json:/typo", "json:/n");
     let _serving = app.serve();
     resolve_held_record(app, "retry", "UNREADABLE").await;
@@ -194,6 +207,7 @@ async fn start_takes_a_toml_time_and_a_time_as_psql_prints_it() {
         assert!(app.run(&["config", "show"]).contains(shown), "{written}");
         previous = written;
     }
+
     for local in ["2026-03-04T05:06:07", "'2026-03-04 05:06:07'"] {
         app.edit(previous, local);
         crate::wire::assert_fails(app, &["config", "check"], "a time with a zone");

@@ -15,12 +15,14 @@ async fn status_reports_unknown_lag_after_the_consumer_is_killed() {
     let reader = Reader::new("id = 'json:/n'").await;
     let app = &reader.app;
     let mut serving = app.serve();
+
     // Wait until the consumer has reported all six partitions as empty, so that its last known lag
     // is zero.
     await_row_count(app, "inbox_partition WHERE end_offset = 0", 6).await;
     await_status_problems(app, &[]).await;
     serving.kill();
     reader.produce_numbered(0, 1).await;
+
     // A subscription counts as unserved after a minute without a report.
     let age = "UPDATE countersign.inbox_partition SET reported_at = reported_at - interval '61 s'";
     sql(app, age).await;
@@ -51,6 +53,7 @@ async fn latest_still_skips_the_history_after_a_misspelled_topic_is_corrected() 
     app.serve().logged("CONSUMER_WAITS").await;
     app.edit(&typo, &app.topic);
     let _serving = app.serve();
+
     // Wait until the subscription has stored its start offsets.
     await_row_count(app, "inbox_subscription", 1).await;
     reader.produce_numbered(0, 2).await;
@@ -65,10 +68,12 @@ async fn reports_records_that_an_added_partition_lost_unread() {
     let serving = app.serve();
     await_row_count(app, "inbox_partition", 6).await;
     assert_eq!(serving.stop().await, Some(0));
+
     app.kafka().grow(7).await;
     for number in 0..5 {
         reader.produce_numbered(6, number).await;
     }
+
     // Delete four of the new partition's five records.
     // The subscription must stop until an operator accepts the loss.
     app.kafka().delete_before(6, 4).await;
@@ -89,11 +94,13 @@ async fn after_inbox_cleanup_an_old_record_is_held_only_if_its_offset_was_read_b
     let serving = app.serve();
     wait_for_offset(app, 1).await;
     assert_eq!(serving.stop().await, Some(0));
+
     // Age the first record's inbox row, so that the next process's cleanup deletes it.
     let age = "UPDATE countersign.inbox_consumption SET applied_at = now() - interval '1 year'";
     sql(app, age).await;
     let serving = app.serve();
     await_row_count(app, "inbox_forgotten", 1).await;
+
     // Move the cutoff into the future.
     // The second record is then older than it, but its offset is new, so it is delivered.
     let limit = "UPDATE countersign.inbox_forgotten SET before = now() + interval '1 day'";

@@ -54,6 +54,7 @@ async fn dead_letters_five_poison_messages_to_reach_the_events_behind_them() {
     app.create_topic(&topic, 1).await;
     app.edit("'DEAD'", &format!("'{topic}'"));
     five_rejections(&app, &receiver).await;
+
     let serving = app.serve_fast();
     serving.logged("the circuit breaker is open").await;
     receiver.accepts(50).await;
@@ -84,6 +85,7 @@ async fn other_keys_pass_the_backlog_of_a_busy_key() {
     let app = backlog::app(1, &[receiver.address], "", "").await;
     Backlog { keys: 1, ..Backlog::new("busy", 0..1, 1_500) }.write(&app);
     Backlog::new("other", 0..1, 20).write(&app);
+
     let _serving = app.serve();
     let count = |prefix: &str| {
         receiver.requests().iter().filter(|one| one.aggregate.starts_with(prefix)).count()
@@ -93,6 +95,7 @@ async fn other_keys_pass_the_backlog_of_a_busy_key() {
     })
     .await;
     assert_eq!(count("other"), 20);
+
     receiver.assert_each_once_in_order();
 }
 
@@ -101,6 +104,7 @@ async fn widespread_rejections_page_until_the_records_are_retried() {
     let (app, receiver) = subscribed("").await;
     receiver.answer(|key, _| if key.starts_with("bad") { REJECTED } else { "200 OK" });
     let _serving = app.serve_fast();
+
     // Successes in between keep the circuit breaker closed.
     for round in 1..=5 {
         append(&app, &format!("bad{round}"), 3, 3).await;
@@ -108,6 +112,7 @@ async fn widespread_rejections_page_until_the_records_are_retried() {
         append(&app, &format!("good{round}"), 6, 6).await;
         await_row_count(&app, "inbox_consumption", 6 * round).await;
     }
+
     await_subscription(&app, json!({"held": 15})).await;
     await_status_problems(&app, &["RECORDS_HELD"]).await;
 
@@ -118,6 +123,7 @@ async fn widespread_rejections_page_until_the_records_are_retried() {
     sql(&app, earlier).await;
     let page = status(&app)["problems"][0].clone();
     assert_eq!([&page["code"], &page["severity"]], ["SUBSCRIPTION_FAILING", "page"]);
+
     let (page, remedy) = (page.to_string(), "inbox retry --all --subscription billing");
     assert!(page.contains(remedy) && !page.contains("Retries continue"), "{page}");
 
@@ -151,6 +157,7 @@ async fn a_record_that_was_retried_too_early_is_counted_and_retried_again() {
     append(&app, "order", 2, 1).await;
     let _serving = app.serve_fast();
     await_row_count(&app, "inbox_hold", 2).await;
+
     let record = first_retrying(&app);
     run_audited(&app, &format!("inbox hold {record}"));
     run_audited(&app, &format!("inbox retry {record}"));
@@ -159,6 +166,7 @@ async fn a_record_that_was_retried_too_early_is_counted_and_retried_again() {
     let status = await_status_problems(&app, &["RECORDS_HELD"]).await;
     let counts = &status["subscriptions"][0];
     assert_eq!([&counts["held"], &counts["retrying"], &counts["stored"]], [1, 0, 2]);
+
     app.output(&[&["inbox", "skip", "--all"][..], &REASON].concat());
     await_row_count(&app, "inbox_bulk_item", 0).await;
 
@@ -180,6 +188,7 @@ async fn delivery_resumes_beside_a_probe_that_hangs() {
     let serving = app.serve_fast();
     serving.logged("the circuit breaker is open").await;
     await_row_count(&app, "inbox_hold", 8).await;
+
     let hung = {
         let requests = receiver.requests();
         let next = requests.len();
@@ -187,6 +196,7 @@ async fn delivery_resumes_beside_a_probe_that_hangs() {
         next
     };
     receiver.accepts(7).await;
+
     let requests = receiver.requests();
     let waited = requests[hung + 1].at - requests[hung].at;
     assert!(waited < Duration::from_secs(30), "{waited:?}");

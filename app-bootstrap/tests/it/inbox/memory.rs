@@ -25,6 +25,7 @@ async fn delivers_each_record_once_after_stuck_partitions_were_rewound() {
     let app = app(12, &[receiver.address], SMALL_BUDGET, "timeout = '1m'").await;
     receiver.stalled.send_replace(true);
     Backlog { keys: 2, ..Backlog::new("key", 0..12, 50) }.write(&app);
+
     let serving = app.serve_with(
         "countersign.toml",
         &[("RUST_LOG", "info,inbound_messaging_kafka::memory=debug")],
@@ -73,11 +74,13 @@ async fn a_slow_receiver_with_sixty_partitions_raises_no_alert() {
     let variables = [TestApp::SHORT_INTERVALS, ("COUNTERSIGN_TEST_STALL_LIMIT_MS", "8000")];
     let serving = app.serve_with("countersign.toml", &variables);
     receiver.accepts(200).await;
+
     let unread =
         query_column(&app, "SELECT topic FROM countersign.inbox_partition WHERE next_offset = 0")
             .await;
     assert!(!unread.is_empty(), "no partition has waited for longer than the stall limit");
     assert_eq!(serving.warnings(), "");
+
     await_status_problems(&app, &[]).await;
 }
 
@@ -104,6 +107,7 @@ async fn idle_subscriptions_share_one_query_and_one_inspector() {
     let app = app(30, &[receiver.address; 10], "", "").await;
     let serving = app.serve();
     await_row_count(&app, "inbox_partition WHERE end_offset = 0", 300).await;
+
     // The partitions share one heartbeat query.
     // Without it, each of the 300 would add its own transactions.
     crate::app::eventually("few transactions once the start is over", async || {
@@ -111,6 +115,7 @@ async fn idle_subscriptions_share_one_query_and_one_inspector() {
         (transactions < 30.0).then_some(())
     })
     .await;
+
     // librdkafka runs one `rdk:main` thread per client.
     crate::app::eventually("a client for each subscription, and one for all", async || {
         let threads = std::fs::read_dir(format!("/proc/{}/task", serving.id())).unwrap();

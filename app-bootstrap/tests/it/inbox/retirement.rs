@@ -25,6 +25,7 @@ async fn abandoned() -> (TestApp, Billing) {
     app.append(repeat_n(1, 3)).await;
     await_subscription(&app, json!({"state": "ACTIVE", "held": 1, "stored": 3})).await;
     assert!(assert_rejected(&app, RETIRE).contains("within the last minute"));
+
     serving.stop().await;
     let age = "UPDATE countersign.inbox_partition SET reported_at = now() - interval '1 minute'";
     sql(&app, age).await;
@@ -47,6 +48,7 @@ async fn reports_a_removed_subscription_and_discards_its_records() {
     let misspelt = "subscriptions retire biling --approval CHG-1";
     assert!(assert_rejected(&app, misspelt).contains("No subscription named biling"));
     assert!(dump_contains(&app, "billing body"));
+
     run_audited(&app, RETIRE);
     assert_eq!(audit_details(&app, "retire_subscription").await[0]["discarded"], 3);
     await_row_count(&app, "inbox_hold", 0).await;
@@ -84,9 +86,11 @@ async fn transfers_the_records_of_a_renamed_subscription_in_order() {
     let _serving = app.serve_fast();
     let about = await_finding(&app, "SUBSCRIPTION_UNSERVED").await["about"].clone();
     assert_eq!(about, "subscription billing");
+
     await_row_count(&app, "inbox_subscription WHERE topic_id IS NOT NULL", 2).await;
     run_audited(&app, &transfer);
     assert_eq!(audit_details(&app, "retire_subscription").await[0]["transferred"], 3);
+
     app.append(repeat_n(1, 1)).await;
     billing.receives(4).await;
     billing.assert_order();

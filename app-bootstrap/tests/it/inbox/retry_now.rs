@@ -23,6 +23,7 @@ async fn retries_one_record_and_then_the_subscription_in_key_order() {
     let status = String::from_utf8(app.output(&["status"]).stdout).unwrap();
     let line = status.lines().find(|line| line.starts_with("billing")).unwrap();
     let columns: Vec<_> = line.split_whitespace().collect();
+
     // Three records are retrying, one for each key, and the oldest was stored three hours ago.
     assert_eq!(columns[5..], ["3", "3", "h"], "{status}");
     let server = operator_api(&serving).await;
@@ -50,6 +51,7 @@ async fn retries_one_record_and_then_the_subscription_in_key_order() {
     };
     let printed = remotely("subscriptions retry billing");
     assert!(printed.contains("records queued for retry: 2"), "{printed}");
+
     await_row_count(&app, "inbox_hold", 0).await;
     billing.receives(9).await;
     billing.assert_order();
@@ -63,6 +65,7 @@ async fn retries_one_record_and_then_the_subscription_in_key_order() {
         let printed = remotely(command);
         assert!(printed.contains(expected), "{command}: {printed}");
     }
+
     let audit = audit_details(&app, "retry_now").await;
     assert_eq!(Vec::from_iter(audit.iter().map(|row| &row["records"])), [3, 1, 2]);
     assert_eq!(audit[1]["record"], first["record"]);

@@ -13,6 +13,7 @@ async fn a_database_outage_after_a_dead_letter_leaves_no_stall() {
     let dead_letters = format!("{}.dead", app.topic);
     app.create_topic(&dead_letters, 1).await;
     app.edit("record-bytes", &format!("dead-letter-topic = '{dead_letters}'\nrecord-bytes"));
+
     // Fail the cleanup of `inbox_hold` that follows a dead letter.
     // The oversized record below causes one.
     let outage = "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
@@ -21,6 +22,7 @@ async fn a_database_outage_after_a_dead_letter_leaves_no_stall() {
     Backlog { bytes: 9_000, ..Backlog::new("large", 0..1, 1) }.write(&app);
     let serving = app.serve_fast();
     serving.logged("sent to the dead-letter topic").await;
+
     let is_stalled = || {
         String::from_utf8_lossy(&app.output(&["status"]).stdout).contains("stalled on partition 0")
     };

@@ -33,6 +33,7 @@ async fn latest_survives_a_kill_before_the_first_record_and_added_partitions() {
     // The lock stops the consumer before it joins its group.
     let mut blocker = app.connect().await;
     blocker.execute("BEGIN; LOCK countersign.inbox_filter IN SHARE MODE").await.unwrap();
+
     let mut serving = app.serve();
     await_row_count(app, "inbox_subscription", 1).await;
     serving.kill();
@@ -41,6 +42,7 @@ async fn latest_survives_a_kill_before_the_first_record_and_added_partitions() {
     for (partition, number) in [(0, 2), (1, 3), (6, 4)] {
         reader.produce_numbered(partition, number).await;
     }
+
     let _serving = app.serve();
     assert_eq!(await_applied_ids(app, 4).await, ["2", "3", "4"]);
 }
@@ -49,11 +51,13 @@ async fn latest_survives_a_kill_before_the_first_record_and_added_partitions() {
 async fn two_replicas_agree_on_one_start() {
     let reader = reader("latest").await;
     let app = &reader.app;
+
     // Both resolve `latest`, the second to a later offset, before either can store it.
     sql(app, "CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0 AS 'BEGIN PERFORM pg_advisory_xact_lock(7); RETURN NULL; END';
                 CREATE TRIGGER wait BEFORE INSERT ON countersign.inbox_subscription EXECUTE FUNCTION wait()").await;
     let mut blocker = app.connect().await;
     blocker.execute("SELECT pg_advisory_lock(7)").await.unwrap();
+
     let mut replicas = Vec::new();
     for number in [2, 3] {
         replicas.push(app.serve());
@@ -64,10 +68,12 @@ async fn two_replicas_agree_on_one_start() {
     drop(blocker);
     await_row_count(app, "inbox_filter", 1).await;
     reader.produce_numbered(0, 4).await;
+
     let applied = await_applied_ids(app, 4).await;
     let [start] = &audit_details(app, "subscription_started").await[..] else {
         panic!("the subscription started more than once");
     };
+
     let first = start["offsets"][0].as_u64().unwrap();
     assert!(first > 0);
     assert_eq!(applied, Vec::from_iter((first + 1..=4).map(|number| number.to_string())));
@@ -82,6 +88,7 @@ async fn a_restore_to_before_the_start_stops_the_subscription_until_it_gets_a_ti
     let serving = app.serve();
     await_row_count(app, "inbox_filter", 1).await;
     assert_eq!(serving.stop().await, Some(0));
+
     reader.produce_numbered(0, 2).await;
     backup.restore().await;
 
@@ -93,6 +100,7 @@ async fn a_restore_to_before_the_start_stops_the_subscription_until_it_gets_a_ti
     })
     .await;
     assert_eq!(serving.stop().await, Some(0));
+
     app.edit("latest", &time);
     let _serving = app.serve();
     assert_eq!(await_applied_ids(app, 2).await, ["2"]);
@@ -110,10 +118,12 @@ async fn takes_over_from_a_group_once_it_is_inactive() {
         .create()
         .unwrap();
     old.subscribe(&[&app.topic]).unwrap();
+
     eventually("the old consumer commits a record", async || {
         old.commit_message(&old.poll(Duration::from_millis(100))?.ok()?, CommitMode::Sync).ok()
     })
     .await;
+
     reader.produce_numbered(0, 2).await;
     reader.produce_numbered(1, 3).await;
     let serving = app.serve();
@@ -137,6 +147,7 @@ async fn a_rust_consumer_keeps_its_start_in_a_renamed_group() {
             .starting_at(Start::Latest)
     };
     consumer("old").run(await_row_count(app, "inbox_filter", 1)).await.unwrap();
+
     reader.produce_numbered(0, 2).await;
     consumer("new").run(wait_for_offset(app, 2)).await.unwrap();
     assert_eq!(await_applied_ids(app, 2).await, ["2"]);

@@ -26,6 +26,7 @@ async fn answer(mut stream: TcpStream, accepted: Arc<Mutex<Vec<String>>>, busy: 
             _ => return,
         }
     }
+
     let request = String::from_utf8(request).unwrap();
     assert!(request.contains("webhook-signature: v1,"), "{request}");
     let (_, id) = request.split_once("webhook-id: ").unwrap();
@@ -38,6 +39,7 @@ async fn answer(mut stream: TcpStream, accepted: Arc<Mutex<Vec<String>>>, busy: 
         }
     };
     let answer = format!("HTTP/1.1 {status} Any\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+
     // The sender may have been killed.
     let _ = stream.write_all(answer.as_bytes()).await;
 }
@@ -53,6 +55,7 @@ async fn delivers_every_event_and_holds_a_rejected_one() {
         listener.local_addr().unwrap()
     );
     app.edit("[destinations.shop-events]", &subscription);
+
     let address = enable_metrics(&app);
     let accepted = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&accepted);
@@ -63,9 +66,11 @@ async fn delivers_every_event_and_holds_a_rejected_one() {
             busy = false;
         }
     });
+
     let serving = app.serve_fast();
     app.append(1..=5).await;
     eventually("four events", async || (accepted.lock().unwrap().len() == 4).then_some(())).await;
+
     let held = eventually("the fifth is held", async || {
         let described = app.described();
         let reasons = described.first()?["reasons"].as_array()?.clone();
@@ -73,6 +78,7 @@ async fn delivers_every_event_and_holds_a_rejected_one() {
     });
     let held = held.await;
     assert_eq!(held["stops"], serde_json::json!([]), "{held}");
+
     let counted = eventually("it is counted", async || {
         let page = get(&address, "/metrics")?;
         let held =
@@ -90,16 +96,20 @@ async fn delivers_every_event_and_holds_a_rejected_one() {
         printed_status.contains(&format!("countersign inbox retry {record}")),
         "{printed_status}"
     );
+
     for suffix in ["#1", "?1"] {
         let mistyped = app.output(&["inbox", "show", &format!("{record}{suffix}")]);
         assert!(!mistyped.status.success(), "`{suffix}` was dropped");
     }
+
     let why = ["--reference", "INC-1", "--reason", "nobody needs it"];
     let skip = [&["inbox", "skip", record][..], &why].concat();
     assert_eq!(app.output(&skip).status.code(), Some(EXIT_REJECTED), "without an approval");
+
     app.run(&[&skip[..], &["--approval", "CHG-1"]].concat());
     assert!(app.run(&["inbox", "list"]).is_empty());
     assert_eq!(serving.stop().await, Some(0));
+
     let mut accepted = accepted.lock().unwrap().clone();
     accepted.dedup();
     assert_eq!(accepted.len(), 4, "no duplicates without a crash");

@@ -56,6 +56,7 @@ async fn compares_the_configured_type_header_until_the_setting_changes() {
     let serving = app.serve();
     wait_for_offset(app, 2).await;
     assert_eq!(collision_offsets(&reader).await, ["1"]);
+
     resolve_held_record(app, "skip", "IDENTITY_COLLISION").await;
     assert_eq!(serving.stop().await, Some(0));
 
@@ -74,6 +75,7 @@ async fn skipping_a_record_keeps_its_twin() {
     let app = &reader.app;
     reader.billing.respond(|_| 400);
     send_types(&reader, "type", &["Sent", "Sent", "Lost"]).await;
+
     let _serving = app.serve();
     wait_for_offset(app, 3).await;
     resolve_held_record(app, "skip", "HANDLER_FAILED").await;
@@ -81,6 +83,7 @@ async fn skipping_a_record_keeps_its_twin() {
         query_column(app, "SELECT record_offset::text FROM countersign.inbox_hold").await,
         ["2"]
     );
+
     await_row_count(app, "inbox_hold WHERE trouble = 'IDENTITY_COLLISION'", 1).await;
 }
 

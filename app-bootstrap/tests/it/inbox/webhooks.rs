@@ -32,10 +32,12 @@ async fn slow_subscriptions_run_in_parallel_within_the_connection_limit_and_drai
     for name in ["a", "b", "c", "d"] {
         receiver.subscribe(&app, name, "timeout = \"60s\"");
     }
+
     app.edit("[kafka]", "[postgres]\nmax-connections = 8\n[kafka]");
     receiver.stalled.send_replace(true);
     append(&app, "order", 100, 50).await;
     let relay = app.serve();
+
     // Each of the four subscriptions has the default of 32 requests in flight.
     receiver.accepts(4 * 32).await;
     let connections =
@@ -53,6 +55,7 @@ async fn slow_subscriptions_run_in_parallel_within_the_connection_limit_and_drai
         receiver.stalled.send_replace(false);
     };
     assert_eq!(tokio::join!(relay.stop(), release).0, Some(0));
+
     let _relay = app.serve();
     eventually("all are recorded", async || {
         (count(&app, "countersign.inbox_consumption").await == 400).then_some(())
@@ -82,6 +85,7 @@ async fn poison_keys_are_held_while_healthy_keys_are_delivered() {
     let (app, receiver) = subscribed("").await;
     receiver.answer(|aggregate, _| if aggregate.starts_with("bad") { "422 No" } else { "200 OK" });
     append(&app, "bad", 500, 200).await;
+
     let relay = app.serve();
     let mut healthy = 0;
     within(Duration::from_secs(180), "every poison key is held", async || {
@@ -90,6 +94,7 @@ async fn poison_keys_are_held_while_healthy_keys_are_delivered() {
         (count(&app, "countersign.inbox_hold WHERE trouble IS NOT NULL").await == 200).then_some(())
     })
     .await;
+
     receiver.accepts(healthy).await;
     receiver.assert_each_once_in_order();
     wait_for_stored(&app, "true", 500).await;
@@ -105,10 +110,12 @@ async fn a_throttled_customer_does_not_starve_the_others() {
     receiver.answer(|aggregate, _| {
         if aggregate.starts_with("limited") { "429 Too Many Requests" } else { "200 OK" }
     });
+
     // The control subscription gets the same events under the same load, and its receiver throttles
     // none.
     let control = Receiver::start(Duration::ZERO);
     control.subscribe(&app, "control", "");
+
     let _relay = app.serve();
     let mut times = Vec::new();
     for burst in 1..=3 {
@@ -117,6 +124,7 @@ async fn a_throttled_customer_does_not_starve_the_others() {
             append(&app, &format!("limited{burst}.{round}"), 2, 2).await;
             append(&app, &format!("other{burst}.{round}"), BURST / 10, BURST).await;
         }
+
         receiver.accepts(burst * BURST).await;
         control.accepts(burst * (BURST + 20)).await;
         times.push([&receiver, &control].map(|one| {
@@ -124,11 +132,13 @@ async fn a_throttled_customer_does_not_starve_the_others() {
             requests.iter().rfind(|request| request.accepted).unwrap().at - started
         }));
     }
+
     // The first burst includes the startup.
     // From the second on, more aggregates are throttled than requests can be in flight.
     let [throttled, unthrottled] = [0, 1].map(|side| times[1][side] + times[2][side]);
     println!("{throttled:?} beside the throttled customer, and {unthrottled:?} without");
     assert!(throttled < 3 * unthrottled + Duration::from_secs(2));
+
     receiver.assert_each_once_in_order();
     wait_for_stored(&app, "true", 60).await;
 }
@@ -140,6 +150,7 @@ async fn flapping_and_failing_receivers_need_no_operator() {
     receiver.answer(|_, number| if number < 60 && number % 2 == 0 { "503 Busy" } else { "200 OK" });
     append(&app, "order", 100, 50).await;
     receiver.accepts(100).await;
+
     for (status, total) in [("400 Bad Request", 200), ("410 Gone", 300)] {
         receiver.answer(move |_, _| status);
         append(&app, "order", 100, 50).await;
@@ -151,6 +162,7 @@ async fn flapping_and_failing_receivers_need_no_operator() {
         receiver.answer(|_, _| "200 OK");
         receiver.accepts(total).await;
     }
+
     wait_for_stored(&app, "true", 0).await;
     receiver.assert_each_once_in_order();
 }
@@ -191,11 +203,13 @@ async fn retry_schedule_survives_a_restart_and_ends_in_a_dead_letter() {
         "billing",
         &format!("retry-schedule = [\"100ms\", \"1h\"]\ndead-letter-topic = \"{topic}\""),
     );
+
     receiver.answer(|_, number| if number < 3 { "500 Error" } else { "200 OK" });
     append(&app, "order", 2, 1).await;
     let relay = app.serve();
     wait_for_stored(&app, "attempts = 2 AND retry_at > now() + '50 minutes'", 1).await;
     assert_eq!(relay.stop().await, Some(0));
+
     app.connect()
         .await
         .execute("UPDATE countersign.inbox_hold SET retry_at = now()")
@@ -209,6 +223,7 @@ async fn retry_schedule_survives_a_restart_and_ends_in_a_dead_letter() {
         Vec::from_iter(receiver.requests().iter().map(|request| request.sequence)),
         [1, 1, 1, 2]
     );
+
     let letters = consumer(&app.brokers, &topic, 1);
     let letter =
         eventually("a dead letter", async || Some(letters.poll(Duration::ZERO)?.ok()?.detach()))
@@ -226,9 +241,11 @@ async fn sends_credentials_and_headers_without_showing_them() {
                     traceparent => '00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01', tracestate => 'shop=1')"#;
     app.connect().await.execute(append).await.unwrap();
     receiver.stalled.send_replace(true);
+
     let relay = app.serve();
     receiver.accepts(2).await;
     wait_for_stored(&app, "failures -> 0 ->> 'reason' LIKE '%within 1s'", 1).await;
+
     let head = receiver.requests()[0].head.clone();
     for header in [
         "authorization: Basic YWRhOmh1bnRlckAy",
@@ -238,6 +255,7 @@ async fn sends_credentials_and_headers_without_showing_them() {
     ] {
         assert!(head.contains(header), "{head}");
     }
+
     for shown in [app.run(&["config", "show"]), app.run(&["config", "show", "--json"]), relay.log()]
     {
         assert!(!shown.contains("hunter"), "{shown}");

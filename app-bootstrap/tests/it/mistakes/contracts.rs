@@ -66,6 +66,7 @@ fn an_invalid_name_writes_nothing_and_an_undefined_destination_warns() {
         let line = format!("{ADD} {source} --to shop.events --aggregate order");
         assert_fails(folder, &line, "not a topic (countersign.toml defines shop-events)");
     }
+
     let line = format!("{ADD} --no-schema --to shop-events --aggregate 'Order Line'");
     assert_fails(folder, &line, "`aggregate` names a type of entity");
     assert_eq!(fs::read_dir(folder.join("messaging/contracts")).unwrap().count(), 2);
@@ -92,12 +93,14 @@ fn a_sample_or_a_misspelled_keyword_in_a_schema_is_named() {
             &format!("{ADD} --to shop-events --aggregate order --schema schema.json"),
         )
     };
+
     for (sample, code) in [(json!({"total": "19.90"}), 0), (json!({"type": "paid", "total": 1}), 1)]
     {
         let (actual, output) = add(sample);
         assert_eq!(actual, Some(code), "{output}");
         assert_mentions(&output, &["pass it with --sample"]);
     }
+
     let field = json!({"type": "string", "maxlength": 3, "example": "a"});
     let (code, output) =
         add(json!({"type": "object", "properties": {"a": field}, "requried": ["a"]}));
@@ -111,6 +114,7 @@ fn list_shows_each_version_with_its_destination_and_lock() {
     let project = project();
     let folder = project.path();
     assert_succeeds(folder, "cs contracts lock");
+
     // The schema of a null is incomplete, so `contracts check` rejects it.
     fs::write(folder.join("draft.json"), r#"{"note": null}"#).unwrap();
     for version in [10, 2] {
@@ -121,11 +125,13 @@ fn list_shows_each_version_with_its_destination_and_lock() {
             ),
         );
     }
+
     assert_eq!(
         assert_succeeds(folder, "cs contracts list"),
         "shop.order.placed.v1  shop-events  locked\nshop.order.placed.v2  shop-events  not locked\n\
          shop.order.placed.v10  shop-events  not locked\n"
     );
+
     let lines = assert_succeeds(folder, "cs contracts list --json");
     assert_eq!(
         serde_json::from_str::<Value>(lines.lines().next().unwrap()).unwrap(),
@@ -145,9 +151,11 @@ fn rust_types_have_a_nesting_limit() {
         );
         fs::write(project.path().join("events.rs"), source).unwrap();
     };
+
     let nested = |open: &str, close: &str, levels| {
         format!("a: {}u8{}", open.repeat(levels), close.repeat(levels))
     };
+
     let chain: String = (0..5_000).map(|one| format!("struct T{one}(T{});", one + 1)).collect();
     for (field, rest) in [
         (nested("Vec<", ">", 5_000), ""),
@@ -164,6 +172,7 @@ fn rust_types_have_a_nesting_limit() {
             "exceeds the limit of 128 levels",
         );
     }
+
     let flags = format!("const FLAGS: &[u8] = &[{}];", "1 << 2, -A, ".repeat(500));
     write(&nested("Box<", ">", 120), &flags);
     assert_succeeds(project.path(), "cs contracts add events.rs Deep");

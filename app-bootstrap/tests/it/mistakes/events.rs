@@ -34,6 +34,7 @@ async fn an_append_before_publishing_fails_with_a_hint() {
     let mut shell = Command::new("sh");
     shell.args(["-c", psql]).current_dir(app.path()).env("DATABASE_URL", &app.url);
     let output = shell.output().unwrap();
+
     // psql exits with 3 when a statement of its script fails.
     assert_eq!(output.status.code(), Some(3), "{output:?}");
 }
@@ -49,6 +50,7 @@ async fn names_a_malformed_id() {
     ] {
         assert_mentions(&failure(&app, &["events", "show", id]), &[expected]);
     }
+
     let why = ["--reference", "INC-1", "--reason", "test"];
     for command in [["events", "requeue"], ["bulk", "cancel"]] {
         assert_mentions(
@@ -81,6 +83,7 @@ async fn serve_names_unused_partitions_and_accepts_spaces_after_a_signing_secret
     let receiver = Receiver::start(Duration::ZERO);
     receiver.subscribe(&app, "billing", "");
     app.edit("LaLaSw\"", "LaLaSw \\t\"");
+
     // Like `dev`, this assumes one partition.
     app.run(&["contracts", "publish", "--offline"]);
     let relay = app.serve_fast();

@@ -9,6 +9,7 @@ fn a_wrong_setting_names_its_unit_or_its_key() {
     let project = project();
     let file = project.path().join("countersign.toml");
     let profile = fs::read_to_string(&file).unwrap();
+
     for (line, expected) in [
         ("consumer-memory = 512", "kafka.consumer-memory: must be a number of bytes"),
         ("consumer-memory = \"512MB\"", "must be a number of bytes"),
@@ -30,6 +31,7 @@ fn an_unusable_secret_names_its_cause() {
     const URL: &str = "postgres://127.0.0.1:1/none";
     let project = project();
     assert_fails(project.path(), "cs status --database 'secret://env/$URL'", "without `$`");
+
     let utf16: Vec<u8> = URL.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (content, expected) in [
         ([&[0xFF, 0xFE], &utf16[..]].concat(), "save a UTF-16 file as UTF-8"),

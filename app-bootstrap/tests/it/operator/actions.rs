@@ -59,6 +59,7 @@ async fn diagnoses_and_resolves_oversized_events() {
     // A second destination raises the client's size limit, so that the rejection comes from the
     // broker.
     app.create_topic(&format!("{}-large", app.topic), PARTITIONS).await;
+
     let limited = format!("topic = \"{}\"", app.topic);
     let large = format!(
         "{limited}\nrecord-bytes = 8192\n[destinations.large]\ntopic = \"{}-large\"",
@@ -66,12 +67,14 @@ async fn diagnoses_and_resolves_oversized_events() {
     );
     app.edit(&limited, &large);
     set_size_limit(&app, 8_192).await;
+
     let relay = app.serve();
     let api = operator_api(&relay).await;
     let mut event_ids = Vec::new();
     for long in [false, true, false, true, false] {
         event_ids.push(append(&app, "order-1", long).await);
     }
+
     let (first, second) = (event_ids[1].clone(), event_ids[3].clone());
     app.append(2..10).await;
     assert_eq!(app.records(9).await.len(), 9, "other aggregates are delivered");
@@ -84,26 +87,31 @@ async fn diagnoses_and_resolves_oversized_events() {
         (described["inTrouble"] == 1 && reported).then_some(())
     })
     .await;
+
     let listed = eventually("three events are parked", async || {
         let listed = run_remote(&app, &api, &["events", "list"]);
         listed.contains("  3 parked").then_some(listed)
     });
     let listed = listed.await;
     assert!(listed.starts_with(&first) && listed.contains("RECORD_TOO_LARGE"), "{listed}");
+
     let scopes = run_remote(&app, &api, &["scopes", "list"]);
     assert!(
         scopes.starts_with("order order-1  blocked behind a failed event (EXHAUSTED)  3 parked"),
         "{scopes}"
     );
+
     let details = run_remote(&app, &api, &["events", "show", &first]);
     assert!(details.contains(&format!("countersign events requeue {first}")), "{details}");
     assert!(details.contains("Message size too large"), "{details}");
+
     let behind = run_remote(&app, &api, &["events", "show", &event_ids[2]]);
     assert!(behind.ends_with(&format!("countersign events show {first}\n")), "{behind}");
     let audit_flags = ["--reference", "INC-1", "--reason", "who is it about"];
     let payload =
         run_remote(&app, &api, &[&["events", "payload", &first][..], &audit_flags].concat());
     assert!(payload.starts_with("{\"customer\""), "{payload}");
+
     let details = run_remote(&app, &api, &["events", "show", &first]);
     assert!(details.contains("read_payload by developer: who is it about (INC-1)"), "{details}");
 
@@ -113,6 +121,7 @@ async fn diagnoses_and_resolves_oversized_events() {
     let refused = app.output(&[&["events", "skip", &first][..], &skip_flags].concat());
     assert_eq!(refused.status.code(), Some(EXIT_REJECTED));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("NO_APPROVAL"));
+
     run_remote(&app, &api, &skip);
     relay.logged(&format!("event {second} failed (EXHAUSTED)")).await;
     set_size_limit(&app, 1_048_588).await;
@@ -131,6 +140,7 @@ async fn diagnoses_and_resolves_oversized_events() {
         .fetch_one(&mut app.connect().await)
         .await
         .unwrap();
+
     for part in [
         &format!("by {login} as shop.order.placed"),
         "INC-1",
@@ -154,15 +164,18 @@ async fn pauses_and_resumes_an_aggregate() {
     let api = operator_api(&relay).await;
     let event = append(&app, "order-1", false).await;
     app.records(1).await;
+
     let details: Value =
         serde_json::from_str(&app.run(&["--json", "events", "show", &event])).unwrap();
     let key = details["recordKey"].as_str().unwrap();
     let audit_flags = ["--reference", "INC-1", "--reason", "wrong prices"];
     run_remote(&app, &api, &[&["scopes", "hold", key][..], &audit_flags].concat());
+
     let mut event_ids = vec![event];
     for _ in 0..2 {
         event_ids.push(append(&app, "order-1", false).await);
     }
+
     append(&app, "order-2", false).await;
     app.records(2).await;
     let held = eventually("both events are pending", async || {
@@ -172,6 +185,7 @@ async fn pauses_and_resumes_an_aggregate() {
     let held = held.await;
     assert!(held.starts_with("order order-1  paused by an operator"), "{held}");
     assert!(held.contains(&format!("countersign aggregates unpause {key}")), "{held}");
+
     run_remote(&app, &api, &[&["scopes", "release", key][..], &audit_flags].concat());
     let records = app.records(4).await;
     let sent = records.iter().filter(|record| record["aggregate"]["id"] == "order-1");
@@ -185,6 +199,7 @@ async fn every_interface_writes_the_same_audit_row() {
     let app = app().await;
     let relay = app.serve();
     let api = operator_api(&relay).await;
+
     // The payloads are invalid and not prevalidated, so the relay holds the events.
     let mut events: Vec<String> = Vec::new();
     for number in 0..4 {
@@ -192,10 +207,12 @@ async fn every_interface_writes_the_same_audit_row() {
         let invalid = sqlx::query(invalid).bind(format!("order-{number}"));
         events.push(invalid.fetch_one(&mut app.connect().await).await.unwrap().get(0));
     }
+
     eventually("all four events have failed", async || {
         (app.run(&["events", "list"]).lines().count() == 4).then_some(())
     })
     .await;
+
     let audit_flags = [
         "--reference",
         "INC-1",
@@ -208,6 +225,7 @@ async fn every_interface_writes_the_same_audit_row() {
     ];
     run_remote(&app, &api, &[&["events", "skip", &events[0]][..], &audit_flags].concat());
     app.run(&[&["events", "skip", &events[1]][..], &audit_flags].concat());
+
     let body = json!({
         "disposition": "SKIP_WITH_GAP", "deliveryGeneration": 1, "rowVersion": 1,
         "reference": "INC-1", "reason": "a test", "reasonCode": "TEST", "approval": "CHG-1",
@@ -219,20 +237,24 @@ async fn every_interface_writes_the_same_audit_row() {
     let several = ["events", "skip", &events[2], &events[3]];
     let several = app.output(&[&several[..], &audit_flags].concat());
     assert_eq!(several.status.code(), Some(EXIT_REJECTED), "{several:?}");
+
     let all = ["events", "skip", "--all", "--key", "many", "--no-input"];
     let selected = app.output(&[&all[..], &audit_flags].concat());
     assert_eq!(selected.status.code(), Some(EXIT_REJECTED), "{selected:?}");
+
     let listed = run_remote(&app, &api, &["bulk", "list"]);
     assert!(listed.starts_with("many  PREVIEWED"), "{listed}");
     let early = app.output(&[&["bulk", "apply", "many"][..], &audit_flags].concat());
     let printed = String::from_utf8_lossy(&early.stderr);
     assert!(printed.contains("countersign bulk approve many --reference"), "{printed}");
+
     let approved =
         run_remote(&app, &api, &[&["bulk", "approve", "many"][..], &audit_flags].concat());
     assert!(
         approved.contains("approved by developer; a different operator must start it"),
         "{approved}"
     );
+
     let applied = app.run(&[&["bulk", "apply", "many"][..], &audit_flags].concat());
     assert!(applied.contains("1 skipped, 0 changed since the preview, 0 rejected"), "{applied}");
 
@@ -260,12 +282,14 @@ async fn bulk_requeue_is_audited_and_tampering_is_detected() {
     let app = app().await;
     let limited = format!("topic = \"{}\"", app.topic);
     app.create_topic(&format!("{}-large", app.topic), PARTITIONS).await;
+
     let large = format!(
         "{limited}\nrecord-bytes = 8192\n[destinations.large]\ntopic = \"{}-large\"",
         app.topic
     );
     app.edit(&limited, &large);
     set_size_limit(&app, 8_192).await;
+
     let relay = app.serve();
     let api = operator_api(&relay).await;
     for number in 0..20 {
@@ -273,12 +297,14 @@ async fn bulk_requeue_is_audited_and_tampering_is_detected() {
         append(&app, &aggregate, true).await;
         append(&app, &aggregate, false).await;
     }
+
     eventually("one cause is named for all", async || {
         let causes = run_remote(&app, &api, &["events", "causes"]);
         causes.starts_with("RECORD_TOO_LARGE  20 failed  20 parked").then_some(())
     })
     .await;
     set_size_limit(&app, 1_048_588).await;
+
     let audit_flags = ["--reference", "INC-1", "--reason", "the topic takes them now"];
     let all = ["events", "requeue", "--all", "--failure", "RECORD_TOO_LARGE"];
     let shown = run_remote(&app, &api, &[&all[..], &["--dry-run"], &audit_flags].concat());
@@ -287,6 +313,7 @@ async fn bulk_requeue_is_audited_and_tampering_is_detected() {
             && shown.contains("20 events of 20 aggregates, with 20 more parked"),
         "{shown}"
     );
+
     let unconfirmed = app.output(&[&all[..], &audit_flags].concat());
     assert_eq!(unconfirmed.status.code(), Some(EXIT_REJECTED), "confirmation needs a terminal");
     let done = run_remote(&app, &api, &[&all[..], &["--no-input"], &audit_flags].concat());
@@ -300,18 +327,22 @@ async fn bulk_requeue_is_audited_and_tampering_is_detected() {
     export("old.jsonl");
     run_remote(&app, &api, &[&["outbox", "fence", "--everything"][..], &audit_flags].concat());
     export("new.jsonl");
+
     // A failed export leaves an empty file, which must not verify.
     std::fs::write(app.path().join("none.jsonl"), "").unwrap();
     let nothing = app.output(&["audit", "verify", "none.jsonl", "new.jsonl"]);
     assert_eq!(nothing.status.code(), Some(1));
+
     let verify = ["audit", "verify", "old.jsonl", "new.jsonl"];
     assert!(app.run(&verify).contains("is intact"));
     let settings = app.run(&["audit", "list", "--subject", "profile"]);
     assert!(settings.contains("use_profile"), "{settings}");
+
     let latest = run_remote(&app, &api, &["audit", "list", "--limit", "1"]);
     assert!(latest.contains("developer  raise_fence"), "{latest}");
     let first = app.output(&["audit", "list", "--limit", "1"]);
     assert!(String::from_utf8_lossy(&first.stderr).contains("there may be more"));
+
     let delete = "ALTER TABLE countersign.outbox_audit DISABLE TRIGGER only_grows;
                   DELETE FROM countersign.outbox_audit WHERE number = 7";
     sqlx::raw_sql(delete).execute(&mut app.connect().await).await.unwrap();
@@ -331,12 +362,15 @@ async fn status_lists_outages_first() {
         app.topic.replace('_', "-"),
     );
     app.edit("[destinations.shop-events]", &subscription);
+
     let relay = app.serve();
     app.append(0..1).await;
     app.records(1).await;
+
     // A relay checks topic settings at startup and then only once a minute, so restart it.
     assert_eq!(relay.stop().await, Some(0));
     set_size_limit(&app, 8_192).await;
+
     let relay = app.serve();
     let api = operator_api(&relay).await;
     let outages = ["CONSUMER_WAITS", "DESTINATION_CHANGED"];
@@ -352,9 +386,11 @@ async fn status_lists_outages_first() {
     let audit_flags = ["--reference", "INC-1", "--reason", "a test"];
     let frozen = run_remote(&app, &api, &[&["outbox", "freeze"][..], &audit_flags].concat());
     assert!(frozen.starts_with("appends are rejected"), "{frozen}");
+
     // Shutting down must not log the topic's warning as cleared.
     let log = relay.log.clone();
     assert_eq!(relay.stop().await, Some(0));
+
     let log = std::fs::read_to_string(log).unwrap();
     let (_, end) = log.split_once("stopping; ").expect("the shutdown is logged");
     assert!(end.contains("stopped") && !end.contains("cleared after"), "{log}");
@@ -373,6 +409,7 @@ fn post(api: &[(String, String)], event: &str, body: &Value) -> String {
         body.len()
     )
     .unwrap();
+
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
     response

@@ -18,6 +18,7 @@ async fn a_failure_and_its_skip_name_the_event_but_not_its_aggregate() {
     let hashes = "SELECT unnest(ARRAY[schema_sha256, partition_key_text]) \
                     FROM countersign.outbox_contract, countersign.outbox_event";
     let hashes = query_column(&app, hashes).await;
+
     let action =
         query_column(&app, "SELECT act FROM countersign.outbox_audit WHERE subject = 'e-1'").await;
     let details = audit_details(&app, &action[0]).await.remove(0);

@@ -35,6 +35,7 @@ impl Shell<'_> {
             .env("DATABASE_URL", &self.app.url)
             .env("INCIDENT", "INC-1")
             .envs(&self.variables);
+
         if line.ends_with("# the second operator") {
             shell.envs(self.second.clone());
         }
@@ -108,6 +109,7 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     let relay = app.serve_fast();
     let mut shell =
         Shell { app: &app, second: operator_api(&relay).await, variables: BTreeMap::new() };
+
     // During the rollout, old and new instances take turns.
     for (sequence, payload) in (1..).zip([VALID, INVALID, VALID, INVALID, VALID]) {
         append(&app, sequence, payload).await;
@@ -123,6 +125,7 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
             && causes.contains("run `countersign bulk compensate`"),
         "{causes}"
     );
+
     let mut words = causes.split_whitespace();
     let contract = words.find(|word| word.starts_with("shop.")).unwrap();
     let requeue = shell.output("countersign events requeue e-2-1 --reference INC-1 --reason hope");
@@ -135,6 +138,7 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     let mut schema: Value = serde_json::from_slice(&schema).unwrap();
     schema["properties"]["coupon"] = json!({ "type": "string" });
     std::fs::write(app.path().join("v2.json"), schema.to_string()).unwrap();
+
     let known = [("SCHEMA", "v2.json"), ("CONTRACT", contract), ("VERSION", "2")];
     shell.variables.extend(known.map(|(name, value)| (name, value.to_owned())));
     let printed = shell.follow("CONTRACT_FAILING");
@@ -144,14 +148,17 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     billing.receives(125).await;
     billing.assert_order();
     shell.verify_recovery().await;
+
     // A republish sends an aggregate by position, so it keeps the order too.
     let republish = "countersign events republish --aggregate order-1 --no-input --reference INC-1 --reason check";
     assert!(shell.output(republish).status.success());
+
     let mut records = app.records(130).await;
     records.retain(|record| record["aggregate"]["id"] == "order-1");
     let sent: Vec<_> = records.iter().map(summary).collect();
     let once = ["1.0 v1", "2.1 v2 e-2-1 SECRET", "3.0 v1", "4.1 v2 e-4-1 SECRET", "5.0 v1"];
     assert_eq!(sent, [once, once].concat());
+
     let verified = shell.output("countersign outbox verify --destination shop-events");
     assert!(verified.status.success(), "{verified:?}");
 
@@ -162,6 +169,7 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     shell.follow("Discard invalid events");
     let exported = std::fs::read_to_string(app.path().join("events.jsonl")).unwrap();
     assert_eq!(exported.lines().filter(|line| line.contains(r#"\"eventId\":\"e-6-"#)).count(), 25);
+
     billing.receives(150).await;
     shell.verify_recovery().await;
 }
@@ -177,9 +185,11 @@ async fn re_appends_expired_events_unless_a_relay_began_to_send_them() {
         "SELECT countersign.append('shop.order.placed', 'sent', '{VALID}', event_id => 'sent')"
     );
     sql(&app, &sent).await;
+
     let relay = app.serve_fast();
     app.records(1).await;
     relay.stop().await;
+
     // The relay died before it recorded the acknowledgement, and none ran for nine days.
     let unacknowledged = "
         DELETE FROM countersign.outbox_window WHERE phase <> 'OPENED';
@@ -189,9 +199,11 @@ async fn re_appends_expired_events_unless_a_relay_began_to_send_them() {
     for sequence in 1..=2 {
         append(&app, sequence, VALID).await;
     }
+
     sql(&app, "UPDATE countersign.outbox_event SET created_at = created_at - interval '9 days'")
         .await;
     append(&app, 3, VALID).await;
+
     let relay = app.serve_fast();
     eventually("every event is failed or parked", async || {
         let pending = "SELECT count(*) FROM countersign.outbox_waiting";
@@ -214,6 +226,7 @@ async fn re_appends_expired_events_unless_a_relay_began_to_send_them() {
     );
     assert!(printed.contains("50 compensated, 0 changed since the preview, 0 rejected"));
     assert_eq!(app.run(&["events", "list", "--json"]).lines().count(), 1);
+
     let mut records = app.records(76).await;
     records.retain(|record| record["aggregate"]["id"] == "order-1");
     let sent: Vec<_> = records.iter().map(summary).collect();

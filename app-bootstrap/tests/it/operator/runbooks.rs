@@ -74,10 +74,12 @@ fn commands_in_sentences_are_complete() {
     for page in FOLDERS.map(pages).concat() {
         let prose: String = page.split("```").step_by(2).collect();
         let parts: Vec<_> = prose.split('`').collect();
+
         for [before, code] in parts.as_chunks().0 {
             if !code.starts_with("countersign ") {
                 continue;
             }
+
             checked += 1;
             let is_name =
                 !code.contains(" --") && !before.trim_end().to_lowercase().ends_with("run");
@@ -110,6 +112,7 @@ fn no_block_continues_after_a_failed_change() {
         "--create",
         "DROP ",
     ];
+
     let text = pages("../runbooks").concat();
     let blocks = text.split("```").filter_map(|it| it.strip_prefix("sh\n"));
     let unguarded: Vec<_> = blocks
@@ -128,6 +131,7 @@ async fn read_only_runbook_commands_succeed() {
         (app.described().first()?["ready"] == true).then_some(())
     })
     .await;
+
     let mut read_only = commands("../runbooks");
     read_only.retain(|command| {
         let words: Vec<_> = command.iter().map(String::as_str).collect();
@@ -136,9 +140,11 @@ async fn read_only_runbook_commands_succeed() {
             ["describe" | "preflight"] | ["config", _] | ["outbox", "status"] | ["events", "list"]
         )
     });
+
     read_only.sort();
     read_only.dedup();
     assert_eq!(read_only.len(), 5, "{read_only:?}");
+
     for arguments in read_only {
         let words: Vec<_> = arguments[1..].iter().map(String::as_str).collect();
         app.run(&words);

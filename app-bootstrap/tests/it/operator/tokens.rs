@@ -31,6 +31,7 @@ async fn accepts_only_valid_jwts_and_audits_their_subject() {
     app.edit("[kafka]", PROFILE);
     let preflight = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     assert!(preflight.contains("! operators.keys: cannot load"), "{preflight}");
+
     std::fs::write(app.path().join("jwks.json"), key.jwks().to_string()).unwrap();
     let relay = app.serve();
     let server = server_url(&relay).await;
@@ -39,6 +40,7 @@ async fn accepts_only_valid_jwts_and_audits_their_subject() {
         "SELECT countersign.append('shop.order.placed', 'order-1', '{}', event_id => 'e-1')";
     sqlx::query(invalid).execute(&mut connection).await.unwrap();
     relay.logged("event e-1 failed (HOLD)").await;
+
     // An invalid payload cannot be requeued, so give the event a failure class that can.
     let refused = "UPDATE countersign.outbox_delivery SET failure_class = 'RECORD_REFUSED'";
     sqlx::query(refused).execute(&mut connection).await.unwrap();
@@ -53,6 +55,7 @@ async fn accepts_only_valid_jwts_and_audits_their_subject() {
         claims.extend(changes.as_object().unwrap().clone());
         key.sign(&claims.into())
     };
+
     let requeue = |token: &str| {
         let mut command = app.command(&["events", "requeue", "e-1", "--server", &server]);
         command.args(["--reference", "INC-1", "--reason", "a test"]);
@@ -70,14 +73,17 @@ async fn accepts_only_valid_jwts_and_audits_their_subject() {
         ("other key", SigningKey::generate().sign(&claims)),
         ("unsigned", signing_input("none", &claims) + "."),
     ];
+
     for (case, token) in &rejected {
         let (succeeded, error) = requeue(token);
         assert!(!succeeded && error.contains("NO_TOKEN"), "{case}: {error}");
     }
+
     let viewer =
         token_with(json!({ "sub": "grace@example.com", "realm_access": { "roles": ["viewer"] } }));
     let (succeeded, error) = requeue(&viewer);
     assert!(!succeeded && error.contains("outbox:disposition"), "{error}");
+
     let valid = key.sign(&claims);
     let (succeeded, error) = requeue(&valid);
     assert!(succeeded, "{error}");
@@ -85,6 +91,7 @@ async fn accepts_only_valid_jwts_and_audits_their_subject() {
     let audit = "SELECT operator || ' ' || act FROM countersign.outbox_audit WHERE subject = 'e-1' ORDER BY number";
     let audit: Vec<String> = sqlx::query_scalar(audit).fetch_all(&mut connection).await.unwrap();
     assert_eq!(audit, ["grace@example.com denied", "ada@example.com remediate_and_requeue"]);
+
     for reason in [
         "expired",
         "not_yet_valid",
@@ -97,6 +104,7 @@ async fn accepts_only_valid_jwts_and_audits_their_subject() {
     ] {
         relay.logged(&format!("reason=\"{reason}\"")).await;
     }
+
     let log = relay.log();
     assert!(!log.contains("COUNTERSIGN_TOKEN="), "a development token was printed");
     for token in rejected.iter().map(|(_, token)| token).chain([&viewer, &valid]) {

@@ -25,6 +25,7 @@ async fn missing_arguments(
     let Err(error) = append.execute(&mut *tx).await else {
         return Vec::new();
     };
+
     let error = error.into_database_error().unwrap().downcast::<PgDatabaseError>();
     assert_eq!(error.code(), "CS001", "{error}");
     let findings = error.detail().unwrap().lines();
@@ -45,6 +46,7 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
         let (succeeded, output) = run_as(&app, "operator", &["contracts", "publish"]);
         assert!(succeeded, "{output}");
     };
+
     let file = app.path().join(format!("messaging/contracts/{PLACED}.v1.toml"));
     let terms = std::fs::read_to_string(&file).unwrap();
     let set_sequence =
@@ -67,6 +69,7 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
     for admission in ["FROZEN", "OPEN"] {
         sql(&app, &format!("UPDATE countersign.outbox_gate SET admission = '{admission}'")).await;
     }
+
     let (succeeded, output) = run_as(&app, "relay", &["preflight"]);
     assert!(succeeded, "{output}");
     for (contract, sequence, is_validated, expected) in [
@@ -93,6 +96,7 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
     app.edit("\"refuse\"", "\"allow\"");
     publish();
     assert_eq!(missing_arguments(&app, PLACED, None, false).await, [""; 0]);
+
     let audited = "SELECT string_agg(act, ' ' ORDER BY number) FROM countersign.outbox_audit WHERE act LIKE 'require%'";
     let audited =
         sqlx::query_scalar::<_, String>(audited).fetch_one(&mut app.connect().await).await;
@@ -111,6 +115,7 @@ async fn a_new_project_accepts_any_request_id() {
             "SELECT countersign.append($1, 'a', $2, correlation_id => $3, causation_id => $3)";
         sqlx::query(append).bind(PLACED).bind(PAYLOAD).bind(id)
     };
+
     let (long, cut) = ("x".repeat(129), "x".repeat(64) + "-");
     let cases = [
         ("Root=1-6a1b-00aa", "Root_1-6a1b-00aa-"),
@@ -123,6 +128,7 @@ async fn a_new_project_accepts_any_request_id() {
     for id in cases.iter().map(|(id, _)| *id).chain(["valid:1"]) {
         append(id).execute(&mut connection).await.unwrap();
     }
+
     let _relay = app.serve();
     let records = app.records(cases.len() + 1).await;
     for ((id, prefix), record) in cases.iter().zip(&records) {

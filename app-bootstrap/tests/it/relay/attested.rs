@@ -17,6 +17,7 @@ async fn delivers_only_if_the_signed_evidence_matches_the_cluster() {
     let owner = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).unwrap();
     let owner = Ed25519KeyPair::from_pkcs8(owner.as_ref()).unwrap();
     let key = STANDARD.encode([&DER_PREFIX, owner.public_key().as_ref()].concat());
+
     let cluster = tokio::task::block_in_place(|| app.admin().inner().fetch_cluster_id(LIMIT));
     let sign = |partitions: i32| {
         let evidence = json!({
@@ -33,6 +34,7 @@ async fn delivers_only_if_the_signed_evidence_matches_the_cluster() {
         testkit::replace_file(app.path().join("kafka.json.sig"), signature);
         testkit::replace_file(app.path().join("kafka.json"), evidence);
     };
+
     let named = format!("[kafka]\nevidence = \"kafka.json\"\nevidence-keys = [\"{key}\"]");
     app.edit("[kafka]", &named);
     let preflight_reports = |expected: &str| {
@@ -47,9 +49,11 @@ async fn delivers_only_if_the_signed_evidence_matches_the_cluster() {
     app.append(0..3).await;
     let relay = app.serve_fast();
     relay.logged("EVIDENCE_REFUSED").await;
+
     // The evidence file is reloaded like a secret.
     sign(PARTITIONS);
     assert_eq!(app.records(3).await.len(), 3);
+
     eventually("the relay is ready", async || {
         let described = app.described();
         described.iter().any(|one| one["ready"] == true).then_some(())

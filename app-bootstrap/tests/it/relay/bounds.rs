@@ -40,6 +40,7 @@ async fn an_invalid_recursive_union_is_held_and_other_aggregates_are_delivered()
     let delivered = |id: &str| records.iter().any(|record| record["aggregate"]["id"] == id);
     assert!(delivered("valid") && !delivered("invalid"));
     assert!((0..20).all(|number| delivered(&format!("order-{number}"))));
+
     relay.logged(&format!("event {invalid} failed (HOLD)")).await;
     let event = app.run(&["events", "show", &invalid]);
     for expected in ["INVALID_PAYLOAD", "/filter: value is not valid under any of the schemas"] {
@@ -55,10 +56,12 @@ async fn deliver_slow_events(events: usize) {
     let schema = json!({"type": "object", "additionalProperties": false,
         "properties": {"codes": {"type": "array", "items": {"oneOf": codes}}}});
     std::fs::write(app.path().join("codes.json"), schema.to_string()).unwrap();
+
     let add = "contracts add --name shop.item.coded --to shop-events --aggregate item --schema codes.json";
     app.run(&add.split(' ').collect::<Vec<_>>());
     app.edit("[kafka]", "[relay]\nlease = \"1s\"\n\n[kafka]");
     app.prepare();
+
     let payload = json!({"codes": vec!["c899"; 250]});
     let append = format!(
         "SELECT countersign.append('shop.item.coded', 'item-' || n % 9, '{payload}', sequence => n) FROM generate_series(1, {events}) AS n"
@@ -71,6 +74,7 @@ async fn deliver_slow_events(events: usize) {
         let progress = format!("(SELECT count(*) FROM countersign.outbox_waiting) <= {left}");
         crate::wire::wait_for(&app, &progress).await;
     }
+
     let mut latest = std::collections::BTreeMap::new();
     for record in app.records(events).await {
         let sequence = record["aggregate"]["sequence"].as_u64().unwrap();

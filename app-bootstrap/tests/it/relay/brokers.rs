@@ -37,6 +37,7 @@ impl Cluster {
             (TcpProxy::to(gateway.address).await, TcpProxy::to(gateway.address).await);
         gateway.advertise(leader.address);
         app.edit(&app.brokers, &listed.address.to_string());
+
         let serving = app.serve_fast();
         let mut cluster = Self { app, gateway, listed, leader, receiver, delivered: 0 };
         cluster.assert_delivers().await;
@@ -120,6 +121,7 @@ async fn ignores_another_cluster_at_the_advertised_address() {
     cluster.delivered += 20;
     pass(Duration::from_secs(13)).await;
     assert_eq!(audit_details(&cluster.app, "change_cluster").await.len(), 0);
+
     cluster.move_leader().await;
     cluster.listed.restore().await;
     cluster.assert_delivers().await;
@@ -154,17 +156,20 @@ async fn backs_off_from_brokers_that_close_every_connection() {
         proxy.cut().await;
         proxy.restore_to(closer).await;
     }
+
     serving.logged("BROKER_UNAVAILABLE").await;
     pass(Duration::from_secs(2)).await;
     let (before, start) = (connections.load(Ordering::Relaxed), Instant::now());
     pass(Duration::from_secs(4)).await;
     let attempts = connections.load(Ordering::Relaxed) - before;
     let rate = attempts as f64 / start.elapsed().as_secs_f64();
+
     // librdkafka names each client's main thread.
     let threads = std::fs::read_dir(format!("/proc/{}/task", serving.id())).unwrap();
     let names = threads.filter_map(|it| std::fs::read(it.ok()?.path().join("comm")).ok());
     let clients = names.filter(|name| name == b"rdk:main\n").count();
     println!("{rate:.1} connections a second from {clients} clients");
+
     // A client has two addresses, and makes its first few attempts at each in quick succession.
     // Without backoff, it makes 20.
     assert!(rate > 0.0 && rate < 6.0 * clients as f64, "{rate}, {clients}");
@@ -205,6 +210,7 @@ async fn a_policy_violation_blames_the_topic_only_if_it_differs() {
     });
     cluster.app.append(100..101).await;
     cluster.delivered += 1;
+
     let warnings = eventually("the relay reports the rejection", async || {
         Some(serving.warnings()).filter(|text| !text.is_empty())
     })

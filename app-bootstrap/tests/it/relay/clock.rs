@@ -15,6 +15,7 @@ async fn takes_over_a_lease_that_was_renewed_in_the_future() {
     let mut killed = app.serve();
     await_row_count(&app, "outbox_lane WHERE owner IS NOT NULL", 6).await;
     killed.kill();
+
     // A renewal that was committing at the kill must not overwrite the shifted lease.
     execute(&app, &format!("LOCK countersign.outbox_worker; {LEASES_FROM_A_FAST_CLOCK}")).await;
 
@@ -29,6 +30,7 @@ async fn moves_other_deadlines_back_once_by_the_same_step() {
     let app = TestApp::ready().await;
     let worker = Worker::new(&app, 1, "a");
     worker.renew().await;
+
     let set_before_the_step = "SET search_path = countersign;
         INSERT INTO command_pending (session, sequence, command_id, owned_until, due_at)
         VALUES ('claimed', 1, 'a', now() + interval '10 minutes 30 seconds', now() + interval '10 minutes'),
@@ -38,11 +40,13 @@ async fn moves_other_deadlines_back_once_by_the_same_step() {
         VALUES ('report', 'shop-events', 'shop', 0, 'ada', now() + interval '11 minutes')";
     execute(&app, set_before_the_step).await;
     execute(&app, LEASES_FROM_A_FAST_CLOCK).await;
+
     // The first renewal corrects the deadlines, and the second must leave them alone.
     // The worker keeps its six lanes.
     for _ in 0..2 {
         assert_eq!(worker.renew().await, (6, vec![]));
     }
+
     let corrected = "SELECT command_id FROM countersign.command_pending
          WHERE command_id = 'a' AND greatest(due_at, owned_until) < now() + interval '2 minutes'
             OR command_id = 'b' AND due_at - now() BETWEEN interval '58 minutes' AND interval '62 minutes'

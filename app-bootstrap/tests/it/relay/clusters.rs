@@ -51,13 +51,16 @@ async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
     std::mem::swap(&mut app.brokers, &mut brokers);
     app.create_topic(&app.topic, 6).await;
     std::mem::swap(&mut app.brokers, &mut brokers);
+
     let _other = serve(&app, OTHER);
     await_row_count(&app, "outbox_audit WHERE act = 'refuse_cluster'", 1).await;
     app.append(0..120).await;
     assert_eq!(app.records(120).await.len(), 120);
+
     let reasons = await_readiness(&app, OTHER, false, &["CLUSTER_CHANGED"]).await;
     let accept = format!("outbox accept-cluster shop-events --cluster-id={OTHER_CLUSTER}");
     assert!(reasons[0]["text"].as_str().unwrap().contains(&accept), "{reasons:?}");
+
     await_readiness(&app, MAIN, true, &[]).await;
     let preflight = app.output(&["--profile", OTHER, "preflight"]);
     let report = String::from_utf8(preflight.stdout).unwrap();
@@ -75,9 +78,11 @@ async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
     let typo = app.output(&[typo, REASON].concat());
     let error = String::from_utf8(typo.stderr).unwrap();
     assert!(!typo.status.success() && error.contains("has not been refused"), "{error}");
+
     run_audited(&app, &accept);
     app.brokers = brokers;
     assert_eq!(app.records(10).await.len(), 10);
+
     await_readiness(&app, OTHER, true, &[]).await;
     assert_eq!(audit_details(&app, "accept_cluster").await[0]["clusterId"], OTHER_CLUSTER);
     assert_eq!(audit_details(&app, "refuse_cluster").await.len(), 1);
@@ -93,6 +98,7 @@ async fn admits_one_of_two_clusters_that_start_at_once() {
             matches!((lanes_a, lanes_b), (6, 0) | (0, 6)),
             "round {round}: {lanes_a} and {lanes_b} lanes"
         );
+
         execute(&app, "DELETE FROM countersign.outbox_worker").await;
         // Every other round starts with a recorded cluster.
         let reset = match round % 2 {
@@ -108,13 +114,16 @@ async fn audits_and_reports_a_change_of_cluster_after_the_old_relay_is_killed() 
     let app = TestApp::ready().await;
     let (old, new) = (Worker::new(&app, 1, "a"), Worker::new(&app, 2, "b"));
     assert_eq!(old.renew().await, (6, vec![]));
+
     // A lease that is never renewed delays the new cluster, but does not refuse it for good.
     for _ in 0..2 {
         assert_eq!(new.renew().await, refused("a", "b"));
     }
+
     expire_lease(&app, "worker-1").await;
     let (active, previous) = ("b".to_owned(), "a".to_owned());
     assert_eq!(new.renew().await, (6, vec![RouteProblemKind::ClusterChanged { active, previous }]));
+
     let changes = audit_details(&app, "change_cluster").await;
     assert_eq!(changes.len(), 1);
     assert_eq!([&changes[0]["recordedClusterId"], &changes[0]["clusterId"]], ["a", "b"]);
@@ -131,6 +140,7 @@ async fn accepting_a_cluster_takes_the_lanes_from_the_previous_one() {
         assert_eq!(old.renew().await, (6, vec![]));
         assert_eq!(new.renew().await, refused("a", "b"));
     }
+
     run_audited(&app, "outbox accept-cluster shop-events --cluster-id=b");
     await_row_count(&app, "outbox_lane WHERE owner IS NULL", 6).await;
     // No worker serves the new cluster yet, and the destination still does not move back.
@@ -152,6 +162,7 @@ async fn counts_a_released_relay_as_serving_the_recorded_cluster() {
         INSERT INTO outbox_cluster (destination, cluster_id) VALUES ('shop-events', 'a')";
     execute(&app, released).await;
     assert_eq!(Worker::new(&app, 2, "b").renew().await, refused("a", "b"));
+
     // A released relay reserves lanes for every worker that is not leaving.
     await_row_count(&app, "outbox_worker WHERE NOT leaving", 1).await;
     let upgraded = Worker::new(&app, 1, "a");
@@ -163,6 +174,7 @@ async fn counts_a_released_relay_as_serving_the_recorded_cluster() {
     execute(&app, sees_another_cluster).await;
     let (active, other) = ("a".to_owned(), "c".to_owned());
     assert_eq!(upgraded.renew().await, (3, vec![RouteProblemKind::ClusterSplit { active, other }]));
+
     expire_lease(&app, "released").await;
     assert_eq!(upgraded.renew().await, (6, vec![]));
 }

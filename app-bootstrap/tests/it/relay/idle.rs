@@ -14,6 +14,7 @@ mod release_tier {
         let _serving = app.serve();
         app.append(0..50).await;
         app.records(50).await;
+
         let count = "SELECT count(*)::text FROM pg_stat_activity WHERE datname = current_database() \
                      AND backend_type = 'client backend' AND pid <> pg_backend_pid()";
         for event in 50..110 {

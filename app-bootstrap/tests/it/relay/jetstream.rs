@@ -28,6 +28,7 @@ async fn delivers_verifies_and_republishes() {
     let envelope = sqlx::query_scalar::<_, Vec<u8>>(envelope).fetch_one(&mut connection);
     assert_eq!(first.body, envelope.await.unwrap());
     assert_eq!(first.headers["contract-id"], "shop.order.placed");
+
     let history = shop.query("events show e-1").to_string();
     assert!(history.contains("\"offset\":1"), "{history}");
 
@@ -36,6 +37,7 @@ async fn delivers_verifies_and_republishes() {
     shop.stream().call("PURGE", json!({"seq": 101}));
     let report = shop.query(VERIFY);
     assert_eq!([&report["found"], &report["missing"]], [200, 100], "{report}");
+
     let id = report["reportId"].as_str().unwrap();
     shop.run_audited(&format!("events republish --report {id} --no-input"));
     eventually("the events are back", async || (shop.query(VERIFY)["found"] == 300).then_some(()))
@@ -52,6 +54,7 @@ async fn a_size_limit_explains_lost_messages_only_in_a_full_stream() {
     shop.append(1..=50, 7).await;
     let _relay = shop.app.serve_fast();
     shop.wait_until_delivered().await;
+
     // Wait until the relay has recorded the stream's size limit.
     shop.wait_for("EXISTS (SELECT FROM countersign.outbox_cleanup_rule WHERE kind = 'SIZE')").await;
     assert_eq!(shop.query(VERIFY)["expired"], 10);
@@ -61,6 +64,7 @@ async fn a_size_limit_explains_lost_messages_only_in_a_full_stream() {
     shop.stream().update(json!({"max_msgs": -1}));
     let report = shop.query(VERIFY);
     assert_eq!(report["missing"], 40);
+
     let id = report["reportId"].as_str().unwrap();
     shop.run_audited(&format!("events republish --report {id} --no-input"));
     crate::status::await_status_problems(&shop.app, &[]).await;
@@ -77,6 +81,7 @@ async fn an_oversized_event_fails_alone_and_can_be_requeued() {
     shop.append(6..=9, 2).await;
     shop.stream().update(json!({"max_msg_size": 10_000}));
     (shop.app).edit("stream = ", "record-bytes = 10000\nstream = ");
+
     let _relay = shop.app.serve_fast();
     shop.wait_until_delivered().await;
     let failed = "(SELECT failure_class = 'RECORD_TOO_LARGE' FROM countersign.outbox_delivery WHERE state = 'EXHAUSTED')";
@@ -114,6 +119,7 @@ async fn reports_a_missing_stream_and_resumes() {
         (status.contains("nats stream add SHOP --subjects shop.events")).then_some(())
     })
     .await;
+
     shop.create_stream();
     shop.wait_until_delivered().await;
     assert_eq!(shop.assert_ordered(), 3);
@@ -130,6 +136,7 @@ async fn names_a_missing_publish_permission_and_logs_it_once() {
             && String::from_utf8_lossy(&preflight.stdout).contains(denied),
         "{preflight:?}"
     );
+
     shop.append(1..=50, 50).await;
     let relay = shop.app.serve_fast();
     let problems = eventually("status names the permission", async || {
@@ -138,6 +145,7 @@ async fn names_a_missing_publish_permission_and_logs_it_once() {
     .await;
     assert!(!problems.contains("Kafka") && !problems.contains("partition"), "{problems}");
     assert_eq!(relay.log().matches("Permissions Violation").count(), 1);
+
     shop.nats.restart("");
     shop.wait_until_delivered().await;
 }
@@ -154,6 +162,7 @@ async fn expired_events_are_not_missing_after_the_creation_time_changes() {
     shop.nats = nats;
     shop.stream().create("shop.events", json!({"max_age": 1_000_000_000}));
     shop.app.run(&["contracts", "publish"]);
+
     let relay = shop.app.serve_fast();
     shop.wait_for("EXISTS (SELECT FROM countersign.outbox_topic)").await;
     shop.append(1..=5, 5).await;
@@ -163,6 +172,7 @@ async fn expired_events_are_not_missing_after_the_creation_time_changes() {
         (shop.stream().info()["state"]["messages"] == 0).then_some(())
     })
     .await;
+
     shop.nats.restart("");
     shop.stream().update(json!({"description": "edited"}));
     shop.nats.restart("");
@@ -181,6 +191,7 @@ async fn expired_events_are_not_missing_after_the_creation_time_changes() {
 async fn the_guides_five_commands_deliver_an_event() {
     let (shop, commands) = (JetStreamApp::new(1).await, guide_block("sh"));
     assert_eq!(commands.lines().count(), 5);
+
     let (mut relay, mut received) = (None, None);
     for line in commands.lines() {
         match Vec::from_iter(line.split(' '))[..] {
@@ -206,6 +217,7 @@ async fn the_guides_five_commands_deliver_an_event() {
             }
         }
     }
+
     let envelope: serde_json::Value = serde_json::from_slice(&received.unwrap().body).unwrap();
     assert_eq!(envelope["payload"]["customer"], "Ada");
     assert_eq!(relay.unwrap().stop().await, Some(0));
@@ -223,15 +235,18 @@ mod soak {
         let stored = |shop: &JetStreamApp| shop.stream().info()["state"]["messages"].as_u64();
         eventually("delivery has begun", async || stored(&shop).filter(|count| *count > 500)).await;
         shop.nats.kill_leader("STREAM.INFO.SHOP");
+
         // The fault hit a batch in flight.
         shop.wait_for(
             "EXISTS (SELECT FROM countersign.outbox_window WHERE failure_class IS NOT NULL)",
         )
         .await;
+
         shop.append(EVENTS + 1..=EVENTS + 500, 20).await;
         shop.wait_until_delivered().await;
         assert_eq!(shop.assert_ordered(), EVENTS as usize + 500);
         assert_eq!(shop.query(VERIFY)["found"], EVENTS + 500);
+
         // A new leader is not a new stream.
         shop.wait_for("(SELECT count(*) = 1 FROM countersign.outbox_topic)").await;
         assert_eq!(relay.stop().await, Some(0));

@@ -40,6 +40,7 @@ async fn one_profile_prepares_relays_and_monitors_every_database() {
     let [prepare, serve, monitor] = blocks("sh\n")[..] else {
         panic!("the guide has three loops");
     };
+
     let databases = format!("ada {}\nbob {}\n", ada.url, bob.url);
     write("databases.txt", &format!("cyd not-a-url\n{databases}"));
     let prepared = shell(&ada, prepare);
@@ -49,9 +50,11 @@ async fn one_profile_prepares_relays_and_monitors_every_database() {
     ada.append(0..2).await;
     bob.append(2..5).await;
     assert_eq!(shell(&ada, monitor).stdout, b"unhealthy: ada bob\n");
+
     let _relays = Relays(&ada);
     shell(&ada, serve);
     assert_eq!(ada.records(5).await.len(), 5);
+
     let is_healthy = async || shell(&ada, monitor).status.success().then_some(());
     eventually("every database is healthy", is_healthy).await;
 }

@@ -41,9 +41,11 @@ async fn reports_an_unresponsive_database_and_recovers() {
     app.append(5..15).await;
     let described = await_state(&app, "ACTIVE_NOT_READY").await;
     assert_eq!(described["reasons"][0]["code"], "STORE_AWAY");
+
     // A transaction times out after ten seconds.
     let delay = silent.elapsed();
     assert!(delay < Duration::from_secs(25), "reported only after {delay:?}");
+
     proxy.silence(false);
     assert_eq!(app.records(15).await.len(), 15);
     await_state(&app, "ACTIVE_READY").await;
@@ -58,6 +60,7 @@ async fn reports_an_unavailable_database_and_recovers() {
     let relay = app.serve_fast();
     relay.logged("STORE_AWAY").await;
     assert_eq!(app.described()[0]["runtimeState"], "STARTING");
+
     proxy.restore().await;
     await_state(&app, "ACTIVE_READY").await;
     let logged = relay.warnings().lines().count();
@@ -66,6 +69,7 @@ async fn reports_an_unavailable_database_and_recovers() {
     let described = await_state(&app, "ACTIVE_NOT_READY").await;
     assert_eq!(described["reasons"][0]["code"], "STORE_AWAY");
     assert_eq!(app.output(&["describe"]).status.code(), Some(EXIT_UNHEALTHY));
+
     eventually("the second outage is logged", async || {
         (relay.warnings().lines().count() > logged).then_some(())
     })
@@ -73,6 +77,7 @@ async fn reports_an_unavailable_database_and_recovers() {
     app.append(0..10).await;
     proxy.restore().await;
     assert_eq!(app.records(10).await.len(), 10);
+
     await_state(&app, "ACTIVE_READY").await;
     relay.logged("database: warning cleared after").await;
     // An outage logs each of its causes once, however often the relay retries.
@@ -84,6 +89,7 @@ async fn reports_an_unavailable_database_and_recovers() {
         let distinct: std::collections::BTreeSet<_> = outage.iter().collect();
         assert_eq!(distinct.len(), outage.len(), "{warnings}");
     }
+
     let all_outages = causes.iter().all(|line| line.contains("STORE_AWAY"));
     assert!(all_outages, "{warnings}");
 }
@@ -129,11 +135,13 @@ async fn reports_an_unavailable_broker_and_recovers() {
     app.append(10..60).await;
     relay.logged("BROKER_UNAVAILABLE").await;
     let delay = killed_at.elapsed();
+
     // Earlier than a batch's 30-second timeout.
     assert!(delay < Duration::from_secs(25), "reported only after {delay:?}");
     let described = &app.described()[0];
     assert_eq!(described["reasons"][0]["about"], "brokers");
     assert_eq!(described["roles"]["append"], true);
+
     eventually("the relay is not ready", async || {
         (app.described()[0]["ready"] == false).then_some(())
     })
@@ -142,6 +150,7 @@ async fn reports_an_unavailable_broker_and_recovers() {
     // Checked before the restart, because a starting broker can cause further warnings.
     let log = relay.log();
     assert!(log.matches("WARN").count() <= 2, "{log}");
+
     broker.server.start_again().await;
     assert!(app.records(60).await.len() >= 60);
     eventually("the relay is ready", async || (app.described()[0]["ready"] == true).then_some(()))
@@ -154,6 +163,7 @@ async fn reports_an_unavailable_broker_and_recovers() {
     let admin = app.admin();
     app.kafka().delete().await;
     assert!(!app.output(&["contracts", "publish"]).status.success());
+
     app.append(60..70).await;
     relay.logged("DESTINATION_MISSING").await;
     // A request for all topics creates none.
@@ -175,12 +185,15 @@ async fn reports_a_changed_or_deleted_topic_and_recovers() {
     let publishes = || app.output(&["contracts", "publish"]).status.success();
     topic.configure(&[("max.message.bytes", "300")]).await;
     assert!(!publishes());
+
     app.append(20..60).await;
     let described = await_state(&app, "ACTIVE_NOT_READY").await;
     assert_eq!(described["reasons"][0]["code"], "DESTINATION_CHANGED");
+
     topic.configure(&[]).await;
     let fixed_at = Instant::now();
     assert!(app.records(60).await.len() >= 60);
+
     await_state(&app, "ACTIVE_READY").await;
     // During a fault the relay probes every second instead of every minute.
     let noticed = fixed_at.elapsed();
@@ -189,6 +202,7 @@ async fn reports_a_changed_or_deleted_topic_and_recovers() {
     topic.delete().await;
     assert!(!publishes());
     app.append(60..80).await;
+
     // The producer waits for the topic about as long as the relay may be silent, so SILENT can come
     // first.
     let described = eventually("a cause other than silence", async || {
@@ -197,6 +211,7 @@ async fn reports_a_changed_or_deleted_topic_and_recovers() {
     })
     .await;
     assert_eq!(described["reasons"][0]["code"], "DESTINATION_MISSING");
+
     app.create_topic(&app.topic, PARTITIONS).await;
     assert_eq!(app.records(20).await.len(), 20);
     await_state(&app, "ACTIVE_READY").await;
@@ -206,6 +221,7 @@ async fn reports_a_changed_or_deleted_topic_and_recovers() {
         let lines = warnings.lines().filter(|line| line.contains(code));
         assert_eq!(lines.count(), 1, "{warnings}");
     }
+
     let failed = app.run(&["events", "list"]);
     assert!(!failed.contains("shop.order.placed"), "{failed}");
 }
@@ -222,15 +238,18 @@ async fn delivers_old_and_future_events_despite_timestamp_limits() {
         ("message.timestamp.after.max.ms", "600000"),
     ];
     app.kafka().configure(&rules).await;
+
     let dated = r#"SELECT countersign.append('shop.order.placed', 'order-' || n,
                           '{"customer": "Ada", "total": "1", "lines": []}',
                           occurred_at => now() + (n % 3 - 1) * interval '20 years')
                      FROM generate_series(1, 60) AS n"#;
     sqlx::query(dated).execute(&mut app.connect().await).await.unwrap();
+
     let relay = app.serve();
     let records = app.records(60).await;
     let dates: HashSet<_> = records.iter().map(|one| &one["occurredAt"]).collect();
     assert_eq!(dates.len(), 3, "each document keeps its date");
+
     await_state(&app, "ACTIVE_READY").await;
     assert_eq!(relay.warnings(), "");
 }
@@ -244,6 +263,7 @@ async fn a_relay_cut_off_from_the_brokers_releases_its_lanes() {
     let profile = std::fs::read_to_string(app.path().join("countersign.toml")).unwrap();
     let far = profile.replace(&app.brokers, &broker.far.address.to_string());
     std::fs::write(app.path().join("far.toml"), far).unwrap();
+
     let (near, far) = (app.serve(), app.serve_profile("far.toml"));
     let held = async |expected: [i64; 2]| {
         eventually("the lanes have the expected owners", async || {

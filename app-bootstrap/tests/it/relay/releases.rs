@@ -50,6 +50,7 @@ async fn a_relay_keeps_working_on_a_newer_schema() {
         let change = sqlx::raw_sql(AssertSqlSafe(change));
         change.execute(&mut owner).await.unwrap();
     }
+
     app.append(10..30).await;
     app.records(30).await;
     assert_eq!(relay.warnings(), "");
@@ -59,6 +60,7 @@ async fn a_relay_keeps_working_on_a_newer_schema() {
     let migrated = schema(&mut owner).await;
     app.run(&["migrate"]);
     assert_eq!(schema(&mut owner).await, migrated);
+
     app.run(&["contracts", "publish"]);
     // A relay does not need the contract files.
     std::fs::remove_dir_all(app.path().join("messaging")).unwrap();

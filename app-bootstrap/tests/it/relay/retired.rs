@@ -33,6 +33,7 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
     )
     .await;
     assert_prints(&app, RETIRE, "Scheduled events use");
+
     sql(&app, "SELECT countersign.cancel_scheduled('s')").await;
     assert_prints(&app, RETIRE, "was last appended or scheduled at 2");
     sql(&app, "UPDATE countersign.outbox_contract_use SET used_at = '2019-01-01Z'").await;
@@ -45,16 +46,19 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
         )
         .await
         .unwrap();
+
     let commit = tokio::spawn(async move {
         let wait = "DO $$ BEGIN WHILE NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid))) LOOP
                         PERFORM pg_sleep(0.02); END LOOP; END $$; COMMIT";
         writer.execute(wait).await.unwrap();
     });
     assert_prints(&app, RETIRE, "Unresolved events use");
+
     commit.await.unwrap();
     run_audited(&app, "events hold open");
     run_audited(&app, "events skip open --approval CHG-2");
     assert_prints(&app, RETIRE, "was last appended or scheduled at 2");
+
     sql(&app, "UPDATE countersign.outbox_event SET created_at = '2020-01-01Z'").await;
     assert_prints(
         &app,
@@ -68,6 +72,7 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
             .1
             .contains("are retired, so appends fail")
     );
+
     run_audited(&app, "outbox freeze");
     run_audited(&app, "outbox unfreeze");
     for statement in [
@@ -79,6 +84,7 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
     }
     assert_prints(&app, "bulk compensate shop.order.placed --to-version 1", "is retired");
     assert_prints(&app, "contracts unretire shop.order.placed.v1", "accepted again");
+
     sql(&app, APPEND).await;
 }
 
@@ -90,16 +96,19 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
     app.create_topic(&kept, 1).await;
     app.edit("[kafka]", &format!("[destinations.kept]\ntopic = '{kept}'\n[kafka]"));
     app.run(&["contracts", "publish"]);
+
     let billing = Billing::subscribe(&app, "").await;
     let serving = app.serve_fast();
     await_row_count(&app, "outbox_account WHERE consumer_id = 'billing'", 1).await;
     assert_eq!(serving.stop().await, Some(0));
+
     let relay_only = || app.serve_with("relay.toml", &[TestApp::SHORT_INTERVALS]);
     let serving = relay_only();
     append(&app, "shop.order.placed", "e-1", "a", PAYLOAD).await;
     wait_until_delivered(&app).await;
     run_audited(&app, &format!("{RETIRE} --force"));
     let is_listed = || status(&app)["destinations"].to_string().contains("shop-events");
+
     // Wait until reconciliation knows that `billing` has yet to apply the event.
     wait_for(
         &app,
@@ -108,6 +117,7 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
     .await;
     assert!(is_listed());
     assert_eq!(serving.stop().await, Some(0));
+
     let serving = app.serve_fast();
     billing.receives(1).await;
     eventually("the destination has left", async || (!is_listed()).then_some(())).await;
@@ -122,6 +132,7 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
         )
         .unwrap();
     }
+
     app.run(&[
         "contracts",
         "add",
@@ -133,6 +144,7 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
         "order",
         "--no-schema",
     ]);
+
     app.run(&["contracts", "publish"]);
     sql(
         &app,
@@ -141,6 +153,7 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
     .await;
     run_audited(&app, "subscriptions retire billing --approval CHG-1");
     app.kafka().delete().await;
+
     let _serving = app.serve_fast();
     let healthy = await_status_problems(&app, &[]).await;
     assert!(

@@ -19,6 +19,7 @@ async fn running_relays_pick_up_a_new_destination() {
     relay.logged("relay started").await;
     let topic = format!("{}.stock", app.topic);
     app.create_topic(&topic, 2).await;
+
     let binding =
         format!("[destinations.stock-events]\ntopic = \"{topic}\"\n\n[destinations.shop-events]");
     app.edit("[destinations.shop-events]", &binding);
@@ -26,6 +27,7 @@ async fn running_relays_pick_up_a_new_destination() {
     let add = ["contracts", "add", "--sample", "sample.json", "--name", "shop.stock.changed"];
     app.run(&[&add[..], &["--to", "stock-events", "--aggregate", "item"]].concat());
     app.run(&["contracts", "publish"]);
+
     let append = "SELECT countersign.append('shop.stock.changed', 'tea', '{\"sku\":\"tea\"}')";
     sqlx::query(append).execute(&mut app.connect().await).await.unwrap();
     eventually("it is sent", async || {
@@ -44,6 +46,7 @@ async fn batches_a_busy_aggregate_like_many_and_serves_other_partitions() {
     let app = TestApp::ready().await;
     let _relay = app.serve();
     let mut connection = app.connect().await;
+
     // Appends in one transaction, the busy aggregate first.
     // Returns the number of batches that delivered the events.
     let mut deliver = async |busy: i32, others: i32| {
@@ -53,6 +56,7 @@ async fn batches_a_busy_aggregate_like_many_and_serves_other_partitions() {
               FROM generate_series(1, $1 + $2) AS n";
         let append = sqlx::query(append).bind(busy).bind(others);
         append.execute(&mut connection).await.unwrap();
+
         let batches = "
             SELECT count(*) FROM countersign.outbox_window
              WHERE phase = 'SETTLED' AND sent > 0 AND written_at > (SELECT max(created_at) FROM countersign.outbox_event)
@@ -64,6 +68,7 @@ async fn batches_a_busy_aggregate_like_many_and_serves_other_partitions() {
         .await
     };
     let (many, busy) = (deliver(0, EVENTS).await, deliver(EVENTS, OTHERS).await);
+
     println!("{many} batches for many aggregates, {busy} for a busy one");
     assert!((1..=3 * many).contains(&busy), "{busy} batches against {many}");
     assert!(busy <= i64::from(EVENTS / 100), "{busy} batches");
@@ -102,6 +107,7 @@ async fn one_relay_carries_six_hundred_partitions() {
     app.prepare();
     let _relay = app.serve();
     app.append(0..3_000).await;
+
     let mut connection = app.connect().await;
     eventually("everything is recorded, in every lane", async || {
         let recorded = "
@@ -112,6 +118,7 @@ async fn one_relay_carries_six_hundred_partitions() {
         (events == 3_000 && lanes > 550).then_some(())
     })
     .await;
+
     let held = app.described()[0]["lanes"].as_array().map(Vec::len);
     assert_eq!(held, usize::try_from(PARTITIONS).ok());
 }
@@ -131,6 +138,7 @@ async fn a_topic_grows_under_load() {
     });
     app.records(300).await;
     app.kafka().grow(9).await;
+
     let published = app.run(&["contracts", "publish"]);
     assert!(published.contains("with 9 partitions"), "{published}");
     assert!(!writing.is_finished(), "too few events");
@@ -144,6 +152,7 @@ async fn a_topic_grows_under_load() {
         let Some(Ok(record)) = consumer.poll(Duration::from_millis(100)) else {
             continue;
         };
+
         let document: serde_json::Value =
             serde_json::from_slice(record.payload().unwrap()).unwrap();
         let aggregate = document["aggregate"]["id"].as_str().unwrap().to_owned();
@@ -152,6 +161,7 @@ async fn a_topic_grows_under_load() {
             (record.timestamp().to_millis().unwrap(), record.partition(), record.offset());
         sent.insert((aggregate, sequence), location);
     }
+
     let mut moved = 0;
     for (((before, _), earlier), ((after, _), later)) in sent.iter().zip(sent.iter().skip(1)) {
         if before == after {
@@ -174,15 +184,18 @@ async fn thousands_of_failed_events_do_not_block_other_aggregates() {
         if large { (100_000, 10, Duration::from_hours(1)) } else { (2_000, 1, LIMIT) };
     let app = TestApp::ready().await;
     let relay = app.serve();
+
     // Each aggregate starts with an invalid event, followed by valid ones.
     let append = "
         SELECT countersign.append('shop.order.placed', 'broken-' || scope,
                                   CASE place WHEN 0 THEN '{\"nonsense\": 1}'
                                   ELSE '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}' END)
           FROM generate_series(1, $1) AS scope, generate_series(0, $2) AS place";
+
     let mut connection = app.connect().await;
     let append = sqlx::query(append).bind(aggregates).bind(behind);
     append.execute(&mut connection).await.unwrap();
+
     let appended = Instant::now();
     app.append(0..200).await;
     within(limit, "the failed events and their successors are parked", async || {
@@ -192,18 +205,21 @@ async fn thousands_of_failed_events_do_not_block_other_aggregates() {
     })
     .await;
     println!("parked after {:?}", appended.elapsed());
+
     let late = Instant::now();
     app.append(200..220).await;
     let records = app.records(220).await;
     println!("twenty more are read after {:?}", late.elapsed());
     let is_valid = |id: &str| id.starts_with("order-");
     assert!(records.iter().all(|record| is_valid(record["aggregate"]["id"].as_str().unwrap())));
+
     eventually("the descriptor counts the failed events", async || {
         let reported = app.described()[0]["inTrouble"].as_i64()?;
         (reported == i64::from(aggregates.min(10_000))).then_some(())
     })
     .await;
     relay.logged("ERROR").await;
+
     // Logging is limited to one line a second for each kind of failure.
     let errors = relay.log().matches("ERROR").count();
     let most = 10 + usize::try_from(appended.elapsed().as_secs()).unwrap();
@@ -250,6 +266,7 @@ async fn operator_pages_stay_fast_with_many_failed_events() {
     let api = operator_api(&relay).await;
     app.append(0..1).await;
     app.records(1).await;
+
     let copies = COPIES.replace("RECORDED", &recorded.to_string());
     let copies = copies.replace("TROUBLED", &failed.to_string());
     let mut connection = app.connect().await;
@@ -317,6 +334,7 @@ pub(crate) fn http_get(api: &[(String, String)], path: &str) -> String {
          Sec-Fetch-Site: same-origin\r\nConnection: close\r\n\r\n"
     )
     .unwrap();
+
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
     response

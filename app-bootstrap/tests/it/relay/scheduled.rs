@@ -48,6 +48,7 @@ async fn each_event_is_cancelled_or_sent_and_never_early_with_two_relays_and_a_k
            FROM generate_series(1, 600) AS n;
          SELECT countersign.schedule(due, 'shop.order.placed', 'a' || n % 7, '{PAYLOAD}', event_id => event_id) FROM plan;
          UPDATE plan SET cancelled = countersign.cancel_scheduled(event_id) WHERE n = 1")).await;
+
     // Cancellations follow the due time closely and keep their locks, and every other one is rolled
     // back.
     let cancel = sql(&app, "DO $$ BEGIN FOR step IN 1..60 LOOP
@@ -56,16 +57,19 @@ async fn each_event_is_cancelled_or_sent_and_never_early_with_two_relays_and_a_k
         PERFORM pg_sleep(0.04);
         IF step % 2 = 0 THEN COMMIT; ELSE ROLLBACK; END IF;
     END LOOP; END $$");
+
     tokio::join!(cancel, async {
         wait_for(&app, "EXISTS (TABLE countersign.outbox_event)").await;
         killed.kill();
     });
     await_row_count(&app, "outbox_scheduled", 0).await;
+
     // Events that were both cancelled and sent, or neither, or were sent early or out of order.
     let wrong = "SELECT event_id FROM (SELECT *, lag(position) OVER (PARTITION BY n % 7, cancelled ORDER BY n) AS previous
                                          FROM plan LEFT JOIN countersign.outbox_event USING (event_id)) AS outcome
                   WHERE cancelled = (position IS NOT NULL) OR created_at < due OR position < previous";
     assert_eq!(query_column(&app, wrong).await, [""; 0]);
+
     wait_until_delivered(&app).await;
     await_row_count(&app, "outbox_delivery", 0).await;
 }
@@ -84,15 +88,18 @@ async fn rejects_a_time_without_a_zone_a_duplicate_and_a_required_sequence() {
         assert_rejected(&app, &schedule_sql(time, "a1"), "deliver_at: must be a time with a zone")
             .await;
     }
+
     schedule(&app, "'2100-01-01T09:00:00+02:00'", &["a1"]).await;
     append(&app, "shop.order.placed", "a2", "a", PAYLOAD).await;
     // SQLSTATE 23505 is a unique violation.
     for (id, expected) in [("a1", "23505"), ("a2", "23505"), ("a b", "event_id: must be")] {
         assert_rejected(&app, &schedule_sql("now()", id), expected).await;
     }
+
     sql(&app, &schedule_sql("now()", "a3").replace("}'", "}'::jsonb")).await;
     sql(&app, "SELECT countersign.require_sequence('shop.order.placed', 1, true)").await;
     assert_rejected(&app, &schedule_sql("now()", "a4"), "cannot be scheduled").await;
+
     sql(&app, RELEASE).await;
     assert_eq!(outbox_event_ids(&app).await, ["a2", "a3"]);
 }
@@ -109,10 +116,12 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate_until_it_is_ca
     append(&app, "shop.order.placed", "a1", "c", PAYLOAD).await;
     writer.execute("COMMIT").await.unwrap();
     schedule(&app, "now()", &["a2", "b1"]).await;
+
     let relay = app.serve();
     relay.logged("a due event cannot enter the outbox").await;
     await_status_problems(&app, &["DELIVERY_STALLED"]).await;
     assert_eq!(outbox_event_ids(&app).await, ["a1", "b1"]);
+
     let (_, listed) = run_as(&app, "operator", &["scheduled", "list", "--aggregate", "a"]);
     assert!(
         listed.starts_with("a1  FAILED") && listed.contains("this id was appended\na2  DUE"),
@@ -128,6 +137,7 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate_until_it_is_ca
         audit_details(&app, "cancel_scheduled").await[0]["contract"],
         "shop.order.placed.v1"
     );
+
     await_row_count(&app, "outbox_event", 3).await;
     await_status_problems(&app, &[]).await;
 }
@@ -147,9 +157,11 @@ async fn an_overdue_event_is_a_stall_unless_the_outbox_is_frozen_or_detached() {
     run_audited(&app, "outbox freeze");
     // CS002 is the SQLSTATE of a frozen outbox.
     assert_rejected(&app, &schedule_sql("now()", "a2"), "CS002").await;
+
     sql(&app, RELEASE).await;
     await_status_problems(&app, &["DOWN", "FROZEN"]).await;
     assert_eq!(outbox_event_ids(&app).await, [""; 0]);
+
     run_audited(&app, "outbox unfreeze");
     sql(&app, RELEASE).await;
 
@@ -160,6 +172,7 @@ async fn an_overdue_event_is_a_stall_unless_the_outbox_is_frozen_or_detached() {
     sql(&app, RELEASE).await;
     assert_eq!(outbox_event_ids(&app).await, ["a1", "a3"]);
     assert!(app.run(&["scheduled", "list"]).starts_with("a2  SUSPENDED"));
+
     await_status_problems(&app, &["DOWN", "TROUBLE"]).await;
 }
 
@@ -171,12 +184,14 @@ async fn a_restore_sends_the_same_record_again() {
     let relay = app.serve();
     read(&app, &app.topic, 1);
     assert_eq!(relay.stop().await, Some(0));
+
     backup.restore().await;
     // The event gets another position this time, which must not change its record.
     sql(&app, "SELECT nextval('countersign.outbox_position')").await;
     let _relay = app.serve_fast();
     let records = read(&app, &app.topic, 2);
     assert_eq!((&records[0].key, &records[0].value), (&records[1].key, &records[1].value));
+
     await_status_problems(&app, &[]).await;
 }
 
@@ -187,6 +202,7 @@ async fn an_erasure_deletes_scheduled_events() {
     let keyed =
         schedule_sql("'remind Grace', now()", "b1").replace("schedule(", "schedule_by_key(");
     sql(&app, &keyed.replace("event_id", "tenant_id")).await;
+
     for (subject, events) in [("--aggregate a", 2), ("--tenant b1", 1)] {
         assert!(dump_contains(&app, "Adä") && dump_contains(&app, "Grace"));
         let result = erase(&app, subject).await;

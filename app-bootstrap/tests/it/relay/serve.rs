@@ -25,6 +25,7 @@ async fn delivers_an_event_appended_with_plain_sql() {
     let described = described.await;
     assert_eq!(described["runtimeState"], "ACTIVE_READY");
     assert_eq!(described["lanes"].as_array().map(Vec::len), usize::try_from(PARTITIONS).ok());
+
     let event = app.run(&["events", "show", records[0]["eventId"].as_str().unwrap()]);
     assert!(event.contains("DELIVERY_RECORDED"), "{event}");
 
@@ -45,6 +46,7 @@ async fn a_killed_relay_is_replaced_within_seconds() {
         (held.collect::<Vec<_>>() == [3, 3]).then_some(())
     })
     .await;
+
     one.kill();
     let killed = Instant::now();
     app.append(0..60).await;
@@ -60,16 +62,20 @@ async fn a_disabled_profile_opens_nothing() {
         "environment = \"development\"",
         "environment = \"development\"\nexpected-state = \"DISABLED\"",
     );
+
     let relay = app.serve();
     relay.logged("idles without connecting").await;
+
     let files = std::fs::read_dir(format!("/proc/{}/fd", relay.id())).unwrap();
     let open = files.filter_map(|file| std::fs::read_link(file.unwrap().path()).ok());
+
     let network: Vec<_> = open
         .filter(|target| {
             // The runtime has a pair of unnamed sockets for signals; no table of the network lists
             // them.
             let name = target.to_string_lossy();
             let inode = name.strip_prefix("socket:[").and_then(|name| name.strip_suffix(']'));
+
             inode.is_some_and(|inode| {
                 ["tcp", "tcp6", "udp", "udp6"].iter().any(|table| {
                     let table =
@@ -105,9 +111,11 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate() {
         log.contains("nonsense") && log.contains(&format!("`countersign events show {id}`")),
         "{log}"
     );
+
     let event = app.run(&["events", "show", &id]);
     assert!(event.contains("HOLD") && event.contains("INVALID_PAYLOAD"), "{event}");
     assert!(app.run(&["events", "list"]).starts_with(&id));
+
     // A relay that starts later reports the failed event too.
     drop(relay);
     let relay = app.serve();
@@ -134,6 +142,7 @@ async fn runs_with_only_the_relay_role_and_reloads_its_password() {
         );
     };
     set_password(&mut owner, "CREATE", "first").await;
+
     let grant = AssertSqlSafe(format!("GRANT countersign_relay TO {user}"));
     sqlx::raw_sql(grant).execute(&mut owner).await.unwrap();
     let file = format!("secret://file{}", app.path().join("url").display());
@@ -148,6 +157,7 @@ async fn runs_with_only_the_relay_role_and_reloads_its_password() {
     relay.logged("SECRETS_REFUSED").await;
     assert!(!relay.log().contains("secrets reloaded"));
     assert!(!relay.log().contains(":wrong@"));
+
     set_password(&mut owner, "ALTER", "second").await;
     relay.logged("secrets reloaded").await;
     let end = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = $1";
@@ -166,9 +176,11 @@ async fn a_topic_that_was_not_published_is_refused_before_anything_is_sent() {
         (app.described().first()?["lanes"].as_array()?.len() == 6).then_some(())
     })
     .await;
+
     let published = app.topic.clone();
     app.create_topic("another", PARTITIONS).await;
     app.edit(&format!("\"{published}\""), "\"another\"");
+
     let refused = |arguments: &[&str], expected: &str| {
         let output = app.output(arguments);
         let printed = String::from_utf8(output.stderr).unwrap();
@@ -176,9 +188,11 @@ async fn a_topic_that_was_not_published_is_refused_before_anything_is_sent() {
         assert!(printed.contains(expected), "{printed}");
     };
     refused(&["serve"], "destinations.shop-events.topic is another");
+
     // The running relay would keep sending to the old topic.
     refused(&["contracts", "publish"], "relays are running");
     assert_eq!(relay.stop().await, Some(0));
+
     app.run(&["contracts", "publish"]);
 }
 
@@ -186,6 +200,7 @@ async fn a_topic_that_was_not_published_is_refused_before_anything_is_sent() {
 async fn descriptor_reports_the_build_and_follows_the_database() {
     let app = TestApp::ready().await;
     let relay = app.serve_fast();
+
     let at_epoch = async |epoch: i64| {
         let current = async || {
             let described = app.described().pop()?;
@@ -203,6 +218,7 @@ async fn descriptor_reports_the_build_and_follows_the_database() {
     assert_eq!(first["clientVersions"]["librdkafka"], rdkafka::util::get_rdkafka_version().1);
     assert!(first["runbookIds"].as_array().unwrap().contains(&"STORE_AWAY".into()));
     assert!(!first.to_string().contains("postgres://"), "{first}");
+
     let text = String::from_utf8(app.output(&["describe"]).stdout).unwrap();
     assert!(text.contains("build: not stamped"), "{text}");
 
@@ -215,6 +231,7 @@ async fn descriptor_reports_the_build_and_follows_the_database() {
         (generation > first["producerGeneration"].as_u64()).then_some(())
     })
     .await;
+
     let second = at_epoch(2).await;
     assert_eq!(second["transactionResourceId"], store_id);
     for hash in ["contractCatalogHash", "schemaSetHash", "evidenceFingerprint"] {

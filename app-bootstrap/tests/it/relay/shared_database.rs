@@ -17,11 +17,13 @@ async fn add_billing_service(app: &TestApp) -> String {
     let profile = [destination, ("messaging/contracts", "billing"), (&topics[0], &topics[1])];
     copy_with(app, SHOP, BILLING, &profile);
     std::fs::create_dir(app.path().join("billing")).unwrap();
+
     for (suffix, replacements) in [("toml", &[destination][..]), ("schema.json", &[])] {
         let from = format!("messaging/contracts/shop.order.placed.v1.{suffix}");
         let to = format!("billing/billing.invoice.issued.v1.{suffix}");
         copy_with(app, &from, &to, replacements);
     }
+
     app.run(&["--profile", BILLING, "contracts", "publish"]);
     topic
 }
@@ -44,11 +46,13 @@ async fn each_service_delivers_all_events_of_its_own_destination() {
     await_row_count(&app, "outbox_lane WHERE owner IS NOT NULL", 12).await;
     app.append(0..120).await;
     append_invoices(&app, 120).await;
+
     for profile in [SHOP, BILLING] {
         app.run(&["--profile", profile, "contracts", "publish"]);
         app.run(&["--profile", profile, "preflight"]);
         await_readiness(&app, profile, true, &[]).await;
     }
+
     let orders = app.records(120).await;
     assert!(orders.iter().all(|one| one["contractId"] == "shop.order.placed"));
     app.topic.clone_from(&billing_topic);
@@ -60,6 +64,7 @@ async fn each_service_delivers_all_events_of_its_own_destination() {
     let [shop, billing] = relays;
     assert_eq!(billing.warnings(), "");
     assert_eq!(billing.stop().await, Some(0));
+
     let moved = format!("{billing_topic}.v2");
     app.create_topic(&moved, 6).await;
     copy_with(&app, BILLING, BILLING, &[(&billing_topic, &moved)]);
@@ -73,6 +78,7 @@ async fn reports_a_destination_without_a_relay_and_leaves_its_work_to_its_servic
     use_documented_roles(&app).await;
     let billing_topic = add_billing_service(&app).await;
     append_invoices(&app, 5).await;
+
     // The older request would be claimed first.
     for (destination, topic) in [("billing-events", &billing_topic), ("shop-events", &app.topic)] {
         let request = format!(
@@ -81,9 +87,11 @@ async fn reports_a_destination_without_a_relay_and_leaves_its_work_to_its_servic
         );
         execute(&app, &request).await;
     }
+
     let _shop = app.serve_fast();
     let reasons = await_readiness(&app, SHOP, true, &["DESTINATION_MISSING"]).await;
     assert_eq!(reasons[0]["about"], "billing-events");
+
     await_row_count(
         &app,
         "outbox_verification WHERE destination = 'shop-events' AND state = 'DONE'",

@@ -21,6 +21,7 @@ impl Worker {
         let mut routes = Routes::default();
         routes.destinations.push("shop-events".parse().unwrap());
         routes.cluster_id = Some(cluster.to_owned());
+
         Self {
             store: PostgresStore::new(app.url.parse().unwrap(), 1),
             lease: LeaseRequest {

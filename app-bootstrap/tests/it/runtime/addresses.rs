@@ -36,10 +36,12 @@ async fn follows_the_brokers_to_a_new_address_but_not_to_another_cluster() {
         old.address, new.address
     );
     let mut server = Server::kafka_cluster(port, &settings, "b3RoZXItY2x1c3Rlci1pZA");
+
     let (mut app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
     let other_cluster = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
     app.brokers = server.url().await;
     app.create_topic(&app.topic, PARTITIONS).await;
+
     let (old_address, new_address) = (old.address.to_string(), new.address.to_string());
     app.edit(&other_cluster, &old_address);
     receiver.subscribe(&app, "billing", "");
@@ -70,6 +72,7 @@ async fn follows_the_brokers_to_a_new_address_but_not_to_another_cluster() {
     // An operator moves the destination.
     let refused = audit_details(&app, "refuse_cluster").await;
     assert_eq!(refused.len(), 1);
+
     let cluster = refused[0]["clusterId"].as_str().unwrap();
     let accept = format!("outbox accept-cluster shop-events --cluster-id={cluster}");
     seen_by([&relay], "secrets reloaded", || {
@@ -77,6 +80,7 @@ async fn follows_the_brokers_to_a_new_address_but_not_to_another_cluster() {
         run_audited(&app, &accept);
     })
     .await;
+
     app.append(15..20).await;
     app.brokers = other_cluster;
     assert_eq!(app.records(5).await.len(), 5);
@@ -106,6 +110,7 @@ async fn follows_a_receiver_while_another_subscription_and_the_profile_are_broke
     old.subscribe(&app, "billing", "");
     app.edit(&old.address.to_string(), &address.address.to_string());
     app.edit(SIGNING_SECRET, &write_secret(&app, "signing", SIGNING_SECRET));
+
     let relay = app.serve_fast();
     app.append(0..10).await;
     old.accepts(10).await;
@@ -130,6 +135,7 @@ async fn follows_a_receiver_while_another_subscription_and_the_profile_are_broke
     relay.logged("kafka.unknown").await;
     write_secret(&app, "headers", "X-Team: storage");
     relay.logged("secrets reloaded").await;
+
     let mut numbers = 30..;
     eventually("the new header is sent", async || {
         app.append(numbers.by_ref().take(1)).await;
@@ -149,6 +155,7 @@ async fn follows_kafka_connect_and_the_operators_database() {
          VALUES ('shadow', 'shadow', '{{}}', false, false)"
     );
     execute(&app, &setup).await.unwrap();
+
     let url =
         |password| format!("postgres://{user}:{password}@{}", app.url.split_once('@').unwrap().1);
     let old = TcpListener::bind(loopback(0)).await.unwrap();
@@ -160,6 +167,7 @@ async fn follows_kafka_connect_and_the_operators_database() {
         write_secret(&app, "operators", &url("first"))
     );
     app.edit("[kafka]", &tables);
+
     let _relay = app.serve_fast();
     assert_eq!(authorization(&old).await, "Basic YWRhOmZpcnN0");
     await_row_count(&app, "outbox_audit WHERE act = 'use_profile'", 1).await;
@@ -170,6 +178,7 @@ async fn follows_kafka_connect_and_the_operators_database() {
     );
     execute(&app, &revoke).await.unwrap();
     write_secret(&app, "operators", &url("second"));
+
     // The operators' pool writes this row.
     await_row_count(&app, "outbox_audit WHERE act = 'renew_secrets'", 1).await;
 

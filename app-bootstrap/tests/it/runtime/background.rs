@@ -9,11 +9,13 @@ async fn finishes_a_bulk_action_without_an_operator_endpoint() {
     let mut database = app.connect().await;
     let invalid = "SELECT countersign.append('shop.order.placed', 'order-' || n, '{}') FROM generate_series(1, 60) n";
     sqlx::query(invalid).execute(&mut database).await.unwrap();
+
     let _relay = app.serve();
     eventually("all events have failed", async || {
         (app.run(&["--json", "events", "list"]).lines().count() == 60).then_some(())
     })
     .await;
+
     let select =
         "events skip --all --key many --no-input --reference INC-1 --reason test --approval CHG-1";
     let preview = app.output(&select.split(' ').collect::<Vec<_>>());

@@ -52,6 +52,7 @@ fn resumes_in_the_same_folder_after_a_kill() {
     const LINES: usize = 100;
     let folder = tempfile::tempdir().unwrap();
     let input = folder.path().join("input.ndjson");
+
     let mut lines = String::new();
     for number in 0..LINES {
         let id = number % 40;
@@ -61,6 +62,7 @@ fn resumes_in_the_same_folder_after_a_kill() {
         writeln!(lines, r#"{line}"occurredAt":"2026-07-28T05:10:30Z","correlationId":"c-1"}}"#)
             .unwrap();
     }
+
     std::fs::write(&input, lines).unwrap();
     // Kill it twice: while the writer commits and SQLite's log grows, and once the relay has begun
     // the journal.
@@ -74,9 +76,11 @@ fn resumes_in_the_same_folder_after_a_kill() {
             );
             std::thread::yield_now();
         }
+
         killed.kill().unwrap();
         killed.wait().unwrap();
     }
+
     let summary = run_for_summary(&mut demo(folder.path(), Some(&input)));
     for name in ["committed", "recorded", "applied"] {
         assert_eq!(summary[name], LINES, "{name}: {summary}");
@@ -89,6 +93,7 @@ fn recovers_from_a_torn_last_record() {
     let folder = tempfile::tempdir().unwrap();
     run_for_summary(&mut demo(folder.path(), None));
     let journal = folder.path().join("events.journal");
+
     for copy in ["events.journal.torn-1", "events.journal.torn-2"] {
         let mut bytes = std::fs::read(&journal).unwrap();
         // Append an incomplete record. The demo must recover, and keep a copy of the damaged file.
@@ -108,6 +113,7 @@ fn leaves_a_journal_with_a_corrupt_last_record_untouched() {
     run_for_summary(&mut demo(folder.path(), None));
     let journal = folder.path().join("events.journal");
     let mut bytes = std::fs::read(&journal).unwrap();
+
     // A record has a 3-byte header: a tag byte, and the length of the rest in two bytes.
     // Follow them to the last record.
     let length = |bytes: &[u8], at: usize| u16::from_le_bytes([bytes[at + 1], bytes[at + 2]]);
@@ -115,6 +121,7 @@ fn leaves_a_journal_with_a_corrupt_last_record_untouched() {
         Some(at + 3 + usize::from(length(&bytes, *at))).filter(|next| *next < bytes.len())
     };
     let last = std::iter::successors(Some(0), next).last().unwrap();
+
     // The record now seems to reach past the end of the file.
     let longer = length(&bytes, last) + 1;
     bytes[last + 1..last + 3].copy_from_slice(&longer.to_le_bytes());
@@ -143,6 +150,7 @@ fn a_failed_event_blocks_only_its_aggregate_until_it_is_requeued() {
     let output =
         demo.args(["demo", "--failure"]).env_remove("COUNTERSIGN_PROFILE").output().unwrap();
     assert!(output.status.success(), "{output:?}");
+
     let printed = String::from_utf8(output.stdout).unwrap();
     for expected in [
         " 9 delivered",

@@ -58,9 +58,11 @@ async fn shows_the_expiry_of_the_client_certificate_in_use() {
     };
     issue(2100, &key);
     replace_file(app.path().join("key"), key.serialize_pem());
+
     let setting = |name| format!("{name} = 'secret://file{}/{name}'\n", app.path().display());
     let (url, metrics) = subscribe(&app, &["certificate", "key"].map(setting).concat());
     app.edit(&url, &url.replace("http", "https"));
+
     let serving = app.serve_fast();
     let expiry = async || await_descriptor(&app).await["clientCertificates"].take();
     let until = |year| json!({ "subscriptions.billing.certificate": { "expiresAt": format!("{year}-01-01T00:00:00Z") } });
@@ -73,6 +75,7 @@ async fn shows_the_expiry_of_the_client_certificate_in_use() {
     issue(2101, &KeyPair::generate().unwrap());
     serving.logged("SECRETS_REFUSED").await;
     assert_eq!(expiry().await, until(2100));
+
     issue(2102, &key);
     serving.logged("secrets reloaded").await;
     assert_eq!(expiry().await, until(2102));

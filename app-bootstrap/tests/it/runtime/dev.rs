@@ -56,6 +56,7 @@ impl Dev {
         let link = output.lines().find_map(|line| line.strip_prefix("  http://"));
         let (address, page) = link.unwrap().split_once('/').unwrap();
         assert!(address.starts_with("127.0.0.1:"), "{address}");
+
         let token = log.split_once("sign-in?token=").unwrap().1.lines().next().unwrap();
         let get = |page: &str, cookie: &str| {
             let mut stream = TcpStream::connect(address).unwrap();
@@ -66,6 +67,7 @@ impl Dev {
             response
         };
         assert!(!get(page, "").contains("shop.order.placed"));
+
         let signed_in = get(&format!("console/sign-in?token={token}"), "");
         let cookie = signed_in.split_once("set-cookie: ").unwrap().1.split(';').next().unwrap();
         let delivered =
@@ -142,10 +144,12 @@ async fn a_copied_binary_shows_an_event_without_kafka_or_the_checkout() {
     let app = TestApp::new().await;
     let directory = tempfile::tempdir().unwrap();
     let (binary, project) = (directory.path().join("countersign"), directory.path().join("shop"));
+
     // Copy with `cp`, because a file cannot be executed while it is open for writing. If this
     // process wrote it, another test's child process could inherit the open descriptor.
     let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_countersign")).arg(&binary).status();
     assert!(copied.unwrap().success());
+
     fs::create_dir(&project).unwrap();
     let command = |arguments: &[&str]| {
         let mut command = Command::new(&binary);
@@ -156,9 +160,11 @@ async fn a_copied_binary_shows_an_event_without_kafka_or_the_checkout() {
         let output = command(&[step]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
+
     let dev = Dev::spawn(command(&["dev", "--port", "0"]), &project).await;
     execute(&app, &fs::read_to_string(project.join("append.sql")).unwrap()).await.unwrap();
     assert!(dev.console_page().await.contains("order-1"));
+
     dev.stop().await;
 }
 
@@ -172,6 +178,7 @@ async fn reloads_an_edited_version_and_locks_nothing() {
     let dev = Dev::start(&app).await;
     let log = dev.read("dev.err");
     assert_eq!(log.matches("migrat").count(), 1, "{log}");
+
     append(&app, "before", &order("Ada")).await;
     dev.await_output("v1 before").await;
 
@@ -179,12 +186,14 @@ async fn reloads_an_edited_version_and_locks_nothing() {
         schema["properties"]["note"] = json!({"type": "string"});
         schema["required"] = json!(["note"]);
     });
+
     dev.await_log("loaded contracts", 2).await;
     append(&app, "outdated", &order("Ada")).await;
     append(&app, "edited", "{\n\"note\": \"a\u{9b}2J\u{202e}\\u001b\"}").await;
     dev.await_output(r#"v1 edited { "note": "a\u009b2J\u202e\u001b"}"#).await;
     dev.await_log("/note", 1).await;
     assert!(!dev.read("dev.out").contains("outdated"));
+
     let schema = fs::read_to_string(app.path().join(SCHEMA)).unwrap();
     let prevalidated = "SELECT countersign.append('shop.order.placed', 'client', '{\"note\": \"\"}', \
                         schema_sha256 => countersign.json_sha256($1::jsonb))";
@@ -196,6 +205,7 @@ async fn reloads_an_edited_version_and_locks_nothing() {
     dev.await_output("v1 meanwhile").await;
     testkit::replace_file(app.path().join(SCHEMA), schema);
     app.edit("[kafka]", "[destinations.billing]\ntopic = \"billing\"\n[kafka]");
+
     let add =
         "contracts add --sample order.json --name shop.bill.sent --to billing --aggregate bill";
     app.run(&add.split(' ').collect::<Vec<_>>());
@@ -221,6 +231,7 @@ async fn prints_parked_events_with_commands_that_free_them() {
         append(&app, aggregate, &order("Ada")).await;
         dev.await_log(&format!("shop.order.placed {aggregate} (event"), 1).await;
     };
+
     let printed = |verb: &str| -> Vec<String> {
         let (log, start) = (dev.read("dev.err"), format!("  countersign events {verb}"));
         let line = log.lines().rfind(|line| line.starts_with(&start)).unwrap();
@@ -236,6 +247,7 @@ async fn prints_parked_events_with_commands_that_free_them() {
     let requeue = printed("requeue");
     let shown = app.run(&["events", "show", &requeue[2]]);
     assert!(shown.contains("events requeue") && !shown.contains("compensate"), "{shown}");
+
     dev.await_log("edit the schema while", 2).await;
     edit_schema(&app, |schema| schema["properties"]["total"] = json!(true));
     dev.await_log("loaded contracts", 2).await;
@@ -244,6 +256,7 @@ async fn prints_parked_events_with_commands_that_free_them() {
     execute(&app, "DELETE FROM countersign.outbox_development").await.unwrap();
     let refusal = String::from_utf8(run(&requeue).stderr).unwrap();
     assert!(refusal.contains("would fail again"), "{refusal}");
+
     execute(&app, "INSERT INTO countersign.outbox_development DEFAULT VALUES").await.unwrap();
     assert!(run(&requeue).status.success());
     let output = dev.await_output(&format!("v1 requeued {}", order("Ada"))).await;
@@ -256,17 +269,20 @@ async fn delivers_webhooks_of_any_size_across_restarts() {
     let receiver = Receiver::start(Duration::ZERO);
     receiver.subscribe(&app, "billing", "");
     edit_schema(&app, |schema| schema["properties"]["customer"] = json!({"type": "string"}));
+
     let dev = Dev::start(&app).await;
     receiver::append(&app, "small", 30, 3).await;
     let large = "é".repeat(50_000);
     append(&app, "large", &order(&large)).await;
     dev.await_output(&large).await;
+
     let recorded = async |expected| {
         let all =
             async || (count(&app, "countersign.inbox_consumption").await == expected).then_some(());
         eventually("the deliveries are recorded", all).await;
     };
     recorded(31).await;
+
     let ids = sqlx::query_scalar::<_, String>("SELECT event_id FROM countersign.inbox_consumption");
     for id in ids.fetch_all(&mut app.connect().await).await.unwrap() {
         dev.await_log(&format!("billing: delivered shop.order.placed v1, event {id}"), 1).await;
@@ -280,6 +296,7 @@ async fn delivers_webhooks_of_any_size_across_restarts() {
     let mut journals = journals.map(|entry| entry.unwrap().path());
     let journal = journals.find(|path| path.extension().is_some()).unwrap();
     let bytes = fs::read(&journal).unwrap();
+
     // The start of a record, as a crash during a write leaves it.
     fs::write(&journal, [&bytes, &bytes[..20]].concat()).unwrap();
 
@@ -297,6 +314,7 @@ async fn keeps_held_records_apart_after_the_journal_is_deleted() {
     let receiver = Receiver::start(Duration::ZERO);
     receiver.subscribe(&app, "billing", "");
     receiver.answer(|_, _| "422 Unprocessable Content");
+
     for (aggregate, held) in [("first", 1), ("second", 2)] {
         let dev = Dev::start(&app).await;
         append(&app, aggregate, &order("Ada")).await;
@@ -317,10 +335,12 @@ async fn leaves_an_unmarked_outbox_in_use_alone() {
     let running = async || (count(&app, "countersign.outbox_worker").await > 0).then_some(());
     eventually("the relay runs", running).await;
     assert!(failure(&app, &["dev", "--port", "0"]).contains("has a running relay"));
+
     relay.stop().await;
     app.append(0..1).await;
     execute(&app, "DELETE FROM countersign.installation").await.unwrap();
     assert!(failure(&app, &["dev", "--port", "0"]).contains("already has events"));
+
     for table in ["outbox_development", "installation"] {
         assert_eq!(count(&app, &format!("countersign.{table}")).await, 0);
     }
@@ -333,6 +353,7 @@ async fn production_rejects_the_mark_until_it_is_removed() {
     app.url += "?sslmode=disable";
     Dev::start(&app).await.stop().await;
     app.run(&["contracts", "lock"]);
+
     let authority = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let mut login = "[kafka]".to_owned();
     for (key, value) in
@@ -342,15 +363,18 @@ async fn production_rejects_the_mark_until_it_is_removed() {
         fs::write(&file, value).unwrap();
         login += &format!("\n{key} = \"secret://file{}\"", file.display());
     }
+
     app.edit("[kafka]", &login);
     app.edit("\"development\"", "\"production\"");
     assert!(failure(&app, &["dev"]).contains("is a production profile"));
+
     let remedy = "DELETE FROM countersign.outbox_development";
     let publish = ["contracts", "publish", "--offline"];
     for command in [&["serve"][..], &["preflight"], &publish[..2], &publish] {
         let output = failure(&app, command);
         assert!(output.contains(remedy), "{command:?}: {output}");
     }
+
     execute(&app, remedy).await.unwrap();
     app.run(&publish);
 }
@@ -366,6 +390,7 @@ async fn events_appended_after_an_offline_publish_reach_their_kafka_partitions()
     app.run(&["migrate"]);
     let offline = ["contracts", "publish", "--offline"];
     assert!(app.run(&offline).contains("with 1 partitions"));
+
     receiver::append(&app, "order", 60, 20).await;
     assert!(kafka.accept().is_err());
 
@@ -373,6 +398,7 @@ async fn events_appended_after_an_offline_publish_reach_their_kafka_partitions()
     for command in [&offline[..2], &offline] {
         assert!(app.run(command).contains(&format!("with {PARTITIONS} partitions")));
     }
+
     receiver::append(&app, "order", 60, 20).await;
     let _relay = app.serve();
     // Only the order within a partition is defined, so this fails if an aggregate is spread over
@@ -382,6 +408,7 @@ async fn events_appended_after_an_offline_publish_reach_their_kafka_partitions()
         let (id, sequence) = (&record["aggregate"]["id"], record["aggregate"]["sequence"].as_u64());
         assert!(last.insert(id.to_string(), sequence).flatten() < sequence);
     }
+
     // No batch was sent on the single lane that the offline publish assumed.
     let on_assumed_lane = "countersign.outbox_window JOIN countersign.outbox_lane USING (lane) WHERE binding_revision = 1";
     assert_eq!(count(&app, on_assumed_lane).await, 0);
@@ -394,6 +421,7 @@ async fn serve_delivers_after_only_an_offline_publish() {
     receiver.subscribe(&app, "billing", "");
     app.run(&["migrate"]);
     app.run(&["contracts", "publish", "--offline"]);
+
     let _relay = app.serve();
     receiver::append(&app, "order", 20, 10).await;
     receiver.accepts(20).await;
@@ -411,6 +439,7 @@ async fn the_migration_script_installs_upgrades_and_repeats() {
     let script = app.run(&["--profile", "missing.toml", "migrate", "--sql"]);
     execute(&app, &script).await.unwrap();
     assert_migrate_changes_nothing(&app);
+
     let downgrade = "DROP TABLE countersign.outbox_development; DELETE FROM countersign.migration WHERE description = 'development'";
     for sql in [downgrade, &script, &script] {
         execute(&app, sql).await.unwrap();
@@ -423,9 +452,11 @@ async fn the_migration_script_installs_upgrades_and_repeats() {
         execute(&app, sql).await.unwrap();
     }
     assert_eq!(count(&app, "countersign.installation WHERE source_digest = 'later'").await, 1);
+
     execute(&app, "UPDATE countersign.migration SET checksum = ''").await.unwrap();
     assert!(execute(&app, &script).await.unwrap_err().to_string().contains("different content"));
     assert!(failure(&app, &["migrate", "--sql", "django", "--after", "0001"]).contains("APP.NAME"));
+
     let java = ["migrate", "--sql", "flyway-java", "--after"];
     assert!(failure(&app, &[&java[..], &["7 {"]].concat()).contains("a Flyway version"));
     let class = app.run(&[&java[..], &["2.1"]].concat());
@@ -449,6 +480,7 @@ async fn kafka_does_not_owe_the_events_that_dev_delivered() {
     billing.receives(12).await;
     let report = app.run(&["--json", "outbox", "verify", "--destination", "shop-events"]);
     assert!(report.contains("\"otherTopic\":1"), "{report}");
+
     let checked = "(SELECT count(*) = 2 FROM countersign.reconciliation_status() \
                     WHERE not_checked IS NULL AND behind IS NULL AND in_transit = 0)";
     crate::wire::wait_for(&app, checked).await;

@@ -40,6 +40,7 @@ fn shell(app: &TestApp, script: &str) -> Command {
     let path =
         format!("{}:{}:{}", binary.display(), PYTHON.display(), std::env::var("PATH").unwrap());
     let url = url::Url::parse(&app.url).unwrap();
+
     let mut command = Command::new("sh");
     command.args(["-ec", script]).current_dir(project).envs([
         ("PATH", path.as_str()),
@@ -100,9 +101,11 @@ class Orders(TestCase):
 PYTHON
 python manage.py test shop.tests.Orders.test_appends"#
     );
+
     let app = TestApp::new().await;
     run(&mut shell(&app, &script));
     assert_migrate_changes_nothing(&app);
+
     let lock = "project/messaging/contracts/contracts.lock";
     assert!(!app.path().join(lock).exists());
     assert_eq!(count(&app, "countersign.outbox_contract").await, 0);
@@ -124,6 +127,7 @@ async fn assert_guide_shows_an_event(section: &str, existing: &str) {
 
     let app = TestApp::new().await;
     run(&mut shell(&app, existing));
+
     let mut dev = None;
     for command in commands {
         // The binary is the one under test, and the project has its own virtual environment, if
@@ -133,6 +137,7 @@ async fn assert_guide_shows_an_event(section: &str, existing: &str) {
             shell.env("COUNTERSIGN_SOURCE", checkout());
             shell
         };
+
         if command.starts_with("countersign dev") {
             dev = Some(Dev::spawn(script("exec countersign dev --port 0"), app.path()).await);
         } else if !command.starts_with("cargo install") {

@@ -49,6 +49,7 @@ async fn config_check_rejects_token_keys_at_a_plain_http_url() {
     let output = app.output(&["config", "check"]);
     let message = String::from_utf8(output.stderr).unwrap();
     assert!(!output.status.success() && message.contains("operators.keys: must be"), "{message}");
+
     // Only `config check` rejects the URL. The profile still loads, so an existing relay still
     // starts after an upgrade.
     app.run(&["config", "show"]);

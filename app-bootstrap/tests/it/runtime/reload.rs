@@ -99,6 +99,7 @@ async fn reloads_the_database_password_while_other_secrets_are_broken() {
     receiver.subscribe(&app, "billing", &format!("headers = '{headers}'"));
     let operators = write_secret(&app, "operators", &app.url);
     app.edit("[kafka]", &format!("[operators]\ndatabase = '{operators}'\n[kafka]"));
+
     let url = create_user(&app).await;
     let relay = app.serve_fast();
     app.append(0..5).await;

@@ -49,6 +49,7 @@ impl Process {
             .env("COUNTERSIGN_TEST_FAULT_FILE", &fault)
             .stdout(Stdio::null())
             .stderr(File::create(&log).unwrap());
+
         let child = command.spawn().unwrap();
         let process = Self { child, fault, log };
         let owns_lanes = async || (count(app, OWNED_LANES).await > 0).then_some(());
@@ -95,6 +96,7 @@ async fn assert_exits_for_each_fault(arguments: &[&str]) {
     let receiver = Receiver::start(Duration::ZERO);
     receiver.subscribe(&app, "billing", "");
     let panicked = "panicked at app-bootstrap/src/runtime/fault.rs:";
+
     // A task panics, a thread that a task spawned panics, and a task returns. Each case has the
     // task and cause that the log must name.
     for (fault, task, cause) in [
@@ -134,6 +136,7 @@ async fn serve_survives_a_panic_in_an_http_request() {
     app.append(0..1).await;
     app.records(1).await;
     assert!(get(&address, "/livez").unwrap().starts_with("HTTP/1.0 200"));
+
     signal(process.child.id(), "-TERM");
     assert_eq!(process.await_exit_code().await, Some(0));
 }

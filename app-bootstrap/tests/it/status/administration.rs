@@ -17,9 +17,11 @@ async fn a_starting_relay_is_a_notice() {
                  COMMIT; SELECT pg_advisory_lock(1)";
     blocker.execute(block).await.unwrap();
     let _serving = app.serve_fast();
+
     // Wait until that check is the relay's only finding.
     let only_waits = "outbox_process WHERE jsonb_array_length(findings) = 1 AND findings -> 0 ->> 'about' = 'consumer groups'";
     await_row_count(&app, only_waits, 1).await;
+
     let starting = status(&app);
     assert_eq!(codes(&starting), [""; 0]);
     assert_eq!(starting["notices"][0]["code"], "RELAY_STARTING");
@@ -41,6 +43,7 @@ mod release_tier {
         append(&app, "shop.order.placed", "bad", "a", "{}").await;
         await_row_count(&app, "outbox_delivery", 1).await;
         run_audited(&app, "events skip bad --approval CHG-1");
+
         for statement in [
             "ALTER TABLE countersign.outbox_delivery SET (autovacuum_enabled = off)",
             "ALTER TABLE countersign.outbox_parked SET (autovacuum_enabled = off)",
@@ -49,6 +52,7 @@ mod release_tier {
         ] {
             sql(&app, statement).await;
         }
+
         await_row_count(&app, "outbox_delivery", 8_001).await;
         let status = status(&app);
         assert_eq!(status["destinations"][0]["failed"], 8_000, "{status}");

@@ -84,11 +84,13 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
     append(&app, "shop.order.placed", "bad", "a", "{}").await;
     let failed = await_status_problems(&app, &["TROUBLE"]).await;
     assert_eq!(failed["destinations"][0]["failed"], 1);
+
     let mut remote = app.command(&["status", "--server", &api[0].1]);
     let remote = remote.env(&api[1].0, &api[1].1).output().unwrap();
     let text = String::from_utf8(remote.stdout).unwrap();
     println!("{text}");
     assert_eq!(remote.status.code(), Some(EXIT_UNHEALTHY), "{text}");
+
     for part in [
         "! Failed events need an operator. (TROUBLE",
         &format!("next: countersign events causes --server {}", api[0].1),
@@ -97,12 +99,14 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
     ] {
         assert!(text.contains(part), "{part}: {text}");
     }
+
     for path in ["/console", "/console/deployment"] {
         let page = http_get(&api, path);
         assert!(page.contains("<strong>Failed events need an operator.</strong>"), "{page}");
         assert!(page.contains("href=\"/console/events\">Show the failed events"), "{page}");
         assert!(!page.contains("countersign events list"), "{page}");
     }
+
     let page = http_get(&api, "/console/deployment");
     for part in [name, &app.topic, "shop.order.placed"] {
         assert!(page.contains(part), "{part}: {page}");
@@ -113,6 +117,7 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
         app.output(&["events", "release", "bad", "--reference", "#4711", "--reason", "a test"]);
     let message = String::from_utf8(release.stderr).unwrap();
     assert!(message.contains("use `countersign events requeue`"), "{message}");
+
     let url = "https://tickets.example.com/browse/CHG-12?focus=7#comment";
     app.run(&[
         "events",
@@ -125,6 +130,7 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
         "--approval",
         url,
     ]);
+
     let audit = app.run(&["audit", "list", "--reference", "#4711"]);
     assert!(audit.contains("a test (#4711)") && audit.contains(url), "{audit}");
     await_status_problems(&app, &[]).await;
@@ -142,6 +148,7 @@ async fn shows_a_relay_that_cannot_start_without_its_brokers() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let brokers = app.brokers.replace(',', "\", \"");
     app.edit(&brokers, &silent.local_addr().unwrap().to_string());
+
     let _serving = app.serve_fast();
     let status = eventually("the outage is shown", async || {
         let status = status(&app);
@@ -173,6 +180,7 @@ fn help_groups_every_command_and_starts_with_the_first_four() {
     let help = Command::new(testkit::built("countersign")).arg("--help").output();
     let help = String::from_utf8(help.unwrap().stdout).unwrap();
     println!("{help}");
+
     let (commands, _) = help.split_once("\nOptions:").unwrap();
     let names = |text: &str| -> Vec<String> {
         let lines = text.lines().filter_map(|line| line.strip_prefix("  "));
@@ -183,6 +191,7 @@ fn help_groups_every_command_and_starts_with_the_first_four() {
     };
     let mut listed = names(commands);
     assert_eq!(listed[..4], ["init", "dev", "serve", "status"]);
+
     let (_, other) = commands.split_once("\nOther:").unwrap();
     assert_eq!(names(other), ["journal", "cards", "completions", "manual"]);
     let cli = <app_bootstrap::cli::Cli as clap::CommandFactory>::command();

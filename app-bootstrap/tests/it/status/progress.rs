@@ -94,6 +94,7 @@ async fn names_each_stalled_job_until_it_recovers() {
     for (job, privilege) in PRIVILEGES {
         assert_stall_is_reported(&app, job, privilege).await;
     }
+
     // These two are idle without their privileges, so their requests hang instead.
     let mut session = app.connect().await;
     for (job, lock) in [
@@ -104,6 +105,7 @@ async fn names_each_stalled_job_until_it_recovers() {
         await_problem(&app, "JOB_STALLED", &[&format!("stalled: {job}.")]).await;
         session.execute("ROLLBACK").await.unwrap();
     }
+
     let mut stalled = vec!["bulk actions", "erasure"];
     stalled.extend(PRIVILEGES.map(|(job, _)| job));
     await_recovery(&app, stalled).await;
@@ -115,6 +117,7 @@ async fn names_each_stalled_job_until_it_recovers() {
     let address = connect.local_addr().unwrap();
     let cdc = format!("[cdc]\nconnect-url = 'http://{address}'\n\n[kafka]");
     app.edit("[kafka]", &cdc);
+
     let serving = serve_with_stall_limit(&app, "300", "2500");
     await_status_problems(&app, &[]).await;
     assert_stall_is_reported(&app, "CDC monitoring", "SELECT ON outbox_cdc_connector").await;
@@ -123,6 +126,7 @@ async fn names_each_stalled_job_until_it_recovers() {
     // This job cannot report its own stall, so `status` goes by the age of the last report.
     let privilege = "EXECUTE ON FUNCTION report_process";
     revoke(&app, privilege).await;
+
     // A call that is in progress can still succeed and reset the age.
     let age = "UPDATE countersign.outbox_process SET findings = '[]', confirmed_at = now() - interval '11 minutes'";
     let relay = format!(":{}.", serving.id());
@@ -150,9 +154,11 @@ async fn logs_a_retention_timeout_once_and_takes_smaller_steps() {
         sql(&app, &replace).await;
     };
     times_out_above(0).await;
+
     let address = crate::health::enable_metrics(&app);
     let serving = serve_with_stall_limit(&app, "200", "2000");
     await_problem(&app, "JOB_STALLED", &["retention", "SQLSTATE 57014"]).await;
+
     let line = "retention: a background job failed";
     serving.logged(line).await;
     assert!(
@@ -160,11 +166,13 @@ async fn logs_a_retention_timeout_once_and_takes_smaller_steps() {
             .unwrap()
             .contains("countersign_reason_seconds{code=\"JOB_STALLED\"}")
     );
+
     eventually("the relay is ready", async || {
         get(&address, "/readyz")?.starts_with("HTTP/1.0 200").then_some(())
     })
     .await;
     assert_eq!(serving.log().matches(line).count(), 1);
+
     times_out_above(100).await;
     await_status_problems(&app, &[]).await;
 }
@@ -178,6 +186,7 @@ async fn names_a_lane_whose_owner_sends_nothing_unless_it_is_paused() {
                  UPDATE countersign.outbox_lane SET owner = 'stuck', owned_since = now()";
     sql(&app, stuck).await;
     app.append(0..3).await;
+
     let _serving = serve_with_stall_limit(&app, "200", "1500");
     await_problem(&app, "DELIVERY_STALLED", &["shop-events"]).await;
     run_audited(&app, "outbox pause --all");
@@ -196,6 +205,7 @@ async fn names_a_subscription_behind_an_open_kafka_transaction() {
     let app = TestApp::migrated().await;
     recreate(&app, 1).await;
     app.prepare();
+
     let billing = Billing::subscribe(&app, "").await;
     let producer: BaseProducer = ClientConfig::new()
         .set("bootstrap.servers", &app.brokers)
@@ -207,9 +217,11 @@ async fn names_a_subscription_behind_an_open_kafka_transaction() {
     producer.send(BaseRecord::to(&app.topic).key("other").payload("{}")).unwrap();
     producer.flush(LIMIT).unwrap();
     app.append(0..3).await;
+
     let _serving = serve_with_stall_limit(&app, "300", "2000");
     await_problem(&app, "OPEN_TRANSACTION", &["billing", "ticket", "offset 0"]).await;
     assert!(!status(&app).to_string().contains("CONSUMER_WAITS"));
+
     eventually("the process is ready", async || {
         (app.described().first()?["ready"] == true).then_some(())
     })
@@ -241,6 +253,7 @@ async fn assert_no_stall(timeout: &str, latency: Duration, events: u32) {
     let settings = format!("timeout = '{timeout}'\nconcurrency = 1");
     Receiver::start(latency).subscribe(&app, "billing", &settings);
     app.append(0..events).await;
+
     let _serving = serve_with_stall_limit(&app, "300", "1000");
     let applied = "SELECT count(*)::text FROM countersign.inbox_consumption";
     eventually("every event is applied", async || {
@@ -267,12 +280,14 @@ async fn names_the_open_or_prepared_transaction_that_reconciliation_waits_for() 
     let app =
         TestApp::on(server.url().await, environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")).await;
     app.prepare();
+
     let mut writer = app.connect().await;
     let open = "SET application_name = 'importer'; BEGIN; SELECT countersign.append('shop.order.placed', 'open', '{}')";
     writer.execute(open).await.unwrap();
     let backend = sqlx::query_scalar("SELECT 'backend ' || pg_backend_pid()");
     let backend: String = backend.fetch_one(&mut writer).await.unwrap();
     app.append(0..3).await;
+
     // Lose three events. Reconciliation cannot report them while the earlier transaction is open.
     sql(&app, "DELETE FROM countersign.outbox_waiting").await;
     let _serving = serve_with_stall_limit(&app, "300", "600000");

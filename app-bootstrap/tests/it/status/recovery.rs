@@ -38,18 +38,22 @@ impl<'a> OnCall<'a> {
                 if output.status.success() {
                     return Some(Vec::new());
                 }
+
                 let problem = text.split("\n\n").nth(1).unwrap();
                 assert!(problem.contains("\n  runbook: runbooks/"), "{text}");
                 let steps: Vec<_> = problem.lines().filter_map(command).collect();
                 let acts = |step: &String| step.contains("INCIDENT") || step.ends_with(" serve");
+
                 // A repair covers only the events that were listed when it ran.
                 let is_new = steps != done || problem.contains("EVENTS_MISSING");
                 (steps.iter().any(acts) && is_new).then_some(steps)
             })
             .await;
+
             if steps.is_empty() {
                 return;
             }
+
             for step in &steps {
                 self.run(step).await;
             }
@@ -64,6 +68,7 @@ impl<'a> OnCall<'a> {
             .replace("REPORT", report.unwrap_or_default())
             .replace("INCIDENT", "#4711")
             .replace("events republish", "events republish --no-input");
+
         match step.split(' ').collect::<Vec<_>>()[..] {
             ["kafka-topics.sh", .., "--topic", topic, "--partitions", count] => {
                 self.app.create_topic(topic, count.parse().unwrap()).await;
@@ -82,6 +87,7 @@ impl<'a> OnCall<'a> {
                     output.status.success() || output.status.code() == Some(allowed),
                     "{step}: {output:?}"
                 );
+
                 self.output += &String::from_utf8(output.stdout).unwrap();
             }
             _ => panic!("{step}"),
@@ -129,6 +135,7 @@ async fn a_deleted_topic_is_restored_with_the_printed_commands() {
     append_all(&app, 1..=3).await;
     billing.receives(3).await;
     await_subscription(&app, json!({"state": "ACTIVE", "lag": 0})).await;
+
     // Wait until reconciliation knows the original topic.
     await_row_count(&app, "outbox_account WHERE incarnation = 1", 1).await;
 
@@ -136,6 +143,7 @@ async fn a_deleted_topic_is_restored_with_the_printed_commands() {
     append_all(&app, 4..=6).await;
     let broken = await_status_problems(&app, &["DESTINATION_MISSING", "CONSUMER_WAITS"]).await;
     assert_eq!(broken["destinations"][0]["state"], "STALLED");
+
     await_subscription(&app, json!({"state": "STALLED"})).await;
     // The stall's reason must be in the database too, since a Rust consumer can report it nowhere
     // else.
@@ -163,15 +171,18 @@ async fn a_restored_database_is_resolved_with_the_printed_commands() {
     append_all(&app, 3..=4).await;
     let (server, backup) = (testkit::postgres::server(), format!("{}_backup", app.topic));
     testkit::postgres::create(&server, &backup, &app.topic).await;
+
     // The receiver is down, so the subscription reads e-3 to e-6 and saves them in `inbox_hold` for
     // a retry. The backup lacks those four inbox rows, and its outbox lacks e-5 and e-6, whose
     // records become `UNEXPLAINED`.
     billing.respond(|_| 503);
     append_all(&app, 5..=6).await;
+
     let serving = app.serve_fast();
     await_row_count(&app, "outbox_waiting", 0).await;
     await_row_count(&app, "inbox_hold", 4).await;
     assert_eq!(serving.stop().await, Some(0));
+
     billing.respond(|_| 200);
     app.edit(&format!("/{}\"", app.topic), &format!("/{backup}\""));
     app.url = testkit::postgres::url(&server, &backup);
@@ -183,6 +194,7 @@ async fn a_restored_database_is_resolved_with_the_printed_commands() {
         words.next().map(str::to_owned)
     });
     assert_eq!(unexplained.collect::<BTreeSet<_>>(), ids(5..=6));
+
     billing.receives(6).await;
     assert_eq!(billing.ids(), ids(1..=6));
     billing.assert_order();

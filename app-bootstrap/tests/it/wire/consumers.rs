@@ -102,10 +102,12 @@ async fn holds_retries_and_deduplicates_every_format_as_its_envelope() {
         4,
     )
     .await;
+
     await_row_count(&app, "inbox_hold WHERE trouble IS NOT NULL", 1).await;
     let bodies = accept_and_record_bodies(&billing);
     resolve_held_record(&app, "retry", "HANDLER_FAILED").await;
     await_row_count(&app, "inbox_hold", 0).await;
+
     // The inbox has the hashes of the stored envelopes, so they were rebuilt byte for byte.
     await_row_count(
         &app,
@@ -119,6 +121,7 @@ async fn holds_retries_and_deduplicates_every_format_as_its_envelope() {
         append(&app, "clinic.erased", pair[0], "a \"ö\"", "{}").await;
         switch_format(&app, pair[0], pair[1]).await;
     }
+
     // Four events, their four duplicates and four tombstones.
     wait_for_offset(&app, 12).await;
     let stored = stored_envelopes(&app).await;
@@ -146,6 +149,7 @@ async fn dead_letters_keep_the_original_record_and_can_be_replayed() {
         };
         assert!(originals.iter().any(same), "{letter:?}");
     }
+
     let bodies = accept_and_record_bodies(&billing);
     replay(&app, &dead_letters, 5).await;
     let stored = stored_envelopes(&app).await;
@@ -165,6 +169,7 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
     let payload = Some(r#"{"tenantId": "not-the-tenant", "n": 1}"#);
     let booked = |id| [("id", id), ("kind", "Booked")];
     produce(&app, "a-1", payload, &booked("1")).await;
+
     let serving = app.serve();
     await_row_count(
         &app,
@@ -180,11 +185,13 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
         "[subscriptions.billing]\ntype-header = \"kind\"\ntypes = \
          [\"Booked=clinic.booked.v3\"]\ntombstone-contract = \"clinic.erased\"",
     );
+
     let _serving = app.serve();
     resolve_held_record(&app, "retry", "UNKNOWN_CONTRACT").await;
     await_row_count(&app, "inbox_hold", 0).await;
     produce(&app, "a-1", payload, &[("id", "1"), ("kind", "Booked"), ("traceparent", "other")])
         .await;
+
     produce(&app, "a-1", payload, &[("id", "2"), ("kind", "Unmapped")]).await;
     produce(&app, " odd key", Some("[1]"), &booked("odd id")).await;
     produce(&app, "a-1", None, &booked("3")).await;
@@ -192,6 +199,7 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
         produce(&app, key, value, &booked("1")).await;
         resolve_held_record(&app, "skip", "IDENTITY_COLLISION").await;
     }
+
     wait_for_offset(&app, 7).await;
     {
         let bodies = bodies.lock().unwrap();
@@ -213,6 +221,7 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
             json!([1])
         );
     }
+
     let timestamp = read(&app, &app.topic, 1)[0].timestamp;
     let occurred = bodies.lock().unwrap()[0]["occurredAt"].as_str().unwrap().to_owned();
     wait_for(&app, &format!("extract(epoch FROM timestamptz '{occurred}') * 1000 = {timestamp}"))
@@ -231,6 +240,7 @@ async fn holds_malformed_records_with_a_reason_and_rejects_bad_mappings() {
     .await;
     produce(&app, "2", Some("\0countersign.captured.v1\0E"), &[("contract-id", "clinic.booked")])
         .await;
+
     let _serving = app.serve();
     await_row_count(&app, "inbox_hold WHERE trouble = 'UNREADABLE'", 2).await;
     assert_eq!(

@@ -25,6 +25,7 @@ async fn an_event_keeps_the_headers_that_it_was_appended_under() {
         r#"format = "payload"
         headers = { __TypeId__ = "{event-type}", "app.source" = "shop: one", region = "{/to/region}", cause = "{causation-id}" }"#,
     );
+
     add_contract(&app, "clinic.booked", "event-type = \"Booked\"");
     app.run(&PUBLISH);
     append(&app, "clinic.booked", "old", "a", r#"{"to": {"region": "süd"}}"#).await;
@@ -32,6 +33,7 @@ async fn an_event_keeps_the_headers_that_it_was_appended_under() {
     app.edit("shop: one", "shop: two");
     let (_, preflight) = run_as(&app, "relay", &["preflight"]);
     assert!(preflight.contains("another value of `headers`"), "{preflight}");
+
     let (published, output) = run_as(&app, "operator", &PUBLISH);
     assert!(published, "{output}");
     append(&app, "clinic.booked", "new", "a", "{}").await;
@@ -40,6 +42,7 @@ async fn an_event_keeps_the_headers_that_it_was_appended_under() {
     wait_for_state(&app, "bad", "HOLD").await;
     wait_until_delivered(&app).await;
     assert!(app.run(&VERIFY).contains(" 2  found"));
+
     resend(&app, "old").await;
     let records = read(&app, &app.topic, 3);
     assert!(
@@ -64,6 +67,7 @@ async fn a_payload_cannot_start_another_nats_header() {
     configure(&shop.app, "headers.note = \"{/note}\"");
     add_contract(&shop.app, "clinic.booked", "");
     shop.app.run(&PUBLISH);
+
     // The NATS server finds its control headers by searching the text of all headers. If it took
     // these values for headers, it would drop the third event as a duplicate and reject the fourth.
     let notes = [
@@ -72,6 +76,7 @@ async fn a_payload_cannot_start_another_nats_header() {
         "Nats-Msg-Id: same",
         "Nats-Expected-Stream: OTHER",
     ];
+
     for (number, note) in notes.iter().enumerate() {
         append(
             &shop.app,
@@ -82,6 +87,7 @@ async fn a_payload_cannot_start_another_nats_header() {
         )
         .await;
     }
+
     let _relay = shop.app.serve();
     shop.wait_until_delivered().await;
     let messages = shop.stream().messages();
@@ -104,13 +110,16 @@ async fn older_releases_can_neither_serve_nor_change_the_destination() {
             "SELECT countersign.renew_worker('old', 'old', 1::smallint, '1 hour', false, {destinations}, NULL)"
         )
     };
+
     sql(&app, "SELECT countersign.publish_destination('other', 'other', 1, 1000)").await;
     sql(&app, &renew("NULL")).await;
     configure(&app, "headers.source = \"shop\"");
     assert_fails(&app, &PUBLISH, "a relay of an earlier release");
+
     sql(&app, "DELETE FROM countersign.outbox_worker").await;
     app.run(&PUBLISH);
     append(&app, "shop.order.placed", "e-1", "a", super::PAYLOAD).await;
+
     // Removing the header from the profile does not admit older relays, because the stored event
     // still needs it.
     app.edit("headers.source = \"shop\"", "");
@@ -124,6 +133,7 @@ async fn older_releases_can_neither_serve_nor_change_the_destination() {
         );
         assert_eq!(served.fetch_one(&mut connection).await.unwrap(), ["other"]);
     }
+
     let (healthy, status) = run_as(&app, "operator", &["status"]);
     assert!(!healthy && status.contains("No relay serves destination shop-events"), "{status}");
     for (statement, expected) in [

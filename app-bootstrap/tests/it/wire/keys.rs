@@ -15,6 +15,7 @@ async fn aggregates_that_share_a_key_share_its_order_but_not_their_sequences() {
     configure(&app, "format = \"payload\"\nkey = \"aggregate-id\"");
     add_contract(&app, "clinic.booked", "");
     app.prepare();
+
     // The order's payload is invalid. The appointment has the same id and sequence.
     sql(&app, "SELECT countersign.append('shop.order.placed', '7', '{}', 1, event_id => 'order')")
         .await;
@@ -28,6 +29,7 @@ async fn aggregates_that_share_a_key_share_its_order_but_not_their_sequences() {
     app.run(&[&["events", "skip", "order"][..], &REASON].concat());
     let record = read(&app, &app.topic, 1).remove(0);
     assert_eq!(record.header("event-type"), Some("clinic.booked"));
+
     record.assert_placed_by("7", PARTITIONS);
 }
 
@@ -37,6 +39,7 @@ async fn rebind_and_resend_follow_the_sent_key_to_added_partitions() {
     configure(&app, "format = \"payload\"\nkey = \"aggregate-id\"");
     add_contract(&app, "clinic.booked", "");
     app.prepare();
+
     // The partitioner, murmur2, hashes four bytes at a time, so the keys have every length modulo
     // four.
     let appends = "SELECT countersign.append('clinic.booked', repeat('é', n / 2) || repeat('k', n % 2), '{}', event_id => 'e-' || n) \
@@ -44,6 +47,7 @@ async fn rebind_and_resend_follow_the_sent_key_to_added_partitions() {
     sql(&app, appends).await;
     grow(&app, 11).await;
     sql(&app, "SELECT countersign.rebind('shop-events', 100)").await;
+
     let _relay = app.serve();
     wait_until_delivered(&app).await;
     sql(&app, "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event").await;

@@ -56,6 +56,7 @@ pub(crate) fn read(app: &TestApp, topic: &str, count: usize) -> Vec<Sent> {
     let partitions = leaders(&app.admin(), topic).unwrap().len();
     let consumer = consumer(&app.brokers, topic, partitions.try_into().unwrap());
     let text = |bytes: Option<&[u8]>| bytes.map(|bytes| String::from_utf8(bytes.to_vec()).unwrap());
+
     let (deadline, mut records) = (Instant::now() + LIMIT, Vec::new());
     while records.len() < count {
         assert!(Instant::now() < deadline, "expected {count}: {records:#?}");
@@ -64,6 +65,7 @@ pub(crate) fn read(app: &TestApp, topic: &str, count: usize) -> Vec<Sent> {
         else {
             continue;
         };
+
         let headers = message.headers().into_iter().flat_map(|headers| headers.iter());
         records.push(Sent {
             partition: message.partition(),

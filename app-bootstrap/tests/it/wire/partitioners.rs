@@ -19,6 +19,7 @@ async fn fill(app: &TestApp, topic: &str, partitioner: &str, keys: u32) -> BTree
         .set("partitioner", partitioner)
         .create()
         .unwrap();
+
     let send = async |number: u32| {
         let key = format!("{}{number}", ["order-", "ä", "주문", "🦀"][number as usize % 4]);
         let sent =
@@ -33,16 +34,19 @@ async fn assert_takes_over_from(theirs: &str, ours: Partitioner) {
     let topic = format!("{}.seven", app.topic);
     app.create_topic(&topic, 7).await;
     app.edit(&app.topic, &topic);
+
     let partitions = fill(&app, &topic, theirs, 1_000).await;
     let setting = format!("partitioner = \"{}\"", ours.as_str());
     let (_, preflight) = run_as(&app, "relay", &["preflight"]);
     for advice in ["shop-events.format", "key = \"aggregate-id\"", &setting] {
         assert!(preflight.contains(advice), "{preflight}");
     }
+
     configure(&app, "format = \"payload\"\nkey = \"aggregate-id\"");
     add_contract(&app, "clinic.booked", "");
     let publish = || run_as(&app, "operator", &["contracts", "publish"]);
     assert!(matches!(publish(), (true, output) if output.contains(&setting)));
+
     configure(&app, &setting);
     assert!(matches!(publish(), (true, output) if !output.contains("warning")));
 
@@ -52,21 +56,25 @@ async fn assert_takes_over_from(theirs: &str, ours: Partitioner) {
         .execute(&mut app.connect().await)
         .await
         .unwrap();
+
     for action in ["hold", "requeue"] {
         app.run(
             &[&["events", action, "e-1", "e-2", "e-3", "e-4", "e-5", "e-6"][..], &REASON[..4]]
                 .concat(),
         );
     }
+
     let _relay = app.serve();
     wait_until_delivered(&app).await;
     sql(&app, "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event").await;
+
     // Each of the 1,000 keys has the other producer's record, the relay's and the resent one.
     for record in read(&app, &topic, 3_000) {
         let key = record.key.unwrap();
         assert_eq!(record.partition, partitions[&key], "{key}");
         assert_eq!(record.partition, ours.partition_of(key.as_bytes(), 7), "{key}");
     }
+
     app.edit(&setting, "");
     assert_fails(&app, &["contracts", "publish"], "while the destination has stored events");
 }
@@ -86,6 +94,7 @@ async fn an_adopted_table_keeps_its_partitioner() {
     let app = TestApp::ready().await;
     let topic = format!("{}.rows", app.topic);
     app.create_topic(&topic, 7).await;
+
     let partitions = fill(&app, &topic, "consistent_random", 40).await;
     sql(&app, "CREATE TABLE outbox (id uuid PRIMARY KEY, aggregatetype text NOT NULL, aggregateid text NOT NULL, payload jsonb)").await;
     app.run(&[
@@ -99,6 +108,7 @@ async fn an_adopted_table_keeps_its_partitioner() {
         "--partitioner",
         "crc32",
     ]);
+
     let _relay = app.serve();
     app.run(&[&["adopt", "apply", "outbox"][..], &REASON].concat());
     let insert = sqlx::query("INSERT INTO outbox SELECT gen_random_uuid(), $1, unnest($2), '{}'");
@@ -108,6 +118,7 @@ async fn an_adopted_table_keeps_its_partitioner() {
         .execute(&mut app.connect().await)
         .await
         .unwrap();
+
     for record in read(&app, &topic, 80) {
         assert_eq!(record.partition, partitions[&record.key.unwrap()]);
     }

@@ -15,12 +15,14 @@ async fn writes_each_format_and_resends_in_the_original_one() {
     configure(&app, "format = \"envelope\"\nkey = \"aggregate-id\"");
     add_contract(&app, "clinic.booked", "event-type = \"AppointmentBooked\"");
     app.prepare();
+
     let _relay = app.serve();
     let formats = ["envelope", "payload", "cloudevents", "cloudevents-structured", "envelope"];
     for (pair, number) in formats.windows(2).zip(1..) {
         append_full(&app, &format!("e-{number}"), number).await;
         switch_format(&app, pair[0], pair[1]).await;
     }
+
     for number in 1..=4 {
         resend(&app, &format!("e-{number}")).await;
     }
@@ -31,8 +33,10 @@ async fn writes_each_format_and_resends_in_the_original_one() {
         first.assert_placed_by("a \"ö\"", PARTITIONS);
         assert_eq!(*first, Sent { timestamp: first.timestamp, ..again.clone() });
     }
+
     let trace = format!("traceparent={TRACEPARENT} tracestate=a=b");
     let envelope: Value = serde_json::from_str(records[0].value.as_ref().unwrap()).unwrap();
+
     assert_eq!(envelope["aggregate"]["sequence"], 1);
     assert_eq!(
         records[0].header_lines(),
@@ -85,6 +89,7 @@ async fn record_format_sends_exactly_the_payloads_record() {
     configure(&app, "format = \"record\"");
     add_contract(&app, "legacy.row", "");
     app.prepare();
+
     let long_key = "ключ\n".repeat(500);
     let headers = json!([["id", "1"], ["none", null], ["empty", ""], ["id", "2"]]);
     let recent =
@@ -101,6 +106,7 @@ async fn record_format_sends_exactly_the_payloads_record() {
     ] {
         append(&app, "legacy.row", id, id, &payload.to_string()).await;
     }
+
     let bad_key = r#"SELECT countersign.append('legacy.row', 'a', '{"key": 7}')"#;
     let error = app.connect().await.execute(bad_key).await.unwrap_err();
     assert_eq!(error.as_database_error().unwrap().code().unwrap(), "CS001");
@@ -110,6 +116,7 @@ async fn record_format_sends_exactly_the_payloads_record() {
     records.sort_by_key(|record| record.key.clone());
     let [nulls, empty, full] = records.try_into().unwrap();
     assert_eq!((&nulls.key, &nulls.value, nulls.headers.len()), (&None, &None, 0));
+
     nulls.assert_placed_by("nulls", PARTITIONS);
     assert_eq!((empty.key.as_deref(), empty.value.as_deref()), (Some(""), Some("")));
     empty.assert_placed_by("", PARTITIONS);
@@ -125,6 +132,7 @@ async fn record_format_sends_exactly_the_payloads_record() {
         shown.contains("/value: must be a string or null") && !shown.contains("secret"),
         "{shown}"
     );
+
     app.run(&[&["events", "skip", "malformed"][..], &REASON].concat());
     let records = read(&app, &app.topic, 4);
     let behind = records.iter().find(|record| record.value.as_deref() == Some("behind"));
@@ -143,6 +151,7 @@ async fn compacted_topics_and_tombstones_need_the_opt_in() {
     app.edit(&app.topic, &topic);
     app.run(&["migrate"]);
     assert_fails(&app, &publish, "cleanup.policy is compact");
+
     add_contract(&app, "clinic.erased", "tombstone = true");
     assert_fails(&app, &publish, "destinations.shop-events.compaction");
     configure(&app, "format = \"envelope\"\ncompaction = \"allowed\"");
@@ -153,6 +162,7 @@ async fn compacted_topics_and_tombstones_need_the_opt_in() {
         append(&app, "clinic.erased", pair[0], "a-1", "{}").await;
         switch_format(&app, pair[0], pair[1]).await;
     }
+
     let records = read(&app, &topic, 3);
     assert!(
         records.iter().all(|record| record.value.is_none() && record.key == records[0].key),
@@ -170,12 +180,14 @@ async fn the_operator_and_relay_roles_suffice() {
     configure(&app, "format = \"cloudevents\"\nkey = \"aggregate-id\"");
     add_contract(&app, "clinic.booked", "event-type = \"AppointmentBooked\"");
     app.run(&["migrate"]);
+
     let as_role = |role: &str| format!("{}?options=-c%20role%3Dcountersign_{role}", app.url);
     let operate = |arguments: &[&str]| {
         let output =
             app.command(arguments).env("DATABASE_URL", as_role("operator")).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     };
+
     operate(&["contracts", "publish"]);
     sql(
         &app,
@@ -184,6 +196,7 @@ async fn the_operator_and_relay_roles_suffice() {
          countersign.append('clinic.booked', '7', '{}')",
     )
     .await;
+
     let _relay = app.serve_with("countersign.toml", &[("DATABASE_URL", &as_role("relay"))]);
     wait_for_state(&app, "bad", "HOLD").await;
     operate(&[&["events", "skip", "bad"][..], &REASON].concat());

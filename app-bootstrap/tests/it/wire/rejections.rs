@@ -48,6 +48,7 @@ async fn fails_only_the_invalid_records_of_a_partition() {
         // Expansion repeats the long name in each element, after `append` has checked the size.
         ("expanded", json!({"value": wide, "encoding": expand}), "RECORD_TOO_LARGE", "too large"),
     ];
+
     for (id, members, ..) in &rejected {
         let (key, mut payload) = (keys.next().unwrap(), members.clone());
         let members = payload.as_object_mut().unwrap();
@@ -82,6 +83,7 @@ async fn fails_only_the_oversized_record_in_each_format() {
     configure(&app, "key = \"aggregate-id\"\nrecord-bytes = 2000000");
     add_contract(&app, "clinic.booked", "");
     app.run(&["contracts", "publish"]);
+
     let _relay = app.serve();
     let large = json!({"text": "x".repeat(1_100_000)}).to_string();
     let mut keys = keys_of_one_partition();
@@ -91,11 +93,13 @@ async fn fails_only_the_oversized_record_in_each_format() {
              '{format}', NULL) FROM countersign.outbox_destination"
         );
         sql(&app, &publish).await;
+
         let after = format!("after-{format}");
         append(&app, "clinic.booked", format, &keys.next().unwrap(), &large).await;
         append(&app, "clinic.booked", &after, &keys.next().unwrap(), "{}").await;
         wait_for_state(&app, &after, "DELIVERY_RECORDED").await;
         assert_rejected(&app, format, "RECORD_TOO_LARGE", "segment").await;
+
         app.run(&[&["events", "skip", format][..], &REASON].concat());
         wait_until_delivered(&app).await;
     }

@@ -16,6 +16,7 @@ async fn assert_sdk_reads_both_modes(language: &str) {
     add_contract(&app, "clinic.booked", "event-type = \"AppointmentBooked\"");
     add_contract(&app, "clinic.erased", "tombstone = true");
     app.prepare();
+
     let _relay = app.serve();
     append_full(&app, "e-1", 1).await;
     switch_format(&app, "cloudevents", "cloudevents-structured").await;
@@ -27,6 +28,7 @@ async fn assert_sdk_reads_both_modes(language: &str) {
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
     let events = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
     let events: Vec<Value> = events.map(Result::unwrap).collect();
     for (event, number) in events[..2].iter().zip(1..) {

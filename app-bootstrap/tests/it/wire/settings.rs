@@ -19,6 +19,7 @@ async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() 
     append(&app, "shop.order.placed", "bad", "o-2", "{}").await;
     configure(&app, "format = \"payload\"");
     assert_fails(&app, &publish, "pending, parked or failed");
+
     let preflight = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     assert!(preflight.contains("but is published with envelope and hash"), "{preflight}");
     let relay = app.serve();
@@ -32,6 +33,7 @@ async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() 
                      VALUES ('old', 'old', 1, now() + interval '1 hour', false)";
     sql(&app, old_relay).await;
     assert_fails(&app, &publish, "a relay of an earlier release");
+
     sql(&app, "DELETE FROM countersign.outbox_worker WHERE worker = 'old'").await;
     app.run(&publish);
     assert_eq!(relay.stop().await, Some(0));
@@ -44,6 +46,7 @@ async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() 
     wait_for(&app, "NOT EXISTS (SELECT FROM countersign.outbox_worker WHERE lease_until > now())")
         .await;
     app.run(&publish);
+
     // Earlier releases publish with `publish_destination`, which must leave the format and key
     // unchanged.
     sql(
@@ -55,6 +58,7 @@ async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() 
     .await;
     append(&app, "shop.order.placed", "new", "o-1", PAYLOAD).await;
     resend(&app, "good").await;
+
     let _relay = app.serve();
     let records = read(&app, &topic, 2).into_iter();
     let records: BTreeMap<_, _> =
@@ -72,6 +76,7 @@ async fn wire_settings_of_a_locked_contract_cannot_change() {
     let lock =
         std::fs::read_to_string(app.path().join("messaging/contracts/contracts.lock")).unwrap();
     assert!(!lock.contains("event-type") && !lock.contains("tombstone"), "{lock}");
+
     add_contract(&app, "clinic.booked", "event-type = \"AppointmentBooked\"");
     let file = app.path().join("messaging/contracts/clinic.booked.v1.toml");
     let terms = std::fs::read_to_string(&file).unwrap();
@@ -88,9 +93,11 @@ async fn wire_settings_of_a_locked_contract_cannot_change() {
             .unwrap();
         assert_fails(&app, &["contracts", "check"], expected);
     }
+
     let order = app.path().join("messaging/contracts/shop.order.placed.v1.toml");
     std::fs::write(&order, std::fs::read_to_string(&order).unwrap() + "tombstone = true").unwrap();
     assert_fails(&app, &["contracts", "check"], "must accept `{}`");
+
     configure(&app, "format = \"record\"\nkey = \"hash\"");
     assert_fails(&app, &["config", "check"], "takes the key from the payload");
 }
@@ -106,6 +113,7 @@ async fn sqlite_rejects_other_formats() {
         store.publish_formatted(&Publication::default(), &formats).await
     };
     publish(Format::Envelope).await.unwrap();
+
     let error = publish(Format::Payload).await.unwrap_err().to_string();
     assert!(
         error.contains("shop-events has format = \"payload\"") && error.contains("use PostgreSQL"),

@@ -88,10 +88,13 @@ impl Broker for FakeBroker {
                 }
             },
         };
+
         let (lane, batch_id) = (batch.lane.number, batch.window);
         let cluster = Arc::clone(&self.cluster);
+
         // The producers own this future, so a strong reference would be a cycle.
         let all = Arc::downgrade(&self.producers);
+
         let sent = async move {
             if let Some(previous) = previous
                 && previous.await.end != BatchOutcome::Complete
@@ -100,9 +103,11 @@ impl Broker for FakeBroker {
                 cluster.time.sleep(latency).await;
                 return PublishResult::nothing(BatchOutcome::Short);
             }
+
             if cluster.happens(cluster.faults().full_one_in) {
                 return PublishResult::nothing(BatchOutcome::Short);
             }
+
             let producer = match all.upgrade() {
                 Some(all) => lock(&all).producer(&cluster, &batch),
                 None => return PublishResult::nothing(BatchOutcome::Short),
@@ -110,6 +115,7 @@ impl Broker for FakeBroker {
             producer.send(&cluster, batch).await
         };
         let sent = sent.boxed().shared();
+
         producers.last.insert(lane, (batch_id, sent.clone()));
         sent.boxed()
     }
@@ -131,6 +137,7 @@ impl Broker for FakeBroker {
         let latency = Duration::from_micros(self.cluster.draw(MAX_LATENCY_MICROS));
         self.cluster.time.sleep(latency).await;
         let faults = self.cluster.faults();
+
         if faults.away {
             TopicCheck::Changed(unavailable())
         } else if faults.changed.contains(&lane.number) {
@@ -151,12 +158,14 @@ impl Producers {
         if let Some(producer) = current.filter(|producer| !lock(&producer.state).ended) {
             return Arc::clone(producer);
         }
+
         let number = cluster.new_producer();
         let producer = Arc::new(Producer {
             number,
             name: format!("producer-{number}").into(),
             state: Mutex::default(),
         });
+
         if batch.alone {
             drop(self.dedicated.insert(lane, Arc::clone(&producer)));
         } else {
@@ -173,12 +182,14 @@ impl Producer {
         let deadline = since.plus(DEADLINE);
         let mut offsets = Vec::with_capacity(batch.events.len());
         let mut remaining = batch.events.as_slice();
+
         // Send a producer's first record alone, because the broker learns its sequence numbers from
         // it.
         let first = !lock(&self.state).known.contains(&lane);
         if first {
             remaining = &remaining[..1.min(remaining.len())];
         }
+
         let end = loop {
             if remaining.is_empty() {
                 break if offsets.len() < batch.events.len() {
@@ -187,6 +198,7 @@ impl Producer {
                     BatchOutcome::Complete
                 };
             }
+
             let size = 1 + usize::try_from(cluster.draw(40)).unwrap_or(0);
             let (chunk, rest) = remaining.split_at(size.min(remaining.len()));
             match self.send_batch(cluster, lane, chunk, deadline).await {
@@ -202,6 +214,7 @@ impl Producer {
                 }
             }
         };
+
         PublishResult {
             offsets,
             end,
@@ -221,6 +234,7 @@ impl Producer {
     ) -> Result<i64, BatchOutcome> {
         let first = lock(&self.state).next.get(&lane).copied().unwrap_or(0);
         let chunk = RecordBatch { lane, producer: self.number, first, records: records.to_vec() };
+
         loop {
             if lock(&self.state).ended {
                 return Err(failed(FailureClass::ClientClosed, "the producer ended", false));
@@ -229,6 +243,7 @@ impl Producer {
                 let lane_only = !cluster.faults().away;
                 return Err(failed(FailureClass::DeadlineExceeded, "no answer in time", lane_only));
             }
+
             match request(cluster, &chunk).await {
                 Some(Ok(offset)) => {
                     let next = first + u64::try_from(records.len()).unwrap_or(0);
@@ -256,10 +271,12 @@ async fn request(cluster: &Cluster, chunk: &RecordBatch) -> Option<Result<i64, R
         cluster.time.sleep(REQUEST_TIMEOUT).await;
         return None;
     }
+
     let latency =
         if cluster.happens(faults.late_one_in) { DEADLINE + latency * 100 } else { latency };
     let request = cluster.send(chunk.clone(), latency);
     cluster.time.sleep((latency * 2).min(REQUEST_TIMEOUT)).await;
+
     let answer = cluster.answer(request);
     if cluster.happens(faults.lost_one_in) {
         cluster.time.sleep(REQUEST_TIMEOUT).await;

@@ -158,6 +158,7 @@ impl State {
         if self.faults.away || self.faults.leaderless.contains(&batch.lane) {
             return Err(Rejection::NoLeader);
         }
+
         let unacceptable = |event: &OutboxEvent| {
             let marker = UNACCEPTABLE.as_bytes();
             event.envelope.windows(marker.len()).any(|part| part == marker)
@@ -165,6 +166,7 @@ impl State {
         if self.faults.changed.contains(&batch.lane) || batch.records.iter().any(unacceptable) {
             return Err(Rejection::Refused);
         }
+
         let partition = self.partitions.entry(batch.lane).or_default();
         // The broker accepts any first sequence number from an unknown producer.
         let producer = partition.producers.entry(batch.producer);
@@ -175,6 +177,7 @@ impl State {
         if batch.first > *next {
             return Err(Rejection::Gap);
         }
+
         let offset = i64::try_from(partition.log.len()).unwrap_or(i64::MAX);
         batches.insert(batch.first, offset);
         *next += u64::try_from(batch.records.len()).unwrap_or(0);

@@ -61,6 +61,7 @@ impl RetryStore for FakeInbox {
         let own = tables.stored.iter().filter(|((consumer, ..), _)| *consumer == self.consumer);
         let mut own: Vec<&Stored> = own.map(|(_, stored)| stored).collect();
         own.sort_by_key(|stored| stored.arrival);
+
         let mut blocked: BTreeSet<_> = except.iter().cloned().collect();
         own.retain(|stored| {
             let early = stored.failures.is_some_and(|failures| now < failures.retry_at);
@@ -69,6 +70,7 @@ impl RetryStore for FakeInbox {
             }
             !blocked.contains(&stored.record.scope())
         });
+
         let due =
             |stored: &Stored| DueRecord {
                 record: Record { timestamp: None, ..stored.record.clone() },

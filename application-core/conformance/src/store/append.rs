@@ -54,6 +54,7 @@ impl FakeTransaction {
         if tables.epoch().frozen {
             return Err(AppendError::Frozen);
         }
+
         let position = tables.position + 1;
         let event_id = append.event_id.clone().unwrap_or_else(|| format!("e-{position}"));
         let sequence = append.sequence.unwrap_or(position);
@@ -67,6 +68,7 @@ impl FakeTransaction {
             contract.aggregate_type,
             &append.aggregate_id,
         );
+
         let unique_keys = [
             format!("event {event_id}"),
             format!("place {} {sequence} {}", key.as_str(), append.event_index),
@@ -74,6 +76,7 @@ impl FakeTransaction {
         if unique_keys.iter().any(|unique_keys| tables.unique_keys.contains(unique_keys)) {
             return Err(AppendError::Duplicate);
         }
+
         tables.unique_keys.extend(unique_keys.clone());
         tables.position = position;
         tables.appending += usize::from(self.unique_keys.is_empty());
@@ -96,11 +99,14 @@ impl FakeTransaction {
             payload: &append.payload,
         };
         let envelope = document.write().into_bytes();
+
         let lanes_before =
             DESTINATIONS.iter().take_while(|(name, _)| *name != contract.destination);
         let first_lane: i32 = lanes_before.map(|(_, partitions)| partitions).sum();
+
         let partitions = DESTINATIONS.iter().find(|(name, _)| *name == contract.destination);
         let partition = partition_of(key.as_bytes(), partitions.map_or(1, |(_, count)| *count));
+
         self.events.push(Event {
             stored: OutboxEvent {
                 position,
@@ -128,9 +134,11 @@ impl FakeTransaction {
         if self.aborted {
             return Err(AppendError::Spoilt);
         }
+
         let mut tables = self.store.tables();
         tables.appending -= usize::from(!self.unique_keys.is_empty());
         self.unique_keys.clear();
+
         for event in self.events.drain(..) {
             let position = event.stored.position;
             tables.by_id.insert(event.stored.event_id.clone(), position);
@@ -182,6 +190,7 @@ fn check(
     ];
     let refused = findings.iter().filter(|(_, is_valid)| !is_valid);
     let refused: Vec<_> = refused.map(|(field, _)| (*field).to_owned()).collect();
+
     match contract {
         Some(contract) if refused.is_empty() => Ok(contract),
         _ => Err(refused),

@@ -45,14 +45,17 @@ impl BulkTransaction for Tx<'_> {
         if events.is_empty() {
             return Ok(Some([0; 3]));
         }
+
         let mut scopes: Vec<_> = events.iter().map(|event| event.key.clone()).collect();
         scopes.sort();
         scopes.dedup();
+
         let selected = |position| events.iter().any(|event| event.position == position);
         let waiting =
             self.tables.parked.iter().filter(|(key, position)| {
                 scopes.binary_search(key).is_ok() && !selected(*position)
             });
+
         let status = BulkStatus {
             id: id.clone(),
             state: BulkState::Previewed,
@@ -68,6 +71,7 @@ impl BulkTransaction for Tx<'_> {
             refusals: Vec::new(),
         };
         let counts = [status.matched, status.scopes, status.waiting].map(u64::cast_signed);
+
         let bulk = Bulk {
             number: self.tables.bulks.len(),
             events,
@@ -101,6 +105,7 @@ impl BulkTransaction for Tx<'_> {
         let bulk = self.bulk(id);
         bulk.status.state = state;
         bulk.paced_to = now;
+
         match step {
             BulkStep::Approve => bulk.status.approver = Some(context.operator.to_string()),
             BulkStep::Apply => {
@@ -146,6 +151,7 @@ impl BulkTransaction for Tx<'_> {
             };
             (event.position, BulkItem::Event(request))
         });
+
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         Ok(items.take(limit).collect())
     }
@@ -167,6 +173,7 @@ impl BulkTransaction for Tx<'_> {
             let from = DatabaseInstant::from_epoch_micros(earliest).max(bulk.paced_to);
             bulk.paced_to = from.plus(Duration::from_secs(1) * processed / rate);
         }
+
         bulk.canary = bulk.canary.saturating_sub(processed.into());
         bulk.done_to = progress.done_to;
         bulk.status.state = progress.state;

@@ -41,12 +41,14 @@ impl CommandStore for FakeStore {
     ) -> Result<Option<Dispatched>, StoreError> {
         let now = self.now();
         let until = now.plus(lease);
+
         let mut tables = self.tables();
         let mut next = None;
         for ((session_id, sequence), pending) in &mut tables.pending {
             if session_id != session {
                 continue;
             }
+
             match pending.owner {
                 Some((owner, held)) if held > now && owner == worker => {
                     pending.owner = Some((worker, until));
@@ -59,9 +61,11 @@ impl CommandStore for FakeStore {
                 _ => {}
             }
         }
+
         let Some((sequence, again)) = next else {
             return Ok(None);
         };
+
         let update = &tables.sessions[session].updates[index(sequence)];
         Ok(Some(Dispatched {
             command: Command {
@@ -91,6 +95,7 @@ impl CommandStore for FakeStore {
         if !pending.owner.is_some_and(|(owner, _)| owner == worker) {
             return Ok(Reported::NotYours);
         }
+
         let key = key.clone();
         let update = Update {
             sequence: 0,
@@ -103,6 +108,7 @@ impl CommandStore for FakeStore {
         let Some(sequence) = tables.save(&key.0, update) else {
             return Ok(Reported::Full);
         };
+
         if report.kind.is_outcome() {
             tables.pending.remove(&key);
         }
@@ -175,6 +181,7 @@ impl Tables {
         if !self.sessions.contains_key(&command.session) {
             return Receipt::NoSession;
         }
+
         let accepted = Update {
             sequence: 0,
             command: command.id.clone(),
@@ -186,6 +193,7 @@ impl Tables {
         let Some(sequence) = self.save(&command.session, accepted) else {
             return Receipt::Full;
         };
+
         let key = (command.session.clone(), sequence);
         self.admissions.insert(command.id.to_string(), key);
         Receipt::Accepted(sequence)

@@ -12,9 +12,11 @@ impl FakeStore {
         let Some(position) = tables.by_id.get(event_id.as_str()) else {
             return EventHistory::default();
         };
+
         let limit = EventHistory::MOST as usize;
         let batches = tables.batches.values();
         let batches = batches.filter(|batch| batch.events.contains(position));
+
         let mut attempts: Vec<_> = batches
             .map(|batch| Attempt {
                 sent_at: batch.opened_at,
@@ -32,6 +34,7 @@ impl FakeStore {
             })
             .collect();
         attempts.sort_by_key(|attempt| attempt.sent_at);
+
         let audit_rows = tables.audit.iter();
         let audit_rows = audit_rows.filter(|row| row.entry.subject == event_id.as_str());
         let decided = audit_rows.clone().count();
@@ -42,6 +45,7 @@ impl FakeStore {
         let destination = tables.lanes[&tables.events[position].lane].lane.destination.clone();
         let scope = PartitionKey::from_stored(key).expect("checked");
         let fences = [Fence::Everything, Fence::Destination(destination), Fence::Scope(scope)];
+
         EventHistory {
             attempts: attempts.split_off(attempts.len().saturating_sub(limit)),
             decisions: audit_rows.skip(decided.saturating_sub(limit)).cloned().collect(),

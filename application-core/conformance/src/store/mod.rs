@@ -166,6 +166,7 @@ impl FakeStore {
                 tables.lanes.insert(number, row);
             }
         }
+
         Arc::new(Self {
             inboxes: FakeInboxes::new(Arc::clone(&time)),
             time,

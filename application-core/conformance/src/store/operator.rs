@@ -82,6 +82,7 @@ impl OperatorStore for FakeStore {
             .map(|(position, _)| *position)
             .take(retention.limit as usize)
             .collect();
+
         for position in &removable {
             tables.resolved.remove(position);
             tables.deliveries.remove(position);
@@ -150,6 +151,7 @@ impl ControlTransaction for Tx<'_> {
         } else {
             self.tables.pauses.remove(fence)
         };
+
         if changed {
             if let Fence::Scope(key) = fence {
                 self.tables.release(key.as_str(), self.now, false);
@@ -207,6 +209,7 @@ impl EventTransaction for Tx<'_> {
         else {
             return Ok(false);
         };
+
         let state = position.map(|at| self.tables.status(at, self.now).state);
         Ok(event.causation_id == Some(cause.as_str())
             && event.tenant_id == failed.tenant_id
@@ -227,6 +230,7 @@ impl EventTransaction for Tx<'_> {
         if status.state == State::Ready {
             delivery.failure = None;
         }
+
         match status.state {
             State::Hold => tables.park(position, event.ordered),
             State::Ready if !event.ordered => tables.enqueue(position, now),
@@ -238,6 +242,7 @@ impl EventTransaction for Tx<'_> {
                 tables.resolved.insert(position, now);
             }
         }
+
         tables.release(key, now, self.store.has(StoreBug::ReleasesEverything));
         if let Some(lane) = tables.lanes.get_mut(&event.details.lane) {
             lane.revision += 1;
@@ -322,6 +327,7 @@ impl Tables {
             _ if is_pending => State::Ready,
             _ => State::DeliveryRecorded,
         };
+
         DeliveryStatus {
             generation: delivery.map_or(1, |delivery| delivery.generation),
             row_version: delivery.map_or(0, |delivery| delivery.row_version),
@@ -342,6 +348,7 @@ impl Tables {
         if self.is_key_paused(key) {
             return;
         }
+
         let scope = (key.to_owned(), 0)..=(key.to_owned(), i64::MAX);
         let parked = self.parked.range(scope).map(|(_, position)| *position);
         let free = parked.take_while(|position| everything || !self.has_failed(*position));

@@ -29,6 +29,7 @@ impl RelayStore for FakeStore {
         if !lease.leaving {
             tables.workers.insert(*token.as_bytes(), until);
         }
+
         let open: Vec<i32> = tables
             .lanes
             .iter()
@@ -36,6 +37,7 @@ impl RelayStore for FakeStore {
             .map(|(number, _)| *number)
             .collect();
         let share = if lease.leaving { 0 } else { open.len().div_ceil(tables.workers.len()) };
+
         // Prefer busy lanes, then the worker's current lanes, then free ones.
         let mut wanted: Vec<(u8, i32)> = tables
             .lanes
@@ -52,6 +54,7 @@ impl RelayStore for FakeStore {
             })
             .collect();
         wanted.sort_unstable();
+
         let mut held = Vec::new();
         for (rank, number) in wanted {
             let may_send = open.contains(&number);
@@ -59,12 +62,14 @@ impl RelayStore for FakeStore {
             let Some(row) = tables.lanes.get_mut(&number) else {
                 continue;
             };
+
             if keep {
                 row.revision += i64::from(row.owner != Some(token));
                 (row.owner, row.until) = (Some(token), until);
             } else if row.owner == Some(token) {
                 (row.owner, row.until) = (None, now);
             }
+
             if may_send && held.len() < share {
                 held.push(row.lane.clone());
             }
@@ -75,6 +80,7 @@ impl RelayStore for FakeStore {
     async fn read(&self, requests: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
         let now = self.now();
         let mut tables = self.tables();
+
         let mut reads = Vec::new();
         for request in requests {
             let after = if self.has(StoreBug::ReadsForward) {
@@ -88,6 +94,7 @@ impl RelayStore for FakeStore {
             if !tables.may_send(&row.lane) {
                 continue;
             }
+
             let scan = || {
                 let waiting =
                     tables.waiting.range((request.lane, after + 1)..(request.lane + 1, 0));
@@ -103,15 +110,18 @@ impl RelayStore for FakeStore {
                 (Revision { acts: row.revision, last }, found)
             };
             let (revision, mut rest) = request.rest.clone().unwrap_or_else(scan);
+
             let (mut events, mut bytes) = (Vec::new(), 0);
             for found in rest.iter().take(request.records as usize) {
                 let Some(event) = tables.events.get(&found.position) else {
                     break;
                 };
+
                 bytes += found.bytes;
                 if bytes > MAXIMUM_BYTES && !events.is_empty() {
                     break;
                 }
+
                 events.push(PendingEvent {
                     event: event.stored.clone(),
                     vouched: event.vouched,
@@ -119,6 +129,7 @@ impl RelayStore for FakeStore {
                     blocked: tables.blocked(event),
                 });
             }
+
             if let Some(last) = events.last() {
                 let last = last.event.position;
                 tables.read_to.entry(request.lane).or_default().0 = last;
@@ -159,12 +170,14 @@ impl FakeStore {
         if current.is_none() && !matches!(entry, LaneWrite::Settle { .. }) {
             return WriteOutcome::Fenced;
         }
+
         match entry {
             LaneWrite::Open { window, lane, revision, positions } => {
                 if !tables.batches.contains_key(window) {
                     if current != Some(revision.acts) {
                         return WriteOutcome::Stale;
                     }
+
                     let opened = BatchRow {
                         lane: *lane,
                         owner: token,
@@ -183,14 +196,17 @@ impl FakeStore {
                 let Some(row) = tables.batches.get_mut(window) else {
                     return WriteOutcome::Fenced;
                 };
+
                 if !std::mem::replace(&mut row.ended, true) {
                     row.acknowledged.clone_from(positions);
                     row.late = fenced;
                     row.failure.clone_from(failure);
+
                     let rest = row.events.get(positions.len()).copied();
                     let known_offsets =
                         positions.iter().zip(offsets).filter(|(_, offset)| **offset >= 0);
                     tables.offsets.extend(known_offsets);
+
                     if !fenced {
                         tables.acknowledge(*lane, positions, now, self.has(StoreBug::SettlesRange));
                     }
@@ -201,6 +217,7 @@ impl FakeStore {
                         tables.mark_failed(*lane, rest, State::Exhausted, failure, now);
                     }
                 }
+
                 if fenced {
                     return WriteOutcome::Fenced;
                 }

@@ -54,6 +54,7 @@ impl OperatorView for FakeStore {
         for (key, position) in &tables.parked {
             firsts.entry(key).or_insert(*position);
         }
+
         let mut blocked: Vec<_> = firsts
             .into_iter()
             .filter(|(key, first)| {
@@ -66,6 +67,7 @@ impl OperatorView for FakeStore {
             .map(|(_, first)| first)
             .collect();
         blocked.sort_unstable();
+
         let next = blocked.get(limit as usize).and(blocked.get(limit as usize - 1)).copied();
         blocked.truncate(limit as usize);
         let events = blocked
@@ -85,6 +87,7 @@ impl OperatorView for FakeStore {
             ..Filter::default()
         };
         let tables = self.tables();
+
         let mut groups: Vec<Group> = Vec::new();
         for event in tables.matching_events(&filter, 0) {
             let class = event.failure.map(|failure| failure.class);
@@ -92,6 +95,7 @@ impl OperatorView for FakeStore {
                 (group.class, &group.destination, &group.contract)
                     == (class, &event.destination, &event.contract)
             });
+
             if let Some(group) = existing {
                 group.count += 1;
                 group.blocks += event.blocks;
@@ -109,6 +113,7 @@ impl OperatorView for FakeStore {
                 });
             }
         }
+
         groups.sort_by_key(|group| std::cmp::Reverse(group.count));
         Ok(Groups { groups, more: false })
     }
@@ -137,6 +142,7 @@ impl OperatorView for FakeStore {
             let deliveries = tables.deliveries.values();
             deliveries.filter(|one| one.state == state).count()
         };
+
         let scopes: BTreeSet<_> = tables.parked.iter().map(|(key, _)| key).collect();
         Ok(OutboxStatus {
             epoch: tables.epoch(),
@@ -164,6 +170,7 @@ impl OperatorView for FakeStore {
             if decided.is_some_and(|delivery| delivery.state != State::Ready) {
                 continue;
             }
+
             let sent_at = sent_at.epoch_micros();
             let took = sent_at - tables.events[position].created_at.epoch_micros();
             let ago =
@@ -172,6 +179,7 @@ impl OperatorView for FakeStore {
                 minute.push(Duration::from_micros(took.unsigned_abs()));
             }
         }
+
         let mut minutes = [Minute::default(); Minute::TOLD];
         for (minute, mut times) in minutes.iter_mut().zip(times) {
             times.sort();
@@ -214,6 +222,7 @@ impl OperatorView for FakeStore {
                 && wanted(&filter.operator, &row.entry.operator)
         };
         let rows = tables.audit.iter().filter(is_match).cloned();
+
         let limit = limit as usize;
         Ok(if filter.newest_first {
             rows.rev().take(limit).collect()
@@ -244,6 +253,7 @@ impl Tables {
     pub(super) fn details(&self, position: i64, now: DatabaseInstant) -> EventDetails {
         let event = &self.events[&position];
         let delivery = self.deliveries.get(&position);
+
         EventDetails {
             position,
             lane: event.lane,
@@ -276,6 +286,7 @@ impl Tables {
                 Some(state) => delivery.state == state,
                 None => delivery.state.is_trouble(),
             };
+
             let class = delivery.failure.as_ref().map(|failure| failure.class);
             let contract = ContractId::parse(event.contract.id).expect("the fixture's own");
             let is_match = state
@@ -295,6 +306,7 @@ impl Tables {
     fn summary(&self, position: i64) -> EventSummary {
         let event = &self.events[&position];
         let delivery = self.deliveries.get(&position);
+
         EventSummary {
             event_id: EventId::parse(event.stored.event_id.clone()).expect("checked"),
             position,

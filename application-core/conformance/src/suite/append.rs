@@ -14,12 +14,14 @@ pub async fn invalid_append_lists_every_error_and_aborts_the_transaction(
     wrong.sequence = Some(-1);
     wrong.event_index = -1;
     wrong.tenant_id = Some("system".to_owned());
+
     let mut transaction = subject.begin().await;
     let valid = transaction.append(&Append::order("a").with_id("innocent")).await;
     valid.expect("it is valid");
     let Err(AppendError::Refused(mut arguments)) = transaction.append(&wrong).await else {
         panic!("expected six invalid arguments");
     };
+
     arguments.sort();
     let expected = ["aggregate_id", "event_id", "event_index", "payload", "sequence", "tenant_id"];
     assert_eq!(arguments, expected);
@@ -27,6 +29,7 @@ pub async fn invalid_append_lists_every_error_and_aborts_the_transaction(
         transaction.commit().await.is_err(),
         "the commit must fail even if the caller ignores the error"
     );
+
     let valid = EventId::parse("innocent").expect("valid");
     let details = subject.view().story(&valid).await;
     assert_eq!(details.expect("store call"), None);
@@ -48,6 +51,7 @@ pub async fn rejects_a_duplicate_id_or_sequence(subject: &dyn StoreSubject) {
     let mut first = Append::order("a").with_id("first");
     first.sequence = Some(7);
     commit_one(subject, first.clone()).await;
+
     let mut same_sequence = first.clone().with_id("second");
     for duplicate in [Append::order("b").with_id("first"), same_sequence.clone()] {
         let mut transaction = subject.begin().await;
@@ -55,6 +59,7 @@ pub async fn rejects_a_duplicate_id_or_sequence(subject: &dyn StoreSubject) {
         assert_eq!(refused, Err(AppendError::Duplicate));
         assert!(transaction.commit().await.is_err());
     }
+
     same_sequence.event_index = 1;
     commit_one(subject, same_sequence).await;
 }
@@ -65,6 +70,7 @@ pub async fn sequence_defaults_to_the_position(subject: &dyn StoreSubject) {
     let read = Worker::alone(subject).await.read(events[0].lane).await;
     let appended: Vec<_> = events.iter().map(|event| event.position).collect();
     assert_eq!(positions(&read), appended);
+
     for pending in &read.events {
         let document = std::str::from_utf8(&pending.event.envelope).expect("UTF-8");
         let envelope = Envelope::read(document).expect("a valid envelope");
@@ -80,6 +86,7 @@ pub async fn enforces_the_published_tenant_mode(subject: &dyn StoreSubject) {
     let without_tenant = Append::order("a");
     let mut with_tenant = Append::order("a");
     with_tenant.tenant_id = Some("acme".to_owned());
+
     for (mode, accepted, refused) in [
         (TenantMode::Required, &with_tenant, Some(&without_tenant)),
         (TenantMode::Forbidden, &without_tenant, Some(&with_tenant)),

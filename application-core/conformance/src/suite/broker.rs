@@ -38,6 +38,7 @@ impl<'s> Sender<'s> {
         };
         let follows = follows.then(|| batch(self.batches));
         self.batches += 1;
+
         self.broker.publish(Batch {
             lane: self.lane.clone(),
             window: batch(self.batches),
@@ -104,6 +105,7 @@ fn event(number: i64, payload: &str) -> OutboxEvent {
         payload,
     };
     let envelope = document.write().into_bytes();
+
     OutboxEvent {
         position: number,
         key: PartitionKey::derive("system", "shop-events", "order", &aggregate_id)
@@ -147,11 +149,13 @@ pub async fn batches_arrive_intact_and_in_order(subject: &dyn BrokerSubject) {
     let mut sender = Sender::new(subject, 0);
     assert_eq!(subject.broker().reachable(), Ok(()));
     assert_eq!(subject.broker().ready(&sender.lane), Ok(()));
+
     let mut offsets = Vec::new();
     for batch in sent.chunks(100) {
         offsets.extend(sender.deliver(batch, false).await);
     }
     assert_eq!(arrived(subject, 0).await, expected(&sent));
+
     let log = subject.log(&sender.lane).await;
     for (event, offset) in sent.iter().zip(offsets) {
         let record = usize::try_from(offset).ok().map(|offset| &log[offset]);
@@ -165,6 +169,7 @@ pub async fn pipelined_batches_keep_their_order(subject: &dyn BrokerSubject) {
     let sent = events(0..201);
     let mut sender = Sender::new(subject, 0);
     sender.deliver(&sent[..1], false).await;
+
     let mut done = 1;
     for _ in 0..TRIES {
         let half = done + (sent.len() - done) / 2;
@@ -174,6 +179,7 @@ pub async fn pipelined_batches_keep_their_order(subject: &dyn BrokerSubject) {
         if first.end != BatchOutcome::Complete {
             assert_eq!((second.offsets.len(), &second.end), (0, &BatchOutcome::Short), "{first:?}");
         }
+
         done += first.offsets.len() + second.offsets.len();
         if done == sent.len() {
             assert_eq!(arrived(subject, 0).await, expected(&sent));
@@ -189,6 +195,7 @@ pub async fn sends_no_batch_after_an_incomplete_one(subject: &dyn BrokerSubject)
     let mut sender = Sender::new(subject, 0);
     let unknown = sender.send(&events(7..8), true, false).await;
     assert_eq!((unknown.offsets.len(), unknown.end), (0, BatchOutcome::Short));
+
     sender.deliver(&events(0..1), false).await;
     let batch = [refused, event(2, "{}")];
     for _ in 0..TRIES {
@@ -200,6 +207,7 @@ pub async fn sends_no_batch_after_an_incomplete_one(subject: &dyn BrokerSubject)
             break;
         }
     }
+
     // Once this is acknowledged, any earlier record in flight would have arrived.
     sender.deliver(&events(8..9), true).await;
     let log = arrived(subject, 0).await;
@@ -214,10 +222,12 @@ pub async fn isolates_a_rejected_event(subject: &dyn BrokerSubject) {
     let batch = [events(1..3), vec![refused.clone()], events(4..5)].concat();
     let acknowledged = sender.send_until_rejected(&batch, false).await;
     assert!(acknowledged <= 2, "events after a rejected one must not be acknowledged");
+
     sender.deliver(&batch[acknowledged..2], true).await;
     for _ in 0..2 {
         sender.send_until_rejected(std::slice::from_ref(&refused), true).await;
     }
+
     let check = subject.broker().check_topic(&sender.lane).await;
     assert_eq!(check, TopicCheck::AsBound);
     sender.deliver(&events(4..5), true).await;

@@ -20,6 +20,7 @@ pub async fn publishes_atomically(catalog: &dyn Catalog) {
         sensitivity: "internal".to_owned(),
         schema: r#"{"type":"object"}"#.to_owned(),
     };
+
     let mut publication = Publication {
         destinations: vec![Destination {
             name: "library-events".to_owned(),
@@ -43,6 +44,7 @@ pub async fn publishes_atomically(catalog: &dyn Catalog) {
         let result = catalog.publish(&publication).await;
         assert!(matches!(result, Err(StoreError::Refused { .. })), "{result:?}");
     }
+
     let mut published = catalog.contracts().await.expect("the contracts");
     published.retain(|one| one.name == "library.book.lent");
     assert_eq!(published, [contract(1)]);

@@ -72,6 +72,7 @@ pub async fn run_admission(subject: &dyn StoreSubject) {
         other => panic!("{other:?}"),
     });
     assert_eq!(accepted.count(), 1);
+
     let (updates, head) =
         store.updates(&session.id, 0, 100).await.expect("store call").expect("the session exists");
     assert_eq!((updates.len(), head), (1, 1));
@@ -89,13 +90,16 @@ pub async fn run_retry(subject: &dyn StoreSubject) {
     let command = print(&session, command(), "{}");
     assert_eq!(admit(store, &command).await, Receipt::Accepted(1));
     assert_eq!(admit(store, &command).await, Receipt::Duplicate(1));
+
     let dispatched = store.dispatch(&session.id, WORKERS[0], LEASE).await;
     let dispatched = dispatched.expect("store call").expect("a command is pending");
     assert_eq!((&dispatched.command, dispatched.again), (&command, false));
     assert_eq!(admit(store, &command).await, Receipt::Duplicate(1));
+
     let done = report(store, WORKERS[0], &command.id, UpdateKind::Completed).await;
     assert_eq!(done, Reported::Saved(2));
     assert_eq!(admit(store, &command).await, Receipt::Duplicate(1));
+
     let next = store.dispatch(&session.id, WORKERS[1], LEASE).await;
     assert_eq!(next.expect("store call"), None);
 }
@@ -108,14 +112,17 @@ pub async fn run_conflict(subject: &dyn StoreSubject) {
     let nowhere = print(&session("nowhere", 1), command.id.clone(), "{}");
     assert_eq!(admit(store, &nowhere).await, Receipt::NoSession);
     assert_eq!(admit(store, &command).await, Receipt::Accepted(1));
+
     let inputs = ["{}", r#"{"text":null}"#, r#"{"text":""}"#, "{\"text\":\"e\u{301}\"}"];
     for input in inputs {
         let other = print(&a, command.id.clone(), input);
         assert_eq!(admit(store, &other).await, Receipt::Conflict, "{input}");
     }
+
     let mut other = command.clone();
     other.name = CommandName::parse("scan").expect("valid");
     assert_eq!(admit(store, &other).await, Receipt::Conflict);
+
     other = command.clone();
     other.session = b.id.clone();
     assert_eq!(admit(store, &other).await, Receipt::Conflict);
@@ -130,6 +137,7 @@ pub async fn run_conflict(subject: &dyn StoreSubject) {
         let conflicts = receipts.iter().filter(|one| **one == Receipt::Conflict);
         assert_eq!(conflicts.count(), 1, "{receipts:?}");
     }
+
     let mut other = a.clone();
     other.actor = ActorId::parse("scanner").expect("valid");
     let opened = store.open(&other).await;
@@ -140,14 +148,17 @@ pub async fn run_conflict(subject: &dyn StoreSubject) {
 pub async fn run_outcome(subject: &dyn StoreSubject) {
     let store = subject.commands();
     let session = open(store, "a", 100).await;
+
     for kind in [UpdateKind::Completed, UpdateKind::Failed, UpdateKind::Cancelled] {
         let command = print(&session, command(), "{}");
         admit(store, &command).await;
         let early = report(store, WORKERS[0], &command.id, kind).await;
         assert_eq!(early, Reported::NotYours, "the command was not dispatched");
+
         let status = || store.standing(&session.id, &command.id);
         let pending = status().await.expect("store call");
         assert_eq!(pending.expect("it was admitted").outcome, None);
+
         let dispatched_command = store.dispatch(&session.id, WORKERS[0], LEASE).await;
         assert!(dispatched_command.expect("store call").is_some());
         let page = report(store, WORKERS[0], &command.id, UpdateKind::Application).await;
@@ -156,13 +167,16 @@ pub async fn run_outcome(subject: &dyn StoreSubject) {
             panic!("the command is the worker's");
         };
         assert_eq!(ended, page + 1);
+
         let saved = status().await.expect("store call");
         let saved = saved.expect("it was admitted").outcome.expect("it ended");
         assert_eq!((saved.kind, saved.sequence), (kind, ended));
+
         for later in [UpdateKind::Completed, UpdateKind::Application, kind] {
             let later = report(store, WORKERS[0], &command.id, later).await;
             assert_eq!(later, Reported::Ended(saved.clone()));
         }
+
         let (updates, _) = store
             .updates(&session.id, ended - 1, 10)
             .await
@@ -170,6 +184,7 @@ pub async fn run_outcome(subject: &dyn StoreSubject) {
             .expect("the session exists");
         assert_eq!(updates, [saved]);
     }
+
     let unknown = store.standing(&session.id, &command()).await;
     assert_eq!(unknown.expect("store call"), None);
 }
@@ -181,23 +196,28 @@ pub async fn run_uncertain(subject: &dyn StoreSubject) {
     let session = open(store, "a", 100).await;
     let command = print(&session, command(), "{}");
     admit(store, &command).await;
+
     let dispatch_to = async |worker| {
         let dispatched_command = store.dispatch(&session.id, worker, LEASE).await;
         let dispatched_command = dispatched_command.expect("store call");
         dispatched_command.map(|dispatched_command| dispatched_command.again)
     };
     assert_eq!(dispatch_to(WORKERS[0]).await, Some(false));
+
     subject.pass(LEASE / 2).await;
     assert_eq!(dispatch_to(WORKERS[1]).await, None, "the first worker holds the lease");
     assert_eq!(dispatch_to(WORKERS[0]).await, None, "this call renews the lease");
+
     subject.pass(LEASE * 3 / 4).await;
     assert_eq!(dispatch_to(WORKERS[1]).await, None);
     subject.pass(LEASE / 2).await;
     assert_eq!(dispatch_to(WORKERS[1]).await, Some(true));
+
     let late = report(store, WORKERS[0], &command.id, UpdateKind::Completed).await;
     assert_eq!(late, Reported::NotYours);
     let uncertain = report(store, WORKERS[1], &command.id, UpdateKind::Uncertain).await;
     assert_eq!(uncertain, Reported::Saved(2));
+
     let late = report(store, WORKERS[0], &command.id, UpdateKind::Completed).await;
     assert!(matches!(late, Reported::Ended(update) if update.kind == UpdateKind::Uncertain));
 
@@ -206,6 +226,7 @@ pub async fn run_uncertain(subject: &dyn StoreSubject) {
     let command = print(&session, self::command(), "{}");
     admit(store, &command).await;
     assert_eq!(dispatch_to(WORKERS[0]).await, Some(false));
+
     subject.pass(LEASE * 2).await;
     let late = report(store, WORKERS[0], &command.id, UpdateKind::Completed).await;
     assert_eq!(late, Reported::Saved(4));
@@ -217,6 +238,7 @@ pub async fn run_replay(subject: &dyn StoreSubject) {
     let session = open(store, "a", 1_000).await;
     let commands: Vec<_> = (0..30).map(|_| print(&session, command(), "{}")).collect();
     let write = join_all(commands.iter().map(|command| store.admit(command)));
+
     let read = async {
         let mut seen = Vec::new();
         while seen.len() < commands.len() {
@@ -231,6 +253,7 @@ pub async fn run_replay(subject: &dyn StoreSubject) {
     let (_, seen) = futures_util::future::join(write, read).await;
     let sequences: Vec<_> = seen.iter().map(|update| update.sequence).collect();
     assert_eq!(sequences, (1..=30).collect::<Vec<_>>());
+
     let again = store.updates(&session.id, 0, 100).await;
     assert_eq!(again.expect("store call"), Some((seen, 30)));
 }
@@ -257,6 +280,7 @@ pub async fn run_restart(subject: &dyn StoreSubject) {
     for command in [&ended, &begun, &queued] {
         admit(store, command).await;
     }
+
     let dispatch_to = async |store: &dyn CommandStore, worker| {
         let dispatched_command = store.dispatch(&session.id, worker, LEASE).await;
         let dispatched_command =
@@ -264,6 +288,7 @@ pub async fn run_restart(subject: &dyn StoreSubject) {
         (dispatched_command.command, dispatched_command.again)
     };
     assert_eq!(dispatch_to(store, WORKERS[0]).await, (ended.clone(), false));
+
     report(store, WORKERS[0], &ended.id, UpdateKind::Completed).await;
     assert_eq!(dispatch_to(store, WORKERS[0]).await, (begun.clone(), false));
     let before = store.updates(&session.id, 0, 100).await;
@@ -273,10 +298,12 @@ pub async fn run_restart(subject: &dyn StoreSubject) {
     let store = store.as_ref();
     let after = store.updates(&session.id, 0, 100).await;
     assert_eq!(after.expect("store call"), before);
+
     let opened = store.open(&session).await;
     assert_eq!(opened.expect("store call"), Some(4));
     assert_eq!(admit(store, &ended).await, Receipt::Duplicate(1));
     assert_eq!(dispatch_to(store, WORKERS[1]).await, (queued, false));
+
     subject.pass(LEASE * 2).await;
     assert_eq!(dispatch_to(store, WORKERS[1]).await, (begun, true));
 }
@@ -290,6 +317,7 @@ pub async fn run_capacity(subject: &dyn StoreSubject) {
     assert_eq!(admit(store, &second).await, Receipt::Accepted(2));
     assert_eq!(admit(store, &third).await, Receipt::Full);
     assert_eq!(admit(store, &first).await, Receipt::Duplicate(1));
+
     for (command, page) in [(&first, Reported::Saved(3)), (&second, Reported::Full)] {
         let dispatched_command = store.dispatch(&session.id, WORKERS[0], LEASE).await;
         assert!(dispatched_command.expect("store call").is_some());
@@ -299,9 +327,11 @@ pub async fn run_capacity(subject: &dyn StoreSubject) {
         assert!(matches!(ended, Reported::Saved(_)));
     }
     assert_eq!(admit(store, &third).await, Receipt::Full);
+
     let elsewhere = open(store, "b", 2).await;
     let third = print(&elsewhere, third.id, "{}");
     assert_eq!(admit(store, &third).await, Receipt::Accepted(1), "its id was free");
+
     let (updates, head) =
         store.updates(&session.id, 0, 10).await.expect("store call").expect("the session exists");
     assert_eq!((updates.len(), head), (5, 5));

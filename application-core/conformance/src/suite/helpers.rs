@@ -84,6 +84,7 @@ impl<'s> Worker<'s> {
         };
         let reads = self.subject.relay().read(&[fetch]).await.expect("store call");
         assert!(reads.len() <= 1 && reads.iter().all(|read| !read.events.is_empty()));
+
         reads.into_iter().next().unwrap_or(FetchedLane {
             rest: Vec::new(),
             lane,
@@ -175,6 +176,7 @@ pub(super) async fn commit(subject: &dyn StoreSubject, appends: &[Append]) -> Ve
     for append in appends {
         ids.push(transaction.append(append).await.expect("it is a valid event"));
     }
+
     transaction.commit().await.expect("commit");
     let mut stored = Vec::new();
     for id in ids {

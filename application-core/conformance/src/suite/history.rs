@@ -24,6 +24,7 @@ pub async fn history_lists_attempts_and_decisions(subject: &dyn StoreSubject) {
     let (first, second) = (&events[0], &events[1]);
     let worker = Worker::alone(subject).await;
     let read = worker.read(first.lane).await;
+
     let refusal = LaneWrite::Settle {
         window: [1; 16],
         lane: first.lane,
@@ -34,6 +35,7 @@ pub async fn history_lists_attempts_and_decisions(subject: &dyn StoreSubject) {
     };
     let written = worker.write(&[open(1, &read, &positions(&read)), refusal]).await;
     assert_eq!(written, [WriteOutcome::Done; 2]);
+
     worker.mark_exhausted(first.lane, first.position).await;
     let read = worker.read(first.lane).await;
     assert_eq!(worker.write_one(park(&read, &[second.position])).await, WriteOutcome::Done);
@@ -42,6 +44,7 @@ pub async fn history_lists_attempts_and_decisions(subject: &dyn StoreSubject) {
     dispose(subject, first, Disposition::Requeue).await.expect("the event has failed");
     let read = worker.read(first.lane).await;
     assert_eq!(worker.write_one(open(2, &read, &[first.position])).await, WriteOutcome::Done);
+
     let recorded = history(subject, &first.id).await;
     let ends: Vec<_> = recorded.attempts.iter().map(|attempt| attempt.end.clone()).collect();
     assert_eq!(
@@ -52,13 +55,16 @@ pub async fn history_lists_attempts_and_decisions(subject: &dyn StoreSubject) {
         worker.write_one(settle(2, first.lane, &[first.position])).await,
         WriteOutcome::Done
     );
+
     let recorded = history(subject, &first.id).await;
     let offset = event_details(subject, &first.id).await.offset;
     assert_eq!(recorded.attempts[1].end, AttemptEnd::Acknowledged { offset, late: false });
+
     let decided: Vec<_> = recorded.decisions.iter().map(|row| row.entry.act.as_str()).collect();
     assert_eq!((decided, recorded.waits_for), (vec!["remediate_and_requeue"], None));
     let other = commit_one(subject, Append::order("b")).await;
     assert_eq!(history(subject, &other.id).await, EventHistory::default());
+
     // Only the latest decisions are returned.
     for number in 0..=EventHistory::MOST {
         let (event_id, held) = (other.id.clone(), number % 2 == 0);
@@ -66,6 +72,7 @@ pub async fn history_lists_attempts_and_decisions(subject: &dyn StoreSubject) {
             .await
             .expect("the legal hold changes");
     }
+
     let decisions = history(subject, &other.id).await.decisions;
     let numbers: Vec<_> = decisions.iter().map(|row| row.number).collect();
     let latest = subject.acts().await.cast_signed();
@@ -85,6 +92,7 @@ pub async fn counts_deliveries_per_minute_for_the_last_hour(subject: &dyn StoreS
     let lane = events[0].lane;
     let positions: Vec<_> = events.iter().map(|event| event.position).collect();
     subject.pass(LEASE / 2).await;
+
     let worker = Worker::alone(subject).await;
     let read = worker.read(lane).await;
     let two_batches = [
@@ -96,6 +104,7 @@ pub async fn counts_deliveries_per_minute_for_the_last_hour(subject: &dyn StoreS
     for _ in 0..2 {
         assert_eq!(worker.write(&two_batches).await, [WriteOutcome::Done; 4]);
     }
+
     let late = open(3, &read, &positions[3..]);
     assert_eq!(worker.write_one(late).await, WriteOutcome::Done);
     subject.pass(LEASE * 3 / 2).await;
@@ -109,6 +118,7 @@ pub async fn counts_deliveries_per_minute_for_the_last_hour(subject: &dyn StoreS
     let minutes = last_hour().await;
     assert_eq!(minutes[..58], quiet[..58]);
     assert_eq!([minutes[58].sent, minutes[59].sent], [3, 1]);
+
     let [long, short] = [58, 59].map(|minute| minutes[minute].took.expect("sent"));
     assert!(short < LEASE / 2 && long >= LEASE / 2 && long < LEASE, "{long:?} {short:?}");
     subject.pass(Duration::from_secs(3_600)).await;

@@ -124,6 +124,7 @@ pub async fn commits_effects_and_inbox_rows_atomically(subject: &dyn InboxSubjec
         "{refused:?}"
     );
     assert!(subject.effects().await.is_empty());
+
     let batch = [one.clone(), two.clone(), one];
     let wanted = [Answer::Applied, Answer::Applied, Answer::Duplicate];
     assert_eq!(apply(&*inbox, &batch).await, wanted);
@@ -136,6 +137,7 @@ pub async fn deduplicates_by_consumer_generation_tenant_and_id(subject: &dyn Inb
     let first = event("e-1", "k", 1);
     let mut of_tenant = first.clone();
     of_tenant.tenant_id = Some(TenantId::parse("acme").expect("valid"));
+
     let again = Consumer { effect_generation: 1, ..consumer("a") };
     for (consumer, event) in [
         (&consumer("a"), &first),
@@ -158,6 +160,7 @@ pub async fn same_id_with_different_content_collides(subject: &dyn InboxSubject)
     apply(&*inbox, std::slice::from_ref(&first)).await;
     let mut other = first;
     other.envelope_sha256[0] ^= 1;
+
     let refused = refusal(&*inbox, &[event("e-2", "k", 2), other]).await;
     assert!(
         matches!(&refused, ApplyError::Failed(failure) if failure.class == TroubleClass::IdentityCollision),
@@ -184,6 +187,7 @@ pub async fn held_record_blocks_only_its_key(subject: &dyn InboxSubject) {
     let bad = event("bad", "k", 1);
     let later = [event("e-2", "k", 2), event("e-3", "l", 3), event("e-4", "k", 4)];
     assert_eq!(hold(&*inbox, &bad).await, HoldOutcome::Stored);
+
     let wanted = [Answer::Stored, Answer::Applied, Answer::Stored];
     assert_eq!(apply(&*inbox, &later).await, wanted);
     // The offset was not committed, so the records are redelivered.
@@ -196,10 +200,12 @@ pub async fn held_record_blocks_only_its_key(subject: &dyn InboxSubject) {
     let [held] = &seen[..] else { panic!("{seen:?}") };
     assert_eq!((held.record.offset, held.behind, held.event_id.as_deref()), (1, 2, Some("bad")));
     assert_eq!(held.record.to_string(), "a:shop.events:0:1");
+
     let same = subject.view().holds(Some(&held.record), PLENTY).await;
     assert_eq!(same.expect("read"), seen);
     let all = [&[bad.clone()][..], &later].concat();
     assert_eq!(resume(subject, held, Resume::Retry).await, Ok(()));
+
     let released = resume(subject, held, Resume::Retry).await;
     assert_eq!(released, Err(Refusal::NotHeld));
     assert_eq!(subject.acts().await, 1);
@@ -208,14 +214,17 @@ pub async fn held_record_blocks_only_its_key(subject: &dyn InboxSubject) {
     refusal(&*inbox, std::slice::from_ref(&bad)).await;
     hold(&*inbox, &bad).await;
     assert!(apply_released(&*inbox, &all).await.is_empty());
+
     let held_again = &holds(subject).await[0];
     let stale = resume(subject, held, Resume::Retry).await;
     assert_eq!(stale, Err(Refusal::HeldAnew(held_again.row_version)));
+
     subject.mend();
     assert_eq!(resume(subject, held_again, Resume::Retry).await, Ok(()));
     // A new record is stored behind the released ones.
     let last = event("e-5", "k", 5);
     assert_eq!(apply(&*inbox, std::slice::from_ref(&last)).await, [Answer::Stored]);
+
     let all = [all, vec![last]].concat();
     assert_eq!(apply_released(&*inbox, &all).await, [Answer::Applied; 4]);
     assert_eq!(subject.effects().await, ["e-3", "bad", "e-2", "e-4", "e-5"]);
@@ -231,6 +240,7 @@ pub async fn held_key_keeps_its_order_across_partitions(subject: &dyn InboxSubje
         event.record.partition = partition;
         event
     };
+
     let released = async |partition| {
         let released = inbox.released("shop.events", partition).await;
         let released = released.expect("read").into_iter();
@@ -238,6 +248,7 @@ pub async fn held_key_keeps_its_order_across_partitions(subject: &dyn InboxSubje
     };
     let (bad, second, moved) = (at("bad", 3, 7), at("e-2", 3, 8), at("e-3", 1, 0));
     hold(&*inbox, &bad).await;
+
     let behind = [second.clone(), moved.clone()];
     for _ in 0..2 {
         for event in &behind {
@@ -246,21 +257,25 @@ pub async fn held_key_keeps_its_order_across_partitions(subject: &dyn InboxSubje
         }
         assert_eq!((released(1).await, released(3).await), (vec![], vec![]));
     }
+
     let held = &holds(subject).await[0];
     assert_eq!(held.behind, 2);
     subject.mend();
     assert_eq!(resume(subject, held, Resume::Retry).await, Ok(()));
+
     let others = [at("bad", 3, 4), at("e-4", 3, 5)].map(|mut event| {
         event.record.key = Some(b"other".to_vec());
         event
     });
     hold(&*inbox, &others[0]).await;
+
     let _ = apply(&*inbox, &others[1..]).await;
     let all = holds(subject).await;
     let other = all.iter().find(|hold| !hold.released);
     let other = other.expect("the other key's");
     assert_eq!(resume(subject, other, Resume::Retry).await, Ok(()));
     assert_eq!(released(1).await, [0]);
+
     let all = released(3).await;
     assert_eq!(all, [7, 4, 8, 5], "the first of each key");
     let early = apply(&*inbox, std::slice::from_ref(&moved)).await;
@@ -279,9 +294,11 @@ pub async fn skip_needs_approval_and_removes_duplicates(subject: &dyn InboxSubje
     let next = event("e-2", "k", 2);
     hold(&*inbox, &bad).await;
     apply(&*inbox, &[next.clone(), copy]).await;
+
     // A record can still be skipped after it was released for a retry.
     let held = &holds(subject).await[0];
     assert_eq!(resume(subject, held, Resume::Retry).await, Ok(()));
+
     let held = &holds(subject).await[0];
     let unapproved = ActionContext { approval: None, ..action_context() };
     let skip = decision(held, Resume::Skip);
@@ -291,12 +308,14 @@ pub async fn skip_needs_approval_and_removes_duplicates(subject: &dyn InboxSubje
     assert_eq!(resume(subject, held, Resume::Skip).await, Ok(()));
     assert_eq!(apply_released(&*inbox, &[next]).await, [Answer::Applied]);
     assert!(holds(subject).await.is_empty());
+
     // The audit log can be searched by the event's id.
     let about = AuditFilter { subject: Some("bad".to_owned()), ..AuditFilter::default() };
     let rows = subject.view().audit(&about, None, 10).await;
     let rows = rows.expect("an answer");
     let acts: Vec<_> = rows.iter().map(|row| &*row.entry.act).collect();
     assert_eq!(acts, ["retry_held_record", "skip_held_record"]);
+
     // A redelivery of the skipped event is a duplicate.
     subject.mend();
     assert_eq!(apply(&*inbox, &[bad]).await, [Answer::Duplicate]);
@@ -310,6 +329,7 @@ pub async fn each_record_state_is_listed_and_retried_alike(subject: &dyn InboxSu
     hold(&*inbox, &event("released", "k", 1)).await;
     let first = holds(subject).await.remove(0);
     assert_eq!(resume(subject, &first, Resume::Retry).await, Ok(()));
+
     hold(&*inbox, &event("held", "l", 2)).await;
     apply(&*inbox, &[event("queued", "l", 3)]).await;
 
@@ -369,6 +389,7 @@ pub async fn does_not_apply_events_older_than_the_purge_horizon(subject: &dyn In
     for n in 1..=20 {
         assert_eq!(apply(&*inbox, &[old(n)]).await, [Answer::Applied]);
     }
+
     subject.pass(DAY).await;
     let again = async {
         for n in 1..=20 {
@@ -381,6 +402,7 @@ pub async fn does_not_apply_events_older_than_the_purge_horizon(subject: &dyn In
             }
         }
     };
+
     let forget = async { while inbox.forget(DAY / 2, 1).await.expect("forgotten") > 0 {} };
     futures_util::future::join(again, forget).await;
     assert_eq!(subject.effects().await.len(), 20);
@@ -391,9 +413,11 @@ pub async fn does_not_apply_events_older_than_the_purge_horizon(subject: &dyn In
         matches!(&refused, ApplyError::Failed(failure) if failure.class == TroubleClass::Forgotten),
         "{refused:?}"
     );
+
     hold(&*inbox, &lost).await;
     let held = &holds(subject).await[0];
     assert_eq!(resume(subject, held, Resume::Retry).await, Ok(()));
+
     let released = event("e-21", "k", 21);
     assert_eq!(apply_released(&*inbox, &[released]).await, [Answer::Applied]);
     // A record newer than the purge horizon is applied.

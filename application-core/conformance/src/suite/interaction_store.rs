@@ -71,12 +71,15 @@ async fn purges_only_old_settled_operations(store: &dyn InteractionStore) {
         row.summary.name.clear();
         save(store, &row).await;
     }
+
     for expected in [1, 1, 0] {
         assert_eq!(store.purge(HOUR_MS, 1).await.expect("purged"), expected);
     }
+
     for (id, revision) in [("old-1", 0), ("old-2", 0), ("recent", 1), ("open", 1)] {
         assert_eq!(load(store, id, 0).await.0, revision, "{id}");
     }
+
     // The id and the invocation are free again, and no old entry is left.
     let mut again = change("old-1", 0, "again");
     again.summary.name.clear();
@@ -97,6 +100,7 @@ async fn lists_pages_newest_first(store: &dyn InteractionStore) {
         save(store, &row).await;
         rows.push(row.summary);
     }
+
     let all = ListFilter { limit: 10, ..ListFilter::default() };
     for (filter, expected) in [
         (all.clone(), &rows[..]),
@@ -114,16 +118,20 @@ async fn appends_entries_and_replaces_them_with_a_snapshot(store: &dyn Interacti
         [r#"{"text":"it's \u0000 한"}"#.to_owned(), "x".repeat(2 << 20), "third".to_owned()];
     assert_eq!(load(store, "log", 0).await, (0, vec![]));
     assert_eq!(commit(store, &change("log", 1, "early")).await, Committed::Conflict);
+
     for (expected, entry) in (0..).zip(&entries) {
         save(store, &change("log", expected, entry)).await;
     }
+
     for stale in [0, 2, 4] {
         assert_eq!(commit(store, &change("log", stale, "stale")).await, Committed::Conflict);
     }
+
     for after in 0..=4 {
         let rest = entries.iter().skip(after).cloned().collect();
         assert!(load(store, "log", after as u64).await == (3, rest), "after {after}");
     }
+
     save(store, &Commit { snapshot: true, ..change("log", 3, "all") }).await;
     save(store, &change("log", 4, "fifth")).await;
     for after in [0, 2, 3] {
@@ -156,6 +164,7 @@ async fn gives_an_invocation_to_one_operation(store: &dyn InteractionStore) {
     for id in ids {
         save(store, &change(id, 0, "early")).await;
     }
+
     let claims = ids.map(|id| claim(id, 1));
     let outcomes = join_all(claims.iter().map(|claim| commit(store, claim))).await;
     assert_eq!(outcomes.iter().filter(|outcome| **outcome == Committed::Saved).count(), 1);
@@ -170,6 +179,7 @@ async fn hands_out_each_due_operation_once(store: &dyn InteractionStore) {
         (row.summary.closure_digest, row.summary.due_ms) = ("ours".to_owned(), due_ms);
         row
     };
+
     for (id, due_ms) in [
         ("third", Some(3)),
         ("first", Some(1)),
@@ -179,10 +189,12 @@ async fn hands_out_each_due_operation_once(store: &dyn InteractionStore) {
     ] {
         save(store, &due(id, 0, due_ms)).await;
     }
+
     let take = async |limit| store.take_due("ours", limit, HOUR_MS).await.expect("taken");
     assert!(take(0).await.is_empty());
     assert_eq!(take(2).await, ["first", "second"]);
     assert_eq!(join_all((0..4).map(|_| take(10))).await.concat(), ["third"]);
+
     // Postponing leaves the revision alone, and the next commit sets the time again.
     save(store, &due("first", 1, Some(1))).await;
     assert_eq!(take(10).await, ["first"]);

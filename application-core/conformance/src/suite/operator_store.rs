@@ -49,6 +49,7 @@ async fn event_in(subject: &dyn StoreSubject, number: u8, state: State) -> Store
             hold.expect("the event is pending");
         }
     }
+
     if let State::Skipped | State::Compensated = state {
         let mut request = request(subject, &event, Disposition::Skip).await;
         if state == State::Compensated {
@@ -59,6 +60,7 @@ async fn event_in(subject: &dyn StoreSubject, number: u8, state: State) -> Store
         disposed.expect("it is held");
     }
     assert_eq!(event_details(subject, &event.id).await.standing.state, state);
+
     event
 }
 
@@ -86,6 +88,7 @@ pub async fn allows_only_valid_state_transitions(subject: &dyn StoreSubject) {
             let mut request = request(subject, &event, *disposition).await;
             let other = compensation(subject, &event).await;
             request.compensating_event = Some(other.clone());
+
             let (before, acts) = (event_details(subject, &event.id).await, subject.acts().await);
             let disposed = perform(subject, &OperatorAction::Dispose(request.clone())).await;
             let after = event_details(subject, &event.id).await;
@@ -96,6 +99,7 @@ pub async fn allows_only_valid_state_transitions(subject: &dyn StoreSubject) {
                 assert_eq!(subject.acts().await, acts, "{step}");
                 continue;
             };
+
             let requeued = i64::from(*disposition == Disposition::Requeue);
             let outcome = disposed.expect("the transition is allowed").outcome;
             let outcome: serde_json::Value = serde_json::from_str(&outcome).expect("JSON");
@@ -105,6 +109,7 @@ pub async fn allows_only_valid_state_transitions(subject: &dyn StoreSubject) {
             wanted["version"] = before.contract.1.into();
             wanted["destination"] = before.destination.as_str().into();
             wanted["recordKey"] = before.key.as_str().into();
+
             // A store need not keep schemas.
             wanted["schemaSha256"] = outcome["schemaSha256"].clone();
             assert_eq!(outcome, wanted, "{step}");
@@ -126,6 +131,7 @@ pub async fn details_show_state_failure_and_blocked_count(subject: &dyn StoreSub
     assert!(fresh.aggregate.starts_with("order "), "{}", fresh.aggregate);
     assert_eq!(fresh.created_by.as_deref(), subject.login());
     assert_eq!(fresh.key, PartitionKey::derive("system", "shop-events", "order", "a").as_str());
+
     let untouched = DeliveryStatus { generation: 1, row_version: 0, state: State::Ready };
     assert_eq!((fresh.standing, fresh.failure, fresh.blocks), (untouched, None, 0));
 
@@ -134,6 +140,7 @@ pub async fn details_show_state_failure_and_blocked_count(subject: &dyn StoreSub
     let read = worker.read(events[0].lane).await;
     let behind = [events[1].position, events[2].position];
     assert_eq!(worker.write_one(park(&read, &behind)).await, WriteOutcome::Done);
+
     let given_up = event_details(subject, &events[0].id).await;
     assert_eq!(given_up.standing.state, State::Exhausted);
     assert_eq!((given_up.failure, given_up.blocks), (Some(refused()), 2));
@@ -153,6 +160,7 @@ pub async fn rejected_action_changes_nothing(subject: &dyn StoreSubject) {
     cases.push((changed.clone(), action_context(), Refusal::NoCompensation));
     changed.compensating_event = EventId::parse("nobody").ok();
     cases.push((changed.clone(), action_context(), Refusal::NoCompensation));
+
     let mut foreign = Append::order("foreign");
     foreign.causation_id = Some(event.id.to_string());
     foreign.tenant_id = Some("acme".to_owned());
@@ -161,6 +169,7 @@ pub async fn rejected_action_changes_nothing(subject: &dyn StoreSubject) {
     let unrelated = commit_one(subject, Append::order("other")).await;
     changed.compensating_event = Some(unrelated.id);
     cases.push((changed, action_context(), Refusal::NoCompensation));
+
     let mut changed = valid.clone();
     changed.disposition = Disposition::Skip;
     cases.push((changed.clone(), unapproved, Refusal::NoApproval));
@@ -171,11 +180,13 @@ pub async fn rejected_action_changes_nothing(subject: &dyn StoreSubject) {
     cases.push((changed.clone(), action_context(), Refusal::Changed(status)));
     changed.event_id = EventId::parse("nobody").expect("valid");
     cases.push((changed, action_context(), Refusal::NoEvent));
+
     for (request, context, refusal) in cases {
         let action = OperatorAction::Dispose(request);
         let disposed = subject.operator().perform(&command(), &context, &action).await;
         assert_eq!(disposed.expect("store call"), Err(refusal), "{action:?}");
     }
+
     subject.pass(DAY * 8).await;
     let late = dispose(subject, &event, Disposition::Requeue).await;
     assert_eq!(late, Err(Refusal::HorizonPassed));
@@ -197,6 +208,7 @@ pub async fn one_of_several_concurrent_requeues_wins(subject: &dyn StoreSubject)
     let rejections: Vec<_> = results.into_iter().filter_map(Result::err).collect();
     assert_eq!(rejections, vec![Refusal::Changed(status); 7]);
     assert_eq!(subject.acts().await, acts + 1);
+
     let read = Worker::alone(subject).await.read(event.lane).await;
     assert_eq!(positions(&read), [event.position]);
 }
@@ -210,10 +222,12 @@ pub async fn rejects_actions_on_in_flight_events(subject: &dyn StoreSubject) {
     let opened = worker.write_one(open(1, &read, &positions(&read))).await;
     assert_eq!(opened, WriteOutcome::Done);
     assert_eq!(event_details(subject, &events[0].id).await.standing.state, State::Claimed);
+
     for event in &events {
         let held = dispose(subject, event, Disposition::Hold).await;
         assert!(matches!(held, Err(Refusal::InFlight(_))), "{held:?}");
     }
+
     let settled = worker.write_one(settle(1, read.lane, &[events[0].position])).await;
     assert_eq!(settled, WriteOutcome::Done);
     let recorded = dispose(subject, &events[0], Disposition::Hold).await;
@@ -242,6 +256,7 @@ async fn paused_by(subject: &dyn StoreSubject, event: &EventId) -> Option<Fence>
 pub async fn pause_stops_only_the_matching_events(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a", "b"].map(Append::order)).await;
     let worker = Worker::alone(subject).await;
+
     let destination = LogicalDestinationId::parse("shop-events").expect("valid");
     for one in [Fence::Everything, Fence::Destination(destination)] {
         let read = worker.read(events[0].lane).await;
@@ -249,9 +264,11 @@ pub async fn pause_stops_only_the_matching_events(subject: &dyn StoreSubject) {
         assert_eq!(fence(subject, &one, true).await, Ok(()));
         assert_eq!(fence(subject, &one, true).await, Err(Refusal::Unchanged));
         assert_eq!(subject.acts().await, acts + 1);
+
         let status = subject.view().outbox(1).await.expect("store call");
         assert_eq!(status.fences, std::slice::from_ref(&one));
         assert_eq!(paused_by(subject, &events[0].id).await, Some(one.clone()));
+
         let opened = worker.write_one(open(9, &read, &positions(&read))).await;
         assert_eq!(opened, WriteOutcome::Stale, "{one:?}");
         assert!(worker.read(events[0].lane).await.events.is_empty(), "{one:?}");
@@ -259,24 +276,29 @@ pub async fn pause_stops_only_the_matching_events(subject: &dyn StoreSubject) {
         assert_eq!(fence(subject, &one, false).await, Ok(()));
         assert!(worker.lease(&[]).await.contains(&events[0].lane), "{one:?}");
     }
+
     // A misspelled destination is rejected, because it would pause nothing.
     let destination = LogicalDestinationId::parse("shpo-events").expect("valid");
     let misspelled = Fence::Destination(destination.clone());
     let refused = fence(subject, &misspelled, true).await;
     assert_eq!(refused, Err(Refusal::NoDestination));
+
     let refused = perform(subject, &OperatorAction::Rebind { destination }).await;
     assert_eq!(refused, Err(Refusal::NoDestination));
     let key = PartitionKey::derive("system", "shop-events", "order", "a");
     let scope = Fence::Scope(key);
     assert_eq!(fence(subject, &scope, true).await, Ok(()));
+
     let read = worker.read(events[0].lane).await;
     assert!(read.events[0].blocked, "the ordering key is paused");
     assert_eq!(paused_by(subject, &events[0].id).await, Some(scope.clone()));
     assert_eq!(paused_by(subject, &events[1].id).await, None);
     assert_eq!(worker.write_one(park(&read, &[events[0].position])).await, WriteOutcome::Done);
+
     let other = worker.read(events[1].lane).await;
     assert!(!other.events[0].blocked && positions(&other) == [events[1].position]);
     assert_eq!(fence(subject, &scope, false).await, Ok(()));
+
     let read = worker.read(events[0].lane).await;
     assert!(positions(&read).contains(&events[0].position) && !read.events[0].blocked);
 }
@@ -303,14 +325,17 @@ pub async fn freeze_waits_for_open_transactions(subject: &dyn StoreSubject) {
     let timed_out = freeze(subject, true, Duration::from_millis(100)).await;
     assert_eq!(timed_out, Err(Refusal::Busy), "an open transaction has appended");
     assert!(!epoch(subject).await.frozen);
+
     let patient = freeze(subject, true, Duration::from_secs(20));
     let (frozen, committed) = futures_util::future::join(patient, transaction.commit()).await;
     committed.expect("it had appended before");
     assert_eq!(frozen, Ok(()));
     assert!(epoch(subject).await.frozen);
+
     let mut transaction = subject.begin().await;
     let refused = transaction.append(&Append::order("b")).await;
     assert_eq!(refused, Err(AppendError::Frozen));
+
     transaction.rollback().await;
     let event = super::helpers::find(subject, &id).await;
     let worker = Worker::alone(subject).await;
@@ -318,6 +343,7 @@ pub async fn freeze_waits_for_open_transactions(subject: &dyn StoreSubject) {
     worker.deliver(1, &read, &[event.position]).await;
     let resumed = freeze(subject, false, Duration::from_secs(20)).await;
     assert_eq!(resumed, Ok(()));
+
     commit_one(subject, Append::order("b")).await;
 }
 
@@ -333,26 +359,32 @@ pub async fn switches_authority_only_when_drained(subject: &dyn StoreSubject) {
     let worker = Worker::alone(subject).await;
     let first = epoch(subject).await;
     assert_eq!((first.authority, first.frozen), (Authority::PollingV2, false));
+
     let early = switch(first.number, Authority::Cdc).await;
     assert_eq!(early, Err(Refusal::NotDrained), "appends are not frozen");
     let event = commit_one(subject, Append::order("a")).await;
     assert_eq!(freeze(subject, true, patient).await, Ok(()));
+
     let first = epoch(subject).await;
     let early = switch(first.number, Authority::Cdc).await;
     assert_eq!(early, Err(Refusal::NotDrained), "an event is pending");
+
     worker.mark_exhausted(event.lane, event.position).await;
     let early = switch(first.number, Authority::Cdc).await;
     assert_eq!(early, Err(Refusal::NotDrained), "an event has failed");
+
     dispose(subject, &event, Disposition::Skip).await.expect("the event has failed");
     let wrong = switch(first.number + 1, Authority::Cdc).await;
     assert_eq!(wrong, Err(Refusal::Epoch(first)));
     assert_eq!(epoch(subject).await, first);
     assert_eq!(switch(first.number, Authority::Cdc).await, Ok(()));
+
     let second = epoch(subject).await;
     assert_eq!((second.number, second.authority), (first.number + 1, Authority::Cdc));
     assert!(worker.lease(&[]).await.is_empty());
     assert_eq!(switch(second.number, Authority::PollingV2).await, Ok(()));
     assert_eq!(freeze(subject, false, patient).await, Ok(()));
+
     let event = commit_one(subject, Append::order("a")).await;
     worker.lease(&[]).await;
     assert_eq!(positions(&worker.read(event.lane).await), [event.position]);
@@ -364,6 +396,7 @@ pub async fn retention_deletes_only_old_resolved_events(subject: &dyn StoreSubje
         let event_id = event_id.clone();
         perform(subject, &OperatorAction::LegalHold { event_id, held }).await.map(|_| ())
     };
+
     let mut events = Vec::new();
     for (number, state) in (1..).zip([
         State::DeliveryRecorded,
@@ -374,17 +407,21 @@ pub async fn retention_deletes_only_old_resolved_events(subject: &dyn StoreSubje
     ]) {
         events.push(event_in(subject, number, state).await);
     }
+
     let retention = Retention { older_than: DAY * 3, limit: 1 };
     let remove = async || subject.operator().remove_old(&retention).await.expect("store call");
     assert_eq!(remove().await, 0, "no event is old enough");
+
     subject.pass(DAY * 4).await;
     assert_eq!(hold(&events[0].id, true).await, Ok(()));
     assert_eq!(hold(&events[0].id, true).await, Err(Refusal::Unchanged));
+
     let unknown = EventId::parse("nobody").expect("valid");
     assert_eq!(hold(&unknown, true).await, Err(Refusal::NoEvent));
     let acts = subject.acts().await;
     assert_eq!((remove().await, remove().await, remove().await), (1, 1, 0));
     assert_eq!(subject.acts().await, acts, "audit rows outlive their events");
+
     for (number, stays) in [true, false, false, true, true].into_iter().enumerate() {
         let details = subject.view().story(&events[number].id).await.expect("store call");
         assert_eq!(details.is_some(), stays, "event {number}");

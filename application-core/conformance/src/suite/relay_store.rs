@@ -82,6 +82,7 @@ pub async fn fences_writes_after_the_lease_expires(subject: &dyn StoreSubject) {
     let first = Worker::alone(subject).await;
     let read = first.read(event.lane).await;
     assert_eq!(first.write_one(open(1, &read, &[event.position])).await, WriteOutcome::Done);
+
     subject.pass(LEASE + ONE_MORE).await;
     let late = [
         settle(1, event.lane, &[event.position]),
@@ -90,6 +91,7 @@ pub async fn fences_writes_after_the_lease_expires(subject: &dyn StoreSubject) {
         park(&read, &[event.position]),
     ];
     assert_eq!(first.write(&late).await, [WriteOutcome::Fenced; 4], "the lease has expired");
+
     let second = Worker::new(subject, 2);
     assert!(second.lease(&[]).await.contains(&event.lane));
     assert_eq!(
@@ -97,9 +99,11 @@ pub async fn fences_writes_after_the_lease_expires(subject: &dyn StoreSubject) {
         [WriteOutcome::Fenced; 4],
         "another worker holds the lane"
     );
+
     let again = second.read(event.lane).await;
     assert_eq!(positions(&again), [event.position], "the event is still pending");
     assert!(!again.events[0].blocked);
+
     second.deliver(3, &again, &[event.position]).await;
     assert!(second.read(event.lane).await.events.is_empty());
 }
@@ -127,6 +131,7 @@ pub async fn only_its_own_token_renews_a_lease(subject: &dyn StoreSubject) {
     };
     let held = subject.relay().lease(&namesake).await;
     assert_eq!(held.expect("store call"), []);
+
     subject.pass(LEASE / 2).await;
     let settled = owner.write_one(settle(1, event.lane, &[event.position]));
     assert_eq!(settled.await, WriteOutcome::Fenced);
@@ -153,15 +158,18 @@ pub async fn fetch_returns_the_exact_envelope(subject: &dyn StoreSubject) {
     append.event_id = Some("event-17".to_owned());
     append.tenant_id = Some("acme".to_owned());
     append.vouched = false;
+
     let stored = commit_one(subject, append.clone()).await;
     let read = Worker::alone(subject).await.read(stored.lane).await;
     let [pending] = read.events.as_slice() else {
         panic!("expected one pending event, found {}", read.events.len());
     };
+
     let event = &pending.event;
     assert_eq!((event.event_id.as_str(), event.position), ("event-17", stored.position));
     assert!(!pending.vouched && !pending.blocked && pending.age < LEASE);
     assert_eq!(envelope_sha256(&event.envelope).as_bytes(), &event.envelope_sha256);
+
     let key = PartitionKey::derive("acme", "shop-events", "order", "a");
     assert_eq!(event.key, key.as_str());
     let document = std::str::from_utf8(&event.envelope).expect("UTF-8");
@@ -177,6 +185,7 @@ pub async fn fetches_a_late_commit(subject: &dyn StoreSubject) {
     if subject.one_lane() {
         return; // With a single writer, commits are in position order.
     }
+
     let worker = Worker::alone(subject).await;
     let before = commit_one(subject, Append::order("a")).await;
     let mut late = subject.begin().await;
@@ -185,6 +194,7 @@ pub async fn fetches_a_late_commit(subject: &dyn StoreSubject) {
     let read = worker.read(before.lane).await;
     worker.deliver(1, &read, &positions(&read)).await;
     assert!(worker.read(before.lane).await.events.is_empty());
+
     subject.pass(LEASE * 10).await;
     worker.lease(&[]).await;
     late.commit().await.expect("commit");
@@ -210,10 +220,12 @@ pub async fn settles_only_acknowledged_events(subject: &dyn StoreSubject) {
     let worker = Worker::alone(subject).await;
     let read = worker.read(events[0].lane).await;
     assert_eq!(positions(&read), [at(0), at(1), at(2), at(3)], "in the order of the appends");
+
     worker.deliver(1, &read, &[at(1), at(2)]).await;
     assert_eq!(positions(&worker.read(read.lane).await), [at(0), at(3)]);
     assert_eq!(event_details(subject, &events[1].id).await.offset, Some(100));
     assert_eq!(event_details(subject, &events[2].id).await.offset, Some(101));
+
     // A batch without acknowledgements is settled too, and removes no event.
     worker.deliver(2, &read, &[]).await;
     assert_eq!(positions(&worker.read(read.lane).await), [at(0), at(3)]);
@@ -261,6 +273,7 @@ pub async fn writes_are_idempotent(subject: &dyn StoreSubject) {
         assert_eq!(worker.write_one(entry).await, WriteOutcome::Done);
     }
     assert_eq!(event_details(subject, &events[0].id).await.standing.state, State::DeliveryRecorded);
+
     let read = worker.read(events[1].lane).await;
     for entry in [exhaust(&read, events[1].position), park(&read, &[events[2].position])] {
         assert_eq!(worker.write_one(entry.clone()).await, WriteOutcome::Done);
@@ -278,12 +291,14 @@ pub async fn operator_action_invalidates_earlier_fetches(subject: &dyn StoreSubj
     let read = worker.read(events[0].lane).await;
     let held = dispose(subject, &events[1], Disposition::Hold).await;
     assert_eq!(held.expect("the event is pending").state, State::Hold);
+
     let stale = [
         open(1, &read, &positions(&read)),
         park(&read, &positions(&read)),
         exhaust(&read, events[0].position),
     ];
     assert_eq!(worker.write(&stale).await, [WriteOutcome::Stale; 3]);
+
     let again = worker.read(read.lane).await;
     assert_eq!(positions(&again), [events[0].position]);
     worker.deliver(2, &again, &[events[0].position]).await;
@@ -308,6 +323,7 @@ pub async fn failed_event_blocks_only_its_key(subject: &dyn StoreSubject) {
     let other = other_key_in_lane(subject, &events[0]).await;
     let worker = Worker::alone(subject).await;
     worker.mark_exhausted(events[0].lane, events[0].position).await;
+
     let blocked = |read: &FetchedLane| {
         let events = read.events.iter();
         Vec::from_iter(events.map(|pending| (pending.event.position, pending.blocked)))
@@ -318,6 +334,7 @@ pub async fn failed_event_blocks_only_its_key(subject: &dyn StoreSubject) {
     assert_eq!(expected.len(), 2);
     assert!(expected.iter().all(|one| blocked(&read).contains(one)), "{:?}", blocked(&read));
     assert_eq!(worker.write_one(park(&read, &[events[1].position])).await, WriteOutcome::Done);
+
     let newer = commit_one(subject, Append::order("a")).await;
     let read = worker.read(other.lane).await;
     assert!(!positions(&read).contains(&events[1].position), "it is parked");
@@ -346,6 +363,7 @@ pub async fn requeued_key_is_sent_first_and_in_order(subject: &dyn StoreSubject)
     worker.mark_exhausted(events[0].lane, at(0)).await;
     let read = worker.read(events[0].lane).await;
     assert_eq!(worker.write_one(park(&read, &[at(1), at(2)])).await, WriteOutcome::Done);
+
     let held = dispose(subject, &events[2], Disposition::Hold).await;
     assert_eq!(held.expect("a parked event can be held").state, State::Hold);
     subject.pass(Duration::from_secs(3_600)).await;
@@ -354,6 +372,7 @@ pub async fn requeued_key_is_sent_first_and_in_order(subject: &dyn StoreSubject)
     dispose(subject, &events[0], Disposition::Requeue).await.expect("the event has failed");
     let read = worker.read(events[0].lane).await;
     assert_eq!(positions(&read), [at(0), at(1), at(3)]);
+
     let free: Vec<_> = read.events.iter().map(|pending| !pending.blocked).collect();
     assert_eq!(free, [true, true, false], "the third is held, so the fourth waits for it");
     assert!(read.events[..2].iter().all(|pending| pending.age < LEASE));
@@ -391,12 +410,15 @@ pub async fn late_acknowledgement_changes_no_state(subject: &dyn StoreSubject) {
     let worker = Worker::alone(subject).await;
     let read = worker.read(event.lane).await;
     assert_eq!(worker.write_one(open(1, &read, &[event.position])).await, WriteOutcome::Done);
+
     subject.pass(LEASE + ONE_MORE).await;
     let held = dispose(subject, &event, Disposition::Hold).await;
     assert_eq!(held.expect("no batch is in flight").state, State::Hold);
+
     let late = settle(1, event.lane, &[event.position]);
     assert_eq!(worker.write_one(late.clone()).await, WriteOutcome::Fenced);
     assert_eq!(worker.write_one(late).await, WriteOutcome::Fenced);
+
     let details = event_details(subject, &event.id).await;
     assert_eq!((details.standing.state, details.offset), (State::Hold, Some(100)));
 }
@@ -410,6 +432,7 @@ pub async fn write_entries_have_separate_outcomes(subject: &dyn StoreSubject) {
     let at = |number: usize| events[number].position;
     let mut revision = read.revision;
     revision.acts += 1;
+
     let stale =
         LaneWrite::Open { window: [2; 16], lane: read.lane, revision, positions: vec![at(1)] };
     let entries = [open(1, &read, &[at(0)]), stale, settle(1, read.lane, &[at(0)])];

@@ -21,6 +21,7 @@ pub async fn keeps_backoff_and_order_per_key(inbox: &(impl Inbox + RetryStore)) 
         let retry = delay.map(|delay| Retry { attempts: 2, delay });
         inbox.store_failure(&event.record, &failure, None, retry).await.expect("an answer")
     };
+
     let due = async |except: &[Vec<u8>]| -> Vec<_> {
         let due = inbox.due("shop.events", 0, except, 10).await.expect("an answer");
         due.iter().map(|due| (due.record.offset, due.attempts)).collect()
@@ -42,6 +43,7 @@ pub async fn keeps_backoff_and_order_per_key(inbox: &(impl Inbox + RetryStore)) 
     assert_eq!(answer(&a2).await, Answer::Stored, "it cannot overtake");
     assert_eq!([answer(&a1).await, answer(&a2).await], [Answer::Applied; 2]);
     assert_eq!(answer(&a1).await, Answer::Duplicate);
+
     let collision =
         inbox.attempt(&Arc::new(event("a1", "other", 6))).await.expect_err("a collision");
     assert!(

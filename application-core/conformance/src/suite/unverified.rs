@@ -28,6 +28,7 @@ pub async fn keeps_counts_and_lists_unverified_events(subject: &dyn StoreSubject
     let backlog = subject.view().outbox(100).await.expect("status").backlog;
     let appended = event_details(subject, &first.id).await.created_at;
     assert_eq!((backlog.unresolved, backlog.oldest), (2, Some(appended)));
+
     let page = subject.view().events(&Filter::default(), 0, 10).await.expect("a page");
     let listed: Vec<_> =
         page.events.iter().map(|event| (&event.event_id, event.standing.state)).collect();
@@ -49,6 +50,7 @@ pub async fn requeues_unverified_events_only_under_polling(subject: &dyn StoreSu
     let after = dispose(subject, &event, Disposition::Requeue).await.expect("requeued");
     assert_eq!((after.state, after.generation, after.row_version), (State::Ready, 2, 1));
     assert_eq!(expire(subject).await, 0);
+
     // From here on it behaves like any pending event.
     dispose(subject, &event, Disposition::Hold).await.expect("held");
     let worker = Worker::alone(subject).await;
@@ -63,6 +65,7 @@ pub async fn requeues_unverified_events_only_under_polling(subject: &dyn StoreSu
         (sent.standing.state, sent.lane, sent.offset),
         (State::DeliveryRecorded, later.lane, Some(100))
     );
+
     let history = subject.view().history(&event.id).await.expect("history");
     assert_eq!(history.attempts.len(), 1);
     assert_eq!(expire(subject).await, 2);

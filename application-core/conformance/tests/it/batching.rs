@@ -77,6 +77,7 @@ fn batch_sizes_in_flight(lanes: usize, burst: usize) -> Vec<usize> {
     let store = FakeStore::new(time.clone(), None);
     let mut relay = relay(&time, broker.clone(), broker.clone());
     relay.store = Arc::new(LaneLimitedStore(store.clone(), lanes));
+
     let mut run = pin!(relay.run(pending()));
     for _ in 0..3 {
         let mut writer = store.begin();

@@ -63,6 +63,7 @@ impl ConsumeHarness {
         let time = Arc::new(ManualTime::default());
         let inboxes = FakeInboxes::new(time.clone());
         inboxes.bad().insert("bad".to_owned());
+
         let letters = Arc::new(DeadLetterTopic::default());
         let waits = Arc::new(Waits::default());
         let consume = Consume {
@@ -138,6 +139,7 @@ fn holds_only_the_poison_record() {
     harness.process(batch).expect("taken");
     assert_eq!(harness.inboxes.effects(), ["e-1", "e-3", "e-7"]);
     assert_eq!(harness.next_offset(), 9);
+
     let holds = harness.inboxes.holds(None);
     let held: Vec<_> = holds.iter().map(|hold| (hold.record.offset, hold.behind)).collect();
     // Offsets 2 and 5 are held, each with one later record of its key behind it.
@@ -203,6 +205,7 @@ fn one_postponed_event_does_not_block_others() {
         (2..=8).map(|offset| event(&format!("e-{offset}"), &format!("k{}", offset % 4), offset));
     let first = event("late-1", "k0", 1);
     harness.process([first].into_iter().chain(others)).expect("taken");
+
     let holds = harness.inboxes.holds(None);
     let [held] = &holds[..] else { panic!("{holds:?}") };
     assert_eq!((held.record.offset, held.behind), (1, 2));
@@ -220,12 +223,14 @@ fn several_postponed_events_do_not_block_others() {
         for event in &late {
             harness.inboxes.bad().insert(event.event_id.to_string());
         }
+
         // The first ones are of the same contract, the rest of another.
         let others = (4..30).map(|offset| {
             let kind = if offset < 4 + good { "e" } else { "tag" };
             event(&format!("{kind}-{offset}"), &format!("o{offset}"), offset)
         });
         harness.process(late.into_iter().chain(others)).expect("taken");
+
         let held = harness.inboxes.holds(None);
         let held: Vec<_> = held.iter().map(|hold| hold.record.offset).collect();
         assert_eq!(held, [1, 2, 3]);
@@ -241,6 +246,7 @@ fn success_of_another_contract_causes_no_hold() {
     for event in &late {
         harness.inboxes.bad().insert(event.event_id.to_string());
     }
+
     let others =
         (3..20).map(|offset| event(&format!("tag-{offset}"), &format!("o{offset}"), offset));
     let all: Vec<_> = late.into_iter().chain(others).collect();
@@ -293,6 +299,7 @@ fn released_records_wait_for_an_unavailable_dependency() {
     harness.inboxes.bad().clear();
     harness.inboxes.be_late(20);
     harness.release();
+
     let poll = || block_on(harness.consume.released("shop.events", 0)).expect("an answer");
     let polls = std::iter::repeat_with(poll).take(30);
     assert_eq!(polls.filter(|done| *done).count(), 1, "a failure is not progress");
@@ -315,6 +322,7 @@ fn blocked_records_do_not_count_as_progress() {
         event("e-7", "n", 7),
     ];
     harness.process([event("late-1", "k", 1)].into_iter().chain(others)).expect("taken");
+
     harness.release();
     let done = block_on(harness.consume.released("shop.events", 0)).expect("an answer");
     assert!(!done, "the partition would spin during the outage");

@@ -95,6 +95,7 @@ async fn apply_operator_action(store: &FakeStore, event: &EventId, disposition: 
         disposition,
         compensating_event: None,
     });
+
     let act = ActionContext {
         operator: OperatorId::parse("ada").expect("valid"),
         permission: "outbox:disposition",
@@ -103,6 +104,7 @@ async fn apply_operator_action(store: &FakeStore, event: &EventId, disposition: 
         reference: ActReference::parse("change-1").expect("valid"),
         approval: None,
     };
+
     let command = CommandId::parse("command-1").expect("valid");
     let done = store.perform(&command, &act, &action).await;
     done.expect("an answer").expect("allowed");
@@ -117,11 +119,13 @@ fn a_requeued_event_has_both_tries_again() {
     let mut writer = store.begin();
     writer.append(&Append::order("order-1")).expect("appended");
     writer.commit().expect("committed");
+
     // The event fails after two checks. The third check is the first after its requeue.
     let broker = RejectingBroker { checks: AtomicU32::new(0), until: 3 };
     let outcomes = Arc::new(Outcomes::default());
     let mut relay = relay(&time, Arc::new(broker), outcomes.clone());
     relay.store = store.clone();
+
     let operator = async {
         let given_up = outcomes.wait_for(1).await.expect("it is refused twice");
         let given_up = EventId::parse(given_up).expect("valid");
@@ -176,6 +180,7 @@ fn does_not_send_an_event_held_during_an_indeterminate_commit() {
     let (mut writer, order) = (store.begin(), Append::order("order-1"));
     let event = writer.append(&order).expect("appended");
     writer.commit().expect("committed");
+
     let takes_all = RejectingBroker { checks: AtomicU32::new(0), until: 0 };
     let outcomes = Arc::new(Outcomes::default());
     let mut relay = relay(&time, Arc::new(takes_all), outcomes.clone());
@@ -186,6 +191,7 @@ fn does_not_send_an_event_held_during_an_indeterminate_commit() {
         writes: AtomicU32::new(0),
     });
     relay.store = lossy_store.clone();
+
     // The relay runs one turn before it sees the stop signal, and finishes the work that it began.
     futures_executor::block_on(relay.run(std::future::ready(())));
     assert_eq!(lossy_store.writes.load(Ordering::Relaxed), 3, "opened twice, and settled");

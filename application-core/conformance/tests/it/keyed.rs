@@ -182,6 +182,7 @@ fn limited(bucket: Option<u32>, retry_after: Duration) -> Receiver {
     // The bucket is full at this time, or this many requests were accepted in the window that ends
     // then.
     let state = Mutex::new((Duration::ZERO, 0));
+
     Box::new(move |_, _, now| {
         let (until, count) = &mut *state.lock().expect("no task panicked");
         let is_accepted = match bucket {
@@ -216,6 +217,7 @@ fn assert_adapts(bucket: Option<u32>, retry_after: u32, latency: u64) {
     let case =
         format!("bucket {bucket:?}, Retry-After {retry_after}, {latency} ms: {accepted} of {sent}");
     assert_eq!((history.violations.len(), history.holds), (0, 0), "{case}");
+
     // At least 60% of the receiver's limit for a minute, with at most one request in eight
     // throttled.
     assert!(accepted >= 60 * 50 * 6 / 10, "{case}");
@@ -254,6 +256,7 @@ fn throttled_keys_do_not_delay_the_others() {
             duration: SECOND * 30,
             ..plan(800, keys, SECOND / 40, receiver)
         };
+
         let events = plan.events.clone();
         for (index, at) in run_expecting_accepted(1, plan, 760).accepted {
             assert!(at - events[index].1 < SECOND * 3, "event {index} at {at:?}");

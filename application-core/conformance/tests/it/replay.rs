@@ -96,6 +96,7 @@ impl ReplayHarness {
             rate: 0,
             parts: None,
         };
+
         Self {
             inboxes: FakeInboxes::new(time.clone()),
             time,
@@ -152,6 +153,7 @@ fn counts_subscribed_events_in_the_time_range_without_applying_them() {
         let value = Sha256Digest::of(&record(*at).value);
         Sha256Digest::of(&[&chain.as_bytes()[..], &at.to_be_bytes(), value.as_bytes()].concat())
     });
+
     let expected = ReplayReport::Counted {
         parts: vec![range(4, 7)],
         matched: 2,
@@ -213,6 +215,7 @@ fn applies_only_the_counted_events_and_stops_when_the_replay_ends() {
         ReplayHarness::new(ReplayScope { events: events.into(), ..ReplayScope::default() });
     harness.begin(0);
     harness.state().log.end = 14;
+
     harness.run_until(|state| {
         if state.reports.last() == Some(&records_left(0, None)) {
             state.replay = None;
@@ -300,6 +303,7 @@ impl Session for FakeSession<'_> {
         let observed = harness.identify(TOPIC).await?;
         pin_topic(harness, plan.id(), &observed, Stage::Running).await?;
         harness.state().consuming = true;
+
         let consume = Consume {
             inbox,
             reader: reader(),
@@ -308,6 +312,7 @@ impl Session for FakeSession<'_> {
             timer: harness.time.clone(),
             observer: Arc::new(NoObserver),
         };
+
         let commit = |next| harness.state().committed = Some(next);
         let mut finished = harness.state().stall.is_some();
         let mut next = plan.range(0).expect("counted").begin;
@@ -317,6 +322,7 @@ impl Session for FakeSession<'_> {
             let taken = plan.take(&consume, records, &commit).await;
             finished = taken.map_err(|error| error.to_string())?;
         }
+
         stop.await;
         harness.state().consuming = false;
         Ok(())

@@ -57,6 +57,7 @@ fn nothing_is_lost_invented_stuck_or_out_of_order() {
             *met.entry(what).or_insert(0) += times;
         }
     }
+
     println!("{seeds} histories: {met:?}");
     let missing: Vec<_> =
         REQUIRED_COVERAGE.iter().filter(|what| !met.contains_key(*what)).collect();
@@ -104,10 +105,12 @@ fn assert_passes(plan: Plan) -> BTreeMap<&'static str, u64> {
     let Some(finding) = report.finding else {
         return report.counts;
     };
+
     let again = play(Plan { traced: true, ..plan });
     for step in &again.steps {
         eprintln!("{step}");
     }
+
     let seed = plan.seed;
     assert_eq!(again.finding.as_ref(), Some(&finding), "seed {seed} does not replay");
     panic!(

@@ -81,6 +81,7 @@ pub(crate) fn relay(
     let mut writer = store.begin();
     writer.append(&Append::order("order-1")).expect("appended");
     writer.commit().expect("committed");
+
     Relay {
         store,
         broker,
@@ -112,10 +113,12 @@ fn reports_wait_send_acknowledge_and_record_times() {
         time.pass(WAITED);
         let begun = time.now();
         relay.run(std::future::ready(())).await;
+
         let times = notes.0.lock().expect("one thread").clone();
         let [times] = times[..] else { panic!("{times:?}") };
         assert_eq!((times.send, times.acknowledge), (SEND, ACKNOWLEDGE));
         assert_eq!(times.wait, WAITED);
+
         // The relay's own delay is not attributed to the broker.
         assert!(times.record >= UNSEEN, "{times:?}");
         let whole = times.wait + times.send + times.acknowledge + times.record;
@@ -137,10 +140,12 @@ impl Broker for TimingOutBroker {
             for _ in 0..100 {
                 time.sleep(SEND).await;
             }
+
             if window == 3 {
                 let offsets = vec![-1; batch.events.len()];
                 return PublishResult { offsets, ..PublishResult::nothing(BatchOutcome::Complete) };
             }
+
             let failure = Failure::new(
                 Certainty::Indeterminate,
                 FailureClass::DeadlineExceeded,
@@ -185,6 +190,7 @@ fn stall_ends_on_an_acknowledgement_not_on_a_resend() {
     let mute = TimingOutBroker { time: time.clone(), windows: AtomicU32::new(0) };
     let observed = Arc::new(LaneObservations::default());
     let relay = relay(&time, Arc::new(mute), observed.clone());
+
     let recorded = std::future::poll_fn(|_| {
         if observed.0.lock().expect("one thread").contains(&"recorded") {
             Poll::Ready(())
@@ -259,6 +265,7 @@ fn run_on_slow_store(orders: u32, after: Duration) -> (u32, u32, u32) {
         let order = Append::order(&format!("order-{order}"));
         writer.append(&order).expect("appended");
     }
+
     writer.commit().expect("committed");
     time.pass(after);
     let until = time.now().plus(Duration::from_hours(24));
@@ -267,6 +274,7 @@ fn run_on_slow_store(orders: u32, after: Duration) -> (u32, u32, u32) {
     let busy =
         Arc::new(SlowStore { store, time: time.clone(), most_failed_at_once: AtomicU32::new(0) });
     (relay.store, relay.settings.limits.records) = (busy.clone(), 10_000);
+
     let done = std::future::poll_fn(|_| {
         let counted = [&counts.recorded, &counts.given_up].map(|one| one.load(Ordering::Relaxed));
         if counted[0] > 0 || counted[1] >= orders || time.now() > until {
@@ -276,6 +284,7 @@ fn run_on_slow_store(orders: u32, after: Duration) -> (u32, u32, u32) {
         }
     });
     futures_executor::block_on(relay.run(done));
+
     let [recorded, given_up, at_once] =
         [&counts.recorded, &counts.given_up, &busy.most_failed_at_once]
             .map(|one| one.load(Ordering::Relaxed));
@@ -306,6 +315,7 @@ fn new_relay_gets_lanes_while_all_are_busy() {
         let order = Append::order(&format!("order-{order}"));
         writer.append(&order).expect("appended");
     }
+
     writer.commit().expect("committed");
     let counts = [(); 2].map(|()| Arc::new(Counts::default()));
     let [first, second] = [1, 2].map(|number: u8| {
@@ -316,6 +326,7 @@ fn new_relay_gets_lanes_while_all_are_busy() {
         relay.settings.lease = Duration::from_secs(5);
         relay
     });
+
     let until = time.now().plus(Duration::from_hours(1));
     let done = || {
         std::future::poll_fn(|_| {

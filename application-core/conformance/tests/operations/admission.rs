@@ -25,6 +25,7 @@ fn a_key_names_one_operation_until_retention_ends() {
     );
     assert!(harness.rejection("notify", site_input()).starts_with("RUN_KEY_REUSED"));
     assert_eq!(harness.show_after(590_000, &id).state(), "SUCCEEDED");
+
     harness.pass(80_000);
     assert!(harness.call(async move |executor| executor.show(&id).await).unwrap().is_none());
 }
@@ -51,6 +52,7 @@ fn a_purged_key_publishes_again_while_the_stream_remembers_it() {
 fn invalid_invocations_are_rejected_and_leave_nothing() {
     let mut harness = ExecutorHarness::new(inspect(Mode::Quorum(Quorum::Count(3))));
     let deep = (0..100).fold(json!(0), |inner, _| json!([inner]));
+
     for (name, input, expected) in [
         (
             "inspct",
@@ -78,6 +80,7 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
         let message = harness.rejection(name, input);
         assert!(message.starts_with(expected), "{message}");
     }
+
     let many: Vec<_> = (0..1025).map(|n| format!("p{n}")).collect();
     for (crew, revoked, expected) in [
         (&["ada", "bob", "bob", "planner"][..], &[][..], "RUN_QUORUM"),
@@ -94,9 +97,11 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
         let message = harness.rejection("inspect", site_input());
         assert!(message.starts_with(expected), "{message}");
     }
+
     harness.set_crew(&CREW, &[]);
     harness.shared.attested.store(false, Relaxed);
     assert!(harness.rejection("inspect", site_input()).starts_with("RUN_EVIDENCE"));
+
     harness.setup.adapters.verifiers.clear();
     harness.restart(0);
     assert!(

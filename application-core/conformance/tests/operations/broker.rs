@@ -84,6 +84,7 @@ impl Transport for Client {
         let shared = &self.0;
         let reached = shared.reach_broker().await.is_ok();
         lock(&shared.broker).publish_calls += 1;
+
         let publish = |message: &Outgoing| {
             let mut broker = lock(&shared.broker);
             let first = broker
@@ -94,6 +95,7 @@ impl Transport for Client {
             if !reached || shared.fault(10) {
                 return Published::Refused("the stream is full".into());
             }
+
             let unknown = shared.fault(15);
             if !(unknown && shared.time.chance(50)) {
                 let new = broker.stored.insert(message.message_id.clone());
@@ -102,6 +104,7 @@ impl Transport for Client {
                     shared.send(&message.subject, &message.payload);
                 }
             }
+
             if unknown {
                 Published::Unknown("no acknowledgement".into())
             } else {
@@ -109,6 +112,7 @@ impl Transport for Client {
             }
         };
         let outcomes = messages.iter().map(publish).collect();
+
         shared.delay().await;
         outcomes
     }
@@ -176,8 +180,10 @@ impl Reader {
         };
         let core = self.cursor.is_some();
         let messages = broker.messages.iter_mut().enumerate().skip(self.cursor.unwrap_or(0));
+
         let mut incoming = Vec::new();
         self.batch.clear();
+
         for (index, message) in messages.filter(available).take(limit) {
             if core {
                 self.cursor = Some(index + 1);
@@ -186,6 +192,7 @@ impl Reader {
                     (shared.bug != Some(Bug::AcknowledgeBeforeCommit)).then_some(now + ACK_WAIT_MS);
                 self.batch.push(index);
             }
+
             let (subject, payload) = shared.distort(message);
             incoming.push(Incoming {
                 subject,
@@ -213,6 +220,7 @@ impl Subscription for Reader {
         if self.batch.is_empty() {
             return Ok(());
         }
+
         self.shared.reach_broker().await?;
         let mut broker = lock(&self.shared.broker);
         for (index, disposition) in self.batch.iter().zip(dispositions) {

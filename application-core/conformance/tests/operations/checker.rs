@@ -57,6 +57,7 @@ impl Checker {
             }
             None => self.check_votes(&now),
         }
+
         for (index, branch) in now.branches.iter().enumerate() {
             let old = before.as_ref().and_then(|before| before.branches.get(index));
             if let Some(old) = old {
@@ -70,10 +71,12 @@ impl Checker {
                     !(lost_lease && self.has_reliable_peers),
                     "a peer that returns within a lease keeps its job",
                 );
+
                 let same = (old.state, &old.result, old.fence)
                     == (branch.state, &branch.result, branch.fence);
                 self.require(old.state.is_open() || same, "a terminal branch never changes");
             }
+
             if let Some(result) =
                 branch.result.as_ref().filter(|_| old.is_none_or(|old| old.result.is_none()))
             {
@@ -84,10 +87,12 @@ impl Checker {
                     answer["attempt"] == branch.attempt && answer["fence"] == branch.fence,
                     "no stale vote",
                 );
+
                 self.require(
                     sent.peer() == branch.peer && answer["branch"] == branch.id,
                     "no forged vote",
                 );
+
                 self.require(Some(sent.at_ms) <= now.deadline_ms, "no late vote");
                 self.require(
                     (branch.state == BranchState::Succeeded) == (answer["approved"] == true),
@@ -102,6 +107,7 @@ impl Checker {
         let Some(votes) = &operation.votes else {
             return;
         };
+
         let by_peer = self.rule.unit == Unit::Peer;
         let units = |wanted: &dyn Fn(BranchState) -> bool| {
             let branches = operation.branches.iter().filter(|branch| wanted(branch.state));
@@ -111,6 +117,7 @@ impl Checker {
                 .len() as u64
         };
         let (all, succeeded) = (units(&|_| true), units(&|state| state == BranchState::Succeeded));
+
         let possible = units(&|state| state == BranchState::Succeeded || state.is_open());
         let enough = |count: u64| match self.rule.mode {
             CompletionMode::AllTerminal => units(&BranchState::is_open) == 0,
@@ -121,6 +128,7 @@ impl Checker {
                 count * denominator >= all * numerator
             }
         };
+
         let timed_out = operation.decided_ms >= operation.deadline_ms;
         let justified = match operation.outcome {
             None => !enough(succeeded),
@@ -137,6 +145,7 @@ impl Checker {
             }
             Some(Outcome::Cancelled) => true,
         };
+
         self.require((votes.units, votes.succeeded) == (all, succeeded), "one vote per unit");
         self.require(justified, "the decision follows from the votes");
     }
@@ -158,6 +167,7 @@ impl Checker {
                 _ => {}
             }
         }
+
         for operation in self.operations.clone().values() {
             self.require(operation.settled, "every operation settles");
             if let [first, rest @ ..] = &operation.steps[..] {
@@ -166,6 +176,7 @@ impl Checker {
                     published || operation.outcome != Some(Outcome::Succeeded),
                     "a confirmed step was published",
                 );
+
                 let child = first
                     .operation
                     .as_ref()
@@ -176,9 +187,11 @@ impl Checker {
                     "only success continues a pipeline",
                 );
             }
+
             let limit = operation
                 .deadline_ms
                 .min(operation.decided_ms.map(|decided| decided + SETTLEMENT_MS));
+
             let answered = |branch: &BranchView| {
                 parsed.iter().any(|(message, value)| {
                     message.kind() == "answer"
@@ -191,6 +204,7 @@ impl Checker {
                         && Some(message.at_ms) < limit
                 })
             };
+
             let abandoned = operation
                 .branches
                 .iter()

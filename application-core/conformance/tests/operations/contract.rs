@@ -86,11 +86,13 @@ pub(crate) fn inspect(mode: CompletionMode) -> Interaction {
         wait_for_settled: false,
         cancellation: None,
     };
+
     let count = Adapter {
         output_schema: Some("verdict".into()),
         output_field: Some("approvals".into()),
         ..adapter("count.v1")
     };
+
     let gathers = mode != CompletionMode::None;
     Interaction {
         request: Some(sender("crew.{peer}.ask", "ask", true)),
@@ -219,6 +221,7 @@ pub(crate) fn contract(inspect: Interaction) -> Contract {
         let actions = [Action::Interaction("inspect".into()), Action::Send(sender.into(), verdict)];
         actions.map(|action| Step { input_adapter: None, action }).to_vec()
     };
+
     let reply = Some(Reply { timeout_ms: 1_000, payloads: vec!["verdict".into()] });
     Contract {
         id: "urn:example:planner".into(),

@@ -94,6 +94,7 @@ fn install(harness: &mut ExecutorHarness, faulty: &Arc<Faulty>) {
     adapters.audiences.insert("directory.v1".into(), faulty.clone());
     adapters.authorizers.insert("directory.v1".into(), faulty.clone());
     adapters.owners.insert("faulty.v1".into(), faulty.clone());
+
     let [a, b, c, d] = [(); 4].map(|()| Arc::clone(faulty));
     let (select, count) =
         (adapters.selectors["least.v1"].clone(), adapters.aggregators["count.v1"].clone());
@@ -104,6 +105,7 @@ fn install(harness: &mut ExecutorHarness, faulty: &Arc<Faulty>) {
             select(context, peers, tried)
         }),
     );
+
     adapters.verifiers.insert(
         "accept.v1".into(),
         Arc::new(move |context, _, _, _| {
@@ -111,6 +113,7 @@ fn install(harness: &mut ExecutorHarness, faulty: &Arc<Faulty>) {
             Verdict::Accept
         }),
     );
+
     adapters.aggregators.insert(
         "count.v1".into(),
         Arc::new(move |context, adapter, results| {
@@ -118,6 +121,7 @@ fn install(harness: &mut ExecutorHarness, faulty: &Arc<Faulty>) {
             count(context, adapter, results)
         }),
     );
+
     adapters.transforms.insert(
         "same.v1".into(),
         Arc::new(move |context, value| {
@@ -125,6 +129,7 @@ fn install(harness: &mut ExecutorHarness, faulty: &Arc<Faulty>) {
             Ok(value.clone())
         }),
     );
+
     let steps = harness.setup.contract.pipelines.get_mut("notify").expect("a pipeline");
     steps[1].input_adapter = Some(adapter("same.v1"));
 }
@@ -139,6 +144,7 @@ fn run(harness: &mut ExecutorHarness, key: &str, ms: u64) -> Option<String> {
             return None;
         }
     };
+
     harness.pass(500);
     if harness.published("ask").len() > asked {
         harness.answer_request(asked, true);
@@ -153,6 +159,7 @@ fn a_faulty_adapter_affects_only_its_own_operation() {
             let interaction = inspect(CompletionMode::FirstSuccess).one_eligible().with(|it| {
                 it.delivery.ownership.iter_mut().for_each(|it| it.adapter = adapter("faulty.v1"));
             });
+
             let mut harness = ExecutorHarness::seeded(0, None, interaction);
             let faulty = Arc::new(Faulty {
                 directory: harness.directory.clone(),
@@ -171,6 +178,7 @@ fn a_faulty_adapter_affects_only_its_own_operation() {
             if matches!(place, "aggregation" | "transform") {
                 assert_eq!(victim.as_deref(), Some("FAILED"), "{place}");
             }
+
             for key in ["beside it", "after a restart"] {
                 let state = run(&mut harness, key, 35_000);
                 assert_eq!(state.as_deref(), Some("SUCCEEDED"), "{place}, hangs: {hangs}, {key}");

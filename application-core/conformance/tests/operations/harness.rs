@@ -137,10 +137,12 @@ impl InteractionStore for FaultyStore {
         if shared.fault(3) {
             return Err(unknown());
         }
+
         let mut commit = commit.clone();
         if shared.bug == Some(Bug::NoCompareAndSet) {
             commit.expected = store.load(&commit.summary.id, 0).await?.revision;
         }
+
         let outcome = store.commit(&commit).await?;
         if outcome == Committed::Saved {
             let operation = read(&self.direct, &commit.summary.id);
@@ -151,6 +153,7 @@ impl InteractionStore for FaultyStore {
                 .into_iter()
                 .for_each(|operation| checker.committed(operation, &broker.messages));
         }
+
         shared.delay().await;
         if shared.fault(5) { Err(unknown()) } else { Ok(outcome) }
     }
@@ -225,12 +228,15 @@ impl ExecutorHarness {
             store_down: false.into(),
             attested: true.into(),
         });
+
         if bug == Some(Bug::CountBranchesForPeers) {
             interaction.rule.unit = Unit::Branch;
         }
+
         let directory = Arc::new(Directory::new(BTreeMap::new(), [].into()));
         let store = Arc::new(MemoryStore::new(time.clone(), EPOCH_MS));
         let name = || "planner".to_owned();
+
         let mut setup = Setup {
             contract: contract(interaction),
             identity: Identity {
@@ -251,6 +257,7 @@ impl ExecutorHarness {
             retention: Duration::from_secs(600),
         };
         setup.store = Arc::new(FaultyStore { shared: shared.clone(), direct: setup.clone() });
+
         let harness = Self {
             shared,
             scheduler: Scheduler::new(time),

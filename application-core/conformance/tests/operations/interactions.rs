@@ -57,12 +57,14 @@ fn each_completion_mode_decides_in_both_deliveries() {
             answers.iter().zip(0..).for_each(|(approved, n)| {
                 approved.iter().for_each(|it| harness.answer_request(n, *it))
             });
+
             let done = harness.wait(&id);
             assert_eq!(
                 (done.state(), done.decided_ms >= done.deadline_ms),
                 (state, at_deadline),
                 "{mode:?} {answers:?}"
             );
+
             let approvals = answers.iter().filter(|answer| **answer == yes).count();
             let output =
                 (state != "FAILED" && mode != Mode::None).then(|| json!({"approvals": approvals}));
@@ -78,11 +80,13 @@ fn bad_results_are_counted_and_do_not_vote() {
     let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS));
     let id = harness.start("inspect", site_input());
     let [ada, bob, _] = &harness.published("ask")[..] else { panic!("three requests") };
+
     let edited = |field: &str, value: Value| {
         let mut answer = answer(bob, true);
         answer[field] = value;
         answer
     };
+
     let shared = harness.shared.clone();
     shared.answer_as("ada", answer(ada, true));
     shared.answer_as("ada", answer(ada, false));
@@ -94,6 +98,7 @@ fn bad_results_are_counted_and_do_not_vote() {
     shared.answer_as("bob", edited("op", "op\0".into()));
     shared.answer_as("bob", edited("job", (0..120).fold(json!(0), |inner, _| json!([inner]))));
     shared.send("crew.bob.answer", "{");
+
     let running = harness.show_after(200, &id);
     assert_eq!(states(&running), [Succeeded, Dispatched, Dispatched]);
     assert_eq!(
@@ -113,6 +118,7 @@ fn results_stored_by_the_deadline_count_after_a_long_outage() {
     harness.answer_request(2, true);
     harness.pass(RECOVERY_MS / 2);
     harness.restart(0);
+
     let done = harness.wait(&id);
     assert_eq!(
         (done.output, json!(done.ignored)),
@@ -129,6 +135,7 @@ fn outages_of_nats_the_store_and_the_evidence_cost_no_attempt() {
     let id = harness.start("inspect", site_input());
     let waiting = harness.show_after(5_000, &id);
     assert_eq!((states(&waiting), waiting.last_error.is_some()), (vec![Claimed; 3], true));
+
     lock(&harness.shared.broker).down = false;
     assert_eq!(states(&harness.show_after(4_000, &id)), [Dispatched; 3]);
     harness.shared.store_down.store(true, Relaxed);
@@ -138,6 +145,7 @@ fn outages_of_nats_the_store_and_the_evidence_cost_no_attempt() {
     harness.shared.attested.store(false, Relaxed);
     (1..3).for_each(|request| harness.answer_request(request, true));
     assert_eq!(states(&harness.show_after(10_000, &id)), [Dispatched; 3]);
+
     harness.shared.attested.store(true, Relaxed);
     assert_eq!((harness.wait(&id).state(), harness.published("ask").len()), ("SUCCEEDED", 3));
 }
@@ -179,10 +187,12 @@ fn an_expired_lease_moves_the_branch_and_fences_the_old_peer() {
         1,
         "a pulling peer keeps its lease"
     );
+
     harness.set_offline(&["ada"]);
     harness.set_crew(&CREW, &["bob"]);
     let moved = harness.show_after(2 * LEASE_MS, &id).branches.remove(0);
     assert_eq!((&*moved.id, &*moved.peer, moved.attempt, moved.fence), ("ada", "cyd", 2, 2));
+
     harness.answer_request(0, true);
     assert_eq!(json!(harness.show_after(100, &id).ignored), json!({"stale": 1}));
     harness.answer_request(1, true);
@@ -200,10 +210,12 @@ fn a_verifier_can_reject_a_result_or_use_up_the_attempts() {
         .adapters
         .verifiers
         .insert("accept.v1".into(), Arc::new(move |_, claim, _, _| verdict(claim.peer_id)));
+
     harness.restart(0);
     let id = harness.start("inspect", site_input());
     (0..2).for_each(|request| harness.answer_request(request, true));
     assert_eq!(states(&harness.show_after(100, &id)), [Waiting, Dispatched, Dispatched]);
+
     harness.pass(400);
     harness.answer_request(3, true);
     let operation = harness.show_after(100, &id);
@@ -221,6 +233,7 @@ fn renewals_do_not_grow_the_log_without_bound() {
     let id = harness.start("inspect", site_input());
     harness.answer_request(0, true);
     harness.pass(120_000);
+
     let stored = block_on(harness.store.load(&id, 0)).unwrap();
     assert!(
         stored.revision > 200 && stored.entries.len() < 30,
@@ -228,6 +241,7 @@ fn renewals_do_not_grow_the_log_without_bound() {
         stored.entries.len(),
         stored.revision
     );
+
     harness.restart(0);
     (1..3).for_each(|request| harness.answer_request(request, true));
     assert_eq!(harness.wait(&id).output, Some(json!({"approvals": 3})));
@@ -244,6 +258,7 @@ fn revocation_ends_open_branches_and_keeps_accepted_results() {
         [Succeeded, Dispatched, Dispatched],
         "membership is a snapshot"
     );
+
     harness.set_crew(&CREW, &["ada", "bob"]);
     assert_eq!(states(&harness.show_after(300, &id)), [Succeeded, Revoked, Dispatched]);
     harness.set_crew(&CREW, &["cyd"]);
@@ -256,6 +271,7 @@ fn declared_branches_carry_their_input_and_a_peer_votes_once() {
     let listing = inspect(Mode::Quorum(Quorum::Count(2)))
         .declared()
         .with(|it| it.aggregation = Some(adapter("list.v1")));
+
     let mut harness = ExecutorHarness::new(listing);
     for (work, expected) in [
         (&[][..], "RUN_INPUT"),
@@ -266,9 +282,11 @@ fn declared_branches_carry_their_input_and_a_peer_votes_once() {
     ] {
         assert!(harness.rejection("inspect", with_work(work)).starts_with(expected), "{work:?}");
     }
+
     let id = harness.start("inspect", with_work(&[("z", "ada"), ("y", "ada"), ("x", "bob")]));
     (0..2).for_each(|request| harness.answer_request(request, true));
     assert_eq!(harness.show_after(200, &id).state(), "RUNNING");
+
     harness.answer_request(2, true);
     let output = harness.wait(&id).output.unwrap();
     assert_eq!([0, 1, 2].map(|n| output[n]["job"]["part"].clone()), ["do x", "do y", "do z"]);
@@ -281,20 +299,24 @@ fn gathering_counts_results_that_arrived_before_it_started() {
     harness.shared.answer_as("ada", result("x", "ada"));
     harness.shared.answer_as("ada", result("y", "ada"));
     harness.pass(200);
+
     let listed = harness.call(async |executor| {
         executor.list(&ListFilter { limit: 9, ..ListFilter::default() }).await
     });
     assert!(listed.unwrap().is_empty());
+
     let mut input = with_work(&[("x", "ada"), ("y", "bob")]);
     input["operationId"] = "job-1".into();
     let id = harness.start("inspect", input.clone());
     assert_eq!(states(&harness.show_after(0, &id)), [Succeeded, Dispatched]);
+
     harness.shared.answer_as("bob", result("y", "bob"));
     assert_eq!((harness.wait(&id).state(), harness.published("ask").len()), ("SUCCEEDED", 0));
     assert!(matches!(
         harness.try_start(Invocation::new("inspect", "other", input.clone())),
         Err(Error::KeyReused(_))
     ));
+
     input["operationId"] = "job-2".into();
     assert!(harness.rejection("inspect", input).starts_with("RUN_KEY_REUSED"));
 }
@@ -307,17 +329,20 @@ fn cooperative_cancellation_stops_only_the_peers_that_confirm() {
     let id = harness.start("inspect", site_input());
     harness.answer_request(0, true);
     harness.pass(300);
+
     let mut requests = harness.published("cancel");
     assert_eq!(
         requests[0],
         json!({"operationId": id, "branchId": "bob", "peerId": "bob", "attempt": 1, "fence": 1})
     );
+
     for (request, (peer, state)) in
         requests.iter_mut().zip([("bob", "stopped"), ("cyd", "unknown")])
     {
         request["state"] = state.into();
         harness.shared.send(&format!("crew.{peer}.cancelled"), request);
     }
+
     let done = harness.wait(&id);
     assert_eq!(
         (done.state(), states(&done)),
@@ -336,6 +361,7 @@ fn cancelling_is_final_and_starts_no_further_attempt() {
     harness.set_offline(&CREW);
     let id = harness.start("inspect", site_input());
     assert_eq!(harness.cancel(&id).state(), "CANCELLED");
+
     harness.answer_request(0, true);
     let settled = harness.show_after(SETTLEMENT_MS + 300, &id);
     assert_eq!(
@@ -363,12 +389,14 @@ fn an_operation_resumes_only_under_its_own_bundle() {
     harness.restart(0);
     harness.answer_request(0, true);
     assert_eq!(harness.show_after(2 * DEADLINE_MS, &id).state(), "RUNNING");
+
     let cancelled = id.clone();
     assert!(matches!(
         harness.call(async move |executor| executor.cancel(&cancelled).await),
         Err(Error::ContractChanged(_))
     ));
     assert!(harness.rejection("inspect", site_input()).starts_with("RUN_CONTRACT_CHANGED"));
+
     harness.setup.contract.closure_digest = original;
     harness.restart(1);
     harness.scheduler.kill(0);
@@ -390,6 +418,7 @@ fn stored_bytes_grow_linearly_with_the_audience() {
         let mut harness = ExecutorHarness::new(inspect(Mode::AllSuccessful));
         let crew: Vec<_> = (0..peers).map(|n| format!("p{n:04}")).collect();
         harness.set_crew(&crew.iter().map(String::as_str).collect::<Vec<_>>(), &[]);
+
         let id = harness.start("inspect", site_input());
         for batch in harness.published("ask").chunks(50) {
             batch.iter().for_each(|ask| {
@@ -399,6 +428,7 @@ fn stored_bytes_grow_linearly_with_the_audience() {
         }
         assert_eq!(harness.wait(&id).state(), "SUCCEEDED");
         assert_eq!(lock(&harness.shared.broker).publish_calls, 1);
+
         let checker = lock(&harness.shared.checker);
         assert!(checker.commits <= 2 + peers / 50, "{} commits", checker.commits);
         checker.committed_bytes
@@ -420,6 +450,7 @@ fn a_lease_survives_an_outage_that_only_the_connection_or_only_a_renewal_notices
         } else {
             lock(&harness.shared.broker).down = true;
         }
+
         harness.pass(3 * LEASE_MS);
         let mut broker = lock(&harness.shared.broker);
         (broker.down, broker.reconnections) = (false, reconnects.into());

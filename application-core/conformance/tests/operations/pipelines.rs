@@ -60,6 +60,7 @@ fn wait_for_settled_delays_the_next_step() {
     let id = harness.start("notify", site_input());
     harness.answer_request(0, true);
     assert_eq!(steps(&harness.show_after(2_000, &id)), ["RUNNING"]);
+
     (1..3).for_each(|request| harness.answer_request(request, true));
     assert_eq!(harness.show_after(200, &id).state(), "SUCCEEDED");
     assert_eq!(
@@ -77,12 +78,14 @@ fn a_transform_feeds_the_next_step_and_an_invalid_payload_fails_it() {
             Some(adapter("scale.v1"));
         harness.restart(0);
         assert!(harness.rejection("notify", site_input()).starts_with("RUN_UNSUPPORTED"));
+
         harness
             .setup
             .adapters
             .transforms
             .insert("scale.v1".into(), Arc::new(move |_, _| Ok(json!({"approvals": approvals}))));
         harness.restart(0);
+
         let id = harness.start("notify", site_input());
         harness.answer_request(0, true);
         assert_eq!(steps(&harness.wait(&id)), ["SUCCEEDED", state]);
@@ -104,6 +107,7 @@ fn a_jetstream_step_outlasts_an_outage_and_a_core_step_does_not() {
         [harness.show_after(5_000, &stored).state(), harness.wait(&core).state()],
         ["RUNNING", "FAILED"]
     );
+
     lock(&harness.shared.broker).down = false;
     assert_eq!(
         (harness.wait(&stored).state(), harness.published("record").len()),
@@ -193,6 +197,7 @@ fn a_reply_survives_a_short_store_outage() {
     while harness.published("quote").is_empty() {
         harness.pass(1);
     }
+
     harness.shared.store_down.store(true, Relaxed);
     harness.pass(3_000);
     harness.shared.store_down.store(false, Relaxed);
@@ -208,11 +213,13 @@ fn a_stopping_executor_finishes_its_in_memory_step_and_leaves_the_next() {
     harness.scheduler.spawn(0, async move {
         executor.run_until(time.pass(500)).await;
     });
+
     let id = harness.start("notify", site_input());
     harness.pass(2_000);
     harness.answer_request(0, true);
     assert_eq!(steps(&harness.show_after(60_000, &id)), ["SUCCEEDED"]);
     assert!(harness.published("notice").is_empty());
+
     harness.restart(0);
     assert_eq!(steps(&harness.wait(&id)), ["SUCCEEDED"; 2]);
     assert_eq!(harness.published("notice").len(), 1);
@@ -227,10 +234,12 @@ fn an_executor_without_the_transform_leaves_the_step_to_another() {
     let transforms = &mut harness.setup.adapters.transforms;
     transforms.insert("same.v1".into(), Arc::new(|_, value| Ok(value.clone())));
     harness.restart(0);
+
     let id = harness.start("notify", site_input());
     harness.scheduler.kill(0);
     harness.answer_request(0, true);
     assert_eq!(steps(&harness.show_after(5_000, &id)), ["SUCCEEDED"]);
+
     harness.restart(0);
     assert_eq!(steps(&harness.wait(&id)), ["SUCCEEDED"; 2]);
 }
@@ -240,6 +249,7 @@ fn a_transform_and_its_request_get_the_deadline_of_the_reply() {
     let mut harness = ExecutorHarness::new(inspect(Mode::FirstSuccess));
     let contract = &mut harness.setup.contract;
     contract.senders.get_mut("quote").unwrap().payloads.clear();
+
     let bindings = Bindings {
         subject: [("peer".into(), Binding::Literal(json!("ada")))].into(),
         payload: [
@@ -249,16 +259,19 @@ fn a_transform_and_its_request_get_the_deadline_of_the_reply() {
         ]
         .into(),
     };
+
     contract.pipelines.get_mut("notify").unwrap()[1] = Step {
         input_adapter: Some(adapter("deadline.v1")),
         action: Action::Send("quote".into(), bindings),
     };
+
     let transforms = &mut harness.setup.adapters.transforms;
     transforms.insert("deadline.v1".into(), Arc::new(|context, _| Ok(json!(context.deadline_ms))));
     harness.restart(0);
     let id = harness.start("notify", site_input());
     harness.answer_request(0, true);
     harness.wait(&id);
+
     let sent = harness.published("quote").remove(0);
     let deadline = json!(sent["now"].as_u64().unwrap() + 1_000);
     assert_eq!([&sent["request"], &sent["transform"]], [&deadline; 2]);

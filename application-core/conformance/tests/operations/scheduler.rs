@@ -129,17 +129,20 @@ impl Scheduler {
         let output = Rc::new(RefCell::new(None));
         let slot = output.clone();
         self.spawn(Self::OUTSIDE, future.map(move |value| *slot.borrow_mut() = Some(value)));
+
         let (started, mut steps_without_time) = (self.time.now_ms(), 0);
         loop {
             if let Some(value) = output.take() {
                 return value;
             }
+
             let now = self.time.now_ms();
             assert!(now - started < 3_600_000, "no progress for an hour of simulated time");
             let runs = |task: &Task| {
                 task.woken.0.load(Relaxed)
                     && self.frozen_until.get(&task.process).is_none_or(|until| *until <= now)
             };
+
             let ready: Vec<_> =
                 (0..self.tasks.len()).filter(|index| runs(&self.tasks[*index])).collect();
             if ready.is_empty() {
@@ -149,11 +152,13 @@ impl Scheduler {
                 steps_without_time = 0;
                 continue;
             }
+
             steps_without_time += 1;
             assert!(steps_without_time < 100_000, "a task spins");
             let index = ready[self.time.below(ready.len() as u64) as usize];
             let task = &mut self.tasks[index];
             task.woken.0.store(false, Relaxed);
+
             let waker = Waker::from(task.woken.clone());
             if task.future.poll_unpin(&mut Context::from_waker(&waker)).is_ready() {
                 drop(self.tasks.swap_remove(index));

@@ -27,6 +27,7 @@ fn random_interaction(dice: &Time) -> Interaction {
         Mode::Quorum(Quorum::Count(2)),
     ];
     let mode = modes[dice.below(6) as usize];
+
     let mut it = match dice.below(4) {
         0 if mode != modes[5] => inspect(mode).one_eligible(),
         1 => inspect(mode).declared(),
@@ -35,12 +36,14 @@ fn random_interaction(dice: &Time) -> Interaction {
     if dice.chance(50) {
         it = it.leased(1 + dice.below(3) as u32);
     }
+
     if dice.chance(30) {
         it = it.cooperative();
     }
     if dice.chance(30) {
         it.rule.unit = Unit::Branch;
     }
+
     it.rule.partial_on_timeout = dice.chance(50);
     it.with_results(|results| results.wait_for_settled = dice.chance(30))
 }
@@ -60,6 +63,7 @@ impl History {
             let work = ["ada", "ada", "ada", "bob", "cyd"].iter().zip(0..);
             input["work"] = work.map(|(peer, n)| json!({"branchId": format!("part-{n}"), "peerId": peer, "input": n})).collect();
         }
+
         let names = if interaction.results.is_some() {
             ["inspect", "notify", "record"]
         } else {
@@ -69,6 +73,7 @@ impl History {
             .iter()
             .zip(0..)
             .map(|(name, n)| Invocation::new(*name, format!("key-{n}"), input.clone()));
+
         let mut history = Self {
             harness: ExecutorHarness::seeded(seed, bug, interaction),
             seen: 0,
@@ -79,6 +84,7 @@ impl History {
         if seed % 4 == 3 {
             history.plan_outage();
         }
+
         for tick in 0..FAULTY_TICKS {
             history.act(tick);
             history.tick();
@@ -115,6 +121,7 @@ impl History {
                 .scheduler
                 .spawn(process, async move { drop(executor.start(&invocation).await) });
         }
+
         let has_reliable_peers = lock(&harness.shared.checker).has_reliable_peers;
         match dice.below(200) {
             0..6 => harness.restart(process),
@@ -136,6 +143,7 @@ impl History {
         self.harness.pass(TICK_MS);
         let new = lock(&self.harness.shared.broker).messages[self.seen..].to_vec();
         self.seen += new.len();
+
         for message in new.into_iter().filter(|message| matches!(message.kind(), "ask" | "cancel"))
         {
             let (shared, dice) = (self.harness.shared.clone(), self.harness.shared.time.clone());
@@ -147,6 +155,7 @@ impl History {
                         ["stopped", "already-completed", "unknown"][dice.below(3) as usize].into();
                     return shared.send(&format!("crew.{}.cancelled", message.peer()), request);
                 }
+
                 for _ in 0..[0, 1, 1, 1, 1, 2, 3][dice.below(7) as usize] {
                     dice.pass(dice.below([300, 2_500, 7_000][dice.below(3) as usize])).await;
                     let publisher =
@@ -170,6 +179,7 @@ impl History {
                 break;
             }
         }
+
         let (broker, mut checker) = (lock(&shared.broker), lock(&shared.checker));
         checker.finished(&broker.messages);
         if self.harness.setup.contract.interactions["inspect"].delivery.ownership.is_none() {
@@ -194,6 +204,7 @@ fn variable(name: &str) -> Option<u64> {
 fn histories_keep_the_invariants() {
     let first = variable("COUNTERSIGN_SIM_FIRST").unwrap_or(0);
     let count = variable("COUNTERSIGN_SIM_SEEDS").unwrap_or(HISTORIES);
+
     let mut reached = BTreeSet::new();
     for seed in first..first + count {
         let (violations, operations) = History::run(seed, None);
@@ -202,6 +213,7 @@ fn histories_keep_the_invariants() {
             "seed {seed} violates {violations:?}: {}",
             json!(operations)
         );
+
         for operation in operations {
             reached.insert(operation.state().to_owned());
             reached.extend(
@@ -210,6 +222,7 @@ fn histories_keep_the_invariants() {
             reached.extend(operation.ignored.into_keys());
         }
     }
+
     let expected = "SUCCEEDED,PARTIAL,FAILED,CANCELLED,INDETERMINATE,branch SUCCEEDED,branch UNSUCCESSFUL,branch EXHAUSTED,\
         branch REVOKED,branch STOPPED,branch INDETERMINATE,invalid,wrong-peer,late,stale,duplicate,branch-ended";
     let missed: Vec<_> = expected.split(',').filter(|case| !reached.contains(*case)).collect();

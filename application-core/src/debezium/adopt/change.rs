@@ -37,6 +37,7 @@ impl Mapping {
                 "the record key cannot change, because that would reorder its events".to_owned()
             );
         }
+
         match self.renames(next, columns).into_iter().find(|(_, new)| !columns.contains(new)) {
             Some((old, new)) => {
                 Err(format!("the plan replaces column {old} with {new}, which does not exist"))
@@ -59,10 +60,12 @@ impl Mapping {
         if self.envelope.len() == next.envelope.len() {
             pairs.extend(self.envelope.iter().zip(&next.envelope));
         }
+
         for old in &self.headers {
             let new = next.headers.iter().find(|new| new.name == old.name);
             pairs.extend(new.map(|new| (&old.field, &new.field)));
         }
+
         pairs.retain(|(old, new)| old.column != new.column && !columns.contains(&old.column));
         pairs.into_iter().map(|(old, new)| (old.column.clone(), new.column.clone())).collect()
     }

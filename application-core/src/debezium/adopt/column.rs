@@ -128,6 +128,7 @@ impl Column {
                 return Err(ColumnError::Type { column, type_name });
             }
         };
+
         let zoned = self.type_name == "timestamptz";
         let default = match self.default.as_deref().map(parse_default) {
             None | Some(Default::Null) => None,
@@ -142,6 +143,7 @@ impl Column {
             }
             Some(Default::Literal(text)) => Some(text),
         };
+
         let mut schema = format!(r#""type":"{connect_type}","optional":{}"#, self.nullable);
         if !name.is_empty() {
             let package = match (time, kind) {
@@ -150,14 +152,17 @@ impl Column {
             };
             schema += &format!(r#","name":"{package}.{name}","version":1"#);
         }
+
         if let Some(labels) = &self.labels {
             schema += &format!(r#","parameters":{{"allowed":{}}}"#, quote(&labels.join(",")));
         }
+
         match &default {
             Some(text) if kind.is_string() => schema += &format!(r#","default":{}"#, quote(text)),
             Some(text) => schema += &format!(r#","default":{text}"#),
             None => {}
         }
+
         let field = Field {
             kind,
             digits: match (time, kind) {

@@ -35,6 +35,7 @@ impl Published {
                     .to_owned(),
             );
         }
+
         // A BEGIN has the position of its first row, which is not published yet.
         let rows_at_lsn = match member("messageType").as_str() {
             Some("INSERT") => member("lsn_events_processed").as_i64().unwrap_or(1),

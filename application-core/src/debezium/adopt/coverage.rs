@@ -49,10 +49,12 @@ impl TableLists {
         let Some(source) = plan.source.as_ref().filter(|_| !config.0.is_empty()) else {
             return Ok(None);
         };
+
         let reader = Reader { replication, table: &plan.table, source, config };
         let Coverage { others, unread, .. } = reader.coverage().await?;
         let [schemas, tables] =
             ["schema", "table"].map(|kind| reader.filter(kind).unwrap_or_default());
+
         let mut warn =
             |text| remarks.push(Remark { blocking: false, ..Remark::blocking(TABLES, text) });
         if reader.setting(TABLES).replace(r"\.", ".").contains(['*', '+', '?', '[', '|', '\\']) {
@@ -62,6 +64,7 @@ impl TableLists {
                 plan.table
             ));
         }
+
         if !unread.is_empty() {
             warn(format!(
                 "it matches {}, which the publication lacks; these are neither adopted nor reported",
@@ -85,6 +88,7 @@ impl Reader<'_> {
             );
             gaps.push(Remark::blocking("publication.name", text));
         }
+
         if !coverage.excluded.is_empty() {
             let text = format!(
                 "the connector's table and schema lists skip the rows of {}; make {TABLES} match these names, and insert \
@@ -93,6 +97,7 @@ impl Reader<'_> {
             );
             gaps.push(Remark::blocking(TABLES, text));
         }
+
         if self.setting("skipped.operations").split(',').any(|operation| operation.trim() == "c") {
             gaps.push(Remark::blocking(
                 "skipped.operations",
@@ -108,6 +113,7 @@ impl Reader<'_> {
         let mut extras: Vec<_> = filters.into_iter().filter_map(Result::err).collect();
         let Coverage { included, excluded, mut others, .. } = self.coverage().await?;
         others.retain(|name| !self.is_own_table(name));
+
         if !others.is_empty() {
             let text = format!(
                 "the connector's lists also match {}, which stopping it would cut off; restrict them to {}, and to any \
@@ -117,6 +123,7 @@ impl Reader<'_> {
             );
             extras.push(Remark::blocking(TABLES, text));
         }
+
         if self.forwards_messages(has_message_topic).await {
             let text = "the connector also forwards pg_logical_emit_message events, which stopping it would cut off; move \
                         them to another connector, and set only message.prefix.exclude.list=.* on this one";
@@ -132,6 +139,7 @@ impl Reader<'_> {
         if self.setting("message.prefix.exclude.list") == ".*" {
             return false;
         }
+
         // Planning needs neither the REPLICATION attribute nor a free slot, so the sample is
         // optional.
         let filter = self.filter("message.prefix").unwrap_or_default();
@@ -169,6 +177,7 @@ impl Reader<'_> {
             if self.setting(&key).is_empty() && self.setting("topic.prefix").is_empty() {
                 key = format!("{kind}.{former}");
             }
+
             match self.setting(&key) {
                 "" => Ok(None),
                 list if has_reference(&key, list) => Err(Remark::unresolved(&key)),
@@ -177,6 +186,7 @@ impl Reader<'_> {
                     .map_err(|problem| Remark::blocking(&key, problem.to_string())),
             }
         };
+
         Ok(Filter {
             include: expression("include", "whitelist")?,
             exclude: expression("exclude", "blacklist")?,

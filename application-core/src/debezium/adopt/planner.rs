@@ -78,12 +78,14 @@ impl Planner<'_> {
         if let Some(invalid) = request.topics.iter().find(|topic| !is_topic(topic)) {
             return Err(PlanError::Topic(invalid.clone()));
         }
+
         let mut topics: BTreeSet<_> = request.topics.into_iter().collect();
         let (mut plan, remarks) = match request.previous {
             Some(plan) if request.config.0.is_empty() => (plan, Vec::new()),
             previous => {
                 let table = table.ok_or(PlanError::NoTable(request.table))?;
                 let config = &request.config;
+
                 let mut translation = translate(&table, Settings::new(config.clone()));
                 if let (Some(replication), Some(source)) =
                     (self.tables.replication(), &translation.source)
@@ -96,6 +98,7 @@ impl Planner<'_> {
                             reader.extras(request.active_topics.contains(&messages)).await?,
                         );
                     }
+
                     // The translation checked only the text of the table list; use the database's
                     // answer instead.
                     let remarks = &mut translation.remarks;
@@ -103,6 +106,7 @@ impl Planner<'_> {
                     found.retain(|new| remarks.iter().all(|old| old.setting != new.setting));
                     remarks.extend(found);
                 }
+
                 let had_source = previous.as_ref().is_some_and(|plan| plan.source.is_some());
                 if had_source && translation.source.is_none() {
                     translation.remarks.push(Remark {
@@ -113,13 +117,16 @@ impl Planner<'_> {
                             .to_owned(),
                     });
                 }
+
                 for remark in &mut translation.remarks {
                     remark.blocking &= !request.ignored.contains(&remark.setting);
                 }
+
                 if translation.remarks.iter().any(|remark| remark.blocking) {
                     let remarks = translation.remarks;
                     return Ok(Draft { plan: None, remarks });
                 }
+
                 let routed = self.tables.routed_topics(&table, &translation.mapping.route).await?;
                 let prefix = &translation.topic_prefix;
                 let active = request
@@ -128,6 +135,7 @@ impl Planner<'_> {
                     .filter(|topic| !is_connectors_own(topic, prefix));
                 let found = active.chain(routed).chain(translation.constant_topic);
                 topics.extend(found.filter(|topic| is_topic(topic)));
+
                 let mut plan = Plan {
                     table: table.name,
                     source: translation.source,
@@ -136,11 +144,13 @@ impl Planner<'_> {
                 if let Some(source) = &mut plan.source {
                     source.connector = request.connector;
                 }
+
                 plan.mapping.topics = previous.map(|plan| plan.mapping.topics).unwrap_or_default();
                 (plan, translation.remarks)
             }
         };
         let contracts = &mut plan.mapping.topics;
+
         for topic in topics {
             if !contracts.contains_key(&topic) {
                 let is_free = |name: &str| {
@@ -151,10 +161,12 @@ impl Planner<'_> {
                 contracts.insert(topic, contract);
             }
         }
+
         contracts.retain(|topic, _| !request.without_topics.contains(topic));
         if contracts.is_empty() {
             return Err(PlanError::NoTopics);
         }
+
         let plan = Some(plan);
         Ok(Draft { plan, remarks })
     }

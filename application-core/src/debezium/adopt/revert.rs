@@ -39,6 +39,7 @@ impl Revert {
                      missed; run `countersign adopt apply` first"
                 ));
             }
+
             let config = self.ports.config(&self.handover).await?;
             match (replication.describe(name).await?, self.ports.connector(&self.handover)) {
                 (None, _) => problems.push(format!(
@@ -73,6 +74,7 @@ impl Revert {
         if !server.is_some_and(|server| has_reference("topic.prefix", server)) {
             return Ok(Map::from_iter([("server".to_owned(), json!(server))]));
         }
+
         match &connect.offsets(name).await.map_err(step_error)?[..] {
             [only] => Ok(only.partition.clone()),
             _ => Err(StepError::Failed(format!(
@@ -121,6 +123,7 @@ impl Revert {
                 format!("set the connector's source offset to {offset}, then start it");
             return Ok(if streams { Outcome::Done } else { Outcome::NeedsPlatform(instruction) });
         };
+
         let status = connect.status(name).await.map_err(step_error)?;
         if let Some(failure) = status.as_ref().and_then(|status| status.failure()) {
             return Err(StepError::Failed(format!(
@@ -130,6 +133,7 @@ impl Revert {
         if streams && status.as_ref().is_some_and(|status| status.is_running()) {
             return Ok(Outcome::Done);
         }
+
         if status.is_none_or(|status| status.is_stopped()) {
             connect.apply(name, ConnectorAction::Resume).await.map_err(step_error)?;
         }
@@ -158,6 +162,7 @@ impl Procedure for Revert {
         let Some(Source { slot, .. }) = &plan.source else {
             return vec![remove.blocking(*deadline), drain, forget];
         };
+
         vec![
             Step::new("create-slot", format!("create slot {slot}")).blocking(*deadline),
             remove,
@@ -199,6 +204,7 @@ impl Procedure for Revert {
     async fn run(&self, step: &str, cx: &Context<'_>) -> Result<Outcome, StepError> {
         let Ports { capture, slots, .. } = &self.ports;
         let plan = &self.handover.plan;
+
         match (step, &plan.source) {
             ("create-slot", Some(source)) => {
                 let stopped = self.ports.stop_connector(&self.handover, source).await?;

@@ -36,11 +36,13 @@ impl Pattern {
         let mut groups = Vec::new();
         let mut in_class = false;
         let mut after_quantifier = false;
+
         let mut rest = java;
         while let Some(next) = rest.chars().next() {
             rest = &rest[next.len_utf8()..];
             let follows_quantifier = std::mem::take(&mut after_quantifier);
             text.push(next);
+
             match next {
                 '\\' => {
                     // Java's classes are ASCII only, and PostgreSQL's follow the locale.
@@ -54,6 +56,7 @@ impl Pattern {
                         }
                         _ => return unsupported(r"escapes other than \d, \w and punctuation are"),
                     };
+
                     rest = &rest[1..];
                     text.pop();
                     text += &if in_class { class.to_owned() } else { format!("[{class}]") };
@@ -69,6 +72,7 @@ impl Pattern {
                         .strip_prefix("?<")
                         .and_then(|named| named.split_once('>'))
                         .filter(|(name, _)| name.chars().all(|c| c.is_ascii_alphanumeric()));
+
                     if let Some((name, after)) = named {
                         groups.push(name.to_owned());
                         rest = after;
@@ -109,6 +113,7 @@ impl Pattern {
                 }
             };
             let number = number.filter(|number| *number <= self.groups.len().min(9));
+
             text += &literal.replace('\\', "");
             match number.ok_or(PatternError::UnknownGroup)? {
                 0 => text += r"\&",
@@ -116,6 +121,7 @@ impl Pattern {
             }
             (constant, rest) = (false, after);
         }
+
         text += &rest.replace('\\', "");
         let constant = constant.then(|| text.clone());
         Ok(Replacement { text, constant })

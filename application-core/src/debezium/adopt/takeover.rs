@@ -125,12 +125,14 @@ impl Ports {
         {
             problems.push(format!("Kafka Connect has no connector named {name}"));
         }
+
         if let (Some(replication), Some(source)) = (self.slots.replication(), &handover.plan.source)
         {
             let table = handover.plan.table.as_str();
             let config = &self.config(handover).await?;
             let reader = Reader { replication, table, source, config };
             problems.extend(reader.gaps().await?.into_iter().map(|gap| gap.text));
+
             for (key, planned) in
                 [("slot.name", &source.slot), ("publication.name", &source.publication)]
             {
@@ -163,6 +165,7 @@ impl Ports {
                 return Ok(Outcome::Waiting(format!("connector {name} is stopping")));
             }
         }
+
         let slot = &source.slot;
         Ok(match (self.slots.slot(slot).await?, connector) {
             (Slot::InUse, Some(_)) => {
@@ -206,6 +209,7 @@ impl Takeover {
     ) -> Result<Outcome, StepError> {
         let slots = &self.ports.slots;
         let connector = self.ports.connector(&self.handover);
+
         if let Some(replication) = slots.replication() {
             let copy = replication.copy_name(&source.slot).await?;
             if slots.slot(&copy).await? != Slot::Missing {
@@ -214,6 +218,7 @@ impl Takeover {
                         "{reason}. Replication slot {copy} is kept and retains WAL; drop it after a forced abort"
                     )
                 };
+
                 match self.await_slot_drop(source, cx).await {
                     Ok(Outcome::Done) => {}
                     Ok(Outcome::Waiting(reason) | Outcome::NeedsPlatform(reason))
@@ -222,6 +227,7 @@ impl Takeover {
                     }
                     Err(StepError::Failed(reason)) => return Err(StepError::Failed(kept(reason))),
                 }
+
                 replication.copy_slot(&copy, &source.slot).await?;
                 // PostgreSQL does not copy `failover`, and sets it only over the replication
                 // protocol. A failure to report that must not keep the connector stopped.
@@ -237,6 +243,7 @@ impl Takeover {
                 slots.drop_slot(&copy).await?;
             }
         }
+
         if let Some((connect, name)) = connector {
             connect.apply(name, ConnectorAction::Resume).await.map_err(step_error)?;
         }
@@ -259,6 +266,7 @@ impl Takeover {
                 return Ok(stopped);
             }
         }
+
         if self.ports.slots.slot(&source.slot).await? == Slot::Idle {
             cx.pause(SLOT_DROP_WAIT).await;
         }
@@ -279,9 +287,11 @@ impl Takeover {
                 ))),
             };
         }
+
         if let Some(replication) = slots.replication() {
             slots.drop_slot(&replication.copy_name(&source.slot).await?).await?;
         }
+
         let stopped = self.ports.stop_connector(&self.handover, source).await?;
         if stopped == Outcome::Done {
             slots.drop_slot(&source.slot).await?;
@@ -341,6 +351,7 @@ impl Procedure for Takeover {
         let Some(Source { slot, connector, .. }) = &plan.source else {
             return vec![relay, install.blocking(*deadline).point_of_no_return()];
         };
+
         let stop = Step::new("stop-connector", "stop the connector");
         // A failure undoes everything from the blocking step on, which resumes the connector if
         // that is possible.
@@ -348,6 +359,7 @@ impl Procedure for Takeover {
             Some(_) => (stop.blocking(*deadline), install),
             None => (stop.timeout(OPERATOR_WAIT), install.blocking(*deadline)),
         };
+
         vec![
             relay,
             stop,
@@ -366,6 +378,7 @@ impl Procedure for Takeover {
         if status.is_some_and(|status| status.state == State::Active) {
             problems.push(format!("table {} is already adopted", plan.table));
         }
+
         if self.handover.offset.is_some() && self.handover.connector().is_some() {
             problems.push(
                 "the offset is read from Kafka Connect for this plan; omit --offset".to_owned(),
@@ -388,6 +401,7 @@ impl Procedure for Takeover {
     async fn run(&self, step: &str, cx: &Context<'_>) -> Result<Outcome, StepError> {
         let Ports { capture, slots, .. } = &self.ports;
         let plan = &self.handover.plan;
+
         match (step, &plan.source) {
             ("await-relay", _) => self.await_relay().await,
             ("stop-connector", Some(source)) => {

@@ -54,6 +54,7 @@ pub fn translate(table: &Table, mut settings: Settings) -> Translation {
     if class.as_ref().is_some_and(|class| !class.ends_with("PostgresConnector")) {
         settings.block("connector.class", "only Debezium's PostgreSQL connector can be replaced");
     }
+
     let is_connector = class.is_some();
     let time = settings.take_or("time.precision.mode", "adaptive");
     let mut translator = Translator {
@@ -64,6 +65,7 @@ pub fn translate(table: &Table, mut settings: Settings) -> Translation {
     };
     let source = translator.source(is_connector);
     let topic_prefix = translator.settings.take("topic.prefix");
+
     // Debezium 2.0 introduced topic.prefix, and removed the second setting for the key.
     let default_key = match topic_prefix {
         None => translator.take("table.field.event.payload.id"),
@@ -74,6 +76,7 @@ pub fn translate(table: &Table, mut settings: Settings) -> Translation {
         .or_else(|| translator.settings.take("database.server.name"))
         .unwrap_or_default();
     let (mapping, constant_topic) = translator.mapping(is_connector, &topic_prefix, default_key);
+
     Translation {
         mapping,
         source,
@@ -100,6 +103,7 @@ fn find_router(settings: &mut Settings) -> String {
             settings.take_all(&prefix);
         }
     }
+
     router.unwrap_or_else(|| {
         settings.block("transforms", "the connector does not use the outbox event router");
         String::new()
@@ -138,6 +142,7 @@ impl Translator<'_> {
             }
             return None;
         }
+
         if !settings.take_is("plugin.name", "pgoutput") && is_connector {
             settings.block(
                 "plugin.name",
@@ -146,17 +151,20 @@ impl Translator<'_> {
                  change its plugin, so move the connector to a pgoutput slot first",
             );
         }
+
         if settings.take_is("slot.drop.on.stop", "true") {
             let text = "stopping or reconfiguring the connector drops its slot and the unpublished rows. Leave it running \
                         until `adopt apply`, which copies the slot first, stops it or asks you to";
             settings.note("slot.drop.on.stop", text);
         }
+
         if settings.take_is("provide.transaction.metadata", "true") {
             settings.block(
                 "provide.transaction.metadata",
                 "the transaction topic would get no more records",
             );
         }
+
         let name = settings.take_or("publication.name", "dbz_publication");
         let publication = table.publications.iter().find(|publication| publication.name == name);
         match publication {
@@ -167,6 +175,7 @@ impl Translator<'_> {
             }
             Some(_) => {}
         }
+
         let included = settings.take("table.include.list");
         let only_this = included
             .is_some_and(|list| list.replace('\\', "").eq_ignore_ascii_case(&table.debezium_name));
@@ -180,6 +189,7 @@ impl Translator<'_> {
             );
             settings.block("table.include.list", text);
         }
+
         Some(Source {
             slot: slot.unwrap_or_else(|| "debezium".to_owned()),
             publication: name,
@@ -197,6 +207,7 @@ impl Translator<'_> {
         {
             self.settings.take(&format!("{key}.{unused}"));
         }
+
         let name = class.as_deref().and_then(|class| class.rsplit('.').next());
         if matches!(name, Some("StringConverter" | "JsonConverter")) {
             let encoding = format!("{key}.converter.encoding");
@@ -204,6 +215,7 @@ impl Translator<'_> {
             if !charset.eq_ignore_ascii_case("UTF8") {
                 self.settings.block(&encoding, "records are always encoded in UTF-8");
             }
+
             for unused in self.settings.take_all(&format!("{key}.")) {
                 if unused.ends_with(".encoding") {
                     self.settings.block(&unused, "records are always encoded in UTF-8");
@@ -213,6 +225,7 @@ impl Translator<'_> {
                 }
             }
         }
+
         match name {
             None | Some("SimpleHeaderConverter") if key == "header.converter" => {
                 if name.is_none() && is_connector {
@@ -264,6 +277,7 @@ impl Translator<'_> {
             }
             Some(column) => column.field(self.time.unwrap_or(TimeMode::Adaptive)),
         };
+
         field.unwrap_or_else(|problem| {
             self.block(setting, problem.to_string());
             (Field::text(name), String::new())
@@ -281,6 +295,7 @@ impl Translator<'_> {
         let regex = regex.as_deref().unwrap_or("(?<routedByValue>.*)");
         let replacement = self.take("route.topic.replacement");
         let replacement = replacement.as_deref().unwrap_or("outbox.event.${routedByValue}");
+
         let mut route = Route { field, pattern: String::new(), replacement: String::new() };
         let mut constant = None;
         match Pattern::translate(regex) {
@@ -293,6 +308,7 @@ impl Translator<'_> {
                 }
             },
         }
+
         if regex.contains('|') {
             let text = "where two alternatives match, Java takes the first and PostgreSQL the longest; check the topics";
             self.settings.note(&self.key("route.topic.regex"), text);
@@ -321,6 +337,7 @@ impl Translator<'_> {
         const SETTING: &str = "table.fields.additional.placement";
         let ignore_missing = self.take_is("table.field.additional.missing", "ignore")
             | self.take_is("table.fields.additional.error.on.missing", "false");
+
         let mut headers = Vec::new();
         let mut envelope = Vec::new();
         for entry in self.take(SETTING).iter().flat_map(|list| list.split(',')) {
@@ -333,6 +350,7 @@ impl Translator<'_> {
             {
                 continue;
             }
+
             let (field, schema) = self.field(SETTING, column);
             match placement.as_str() {
                 "header" => {
@@ -365,6 +383,7 @@ impl Translator<'_> {
         headers.extend(additional);
         let (route, constant_topic) = self.route();
         let (payload, encoding) = self.value(is_connector, &envelope, topic_prefix);
+
         // The router reads neither of these for an insert.
         self.take("table.field.event.type");
         self.take("table.op.invalid.behavior");
@@ -373,10 +392,12 @@ impl Translator<'_> {
             let text = "the router is assumed to apply to every row of this table";
             self.settings.note(&self.key("predicate"), text);
         }
+
         for key in self.settings.take_all(&self.key("tracing.")) {
             let text = "the router's spans and trace headers are not reproduced; it adds them only if the worker has OpenTelemetry";
             self.settings.block(&key, text);
         }
+
         let key = self.configured("table.field.event.key", default_key);
         let mapping = Mapping {
             id: id.0,
@@ -408,6 +429,7 @@ impl Translator<'_> {
         let nulls = self.take_is("table.json.payload.null.behavior", "optional_bytes");
         let empty_arrays =
             self.take_is("table.json.payload.empty.array.behavior", "optional_string");
+
         let versioned = self.take("table.field.event.schema.version").is_some();
         let adjusted = self.settings.take_or("schema.name.adjustment.mode", "none") != "none";
         let raw_bytes = self.settings.take_or("binary.handling.mode", "bytes") == "bytes";
@@ -416,6 +438,7 @@ impl Translator<'_> {
             .columns
             .iter()
             .any(|column| column.name == name && column.type_name == "bytea");
+
         if converter == Converter::Bytes {
             if !(binary && raw_bytes && envelope.is_empty()) {
                 let text = "a binary converter needs a bytea payload, binary.handling.mode=bytes and no envelope fields";
@@ -426,13 +449,16 @@ impl Translator<'_> {
                 Some(json!({ "converter": "bytes", "tombstone": tombstone })),
             );
         }
+
         let (payload, schema) = self.field(SETTING, &name);
         if payload.kind != Kind::Text {
             self.block(SETTING, format!("column {name} must be text or JSON"));
         }
+
         for (_, field, _) in envelope {
             self.check_date(field, converter);
         }
+
         let schemas = converter == Converter::Json { schemas: true };
         let mut encoding = serde_json::Map::new();
         let mut set = |name: &str, wanted: bool, value: Value| {
@@ -444,10 +470,12 @@ impl Translator<'_> {
         set("schema", schemas, json!(schema));
         set("tombstone", tombstone, json!(true));
         set("expand", expand, json!({ "name": name, "nulls": nulls, "emptyArrays": empty_arrays }));
+
         let field = |(name, field, schema): &(String, Field, String)| json!({ "name": name, "string": field.kind.is_string(), "schema": schemas.then_some(schema) });
         let fields: Vec<_> = envelope.iter().map(field).collect();
         let namespace = format!("{topic_prefix}.{}", self.table.debezium_name);
         set("envelope", !envelope.is_empty(), json!({ "namespace": namespace, "fields": fields }));
+
         if schemas && !envelope.is_empty() {
             if versioned {
                 self.block(
@@ -455,9 +483,11 @@ impl Translator<'_> {
                     "the version of the value's schema is not reproduced",
                 );
             }
+
             if adjusted {
                 self.settings.block("schema.name.adjustment.mode", "schema names are not adjusted");
             }
+
             let text = "the value's schema is named after each row's own route; Debezium reuses the first one that it saw";
             self.settings.note(&self.key("table.fields.additional.placement"), text);
         }

@@ -28,6 +28,7 @@ impl Planner<'_> {
             .describe(&view.name)
             .await?
             .ok_or_else(|| PlanError::NoTable(view.name.clone()))?;
+
         let type_in = |relation: &super::Table, name: &str| {
             let column = relation.columns.iter().find(|column| column.name == name);
             column.map(|column| column.type_name.clone())
@@ -47,6 +48,7 @@ impl Planner<'_> {
                 ));
             }
         }
+
         let id_type = type_in(&table, &view.table_column);
         if id_type.is_none() || id_type != type_in(&declared, &view.row_column) {
             let text = format!(
@@ -55,6 +57,7 @@ impl Planner<'_> {
             );
             problems.push(("--id-column", text));
         }
+
         if !problems.is_empty() {
             let remark = |(setting, text): (&str, String)| Remark {
                 setting: setting.to_owned(),
@@ -68,6 +71,7 @@ impl Planner<'_> {
         for (key, value) in SETTINGS {
             request.config.0.entry(key.to_owned()).or_insert_with(|| value.to_owned());
         }
+
         request.table = declared.name;
         let mut draft = self.plan(request).await?;
         if let Some(plan) = &mut draft.plan {

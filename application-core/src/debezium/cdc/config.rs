@@ -116,6 +116,7 @@ pub(super) fn generate(
     for key in ["name", "topic.prefix", "slot.name", "publication.name"] {
         set(key, name);
     }
+
     set("predicates.events.pattern", &format!(r"{name}\.countersign\.outbox_event"));
     // PostgreSQL does not stream transactions that miss the publication, so an idle outbox would
     // retain WAL.
@@ -123,6 +124,7 @@ pub(super) fn generate(
         "heartbeat.action.query",
         &format!("SELECT pg_logical_emit_message(true, '{MESSAGE_PREFIX}', '')"),
     );
+
     let request_bytes = u64::from(settings.record_bytes);
     set("producer.override.max.request.size", &request_bytes.to_string());
     set("producer.override.buffer.memory", &(request_bytes * 2).max(64 << 20).to_string());
@@ -135,6 +137,7 @@ pub(super) fn generate(
         ConnectorRole::Shadow => vec![("unrouted:.*".to_owned(), settings.shadow_topic.clone())],
     };
     routers.push((format!(r"__debezium-heartbeat\.{name}"), settings.heartbeat_topic.clone()));
+
     let mut transforms = "outbox".to_owned();
     for (index, (regex, topic)) in routers.iter().enumerate() {
         transforms += &format!(",route{index}");

@@ -42,10 +42,12 @@ pub(crate) fn of(status: &CdcStatus, drift: &[String], settings: &Settings) -> V
             );
             found.push((LAG, text));
         }
+
         if !drift.is_empty() {
             found.push((DRIFT, drift.join("; ")));
         }
     }
+
     let retained = connector.slot.map_or(0, |slot| slot.retained_bytes);
     if retained > settings.maximum_retained_wal {
         let limit = settings.maximum_retained_wal;
@@ -56,6 +58,7 @@ pub(crate) fn of(status: &CdcStatus, drift: &[String], settings: &Settings) -> V
             ),
         ));
     }
+
     let finding = |(code, text): (_, String)| finding(status, code, &text);
     found.into_iter().map(finding).collect()
 }
@@ -91,6 +94,7 @@ pub(crate) fn alerts(status: CdcStatus) -> Vec<Finding> {
         {
             continue;
         }
+
         if alerts.iter().all(|earlier| earlier.code != finding.code) {
             alerts.push(finding);
         }

@@ -137,12 +137,14 @@ impl Cdc {
         if before.unconfirmed.is_none() {
             return Ok(before.comparison);
         }
+
         let pending = self.store.pending(&before);
         let reconcile = Reconcile { reader: self.topics.as_ref(), expected: pending.as_ref() };
         let still_overdue = |now: &Connector| {
             before.gap.is_none() && before.overdue.is_some() && now.overdue == before.overdue
         };
         reconcile.compare(false).await?;
+
         let mut after = self.connector(role).await?;
         if still_overdue(&after) {
             // A record can reach the topic before its transaction is visible, as under synchronous
@@ -172,9 +174,11 @@ impl Cdc {
                 "the connector is the publication authority; cut over to polling first",
             ));
         }
+
         let pending = self.store.pending(&connector);
         let reconcile = Reconcile { reader: self.topics.as_ref(), expected: pending.as_ref() };
         let Resent { resent, lost, .. } = reconcile.repair(context).await?;
+
         // A retired connector is no longer listed once its gap is resolved.
         let after = self.store.connector(ConnectorRole::Production).await?;
         let matched = after.unwrap_or(connector).comparison.matched;

@@ -64,12 +64,14 @@ impl CdcMonitor {
                             status.as_ref().is_some_and(|status| status.connector.active),
                         );
                     }
+
                     if let Some(status) = &mut status {
                         let reason =
                             unreadable.lock().unwrap_or_else(PoisonError::into_inner).clone();
                         if let Some(reason) = reason {
                             status.findings.insert(0, findings::unreadable(status, &reason));
                         }
+
                         checks_since_restart = checks_since_restart.saturating_add(1);
                         if checks_since_restart > RESTART_CHECKS
                             && job.call(self.restart_if_failed(status)).await
@@ -77,6 +79,7 @@ impl CdcMonitor {
                             checks_since_restart = 0;
                         }
                     }
+
                     self.health.set_findings(
                         role.as_str(),
                         status.map(findings::alerts).unwrap_or_default(),

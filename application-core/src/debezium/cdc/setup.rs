@@ -44,6 +44,7 @@ impl Cdc {
         if role == ConnectorRole::Production {
             blockers.extend_from_slice(&survey.blockers);
         }
+
         blockers.extend(self.security_blockers(&config));
         let topics = self.routes(role, &survey).into_iter().map(|(topic, _)| topic);
         for topic in topics.chain([self.settings.heartbeat_topic.clone()]) {
@@ -55,6 +56,7 @@ impl Cdc {
                 result => drop(result?),
             }
         }
+
         match version_problem(&self.connect.versions().await?) {
             Some(problem) => blockers.push(problem),
             None => {
@@ -77,12 +79,14 @@ impl Cdc {
             if !blockers.is_empty() {
                 return Err(CdcError::Blocked(blockers));
             }
+
             let survey = self.survey(role).await?;
             let mut topics = Vec::new();
             for (topic, destination) in self.routes(role, &survey) {
                 let offsets = self.topics.end_offsets(&topic).await?;
                 topics.push((topic, destination, offsets));
             }
+
             let new = NewConnector {
                 config: self.generate(role, &survey)?.1,
                 name: survey.name,
@@ -92,6 +96,7 @@ impl Cdc {
             };
             self.store.register(&new).await?;
         }
+
         self.store.create_slot(&self.usable(role).await?).await?;
         self.connector(role).await
     }
@@ -124,9 +129,11 @@ impl Cdc {
         if connector.epoch.is_some() && !connector.active {
             return Err(blocked("the connector's epoch has ended; run `countersign cdc remove`"));
         }
+
         let (config, expected) = self.generate(role, &self.survey(role).await?)?;
         let mut problems = self.security_blockers(&config);
         problems.extend(self.connect.validate(&config).await?);
+
         let shadow_topic = "transforms.route0.replacement";
         if role == ConnectorRole::Shadow
             && expected.get(shadow_topic) != connector.config.get(shadow_topic)
@@ -134,9 +141,11 @@ impl Cdc {
             problems
                 .push("cdc.shadow-topic changed; remove the shadow and start a new one".to_owned());
         }
+
         if !problems.is_empty() {
             return Err(CdcError::Blocked(problems));
         }
+
         self.store.reconfigure(&connector, &expected, self.settings.policy).await?;
         self.put(&connector, &config).await
     }
@@ -242,11 +251,13 @@ impl Cdc {
         if settings.production && !survey.wal_bounded {
             blockers.push("max_slot_wal_keep_size is unlimited, so a stalled connector could fill the disk; set it".to_owned());
         }
+
         if survey.routes.is_empty() {
             blockers.push(
                 "no destination is published; run `countersign contracts publish`".to_owned(),
             );
         }
+
         if !settings.allow_other_slots && !survey.other_slots.is_empty() {
             blockers.push(format!(
                 "other logical slots in this database ({}) would receive the connector's heartbeat messages; set \
@@ -254,6 +265,7 @@ impl Cdc {
                 survey.other_slots.join(", ")
             ));
         }
+
         for (destination, topic) in &survey.routes {
             if [&settings.heartbeat_topic, &settings.shadow_topic].contains(&topic) {
                 blockers.push(format!("topic {topic} belongs to destination {destination}; heartbeats and the shadow need their own topics"));
@@ -271,6 +283,7 @@ impl Cdc {
             self.settings.production
                 && !config.get(key).is_some_and(|value| values.contains(&value))
         });
+
         let blocker = |(key, values): (&str, &[&str])| {
             format!("production requires {key}={} in cdc.properties", values.join(" or "))
         };
@@ -287,6 +300,7 @@ pub(super) fn version_problem(versions: &ConnectVersions) -> Option<String> {
         .collect();
     let supported = !installed.is_empty()
         && installed.iter().all(|version| version.starts_with(DEBEZIUM_SERIES));
+
     (!supported).then(|| {
         format!(
             "Kafka Connect must have only version {DEBEZIUM_SERIES}x of Debezium's \

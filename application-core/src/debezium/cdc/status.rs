@@ -81,6 +81,7 @@ impl Cdc {
         let Some(before) = self.store.connector(role).await? else {
             return Ok(None);
         };
+
         let live = self.live(&before).await;
         let known = live.as_ref().ok().and_then(Option::as_ref);
         let offset = |key| known?.offset.as_ref()?.offset.get(key)?.as_u64().map(Lsn);
@@ -98,6 +99,7 @@ impl Cdc {
                 };
                 gap = positions.gap();
             }
+
             match (gap, connect_lsn.zip(slot_lsn)) {
                 (Some(cause), _) => self.store.report_gap(&before, cause).await?,
                 (None, Some((connect, slot))) => {
@@ -110,6 +112,7 @@ impl Cdc {
         let Some(connector) = self.store.connector(role).await? else {
             return Ok(None);
         };
+
         let mut drift = connector.drift.clone();
         drift.extend(known.iter().flat_map(|live| live.drift.clone()));
         let mut status = CdcStatus {
@@ -131,6 +134,7 @@ impl Cdc {
         else {
             return Ok(None);
         };
+
         let mut drift = Vec::from_iter(version_problem(&self.connect.versions().await?));
         let keys = config::differences(&connector.config, &config);
         if !keys.is_empty() {
@@ -139,6 +143,7 @@ impl Cdc {
                 "properties were changed in Kafka Connect ({keys}); run `countersign cdc update`"
             ));
         }
+
         let offset = self.connect.offsets(name).await?.into_iter().find(|offset| {
             offset.partition.get("server").is_some_and(|server| server == name.as_str())
         });

@@ -102,9 +102,11 @@ impl<'a> Execution<'a> {
             step: step.name,
             description: &step.description,
         });
+
         let deadline = blocked_until.unwrap_or(self.now().plus(step.timeout));
         self.repeat(step, Direction::Run, deadline).await?;
         self.observe(Event::Applied(step.name));
+
         let details = json!({ "step": step.name, "data": self.cx.cutover().data });
         let record = self.cx.record("cutover_step", details, |cutover| {
             cutover.done = index + 1;
@@ -129,6 +131,7 @@ impl<'a> Execution<'a> {
                 Direction::Run => self.procedure.run(step.name, self.cx).await,
                 Direction::Undo => self.procedure.undo(step.name, self.cx).await,
             };
+
             // The response to a commit may have been lost.
             if result.is_err()
                 && (direction, step.point_of_no_return) == (Direction::Run, true)
@@ -137,6 +140,7 @@ impl<'a> Execution<'a> {
             {
                 return Ok(());
             }
+
             let (text, event) = match &result {
                 Ok(Outcome::Done) => return Ok(()),
                 Ok(Outcome::NeedsPlatform(text)) => (text, Event::NeedsPlatform(text)),
@@ -148,11 +152,13 @@ impl<'a> Execution<'a> {
             if let Err(failed @ StepError::Failed(_)) = self.cx.report(text, event).await {
                 return Err(failed);
             }
+
             let waited = began.until(self.now());
             if self.now() >= deadline {
                 let text = format!("timed out after {waited:.1?}: {text}");
                 return Err(StepError::Failed(text));
             }
+
             let pause = (waited / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
             self.cx.runner.timer.sleep(pause).await;
         }
@@ -171,6 +177,7 @@ impl<'a> Execution<'a> {
         {
             reason = format!("{reason}. Undoing step {} failed too: {error}", step.name);
         }
+
         self.record_failure(step, &reason).await;
         let step = step.name;
         Error::Step { step, reason }
@@ -191,6 +198,7 @@ impl<'a> Execution<'a> {
             let Err(error) = self.undo_step(index, force).await else {
                 continue;
             };
+
             if let Some((blocking, _)) = self.blocking_step().filter(|(at, _)| *at < index) {
                 // Writers must not wait for the repair.
                 // The step stays recorded as started, so it is undone again.
@@ -210,6 +218,7 @@ impl<'a> Execution<'a> {
             _ => step.timeout,
         };
         let deadline = self.now().plus(timeout);
+
         let mut details = json!({ "step": step.name });
         match self.repeat(step, Direction::Undo, deadline).await {
             Ok(()) => self.observe(Event::Undone(step.name)),
@@ -221,6 +230,7 @@ impl<'a> Execution<'a> {
             }
             Err(error) => return Err(error),
         }
+
         let record = self.cx.record("undo_cutover_step", details, |cutover| {
             cutover.started = index;
             cutover.done = cutover.done.min(index);

@@ -15,6 +15,7 @@ impl Finding {
         } else {
             "it does not hold appends frozen"
         };
+
         let remedy = match (cutover.state, cutover.committed) {
             (CutoverState::Aborting, _) => "Finish its abort with `countersign cutover abort`",
             (_, true) => "Resume it with `countersign cutover run`",
@@ -22,6 +23,7 @@ impl Finding {
                 "Resume it with `countersign cutover run`, or undo it with `countersign cutover abort`"
             }
         };
+
         cutover.is_stalled().then(|| Self {
             code: "CUTOVER_STALLED",
             about: About::Whole("outbox"),

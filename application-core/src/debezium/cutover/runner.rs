@@ -135,16 +135,19 @@ impl Runner {
                 other.id, other.kind, other.state
             )));
         }
+
         procedure.check().await.map_err(|error| {
             let (StepError::Failed(reason) | StepError::Unavailable(reason)) = error;
             Error::Rejected(reason)
         })?;
+
         let latest = self.store.find(None).await?;
         let planned = |step: Step| PlannedStep {
             name: step.name.to_owned(),
             description: step.description,
             point_of_no_return: step.point_of_no_return,
         };
+
         let cutover = Cutover {
             id: latest.map_or(1, |latest| latest.id + 1),
             kind: procedure.kind().to_owned(),
@@ -165,6 +168,7 @@ impl Runner {
             idle_seconds: 0,
             runner_alive: true,
         };
+
         let supersedes = current.map(|other| other.ticket());
         let details = json!({
             "kind": cutover.kind,
@@ -189,6 +193,7 @@ impl Runner {
             self.store.save(&cutover, Some(&entry)).await?;
             return Err(no_approval());
         }
+
         let cx = Context::new(self, action, cutover);
         let record = cx.record("approve_cutover", json!({}), |cutover| {
             cutover.state = state;
@@ -214,6 +219,7 @@ impl Runner {
             (cutover.state, cutover.done, cutover.error) = (state, first, None);
             cutover.started = cutover.started.max(first + 1).min(cutover.steps.len());
         });
+
         record.await?;
         execution.run().await?;
         finish(&cx).await

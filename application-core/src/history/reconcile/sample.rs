@@ -37,10 +37,12 @@ pub async fn sample_topic(
     if ends.values().all(|end| *end == 0) {
         return Ok(Vec::new());
     }
+
     let mut sample =
         Sample { partitions: i32::try_from(ends.len()).unwrap_or(i32::MAX), ..Sample::default() };
     let starts =
         ends.into_iter().map(|(partition, end)| (partition, (end - SAMPLE_OFFSETS).max(0)));
+
     let mut cursor = reader.read(topic, ReadFrom::Offsets(starts.collect())).await?;
     while let Some(records) = cursor.next_batch().await? {
         for record in records {
@@ -77,12 +79,14 @@ impl Sample {
                 "its latest records are not Countersign envelopes, so its consumers may reject ours; set {table}.format, for example to \"payload\""
             ));
         }
+
         let is_hash =
             |(key, _): &(Vec<u8>, i32)| key.len() == 64 && key.iter().all(u8::is_ascii_hexdigit);
         let sends_hashes = format.key == KeySource::Hash && format.format != Format::Record;
         if sends_hashes && !self.keys.is_empty() && !self.keys.iter().any(is_hash) {
             warnings.push(format!("its latest keys are not hashes, but ours would be; set {table}.key = \"aggregate-id\""));
         }
+
         warnings.extend(self.partitioner_warning(table, partitioner));
         warnings
     }
@@ -96,15 +100,18 @@ impl Sample {
                 })
                 .count()
         };
+
         let keys = self.keys.len();
         let moving = moved(configured);
         if moving == 0 {
             return None;
         }
+
         // A few records from a console producer must not hide the main producer's rule.
         let fitting = Partitioner::ALL
             .iter()
             .filter(|other| moved(**other) < moving && moved(**other) * 10 <= keys);
+
         let names: Vec<_> = fitting.map(|other| format!("{:?}", other.as_str())).collect();
         let remedy = if names.is_empty() {
             "no other partitioner fits, so check for a custom partitioner, \
@@ -113,6 +120,7 @@ impl Sample {
         } else {
             format!("set {table}.partitioner = {} before the first append", names.join(" or "))
         };
+
         Some(format!(
             "{} would move {moving} of {keys} sampled keys to another partition, which breaks their order; {remedy}",
             configured.as_str()

@@ -99,6 +99,7 @@ impl Verifier {
             ReconcileError::Store(StoreError::Refused { .. })
                 | ReconcileError::Topic(TopicReadError::Unauthorized(_))
         );
+
         let reason = crate::error_chain(&error);
         let end = if is_permanent || claimed.attempt >= ATTEMPTS {
             RunEnd::Failed(&reason)
@@ -127,16 +128,19 @@ impl Verifier {
                 let what = "a delivered event has no pinned schema id; run `countersign contracts publish`".to_owned();
                 return Err(StoreError::Refused { what, unready: false }.into());
             }
+
             let expected =
                 |delivered: &DeliveredEvent| (delivered.event.position, expected_digest(delivered));
             run.expect(&page.iter().map(expected).collect::<Vec<_>>()).await?;
         }
+
         run.locate().await?;
         let mut first_timestamps = BTreeMap::new();
         let rules = run.cleanup_rules(None, &[]).await?;
         let compacted = before
             .as_ref()
             .is_some_and(|facts| facts.cleanup.compacts || rules.iter().any(CleanupRule::compacts));
+
         if before.is_some() {
             self.topics.wait_for_transactions(topic).await?;
             let recent = run.recent_from();
@@ -149,6 +153,7 @@ impl Verifier {
                     self.read(topic, ReadFrom::Beginning, compacted, run, heartbeat).await?;
             }
         }
+
         // Retention may have advanced during the read.
         let after = self.describe(topic).await?;
         if before.map(|facts| facts.identity).as_ref()
@@ -159,20 +164,24 @@ impl Verifier {
                 reason: "it was deleted or created during the verification".to_owned(),
             }));
         }
+
         let filled: Vec<_> = first_timestamps.keys().copied().collect();
         let rules = run.cleanup_rules(after.as_ref(), &filled).await?;
+
         loop {
             let (now, events) = run.next_unmatched().await?;
             heartbeat();
             if events.is_empty() {
                 return Ok(after.is_some());
             }
+
             let read = TopicRead {
                 topic,
                 facts: after.as_ref(),
                 first_timestamps: &first_timestamps,
                 now: now.epoch_micros() / 1_000,
             };
+
             // The run has observed the records' keys only if the topic was compacted from the
             // start.
             if compacted {
@@ -181,6 +190,7 @@ impl Verifier {
                 let positions: Vec<_> = deletable.map(|event| event.position).collect();
                 run.record_unknown(&positions).await?;
             }
+
             let absences = events
                 .iter()
                 .filter_map(|event| Some((event.position, read.judge(event, &rules)?)));
@@ -205,6 +215,7 @@ impl Verifier {
                 let timestamp = record.timestamp.unwrap_or_default();
                 first_timestamps.entry(record.partition).or_insert(timestamp);
             }
+
             let observed: Vec<_> = records.iter().map(observed).collect();
             run.observe(&observed, compacted).await?;
             let (published, fingerprints): (Vec<_>, Vec<_>) = records
@@ -240,6 +251,7 @@ fn expected_digest(DeliveredEvent { event, format }: &DeliveredEvent) -> RecordD
         let value = Sha256Digest::from_bytes(event.envelope_sha256);
         return digest_of_parts(Some(event.key.as_bytes()), Some(value), [], None);
     };
+
     let headers = record
         .headers
         .iter()
@@ -259,6 +271,7 @@ pub(super) fn observed(record: &TopicRecord) -> ObservedRecord {
         .or_else(|| record.header("ce_id"))
         .or_else(|| in_value(STRUCTURED_START))
         .or_else(|| in_value(ENVELOPE_START));
+
     ObservedRecord {
         digest: digest(key, value, headers, record.timestamp),
         event_id: event_id.and_then(|id| EventId::parse(id).ok()),
@@ -283,6 +296,7 @@ pub(super) fn outbox_record(
     let destination = member(ENVELOPE_START, "logicalDestination")
         .or_else(|| record.header(metadata::DESTINATION.header))
         .or_else(|| source()?.strip_prefix('/'))?;
+
     Some(OutboxRecord {
         destination: LogicalDestinationId::parse(destination).ok()?.to_string(),
         event_id: observed.event_id?,
@@ -299,6 +313,7 @@ fn fingerprint(record: &TopicRecord, id: &EventId) -> Option<String> {
     if value.starts_with(format!("{ENVELOPE_START}{id}\"").as_bytes()) {
         return Some(envelope_sha256(value).to_hex());
     }
+
     let field = |field: metadata::Field| {
         let attribute = format!("{}{}", metadata::ATTRIBUTE_PREFIX, field.attribute);
         // The attributes of a structured event precede its data, and quotes in their values are
@@ -312,6 +327,7 @@ fn fingerprint(record: &TopicRecord, id: &EventId) -> Option<String> {
     };
     let sequence = field(metadata::SEQUENCE)?;
     let time = field(metadata::OCCURRED_AT)?;
+
     // PostgreSQL cannot receive a NUL character, which another producer's header may have.
     Some(format!("{sequence} {time}").replace('\0', ""))
 }
@@ -347,6 +363,7 @@ fn digest_of_parts<'a>(
         add(Some(name.as_bytes()));
         add(value);
     }
+
     RecordDigest {
         content: Sha256Digest::of(&bytes),
         key: key.map(Sha256Digest::of),

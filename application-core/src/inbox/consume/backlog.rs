@@ -92,6 +92,7 @@ impl Backlog {
         let same_contract = |event: &Received| event.contract_id == front.contract_id;
         let any_contract = self.working_contracts.contains(&front.contract_id)
             || !others.iter().any(|event| same_contract(event));
+
         others
             .iter()
             .filter(|event| any_contract || same_contract(event))

@@ -51,6 +51,7 @@ impl Consume {
         let Some(partition) = records.last().map(|record| record.partition) else {
             return Ok(());
         };
+
         let mut backlog = Backlog::default();
         backlog.extend(records, &*self.reader);
         self.drain(&mut backlog, State::Batching, source).await?;
@@ -86,6 +87,7 @@ impl Consume {
             // The next batch meets the same outage and reports it.
             Err(_) => return Ok(false),
         };
+
         let mut any_finished = false;
         let mut blocked_keys = HashSet::new();
         for mut record in released {
@@ -139,6 +141,7 @@ impl Consume {
         };
         let mut failures = 0;
         let mut backoffs = 0;
+
         // The store writes an inbox row for the whole batch, even if a slow handler finishes only
         // part of it. The next batch is then limited to twice that part.
         let mut limit = usize::MAX;
@@ -157,6 +160,7 @@ impl Consume {
                 }
             };
             let partition = first.record.partition;
+
             let batch = backlog.batch(state.batch_limit().min(limit));
             let action;
             (state, action) = state.next(batch.len(), self.inbox.apply(&batch).await);
@@ -166,6 +170,7 @@ impl Consume {
                     topic.failing(&first.record);
                 }
             }
+
             let finished = match action {
                 Action::Advance(answers) => {
                     self.observer.observe(Observation::Applied(partition, &answers));
@@ -214,6 +219,7 @@ impl Consume {
                 }
                 Action::Abort(error) => return Err(error),
             };
+
             (failures, backoffs) = (0, 0);
             backlog.advance(finished, offsets);
         }
@@ -228,10 +234,12 @@ impl Consume {
             backlog.extend(source.more(), &*self.reader);
             probe = backlog.next_probe();
         }
+
         let Some(event) = probe else {
             backlog.forget_failed_probes();
             return Ok(false);
         };
+
         match self.inbox.apply(std::slice::from_ref(&event)).await {
             Ok(answers) => {
                 let applied = Observation::Applied(event.record.partition, &answers);
@@ -263,6 +271,7 @@ impl Consume {
         {
             return Ok(());
         }
+
         let mut waited = 0;
         loop {
             match self.inbox.hold(record, failure).await {
@@ -296,6 +305,7 @@ impl Consume {
         if !erased.is_ok_and(|erased| erased == [false]) {
             return false;
         }
+
         let mut waited = 0;
         while waited < DEAD_LETTER_TRIES {
             match topic.send_after(record, failure, failing_for).await {

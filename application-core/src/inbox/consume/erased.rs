@@ -26,6 +26,7 @@ impl Consume {
         let Some(first) = records.first() else {
             return Ok(Vec::new());
         };
+
         let mut waited = 0;
         loop {
             let reason = match self.inbox.erased(records).await {

@@ -109,6 +109,7 @@ mod tests {
             ("unknown", stay("BackOff")),
             ("refused", stay("Abort")),
         ];
+
         for (name, row) in table {
             for ((state, size), expected) in columns.into_iter().zip(row) {
                 let (next, action) = state.next(size, result(name));

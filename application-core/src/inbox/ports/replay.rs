@@ -135,6 +135,7 @@ impl ReplayStatus {
     pub fn waits_for(&self) -> Option<String> {
         let consumer = &self.consumer.id;
         let topic = &self.topic;
+
         Some(match self.state {
             BulkState::Previewed if self.counted.is_none() => format!(
                 "a running consumer named {consumer} to count the events; \
@@ -209,6 +210,7 @@ impl ReplayScope {
             Value::Null => Some(None),
             micros => Some(Some(DatabaseInstant::from_epoch_micros(micros.as_i64()?))),
         };
+
         let events = stored["events"].as_array()?.iter();
         Some(Self {
             since: instant("since")?,

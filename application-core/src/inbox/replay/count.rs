@@ -29,6 +29,7 @@ pub(super) async fn count(
 ) -> Result<ReplayReport, ReplayError> {
     let topic = &replay.topic;
     let requested = replay.scope.part;
+
     let mut ranges = Vec::new();
     let mut incomplete = Vec::new();
     for Bounds { log, since, until } in session.bounds().await? {
@@ -36,16 +37,19 @@ pub(super) async fn count(
         if range.begin < log.begin {
             return Ok(truncated(topic, log.partition, log.begin, Stage::Counting));
         }
+
         // Only a record from before `since` would prove that none after it was deleted.
         if requested.is_none() && log.begin > 0 && since.is_some_and(|since| since <= log.begin) {
             incomplete.push(log.partition.to_string());
         }
+
         range.begin = range.begin.max(since.unwrap_or(log.begin));
         range.end = range.end.min(log.end).min(until.unwrap_or(log.end));
         if range.begin < range.end {
             ranges.push(range);
         }
     }
+
     let warning = (!incomplete.is_empty()).then(|| {
         format!(
             "the replay may be incomplete: {topic} has lost the first records of partition {}, \
@@ -53,6 +57,7 @@ pub(super) async fn count(
             incomplete.join(", ")
         )
     });
+
     let tally = Tally { selector, partitions: BTreeMap::new() };
     Ok(session.scan(ranges, tally).await?.report(warning))
 }
@@ -66,6 +71,7 @@ impl Tally {
         if !self.selector.selects(record) {
             return;
         }
+
         let matches = self.partitions.entry(partition).or_insert_with(|| Matches {
             range: OffsetRange { partition, begin: offset, end: offset },
             count: 0,
@@ -83,6 +89,7 @@ impl Tally {
             hashes.extend(partition.to_be_bytes());
             hashes.extend(matches.hash.as_bytes());
         }
+
         let matches = self.partitions.values();
         ReplayReport::Counted {
             parts: matches.clone().map(|matches| matches.range).collect(),

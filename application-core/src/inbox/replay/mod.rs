@@ -177,10 +177,12 @@ pub async fn pin_topic(
     let Some(store) = inbox.topics() else {
         return Ok(());
     };
+
     let pinned = store.pin_replay(id, observed).await.map_err(|error| chain(&error))?;
     if pinned.change_to(observed).is_none() {
         return Ok(());
     }
+
     let reason = "the topic was replaced, so the counted offsets are lost; request a new replay";
     let lost = ReplayReport::Lost { running: stage == Stage::Running, what: reason.to_owned() };
     let reported = inbox.report(id, &lost).await;
@@ -199,6 +201,7 @@ async fn progress(
     let trouble = (!reasons.is_empty()).then(|| reasons.join("; "));
     let partitions = ranges.iter().map(|range| range.partition).collect();
     let committed = session.committed(partitions).await?;
+
     let mut records = 0;
     for range in ranges {
         let next = committed.get(&range.partition);

@@ -85,6 +85,7 @@ impl Plan {
         else {
             return Ok(false);
         };
+
         let end = self.range(partition).map_or(0, |range| range.end);
         // Without a filter, decoding is left to `consume`, which skips unsubscribed contracts
         // itself.
@@ -92,9 +93,11 @@ impl Plan {
         records.retain(|record| {
             record.offset < end && (unfiltered || self.selector.selects(record.clone()))
         });
+
         if let Some(delay) = self.reserve(records.len()) {
             consume.timer.sleep(delay).await;
         }
+
         let mut erased = consume.erased(&records).await?.into_iter();
         records.retain(|_| erased.next() != Some(true));
         consume.take(records, &WithoutLookahead(source)).await?;
@@ -121,6 +124,7 @@ impl Selector {
             let filter = self.filter.as_ref();
             self.scope.wants(id) && filter.is_none_or(|filter| filter.matches(contract, version))
         };
+
         match (self.reader)(record) {
             Reading::Event(event) => matches(
                 Some(event.event_id.as_str()),

@@ -64,18 +64,21 @@ fn success(contract: &str, outcome: &Value) -> String {
         Some(version) => format!("as version {version}"),
         None => "with their expired successors".to_owned(),
     };
+
     let mut lines = vec![format!(
         "{id}  PREVIEWED  events of {contract} to re-append {how}: {} (aggregates: {}; other events parked behind them: {})",
         outcome["matched"], outcome["scopes"], outcome["waiting"]
     )];
     let excluded = outcome["excluded"].as_array().into_iter().flatten();
     lines.extend(excluded.filter_map(|line| Some(format!("Not selected: {}.", line.as_str()?))));
+
     if outcome["more"] == true {
         lines.push(
             "The preview reached its limit. Repeat it after this bulk action has finished."
                 .to_owned(),
         );
     }
+
     let flags = "--reference INCIDENT --reason TEXT";
     lines.push(format!(
         "Nothing was changed yet. Another operator must approve it: `countersign bulk approve {id} {flags}`\n\

@@ -67,6 +67,7 @@ impl Invocation {
                 _ => Err(InvalidArgument { name, format }),
             }
         };
+
         let descriptor = kind.descriptor();
         let subject = descriptor.subject.as_ref().map_or(Ok(None), read)?;
         let mut options = BTreeMap::new();

@@ -79,6 +79,7 @@ fn acknowledged(outcome: &Value) -> String {
     if outcome["more"] == true {
         lines.push("more match; run this command again".to_owned());
     }
+
     let waived = outcome["unverifiedDestinations"].as_array().into_iter().flatten();
     lines.extend(
         waived.filter_map(Value::as_str).map(|name| {
@@ -98,6 +99,7 @@ fn repaired(outcome: &Value) -> String {
             "later events of their aggregates follow; see `countersign bulk follow {bulk}`"
         ));
     }
+
     for (member, text) in [
         ("remaining", "events left for another run of this command"),
         ("pastHorizon", "events past their requeue horizon, which need --approval"),

@@ -14,12 +14,14 @@ fn descriptors_are_consistent_and_distinct() {
         assert_eq!(route.contains('{'), descriptor.subject.is_some(), "{name}");
         assert!(!descriptor.path("x").contains('{'), "{name}");
         assert!(descriptor.subject.iter().all(|subject| subject.required), "{name}");
+
         // The request body or the console form already has these names.
         let mut names =
             BTreeSet::from(["reason", "reasonCode", "reference", "approval", "key", "seen"]);
         let mut parameters = descriptor.subject.iter().chain(descriptor.options);
         assert!(parameters.all(|one| names.insert(one.name)), "{name}");
         assert!(descriptor.options.iter().all(|one| one.cli.starts_with("--")), "{name}");
+
         for spelling in [name, route, &descriptor.command.join(" ")] {
             assert!(spellings.insert(spelling.to_owned()), "{spelling}");
         }
@@ -36,6 +38,7 @@ fn stores_the_released_request_bytes() {
         reference: "INC-1".parse().unwrap(),
         approval: None,
     };
+
     let id = "key".parse().unwrap();
     for (kind, released) in [
         (ActionKind::ResetSubscription, SubscriptionAction::Reset("shop".parse().unwrap())),

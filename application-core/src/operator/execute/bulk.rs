@@ -26,10 +26,12 @@ pub async fn advance_bulk<T: ActionTransaction>(tx: &mut T, limit: u32) -> Resul
     let Some(bulk) = tx.next_bulk().await? else {
         return Ok(0);
     };
+
     let allowed = bulk.pace.part(limit);
     if allowed == 0 {
         return Ok(0);
     }
+
     let items = tx.next_items(&bulk, allowed).await?;
     let count = items.len();
     let mut progress = BulkProgress {
@@ -39,11 +41,13 @@ pub async fn advance_bulk<T: ActionTransaction>(tx: &mut T, limit: u32) -> Resul
         conflicted: 0,
         failed: 0,
     };
+
     for (position, item) in items {
         let Err(refusal) = apply_item(tx, &bulk, item).await? else {
             progress.applied += 1;
             continue;
         };
+
         if let Rejection::Refused(refusal) = &refusal
             && (refusal.is_conflict() || matches!(refusal, Refusal::NotHeld | Refusal::HeldAnew(_)))
         {
@@ -51,10 +55,12 @@ pub async fn advance_bulk<T: ActionTransaction>(tx: &mut T, limit: u32) -> Resul
         } else {
             progress.failed += 1;
         }
+
         if !bulk.of_held_records {
             tx.save_refusal(&bulk.id, position, refusal.to_string()).await?;
         }
     }
+
     tx.save_progress(&bulk.id, &progress).await?;
     Ok(u32::try_from(count).unwrap_or(u32::MAX))
 }
@@ -73,6 +79,7 @@ pub(super) async fn select<T: BulkTransaction>(
     {
         return Ok(Err(Refusal::State(State::Hold)));
     }
+
     Ok(match tx.create_bulk(id, selection).await? {
         // A concurrent request has used this id.
         // The idempotency check that follows reports a duplicate or a conflict.
@@ -91,6 +98,7 @@ pub(super) async fn step<T: BulkTransaction>(
     let Some(mut bulk) = tx.lock_bulk(id).await? else {
         return Ok(Err(Refusal::Bulk(None)));
     };
+
     let republish = tx.republish_approval(id).await?;
     let starter = republish
         .as_ref()
@@ -101,6 +109,7 @@ pub(super) async fn step<T: BulkTransaction>(
     {
         bulk.approver = None;
     }
+
     let after = match republish {
         Some(approval) => approval.after(step, &bulk, &context.operator),
         None => context.after(step, bulk.state, bulk.disposition, bulk.approver.as_deref()),
@@ -140,10 +149,12 @@ async fn apply_item<T: ActionTransaction>(
         ),
         BulkItem::Deleted => return Ok(Err(Refusal::NoEvent.into())),
     };
+
     let outcome = match applied {
         Ok(outcome) => outcome.unwrap_or_default(),
         Err(refusal) => return Ok(Err(refusal)),
     };
+
     let subject = action.subject(&bulk.id);
     let entry = AuditEntry {
         command: Some(bulk.id.to_string()),
@@ -165,6 +176,7 @@ async fn replace<T: ActionTransaction>(
     let Some(event) = tx.lock_event(&request.event_id).await? else {
         return Ok(Err(Refusal::NoEvent.into()));
     };
+
     let before = event.details.standing;
     let still_pending = (before.state, before.generation) == (State::Ready, request.generation);
     let class = event.details.failure.as_ref().map(|failure| failure.class);
@@ -172,13 +184,16 @@ async fn replace<T: ActionTransaction>(
     if !still_pending && !expired && !has_invalid_payload(&event) {
         return Ok(Err(Refusal::Changed(before).into()));
     }
+
     request.compensating_event = match tx.replace_event(bulk, &event).await? {
         Ok(replacement) => Some(replacement),
         Err(rejection) => return Ok(Err(rejection)),
     };
+
     let after =
         DeliveryStatus { row_version: before.row_version + 1, state: State::Compensated, ..before };
     let mut outcome = disposition_outcome(tx, &request, &event, after).await?;
+
     // The replacement has taken over the position.
     outcome["position"] = event.details.position.into();
     outcome["appendedAtMicros"] = event.details.created_at.epoch_micros().into();

@@ -212,6 +212,7 @@ impl ActionContext {
             // Stored requests use this member name.
             "deed": arguments,
         });
+
         Command {
             id: id.clone(),
             session: SessionId::parse(OperatorAction::SESSION).expect("a valid literal"),

@@ -106,6 +106,7 @@ impl DispositionRequest {
         if (current.generation, current.row_version) != (self.generation, self.row_version) {
             return Err(Refusal::Changed(current));
         }
+
         let state = current.state.after(self.disposition).ok_or(Refusal::State(current.state))?;
         if self.disposition == Disposition::Requeue && horizon_passed {
             // An unverified event may never have been sent, so an approval can override the
@@ -116,6 +117,7 @@ impl DispositionRequest {
                 false => return Err(Refusal::HorizonPassed),
             }
         }
+
         Ok(DeliveryStatus {
             generation: current.generation + i64::from(state == State::Ready),
             row_version: current.row_version + 1,

@@ -54,6 +54,7 @@ impl FailingField {
                 *counts.entry(field).or_insert(0) += 1;
             }
         }
+
         let mut fields: Vec<_> = counts
             .into_iter()
             .map(|((field, problem), events)| Self { field, problem, events })
@@ -80,6 +81,7 @@ fn parse(error: &str, schemas: &str) -> Option<(String, &'static str)> {
     } else {
         "invalid"
     };
+
     let last = pointer.matches('/').count();
     let steps = pointer.split('/').enumerate().map(|(index, step)| {
         let shown = schemas.contains(&format!("\"{step}\""))
@@ -117,6 +119,7 @@ mod tests {
             "a member appears twice at line 1",
         ]
         .map(str::to_owned);
+
         let fields = FailingField::tally(reasons.iter().map(String::as_str), schema);
         let fields: Vec<_> =
             fields.iter().map(|field| format!("{} {field}", field.events)).collect();

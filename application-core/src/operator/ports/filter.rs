@@ -103,10 +103,12 @@ mod tests {
             before: Some(DatabaseInstant::from_epoch_micros(7)),
             aggregate: AggregateId::parse("42").ok(),
         };
+
         for filter in [filter, Filter::default()] {
             let facts = filter.facts().to_string();
             assert_eq!(Filter::from_facts(&facts), Some(filter));
         }
+
         for unknown in ["", "{\"state\": \"GONE\"}", "{\"tenants\": [1]}"] {
             assert_eq!(Filter::from_facts(unknown), None);
         }

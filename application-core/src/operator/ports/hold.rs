@@ -48,6 +48,7 @@ impl FromStr for HeldRecord {
             };
             Some(Self { consumer, topic, partition, offset })
         };
+
         // Accept only the canonical spelling.
         let record = read().filter(|record| record.to_string() == text);
         record.ok_or(NoRecord)
@@ -132,6 +133,7 @@ mod tests {
             let record: HeldRecord = text.parse().expect("a record");
             assert_eq!(record.to_string(), text);
         }
+
         for text in [
             "",
             "revenue",

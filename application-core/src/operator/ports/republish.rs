@@ -176,6 +176,7 @@ impl RepublishStatus {
         let invalid =
             || crate::operator::ports::InvalidData("a republish has an invalid filter".to_owned());
         let blocked: bool = row.get("blocked")?;
+
         Ok(Self {
             filter: RepublishFilter::from_facts(row.text("filter")?).ok_or_else(invalid)?,
             selected: row.count("selected")?,
@@ -203,6 +204,7 @@ impl RepublishApproval {
         if (bulk.state, step) == (BulkState::Paused, BulkStep::Approve) {
             return Ok(BulkState::Paused);
         }
+
         let state = bulk.state.after(step).ok_or(Refusal::Bulk(Some(bulk.state)))?;
         let starter = self.started_by.as_deref().unwrap_or(operator.as_str());
         let approved = is_second_operator(starter, bulk.approver.as_deref());
@@ -225,6 +227,7 @@ mod tests {
         use BulkStep::{Apply, Approve, Cancel, Resume};
         let ada = OperatorId::parse("ada").unwrap();
         let denied = || Err(Refusal::NoApproval);
+
         for (past_horizon, state, started_by, approver, step, expected) in [
             (false, Previewed, None, None, Apply, Ok(Running)),
             (true, Previewed, None, None, Apply, denied()),

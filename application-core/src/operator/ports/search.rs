@@ -196,9 +196,11 @@ impl AuditCriteria {
             operator: self.operator.clone(),
             newest_first: page.newest_first,
         };
+
         let mut found = Vec::new();
         let mut from = page.cursor;
         let limit = page.limit as usize;
+
         loop {
             let rows = view.audit(&filter, from, BATCH).await?;
             let last = rows.len() < BATCH as usize;

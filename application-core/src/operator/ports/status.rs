@@ -64,6 +64,7 @@ impl ReportedFinding {
             About::Destination(name) => (Some(name.to_string()), None),
             About::Subscription(name) => (None, Some(name.clone())),
         };
+
         Self {
             code: code.to_owned(),
             about: about.to_string(),

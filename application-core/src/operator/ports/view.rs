@@ -380,6 +380,7 @@ pub trait OperatorView: Send + Sync {
                 own.is_some_and(|own| own.iter().all(|name| allowed.contains(name)))
             })
         }
+
         let mut bulks = self.bulks(u32::MAX).await?;
         let mut listed = 0;
         bulks.retain(|bulk| {

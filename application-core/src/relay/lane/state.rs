@@ -147,6 +147,7 @@ mod tests {
             (TopicChanged,    [illegal, illegal, cleared, illegal]),
             (FailureWritten,  [cleared, illegal, illegal, cleared]),
         ];
+
         for (event, row) in table {
             for (phase, expected) in PHASES.into_iter().zip(row) {
                 let expected = expected.map(|(phase, suspect)| state(phase, suspect));

@@ -41,6 +41,7 @@ pub trait Broker: Send + Sync {
         if records.is_empty() {
             return self.publish(batch);
         }
+
         let reason = format!(
             "destination {} has events in a wire format that this broker cannot send; it supports only the envelope \
              format with the hash key",

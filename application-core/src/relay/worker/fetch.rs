@@ -49,14 +49,17 @@ impl Worker<'_> {
         if in_flight * usize::from(relay.workers.unsigned_abs()) >= MAX_BYTES_IN_FLIGHT {
             return;
         }
+
         let busy = self.lanes.values().filter(|lane| lane.is_busy()).count();
         let budget = u32::try_from(PREFETCH_BUDGET / busy.max(1)).unwrap_or_default();
+
         let mut requests = Vec::new();
         let lanes = self.lanes.len();
         for lane in self.lanes.values_mut() {
             let Some(request) = lane.fetch_request(now, budget, lanes) else {
                 continue;
             };
+
             match relay.broker.ready(&lane.lane) {
                 Ok(()) => requests.push(request),
                 Err(failure) => {
@@ -68,21 +71,25 @@ impl Worker<'_> {
                 }
             }
         }
+
         if requests.is_empty() {
             return;
         }
+
         let routes = self.routes.clone();
         let fetch = self.liveness.call(relay.store.read_formatted(&requests));
         let (fetched, formats) = match self.renew_during(fetch).await {
             Ok(fetched) => fetched,
             Err(error) => return self.store_failed(&error),
         };
+
         let mut cycle =
             Cycle { fetched_at: self.now(), routes, failures: 0, contracts_refreshed: None };
         self.store_succeeded();
         if let Some(cadence) = self.cadence.as_mut().filter(|_| fetched.is_empty()) {
             cadence.fast_polls.record_empty_poll(now.until(cycle.fetched_at));
         }
+
         self.report(Observation::Looked);
         let found: HashMap<_, _> = fetched.iter().map(|read| (read.lane, read)).collect();
         for request in &requests {
@@ -96,11 +103,13 @@ impl Worker<'_> {
                 self.resume(LaneId(request.lane));
             }
         }
+
         // Validation must not outlast the lease.
         // Once `time` is spent, each remaining lane gets only `share`.
         let time = VALIDATION_TIME.min(relay.settings.lease / 6);
         let spent_at = cycle.fetched_at.plus(time);
         let share = time / u32::try_from(fetched.len().max(1)).unwrap_or(u32::MAX);
+
         for read in fetched {
             let deadline = spent_at.max(self.now().plus(share));
             self.prepare(read, &formats, deadline, &mut cycle).await;
@@ -148,6 +157,7 @@ impl Worker<'_> {
         let mut parked = Vec::new();
         let mut age = Duration::ZERO;
         let mut records = WireRecords::new();
+
         // Keys with an event that is not sent now.
         // A later fetch finds their other events again, and may park them.
         let mut deferred_keys = HashSet::new();
@@ -160,6 +170,7 @@ impl Worker<'_> {
             {
                 continue;
             }
+
             let contracts = self.relay.contracts.as_ref();
             let format = formats.get(&pending.event.position);
             let mut verdict = validate(&pending, format, contracts);
@@ -167,6 +178,7 @@ impl Worker<'_> {
                 let again = validate(&pending, format, contracts);
                 verdict = Some(again.unwrap_or_else(|| Err(unknown_contract())));
             }
+
             // Fail an invalid event even if it is blocked, so that an operator can resolve all of a
             // key's at once.
             let unsendable = matches!(&verdict, Some(Err((_, why))) if why.class.is_permanent());
@@ -174,6 +186,7 @@ impl Worker<'_> {
                 parked.push(pending.event.position);
                 continue;
             }
+
             let event = pending.event;
             match verdict {
                 Some(Ok(record)) => {
@@ -192,12 +205,14 @@ impl Worker<'_> {
                 }
             }
         }
+
         // Prefetched events would overtake any event that was left out here.
         let keep_prefetched = batch.len() + parked.len() == fetched && !read.rest.is_empty();
         if !parked.is_empty() {
             let entry = LaneWrite::Park { lane: id.0, revision, positions: parked };
             self.queue(entry, FollowUp::None);
         }
+
         if !batch.is_empty() {
             self.batches_opened += 1;
             let batch_id = BatchId::new(self.relay.token, self.batches_opened);
@@ -207,6 +222,7 @@ impl Worker<'_> {
                 revision,
                 positions: batch.iter().map(|event| event.position).collect(),
             };
+
             let prepared = Prepared {
                 id: batch_id,
                 revision,

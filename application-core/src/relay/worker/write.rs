@@ -61,11 +61,13 @@ impl Worker<'_> {
         if self.queued.is_empty() {
             return false;
         }
+
         let (entries, follow_ups): (Vec<_>, Vec<_>) = self.queued.drain(..).unzip();
         let mut commit = Commit::Confirmed;
         let answers = self.write_until_answered(&entries, &mut commit).await;
         let mut progressed = false;
         let now = self.now();
+
         for ((entry, follow_up), written) in entries.into_iter().zip(follow_ups).zip(answers) {
             let id = LaneId(entry.lane());
             if let Some(lane) = self.lanes.get_mut(&id) {
@@ -79,6 +81,7 @@ impl Worker<'_> {
                     self.report(Observation::LeaseLapsed(id.0));
                 }
             }
+
             // The first attempt may have opened the batch, which must then be settled.
             let maybe_open = commit == Commit::Repeated
                 && written == WriteOutcome::Fenced
@@ -86,6 +89,7 @@ impl Worker<'_> {
             if written != WriteOutcome::Done && !maybe_open {
                 continue;
             }
+
             progressed = true;
             match (entry, follow_up) {
                 (_, FollowUp::Send(prepared)) => self.send(id, prepared, commit, now),
@@ -173,9 +177,11 @@ impl Worker<'_> {
             sent_at: self.now(),
             age: prepared.age + prepared.fetched_at.until(opened_at),
         };
+
         let Some(lane) = self.lanes.get_mut(&id) else {
             return;
         };
+
         let predecessor = lane.start(batch, prepared.prefetched);
         // After a repeated commit, another owner or an operator may have acted on the lane. After a
         // change of routes, the broker may be connected to a cluster that the store has not

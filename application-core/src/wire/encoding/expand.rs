@@ -80,6 +80,7 @@ impl Expansion {
         if !text.starts_with(['{', '[']) {
             return Ok(Expanded::No);
         }
+
         // Like Jackson, this ignores what follows the first value.
         let raw = <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(text));
         let node = match raw.map_err(|_| Unreadable::Invalid).and_then(|raw| parse(raw, 0)) {
@@ -94,6 +95,7 @@ impl Expansion {
                 ));
             }
         };
+
         Ok(match self.schema(Some(&self.name), &node) {
             Err(NoSchema) => Expanded::No,
             Ok(None) => Expanded::WithoutSchema,
@@ -140,6 +142,7 @@ impl Expansion {
         if !matches!(first, Node::Object(_)) {
             return self.schema(None, first)?.ok_or(NoSchema);
         }
+
         let mut merged = self.schema(path, first)?.ok_or(NoSchema)?;
         for item in present {
             let schema = self.schema(path, item)?.ok_or(NoSchema)?;
@@ -239,8 +242,10 @@ fn parse(raw: &RawValue, depth: usize) -> Result<Node, Unreadable> {
     if depth > MAXIMUM_DEPTH {
         return Err(Unreadable::TooDeep);
     }
+
     let text = raw.get();
     let invalid = |_| Unreadable::Invalid;
+
     Ok(match text.as_bytes().first() {
         Some(b'{') => {
             let mut members = Members::new();

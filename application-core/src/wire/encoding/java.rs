@@ -6,6 +6,7 @@
 pub(crate) fn quote(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
+
     for letter in text.chars() {
         match letter {
             '"' => quoted += r#"\""#,

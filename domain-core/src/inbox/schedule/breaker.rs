@@ -105,9 +105,11 @@ impl Breaker {
         if let (Class::Untried, Some(impasse)) = (class, self.impasse()) {
             impasse.postpone(now);
         }
+
         let State::Closed { at_least_until } = self.state else {
             return None;
         };
+
         let suspicious =
             class == Class::Untried || self.last_success.is_none_or(|at| at + HEALTHY_FOR < now);
         if suspicious {
@@ -116,10 +118,12 @@ impl Breaker {
                 keys.insert(key.clone());
             }
         }
+
         let (began, keys) = self.streak.as_ref()?;
         if now < at_least_until || !(keys.len() == FAILING_KEYS || gone && suspicious) {
             return None;
         }
+
         self.state =
             State::Open { since: now, probes: Default::default(), impasse: Impasse::new(now) };
         (self.last_success, self.last_opened) = (None, now);

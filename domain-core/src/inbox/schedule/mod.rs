@@ -211,6 +211,7 @@ impl<T> Scheduler<T> {
             partition.unfinished.insert(entry.offset);
             self.skip(assignment, entry.offset);
         }
+
         let id = (assignment, key);
         let origin = entry.origin;
         let known = self.keys.get(&id).map(|key| key.state);
@@ -219,6 +220,7 @@ impl<T> Scheduler<T> {
             .entry(id.clone())
             .or_insert_with(|| Key { queues: Default::default(), state: KeyState::Ready });
         key.queues[origin as usize].push_back(entry);
+
         match known {
             None => self.make_ready(id),
             // The key waits for free storage, and delivering its stored records frees some.
@@ -247,6 +249,7 @@ impl<T> Scheduler<T> {
             let (_, id) = self.waiting.pop_first()?;
             self.make_ready(id);
         }
+
         let due = |class: &Class| self.earliest_start(*class).is_some_and(|at| at <= now);
         let class = [Class::Retry, Class::Untried].into_iter().find(due)?;
         let probes = self.probes(class);
@@ -255,12 +258,14 @@ impl<T> Scheduler<T> {
         let key = self.keys.get_mut(&id)?;
         let entry = key.queues.iter_mut().find_map(VecDeque::pop_front)?;
         key.state = KeyState::InFlight(entry.origin);
+
         let partition = self.partition(id.0);
         partition.in_flight[entry.class() as usize] += 1;
         partition.starts.push_back(now);
         self.rate.started(now);
         self.next_rate_slot =
             self.next_rate_slot.max(now.saturating_sub(RATE_SLACK)) + self.rate_interval();
+
         Some(Task {
             entry,
             key: id,
@@ -314,6 +319,7 @@ impl<T> Scheduler<T> {
             }
             self.last_failure = Some(kind);
         }
+
         if let FailureKind::Throttled(pause) = kind {
             self.paused_until = self.paused_until.max(now + pause.min(LONGEST_PAUSE));
             // A pause must not end with a burst.
@@ -324,6 +330,7 @@ impl<T> Scheduler<T> {
                 self.next_rate_slot = self.next_rate_slot.saturating_sub(turn);
             }
         }
+
         let before = task.entry.attempts.unwrap_or(0);
         let (attempts, delay) = match kind {
             _ if is_leftover || self.breaker.is_open() => (before, Some(SHORT_DELAY)),
@@ -335,6 +342,7 @@ impl<T> Scheduler<T> {
             }
             _ => (before + 1, self.policy.retry_schedule.get(before as usize).copied()),
         };
+
         match delay {
             None => self.rejections.given_up(&task.key),
             Some(_) if kind == FailureKind::Rejected => {
@@ -342,6 +350,7 @@ impl<T> Scheduler<T> {
             }
             Some(_) => {}
         }
+
         let retry = delay.map(|delay| {
             let jittered = delay + delay / 1_000 * (self.draw() % 200);
             Retry { attempts, delay: jittered.max(self.paused_until.saturating_sub(now)) }
@@ -358,14 +367,17 @@ impl<T> Scheduler<T> {
         let Some(partition) = self.partitions.get_mut(&id.0) else {
             return;
         };
+
         partition.in_flight[entry.class() as usize] -= usize::from(!is_leftover);
         if let Some(index) = partition.starts.iter().position(|at| *at == started) {
             partition.starts.remove(index);
         }
+
         if let (Outcome::Full { attempted }, Origin::Fetched) = (outcome, entry.origin) {
             partition.overflow.insert(entry.offset);
             // The failure was not stored, so it does not count against the event.
             entry.attempts = entry.attempts.or(attempted.then_some(0));
+
             if let Some(key) = self.keys.get_mut(&id) {
                 // Retry soon, because the whole partition waits for this record and its own backoff
                 // may be hours.
@@ -376,6 +388,7 @@ impl<T> Scheduler<T> {
             }
             return;
         }
+
         partition.unbuffer(&entry);
         if entry.origin == Origin::Fetched {
             partition.unfinished.remove(&entry.offset);

@@ -103,12 +103,14 @@ impl AdaptiveRate {
             // One stall must not raise the average much.
             average => (average * 7 + took.min(average * 2)) / 8,
         };
+
         let old = self.successes.partition_point(|at| *at + WINDOW <= now);
         self.successes.drain(..old);
         self.successes.push_back(now);
         if self.is_current(started) {
             self.throttled <<= 1;
         }
+
         if let Some(limit) = &mut self.limit {
             limit.per_second += match &mut limit.busy_seconds {
                 None => 1.0,
@@ -145,6 +147,7 @@ impl AdaptiveRate {
         if !self.is_current(started) {
             return;
         }
+
         self.throttled = (self.throttled << 1) | 1;
         let threshold = if self.keys.is_selective() { OVERLOAD_IF_SELECTIVE } else { OVERLOAD };
         let is_overload = !pause.is_zero() || self.throttled.count_ones() >= threshold;
@@ -152,6 +155,7 @@ impl AdaptiveRate {
         if !is_overload || !is_due || self.successes.is_empty() {
             return;
         }
+
         let accepted = self.successes.len() as f64;
         let sustainable = self.limit.map_or(accepted, |limit| {
             accepted.clamp(limit.per_second * DECREASE, limit.per_second)

@@ -93,6 +93,7 @@ impl Configuration {
     pub(crate) fn routes(&self) -> Result<Routes, ConfigurationError> {
         let unreadable = |Findings(findings)| ConfigurationError(findings);
         let contracts = contracts::locked(&self.contracts).map_err(unreadable)?;
+
         let mut formats = contracts::formats(&self.contracts, &contracts).map_err(unreadable)?;
         let mut routes = BTreeMap::new();
         for contract in contracts {
@@ -102,6 +103,7 @@ impl Configuration {
                 .destinations
                 .iter()
                 .find(|destination| destination.name == contract.destination.as_str());
+
             let route = match destination {
                 _ if contract.ordered || format.tombstone => Err("it is ordered or a tombstone, \
                      so a lost event would corrupt its consumers' state; \
@@ -141,12 +143,14 @@ impl Configuration {
             let id = LogicalDestinationId::parse(destination.name.clone())
                 .map_err(|error| problem(error.to_string()))?;
             options.partitioners.insert(destination.topic.clone(), destination.partitioner);
+
             if destination.format.schema_type().is_some() {
                 return Err(problem(
                     "a schema registry format needs the outbox; append its events instead"
                         .to_owned(),
                 ));
             }
+
             let binding = TopicBinding {
                 topic: destination.topic,
                 message_bytes: destination.record_bytes,
@@ -156,6 +160,7 @@ impl Configuration {
                 return Err(problem("listed twice; remove one".to_owned()));
             }
         }
+
         let configuration = kafka::Configuration {
             connection: self.connection,
             destinations,

@@ -99,9 +99,11 @@ impl BestEffort {
                 drop(outcomes.get_or_create(&labels(&destination.name, outcome)));
             }
         }
+
         let mut registry = Registry::default();
         let help = "Best-effort publish attempts by outcome";
         registry.register("countersign_best_effort_publishes", help, outcomes.clone());
+
         let kafka = configuration.connect()?;
         if let Err(failure) = kafka.look().await {
             tracing::warn!(
@@ -145,6 +147,7 @@ impl BestEffort {
         let contract = E::contract();
         let unusable =
             |reason: &str| Error::Contract { contract: contract.id(), reason: reason.to_owned() };
+
         let version = contract.version().unsigned_abs();
         let route = enabled.routes.get(&(contract.id().to_owned(), version)).ok_or_else(|| {
             unusable(
@@ -158,6 +161,7 @@ impl BestEffort {
                 "its schema differs from the one in the contracts folder; deploy the folder with the program",
             ));
         }
+
         let aggregate_id = AggregateId::parse(aggregate_id.to_string()).map_err(invalid)?;
         let normalized = route.normalize_request_ids.then(|| metadata.normalized());
         let metadata = normalized.as_ref().unwrap_or(metadata);
@@ -168,6 +172,7 @@ impl BestEffort {
         let format = format_description!(
             "[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z"
         );
+
         let occurred_at = OffsetDateTime::now_utc().format(format).map_err(invalid)?;
         let destination = &route.contract.destination;
         let envelope = Envelope {
@@ -185,6 +190,7 @@ impl BestEffort {
             tenant_id: metadata.tenant_id.as_deref(),
             payload: &payload,
         };
+
         let (traceparent, tracestate) = domain_core::trace::normalize(
             metadata.traceparent.as_deref(),
             metadata.tracestate.as_deref(),
@@ -197,6 +203,7 @@ impl BestEffort {
             Attempt { enabled, destination: destination.as_str(), outcome: "INDETERMINATE" };
         let outcome = Outcome::from(enabled.kafka.send_once(destination, &record).await);
         attempt.outcome = outcome.name();
+
         if let Some(failure) = outcome.failure() {
             tracing::warn!(
                 outcome = outcome.name(),

@@ -39,10 +39,12 @@ async fn main() {
         }
         fixture.flush();
     }
+
     let mut figures = serde_json::Map::new();
     let mut best = [0.0_f64; 4];
     let names = ["bare", "inbox", "one by one", "watermill"];
     let measured = if asked("--peers") { 4 } else { 2 };
+
     // Two alternating rounds. The first is a warm-up.
     for round in 0..2 {
         for (place, name) in names.into_iter().enumerate().take(measured) {
@@ -51,6 +53,7 @@ async fn main() {
                 .execute("TRUNCATE effect; TRUNCATE countersign.inbox_consumption")
                 .await
                 .unwrap();
+
             let rate = match place {
                 0 => bare(&fixture, events).await,
                 1 => inbox(&fixture, events, round, WINDOW).await,
@@ -61,6 +64,7 @@ async fn main() {
             best[place] = best[place].max(rate);
         }
     }
+
     let [bare, inbox, one_by_one, watermill] = best;
     let mut found =
         vec![("bare_consumer", bare), ("inbox", inbox), ("inbox_vs_bare_consumer", inbox / bare)];
@@ -72,10 +76,12 @@ async fn main() {
             ("inbox_one_by_one_vs_watermill", one_by_one / watermill),
         ]);
     }
+
     for (name, value) in found {
         println!("{name:<30} {value:>10.2}");
         figures.insert(name.to_owned(), value.into());
     }
+
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target/bench");
     std::fs::create_dir_all(&folder).unwrap();
     let text = serde_json::to_string_pretty(&figures).unwrap();
@@ -97,6 +103,7 @@ async fn rate(events: u32, done: impl Fn() -> u64) -> f64 {
             return f64::from(count) / since.elapsed().as_secs_f64();
         }
         assert!(Instant::now() < until, "{now} of {events}");
+
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -123,9 +130,11 @@ async fn watermill(fixture: &ConsumerFixture, events: u32) -> f64 {
         .arg(events.to_string())
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("benches/watermill"))
         .stderr(Stdio::inherit());
+
     let run = tokio::task::spawn_blocking(move || command.output().unwrap());
     let output = run.await.unwrap();
     assert!(output.status.success(), "{output:?}");
+
     let rate = String::from_utf8(output.stdout).unwrap();
     rate.trim().parse().unwrap()
 }
@@ -141,11 +150,14 @@ async fn bare(fixture: &ConsumerFixture, events: u32) -> f64 {
                 .set("enable.auto.commit", "false")
                 .create()
                 .unwrap();
+
             let mut one = TopicPartitionList::new();
             one.add_partition_offset(&fixture.topic, partition, Offset::Beginning).unwrap();
             consumer.assign(&one).unwrap();
+
             let (pool, topic, done) =
                 (fixture.pool.clone(), fixture.topic.clone(), Arc::clone(&done));
+
             tokio::spawn(async move {
                 loop {
                     let (mut window, mut next) = (Vec::new(), 0);
@@ -158,10 +170,12 @@ async fn bare(fixture: &ConsumerFixture, events: u32) -> f64 {
                             serde_json::from_slice::<Value>(message.payload().unwrap()).unwrap(),
                         );
                     }
+
                     if window.is_empty() {
                         tokio::time::sleep(Duration::from_millis(1)).await;
                         continue;
                     }
+
                     let mut tx = pool.begin().await.unwrap();
                     for event in &window {
                         let insert =
@@ -173,6 +187,7 @@ async fn bare(fixture: &ConsumerFixture, events: u32) -> f64 {
                             .bind(event["aggregate"]["sequence"].as_i64());
                         insert.execute(&mut *tx).await.unwrap();
                     }
+
                     tx.commit().await.unwrap();
                     let mut offsets = TopicPartitionList::new();
                     offsets.add_partition_offset(&topic, partition, Offset::Offset(next)).unwrap();
@@ -182,6 +197,7 @@ async fn bare(fixture: &ConsumerFixture, events: u32) -> f64 {
             })
         })
         .collect();
+
     let rate = rate(events, || done.load(Ordering::Relaxed)).await;
     for task in tasks {
         task.abort();

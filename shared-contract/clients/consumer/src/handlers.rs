@@ -76,6 +76,7 @@ impl Registered {
                      handler's type (at byte {column})"
                 )
             });
+
             match payload {
                 Ok(payload) => Box::pin(handler(tx, Received { payload, event })),
                 Err(error) => Box::pin(async move { Err(error.into()) }),

@@ -247,6 +247,7 @@ impl Consumer {
                 (Subscription::ANY, 1)
             }
         };
+
         if !self.handlers.insert(contract_id, version, handler) {
             let twice =
                 format!("{contract_id} version {version} has two handlers; register only one");
@@ -344,6 +345,7 @@ impl Consumer {
         if let Some(timeout) = drain_timeout {
             consumer = consumer.with_drain_timeout(timeout);
         }
+
         Ok(match policy {
             Some(mut policy) => {
                 policy.concurrency = policy.concurrency.min(connections as usize);
@@ -368,13 +370,16 @@ impl Consumer {
         } = self;
         findings
             .extend(subscription.set_mapping(mapping).err().into_iter().flat_map(|error| error.0));
+
         let id = ConsumerId::parse(name).map_err(|error| findings.push(error.to_string()));
         let (Ok(id), true) = (id, findings.is_empty()) else {
             return Err(ConfigurationError(findings));
         };
+
         let identity = Identity { id, effect_generation: 0 };
         let handlers = Arc::new(handlers);
         let dispatch = Arc::clone(&handlers).dispatch(identity.to_string());
+
         let mut inbox = store
             .inbox(identity.clone(), dispatch, connections, PostgresInbox::MOST_STORED)
             .allowing_commits(move |event| handlers.may_commit(event));
@@ -384,6 +389,7 @@ impl Consumer {
         if let Some(timeout) = drain_timeout {
             inbox = inbox.with_drain_timeout(timeout);
         }
+
         let inbox = Arc::new(inbox);
         Ok(Parts { identity, inbox, subscription })
     }

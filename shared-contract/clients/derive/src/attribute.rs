@@ -45,6 +45,7 @@ impl Parse for Declared {
             if input.is_empty() {
                 break;
             }
+
             let name: Ident = input.parse()?;
             input.parse::<Token![=]>()?;
             if name == "version" {

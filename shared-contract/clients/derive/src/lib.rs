@@ -27,12 +27,14 @@ use syn::{DeriveInput, LitStr};
 pub fn event(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
     let input = syn::parse_macro_input!(input as DeriveInput);
     let source = input.ident.span().unwrap().file();
+
     // Implement the trait even after an error, so that the compiler reports it once instead of at
     // every append.
     let body = body(&input, &source).unwrap_or_else(|error| {
         let error = error.into_compile_error();
         quote!(#error ::core::unreachable!())
     });
+
     let name = &input.ident;
     let (generics, arguments, bounds) = input.generics.split_for_impl();
     let implementation = quote! {
@@ -60,6 +62,7 @@ fn body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> {
     })?;
     let text = std::fs::read_to_string(&settings)
         .map_err(|error| contract_error(format!("{}: {error}", settings.display())))?;
+
     for (key, argument) in [("destination", &declared.to), ("aggregate", &declared.aggregate)] {
         if let (Some(argument), Some(in_file)) = (argument, value(&text, key))
             && argument.value() != in_file
@@ -148,6 +151,7 @@ mod tests {
             let message = expand(attribute);
             assert!(message.contains(expected), "{expected}: {message}");
         }
+
         let whole = quote!(#[event("shop.order.placed", version = 2, to = "shop-events", aggregate = "order",)]);
         for attribute in [whole, quote!(#[event("shop.order.placed")])] {
             assert!(expand(attribute).contains("Contract :: new"));

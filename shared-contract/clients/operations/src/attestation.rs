@@ -85,6 +85,7 @@ impl CurrentEvidence {
                 )
             }
         };
+
         if let State::Invalid(reason) = &state {
             tracing::warn!(
                 reason,
@@ -110,11 +111,13 @@ impl CurrentEvidence {
         if !self.runtime.needs_evidence() {
             return Ok(None);
         }
+
         self.request_reply("", now_ms).map_err(Error::Evidence)?;
         let State::Verified(evidence) = &*self.state.read().unwrap_or_else(PoisonError::into_inner)
         else {
             return Ok(None);
         };
+
         let hours = evidence.expires_at_ms().saturating_sub(now_ms) / HOUR_MS;
         Ok((hours < WARNING_HOURS).then(|| {
             format!(

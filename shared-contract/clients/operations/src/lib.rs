@@ -171,6 +171,7 @@ impl Operations {
             ),
             other => OpenError::Bundle(other),
         })?;
+
         let store: Arc<dyn ports::InteractionStore> = match config.store {
             Store::Postgres(store) => Arc::new(store),
             Store::Sqlite(path) => match SqliteInteractions::open(&path).await {
@@ -178,6 +179,7 @@ impl Operations {
                 Err(error) => return Err(OpenError::Store(path, error)),
             },
         };
+
         let connection = if config.require_connection {
             Connection::open(&config.nats).await?
         } else {
@@ -187,6 +189,7 @@ impl Operations {
         if config.require_connection {
             connection.check_version().map_err(OpenError::ServerVersion)?;
         }
+
         let contract = runtime.contract().clone();
         let schemas = runtime.schemas();
         let mismatches = runtime.aggregation_mismatches().clone();
@@ -196,6 +199,7 @@ impl Operations {
         let (system, account) = evidence.system_and_account();
         let directory = Arc::new(Directory::new(groups, revoked));
         let time = Arc::new(ProcessTime::start());
+
         let mut setup = Setup {
             contract,
             identity: Identity {
@@ -217,6 +221,7 @@ impl Operations {
         };
         let shipped = setup.adapters.aggregators.clone();
         customize(&mut setup);
+
         let mut executor = Executor::new(setup.clone());
         for (name, reason) in &mismatches {
             // The application may have replaced the adapter with one that fits.
@@ -227,6 +232,7 @@ impl Operations {
                 executor.set_unrunnable(name, reason);
             }
         }
+
         Ok(Self {
             store: setup.store,
             contract: setup.contract,

@@ -56,6 +56,7 @@ impl State {
                 Presence::NoStream => return Err(missing_stream(&consumer.stream)),
             }
         }
+
         // The user may lack the permission for the other lookups, so only a definite answer counts.
         let streams: BTreeSet<_> = contract
             .senders
@@ -63,6 +64,7 @@ impl State {
             .flat_map(|it| &it.stream)
             .map(|stream| &stream.name)
             .collect();
+
         for stream in streams {
             // The answer for any consumer name tells whether the stream exists.
             let any = Consumer { stream: stream.clone(), name: "countersign".to_owned() };
@@ -72,6 +74,7 @@ impl State {
                 return Err(missing_stream(stream));
             }
         }
+
         let consumers = peer_consumers(contract, peers);
         self.seen.retain(|consumer, _| consumers.contains(consumer));
         let start = self.position % consumers.len().max(1);
@@ -86,6 +89,7 @@ impl State {
                 self.seen.insert(consumer.clone(), exists);
             }
         }
+
         match self.seen.iter().find(|(_, exists)| !**exists) {
             Some((consumer, _)) => Err(missing_consumer(consumer)),
             None => Ok(()),
@@ -114,6 +118,7 @@ fn peer_consumers(contract: &Contract, peers: &BTreeSet<String>) -> BTreeSet<Con
         else {
             continue;
         };
+
         let listed = request.address.0.iter().filter_map(|token| match token {
             Token::Parameter(_, domain) => domain.listed(),
             Token::Literal(_) => None,

@@ -59,10 +59,12 @@ pub async fn run(profile: impl Into<PathBuf>, stop: impl Future<Output = ()>) ->
         runtime.shutdown_timeout(CLEANUP_TIMEOUT);
         result.map_err(|error| Error::Failed(error.into()))
     };
+
     std::thread::Builder::new()
         .name("countersign".to_owned())
         .stack_size(STACK_BYTES)
         .spawn(move || drop(report.send(serve())))?;
+
     let result = tokio::select! {
         result = &mut ended => result,
         () = stop => {

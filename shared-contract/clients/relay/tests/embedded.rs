@@ -25,10 +25,12 @@ async fn relays_and_runs_the_jobs_without_taking_over_the_process() {
         HOOK_RAN.store(true, Ordering::Relaxed);
         default(info);
     }));
+
     let app = TestApp::ready().await;
     let secret = app.path().join("database");
     std::fs::write(&secret, &app.url).unwrap();
     app.edit("secret://env/DATABASE_URL", &format!("secret://file{}", secret.display()));
+
     let (stop, stopped) = oneshot::channel::<()>();
     let relay = tokio::spawn(countersign_relay::run(app.path().join("countersign.toml"), async {
         let _ = stopped.await;
@@ -40,10 +42,12 @@ async fn relays_and_runs_the_jobs_without_taking_over_the_process() {
     assert!(std::thread::spawn(|| panic!("a faulty handler")).join().is_err());
     assert!(HOOK_RAN.load(Ordering::Relaxed));
     assert!(!handles_signals() && !tracing::dispatcher::has_been_set());
+
     let schedule = r#"SELECT countersign.schedule(now() + interval '1 s', 'shop.order.placed', 'later',
                                                   '{"customer": "Ada", "total": "1", "lines": []}')"#;
     query_column(&app, schedule).await;
     app.records(4).await;
+
     // The reconciliation job creates this row.
     await_row_count(&app, "outbox_account", 1).await;
 

@@ -36,6 +36,7 @@ impl Outbox {
                 "check_contracts was given no contracts, so it checks nothing; pass the contract of each event type"
             );
         }
+
         let mut schemas = serde_json::Map::new();
         for contract in contracts {
             let name = format!("{}.v{}", contract.id(), contract.version());
@@ -44,6 +45,7 @@ impl Outbox {
                 .map_err(|findings| CheckError::Mismatch(format!("{name}: {findings}").into()))?;
             schemas.insert(name, schema.json_sha256().into());
         }
+
         let findings: String =
             sqlx::query_scalar("SELECT countersign.check_contracts($1::text::json)")
                 .bind(serde_json::Value::Object(schemas).to_string())

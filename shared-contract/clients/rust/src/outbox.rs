@@ -80,6 +80,7 @@ impl Outbox {
             metadata.traceparent = headers.remove("traceparent");
             metadata.tracestate = headers.remove("tracestate");
         }
+
         NewEvent {
             id: id.unwrap_or_else(|| Uuid::now_v7().to_string()),
             contract,

@@ -100,6 +100,7 @@ async fn append_many(connection: &mut PgConnection, events: &[Append<'_>]) -> Re
     if let Some(event) = events.first() {
         warn_in_autocommit(connection, event).await?;
     }
+
     let members = events.iter().map(arguments);
     let times: Vec<_> =
         events.iter().map(|event| event.occurred_at).map(|time| time.map(epoch_micros)).collect();
@@ -125,6 +126,7 @@ async fn warn_in_autocommit(
     if connection.is_in_transaction() || warned().contains(contract) {
         return Ok(());
     }
+
     // sqlx does not see a BEGIN that was sent as a query. In the simple query protocol, the two
     // times are equal only in a transaction's first statement.
     let probe = connection.fetch_one("SELECT transaction_timestamp() = statement_timestamp()");

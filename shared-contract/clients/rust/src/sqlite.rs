@@ -76,10 +76,12 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
     if gate.try_get("frozen")? {
         return Err(Error::Frozen);
     }
+
     let id = event.contract.id();
     let version = event.contract.version();
     let published =
         sqlx::query(CONTRACT).bind(id).bind(version).fetch_one(&mut *connection).await?;
+
     let mut findings = findings(event, occurred_at, &published)?;
     let Some(destination) = published.try_get::<Option<&str>, _>("destination")? else {
         let other = "SELECT 1 FROM outbox_contract WHERE contract_id = $1";
@@ -109,6 +111,7 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
         tenant_id: event.tenant_id,
         payload: event.payload,
     };
+
     let scope = event.tenant_id.unwrap_or(SYSTEM_SCOPE);
     let key = PartitionKey::derive(scope, destination, aggregate_type, event.aggregate_id);
     let document = envelope.write().into_bytes();
@@ -120,6 +123,7 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
         );
         return Err(Error::Refused(finding.into()));
     }
+
     let (traceparent, tracestate) = trace::normalize(event.traceparent, event.tracestate);
     let insert = sqlx::query(APPEND)
         .bind(position)
@@ -158,6 +162,7 @@ fn findings(
         field_error("sequence", event.sequence.map(AggregateSequence::new).transpose()),
         field_error("event_index", EventIndex::new(event.index.into())),
     ];
+
     let payload = json::read(event.payload.as_bytes(), usize::MAX);
     let schema: Option<&str> = published.try_get("schema_sha256")?;
     let validated_hash = event.schema_sha256.filter(|_| schema.is_some());
@@ -173,12 +178,14 @@ fn findings(
             }
         })
     };
+
     let rules = [
         (published.try_get("foreign_keys")?, CONNECTION),
         (payload.is_ok_and(|payload| payload.is_object()), PAYLOAD),
         (occurred_at.is_none_or(|at| YEARS.contains(&at)), OCCURRED_AT),
         (validated_hash.is_none() || validated_hash == schema || same_json()?, SCHEMA),
     ];
+
     let tenants: Option<&str> = published.try_get("tenants")?;
     let tenants = tenants.and_then(TenantMode::from_name);
     let tenant = tenants

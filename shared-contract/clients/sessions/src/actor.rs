@@ -77,6 +77,7 @@ impl Actor {
         if version.is_empty() || version.contains('#') {
             findings.push("the profile's version must not be empty or contain `#`".to_owned());
         }
+
         Self {
             id: id.to_owned(),
             profile: format!("{profile}#{version}"),
@@ -245,6 +246,7 @@ impl Actor {
         let mut findings = self.findings;
         let id = ActorId::parse(&self.id).map_err(|error| findings.push(error.to_string()));
         let mut checks = BTreeMap::new();
+
         let mut hooks = self.hooks;
         for Handler { name, check, external, step } in self.commands {
             let hook = hooks.iter().position(|(of, _)| external && *of == name);
@@ -254,6 +256,7 @@ impl Actor {
                 external,
                 reconcile: hook.map(|index| hooks.remove(index).1.into_step(store, calls)),
             };
+
             match (CommandName::parse(&name), &id) {
                 (Err(error), _) => findings.push(format!("`{name}`: {error}")),
                 _ if name == CANCEL => {
@@ -271,6 +274,7 @@ impl Actor {
                 (Ok(_), Err(())) => {}
             }
         }
+
         findings.extend(hooks.iter().map(|(name, _)| {
             format!("each `reconcile` hook for `{name}` needs its own `on_external` handler")
         }));
@@ -280,6 +284,7 @@ impl Actor {
                 .map(|finding| format!("actor `{}`: {finding}", self.id))
                 .collect());
         };
+
         Ok(Arc::new(Admission {
             id,
             profile: self.profile,
@@ -327,6 +332,7 @@ impl sessions::Actor for Admission {
         let Some(authorizer) = &self.authorizer else {
             return Ok(is_creator);
         };
+
         let access =
             Access { principal: principal.clone(), session_id: session.to_string(), is_creator };
         let call = AssertUnwindSafe(async { authorizer(access).await }).catch_unwind();
@@ -335,6 +341,7 @@ impl sessions::Actor for Admission {
             Ok(Err(_)) => Err("the authorizer panicked".into()),
             Err(_) => Err(format!("the authorizer timed out after {:?}", self.timeout).into()),
         };
+
         decision.inspect_err(|error| {
             let actor = self.id.as_str();
             let error = classify(error);
@@ -352,9 +359,11 @@ impl sessions::Actor for Admission {
             let check = self.checks.get(&command.name).ok_or(Refusal::UnsupportedCommand)?;
             check(&command.input).map_err(Refusal::InvalidMessage)?;
         }
+
         let Some(validator) = &self.validator else {
             return Ok(());
         };
+
         let input = parse(&command.input).map_err(Refusal::InvalidMessage)?;
         let validated = catch_unwind(AssertUnwindSafe(|| validator(principal, name, &input)));
         let panicked =

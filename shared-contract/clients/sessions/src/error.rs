@@ -81,6 +81,7 @@ pub(crate) fn classify(error: &Error) -> HandlerError {
     if let Some(Later(reason)) = Later::find(&**error) {
         return HandlerError::Later(reason);
     }
+
     for cause in causes(&**error) {
         if let Some(Declined { code, message }) = cause.downcast_ref() {
             return HandlerError::Failed { code: (*code).to_owned(), message: message.clone() };
@@ -92,9 +93,11 @@ pub(crate) fn classify(error: &Error) -> HandlerError {
             return HandlerError::Transient(cause.to_string());
         }
     }
+
     let Some(database) = guard::database_error(&**error) else {
         return HandlerError::Unexpected(error.to_string());
     };
+
     let code = database.code().unwrap_or_default();
     let mut reason = format!("a statement of the handler failed with SQLSTATE {code}");
     // Class 42 names missing objects and privileges, never values.
@@ -103,6 +106,7 @@ pub(crate) fn classify(error: &Error) -> HandlerError {
     } else if let Some(constraint) = database.constraint() {
         reason = format!("{reason}, constraint {constraint}");
     }
+
     match &*code {
         "40001" | "40P01" => HandlerError::Transient(reason),
         "25P02" => {

@@ -108,6 +108,7 @@ impl Builder {
         if self.timeout.is_zero() || self.timeout > Duration::from_hours(24) {
             findings.push("the timeout must be above zero and at most 24 hours".to_owned());
         }
+
         let mut handlers = BTreeMap::new();
         let calls = RunningCalls::default();
         let mut actors: Vec<Arc<dyn sessions::Actor>> = Vec::new();
@@ -120,9 +121,11 @@ impl Builder {
                 Err(found) => findings.extend(found),
             }
         }
+
         if !findings.is_empty() {
             return Err(ConfigurationError(findings));
         }
+
         let store = PostgresSessions::new(&self.database, self.concurrency);
         let store = Arc::new(store.with_handler_timeout(self.timeout));
         let executor = Executor {
@@ -131,6 +134,7 @@ impl Builder {
             timeout: self.timeout,
             timer: Arc::new(TokioTimer),
         };
+
         Ok(Service {
             host: Host::new(Arc::new(self.database), []).with_actors(store.clone(), actors),
             store,
@@ -217,6 +221,7 @@ impl Service {
                     }
                 }
             }
+
             tokio::select! {
                 () = &mut shutdown => break,
                 Some(_) = running.join_next() => {}
@@ -224,6 +229,7 @@ impl Service {
                 () = TokioTimer.sleep(pause) => {}
             }
         }
+
         let drained = async { while running.join_next().await.is_some() {} };
         if timeout(self.drain_timeout, drained).await.is_err() {
             let commands = running.len();
@@ -250,6 +256,7 @@ fn log(claim: &ClaimedCommand, executed: Result<Executed, StoreError>) {
     let command = claim.command.id.as_str();
     let name = claim.command.name.as_str();
     let attempt = claim.attempt;
+
     match executed {
         Ok(Executed::Settled) => tracing::debug!(session, command, name, "command settled"),
         Ok(Executed::Retried(reason)) => {

@@ -96,6 +96,7 @@ impl UserStep {
                 if let Some(error) = error {
                     return Err(guard::explain_failure(&mut tx, error).await);
                 }
+
                 // A hook that ignored a failed lookup has established nothing.
                 Guard::BORROWED.release(&mut tx).await?;
                 Ok(Evidence::NoEffect)
@@ -140,6 +141,7 @@ impl UserStep {
         if let Some(transaction) = guard.owned_transaction(store) {
             execution.watch(transaction);
         }
+
         let name = execution.command.name.as_str();
         let command = execution.command.id.as_str();
         let checked = async {
@@ -156,6 +158,7 @@ impl UserStep {
             }
             Ok::<_, Error>(evidence)
         };
+
         let span = tracing::info_span!("handle_command", name, command);
         checked.instrument(span).await.or_else(|error| if error.is::<Ended>() {
             tracing::error!(command, name, reason = %Ended::ByHandler, "a command's effect is unknown");
@@ -182,6 +185,7 @@ async fn on_own_thread(
             }
         })
     });
+
     let panicked = |_| Err(HandlerError::Unexpected("the handler panicked".to_owned()));
     thread.await.unwrap_or_else(panicked)
 }

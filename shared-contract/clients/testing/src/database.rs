@@ -77,6 +77,7 @@ fn read_contracts(directory: &Path) -> Result<Value, DatabaseError> {
             files.insert(name, fs::read_to_string(path).map_err(unreadable)?.into());
         }
     }
+
     match subdirectory {
         Some(path) if !files.keys().any(|name| name.ends_with(".schema.json")) => {
             Err(DatabaseError::Subdirectory(path))

@@ -99,6 +99,7 @@ impl RecordingWriter {
         self.require_open()?;
         let payload = serde_json::from_str(event.payload)
             .map_err(|error| Error::Refused(error.to_string().into()))?;
+
         let (key, deliver_at) = schedule.unzip();
         self.events.push(RecordedEvent {
             id: event.event_id.to_owned(),

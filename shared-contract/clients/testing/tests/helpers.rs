@@ -31,6 +31,7 @@ async fn the_writer_replaces_by_tenant_and_key_and_aborts_on_a_rejection() {
     }
     assert!(!outbox.cancel_by_key(&mut writer, "k").await.unwrap());
     assert_eq!(writer.payloads::<Paid>(), [paid("2"), paid("3")]);
+
     for total in ["not a number", "4"] {
         assert!(outbox.append(&mut writer, "o", None, &paid(total)).await.is_err());
     }
@@ -44,6 +45,7 @@ async fn preparing_names_a_subdirectory_and_deletes_earlier_events() {
     let pool = sqlx::PgPool::connect(&postgres::url(&postgres::server(), &name)).await.unwrap();
     let error = prepare_database(&pool, "../messaging").await.unwrap_err();
     assert!(error.to_string().ends_with("../messaging/contracts"), "{error}");
+
     for total in ["1", "2"] {
         prepare_database(&pool, "../messaging/contracts").await.unwrap();
         let mut connection = pool.acquire().await.unwrap();

@@ -30,6 +30,7 @@ pub async fn configure(app: &TestApp, connect: &Connect, extra: &str) {
     let file = app.path().join("connector.properties");
     let lines = login(app).0.into_iter().map(|(key, value)| format!("{key}={value}\n"));
     std::fs::write(&file, lines.collect::<String>()).unwrap();
+
     let (url, file) = (&connect.url, file.display());
     let table = format!(
         "[cdc]\nconnect-url = '{url}'\nname = '{name}'\nproperties = 'secret://file{file}'\n{extra}\n\n[kafka]"
@@ -80,6 +81,7 @@ impl CdcOutbox {
              CREATE ROLE {name}_relay LOGIN PASSWORD '{PASSWORD}' IN ROLE countersign_relay"
         );
         execute(&app, &users).await.unwrap();
+
         let store = PostgresStore::at(&user_url(&app, "operator"), false, 2).unwrap();
         let cdc = Cdc {
             store: Arc::new(store),

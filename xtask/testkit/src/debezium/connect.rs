@@ -26,9 +26,11 @@ pub async fn url() -> String {
             shared.spawn("worker", "connect", shared.ports::<1>()[0], &[&brokers]);
         })
     });
+
     if let Ok(url) = std::env::var("COUNTERSIGN_TEST_CONNECT_URL") {
         return url;
     }
+
     let address = tokio::task::spawn_blocking(|| WORKER.url("worker"));
     format!("http://{}", address.await.unwrap())
 }
@@ -67,6 +69,7 @@ impl Connect {
         })
         .await
         .unwrap();
+
         let mut connection = PgConnection::connect(&self.database).await.unwrap();
         within(CONNECT_LIMIT, "the connector streams", async || {
             let status = self.client.status(name).await.ok()??;
@@ -103,6 +106,7 @@ async fn clean_up(url: &str, database: &str) -> anyhow::Result<()> {
         })
         .await;
     }
+
     within(CONNECT_LIMIT, "the slots are dropped", async || {
         let drop =
             sqlx::AssertSqlSafe(format!("SELECT pg_drop_replication_slot(slot_name) {SLOTS}"));

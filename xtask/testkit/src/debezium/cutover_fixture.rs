@@ -149,6 +149,7 @@ impl Outbox {
             complete.then_some(records)
         })
         .await;
+
         let (mut publishers, mut sequences) = (BTreeMap::new(), BTreeMap::new());
         for record in &records {
             let id = id(record);
@@ -221,6 +222,7 @@ impl Load {
         for writer in 0..writers {
             let mut connection = app.connect().await;
             let (stop, committed) = (load.stop.clone(), load.committed.clone());
+
             load.writers.push(tokio::spawn(async move {
                 let (mut appended, mut since) = (Appended::default(), None);
                 while !stop.load(Ordering::Relaxed) {
@@ -240,6 +242,7 @@ impl Load {
                 appended
             }));
         }
+
         load.advance().await;
         load
     }

@@ -55,6 +55,7 @@ pub fn revoke(broker: SocketAddr, user: &str, topic: &str, operations: &[Operati
         skip_string(&mut response);
         assert_eq!(read_array_length(&mut response), 1, "one ACL matches");
         assert_eq!(read_int(&mut response, 2), 0, "the ACL was not deleted");
+
         skip_string(&mut response);
         response = &response[1..];
         skip_string(&mut response);
@@ -79,6 +80,7 @@ fn change(
     request.extend(1_u16.to_be_bytes());
     request.extend(7_u32.to_be_bytes());
     write_string(&mut request, "rights");
+
     let count = u32::try_from(operations.len()).expect("few");
     request.extend(count.to_be_bytes());
     for operation in operations {
@@ -89,17 +91,20 @@ fn change(
         write_string(&mut request, "*");
         request.extend([*operation as u8, ALLOW]);
     }
+
     let mut stream = TcpStream::connect(broker).expect("connect");
     let limit = Some(Duration::from_secs(30));
     stream.set_read_timeout(limit).expect("a bounded wait");
     let length = u32::try_from(request.len()).expect("short");
     stream.write_all(&length.to_be_bytes()).expect("write");
     stream.write_all(&request).expect("write");
+
     let mut length = [0; 4];
     stream.read_exact(&mut length).expect("a response");
     let mut response = vec![0; usize::try_from(u32::from_be_bytes(length)).expect("short")];
     stream.read_exact(&mut response).expect("a response");
     assert_eq!(&response[..4], 7_u32.to_be_bytes(), "wrong correlation id");
+
     response.split_off(8)
 }
 

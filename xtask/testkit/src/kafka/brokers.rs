@@ -74,6 +74,7 @@ static BROKERS: LazyLock<Brokers> = LazyLock::new(|| {
             listeners.insert((listener, id), local(port));
         }
     }
+
     Brokers {
         listeners,
         cutter: ConnectionCutter::new(),
@@ -107,6 +108,7 @@ impl Brokers {
         for broker in IDS {
             brokers.resume(broker);
         }
+
         tokio::task::block_in_place(|| IDS.map(|id| brokers.shared.url(&id.to_string())));
         brokers
             .wait("three brokers", |consumer| {
@@ -123,6 +125,7 @@ impl Brokers {
             self.reissue("keys.pem", &self.authority).await;
             std::fs::remove_file(self.shared.path(NEW_CERTIFICATES)).expect("a marker");
         }
+
         for (user, password) in USERS {
             let marker = self.shared.path(&format!("{NEW_PASSWORD}-{user}"));
             if marker.exists() {
@@ -150,16 +153,19 @@ impl Brokers {
         let authority = Authority::shared(shared);
         let users = USERS
             .map(|(name, password)| format!("SCRAM-SHA-512=[name={name},password={password}]"));
+
         for id in IDS {
             let [plain, cut, safe, proxy] = ports(shared, id);
             let (proxy, folder) = (local(proxy), shared.path(&id.to_string()));
             let keys = folder.join("keys.pem");
             shared.write(&format!("{id}/keys.pem"), &authority.broker());
+
             // The first is the controller too.
             let (roles, listener) = match id {
                 1 => ("broker,controller", format!(",CONTROLLER://127.0.0.1:{controller}")),
                 _ => ("broker", String::new()),
             };
+
             let properties = format!(
                 "process.roles={roles}\nnode.id={id}\n\
                  controller.quorum.voters=1@127.0.0.1:{controller}\n\

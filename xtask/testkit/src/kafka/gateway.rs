@@ -53,6 +53,7 @@ impl Gateway {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
         advertised.lock().unwrap().entry(broker.port()).or_insert(address.port());
+
         let gateway = Arc::new(Self {
             address,
             broker,
@@ -119,6 +120,7 @@ impl Gateway {
         broker.set_nodelay(true)?;
         let (mut from_client, mut to_client) = client.into_split();
         let (mut from_broker, mut to_broker) = broker.into_split();
+
         // The API key of each pending request, by correlation id.
         let pending = Mutex::new(HashMap::new());
         let requests = async {
@@ -129,6 +131,7 @@ impl Gateway {
                 write_frame(&mut to_broker, &request).await?;
             }
         };
+
         let mut login_delay = Some(*self.login_delay.lock().unwrap());
         let responses = async {
             loop {
@@ -143,12 +146,14 @@ impl Gateway {
                         replace(&mut response, &endpoint(*own), &endpoint(*advertised));
                     }
                 }
+
                 self.edit.lock().unwrap()(key, &mut response);
                 if !response.is_empty() {
                     write_frame(&mut to_client, &response).await?;
                 }
             }
         };
+
         tokio::select! {
             ended = requests => ended,
             ended = responses => ended,

@@ -17,6 +17,7 @@ pub fn tool(class: &str, arguments: &[&str]) -> String {
     let [stdout, stderr] =
         [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     assert!(output.status.success(), "{class}: {stdout}{stderr}");
+
     stdout.into_owned()
 }
 

@@ -75,6 +75,7 @@ async fn forward(cutter: Arc<ConnectionCutter>, client: TcpStream, broker: Socke
     let Ok(server) = TcpStream::connect(broker).await else {
         return;
     };
+
     let (requests, responses) = cutter.lengths();
     let (client_in, client_out) = client.into_split();
     let (server_in, server_out) = server.into_split();
@@ -98,6 +99,7 @@ async fn copy(
         let Ok(count @ 1..) = from.read(&mut buffer).await else {
             return false;
         };
+
         let allowed = usize::try_from(left).map_or(count, |left| left.min(count));
         if to.write_all(&buffer[..allowed]).await.is_err() {
             return false;

@@ -62,6 +62,7 @@ impl Topic {
         let topic = ResourceSpecifier::Topic(&self.name);
         let mut change = AlterConfig::new(topic);
         change.entries.extend(settings.iter().copied());
+
         let altered = self.admin.alter_configs([&change], &options()).await;
         altered.unwrap().remove(0).unwrap();
         eventually(&format!("the topic has {settings:?}"), async || {

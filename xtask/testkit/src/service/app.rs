@@ -67,6 +67,7 @@ impl TestApp {
             brokers,
         };
         app.create_topic(&app.topic, PARTITIONS).await;
+
         app.run(&["init", "."]);
         app.edit("localhost:9092", &app.brokers.replace(',', "\", \""));
         app.edit("shop.events", &app.topic);
@@ -186,6 +187,7 @@ impl TestApp {
         if variables.iter().any(|(name, _)| name.starts_with("COUNTERSIGN_TEST_")) {
             crate::require_qualification();
         }
+
         let log = self.path().join(format!("serve-{}.log", NEXT.fetch_add(1, Ordering::Relaxed)));
         let mut command = self.command(&["--profile", profile, "serve"]);
         command

@@ -20,6 +20,7 @@ pub async fn app(partitions: i32, receivers: &[SocketAddr], kafka: &str, each: &
     let mut app = TestApp::new().await;
     app.topic += ".plain";
     app.create_topic(&app.topic, partitions).await;
+
     let mut profile = format!(
         "environment = 'development'\ndatabase = 'secret://env/DATABASE_URL'\n[kafka]\nbrokers = ['{}']\n{kafka}\n",
         app.brokers
@@ -31,6 +32,7 @@ pub async fn app(partitions: i32, receivers: &[SocketAddr], kafka: &str, each: &
             app.topic
         );
     }
+
     crate::replace_file(app.path().join("countersign.toml"), profile);
     std::fs::remove_dir_all(app.path().join("messaging")).unwrap();
     app.run(&["migrate"]);
@@ -58,14 +60,17 @@ impl Backlog {
     pub fn write(&self, app: &TestApp) {
         let mut config = rdkafka::ClientConfig::new();
         config.set("bootstrap.servers", &app.brokers).set("enable.idempotence", "true");
+
         let producer: BaseProducer =
             config.set("compression.type", self.compression).create().unwrap();
+
         let (padding, mut random) = ("x".repeat(self.bytes * 4 / 5), 1_u64);
         for number in 0..self.records {
             let digits = (0..self.bytes / 80).map(|_| {
                 random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 format!("{random:016x}")
             });
+
             let value = format!(r#"{{"text":"{}{padding}"}}"#, String::from_iter(digits));
             for partition in self.partitions.clone() {
                 let key = format!("{}-{partition}-{}", self.prefix, number % self.keys);
@@ -87,6 +92,7 @@ pub async fn fetch_ratio(records: usize, compression: &'static str) -> (f64, f64
     let receiver = Receiver::start(Duration::ZERO);
     let app = app(60, &[receiver.address], "", "").await;
     Backlog { bytes: 160, compression, ..Backlog::new("key", 0..1, records) }.write(&app);
+
     let (gateway, fetched) = (Gateway::to(&app.brokers).await, Arc::new(AtomicUsize::new(0)));
     let counter = Arc::clone(&fetched);
     gateway.edit(move |key, response| {
@@ -96,6 +102,7 @@ pub async fn fetch_ratio(records: usize, compression: &'static str) -> (f64, f64
             counter.fetch_add(response.len(), Relaxed);
         }
     });
+
     let (address, topic) = (gateway.address.to_string(), app.topic.clone());
     app.edit(&app.brokers, &address);
     tokio::task::spawn_blocking(move || read_first_partition(&address, &topic, records))
@@ -108,6 +115,7 @@ pub async fn fetch_ratio(records: usize, compression: &'static str) -> (f64, f64
     for tenths in 1..=10 {
         receiver.accepts(records * tenths / 10).await;
     }
+
     receiver.assert_each_once_in_order();
     (fetched.load(Relaxed) as f64 / plain as f64, serving.peak_memory())
 }
@@ -119,6 +127,7 @@ fn read_first_partition(broker: &str, topic: &str, records: usize) {
         .set("enable.auto.commit", "false")
         .create()
         .unwrap();
+
     let mut partitions = rdkafka::TopicPartitionList::new();
     partitions.add_partition_offset(topic, 0, rdkafka::Offset::Beginning).unwrap();
     consumer.assign(&partitions).unwrap();
@@ -135,6 +144,7 @@ pub async fn database_load(app: &TestApp, time: Duration) -> [f64; 2] {
         let totals = query_column(app, query).await;
         [0, 1].map(|index| totals[index].parse::<f64>().unwrap())
     };
+
     // An idle session reports its statistics up to ten seconds late.
     pass(Duration::from_secs(15)).await;
     let (before, start) = (totals().await, Instant::now());

@@ -33,6 +33,7 @@ impl Billing {
             listener.local_addr().unwrap()
         );
         app.edit("[destinations.shop-events]", &table);
+
         let billing = Self(
             Arc::new(Mutex::new(State { status: Box::new(|_, _| 200), accepted: Vec::new() })),
             watch::Sender::new(false),
@@ -61,6 +62,7 @@ impl Billing {
                     metadata[name] = value.trim().into();
                 }
             }
+
             stream.read_exact(&mut body).await.ok()?;
             let status = self.handle(serde_json::from_slice(&body).unwrap(), &metadata);
             self.1.subscribe().wait_for(|stalled| !stalled).await.ok()?;

@@ -36,6 +36,7 @@ impl Cleanup {
             let topics: Vec<_> = topics.iter().map(String::as_str).collect();
             admin.delete_topics(&topics, &AdminOptions::new()).await?;
         }
+
         if let Some(database) = &self.database {
             let mut connection = PgConnection::connect(&crate::postgres::server()).await?;
             let drop = format!("DROP DATABASE IF EXISTS {database} WITH (FORCE)");

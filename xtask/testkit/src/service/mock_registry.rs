@@ -25,6 +25,7 @@ pub async fn use_mock_with(
             tokio::spawn(respond_to(BufReader::new(stream), Arc::clone(&respond)));
         }
     });
+
     use_registry(app, &format!("http://{}", proxy.address));
     app.edit("[registry]", "[registry]\nbasic-auth = 'ada:sesame'");
     proxy
@@ -38,10 +39,12 @@ async fn respond_to(
     while !head.ends_with("\r\n\r\n") {
         stream.read_line(&mut head).await.ok().filter(|read| *read > 0)?;
     }
+
     let length =
         head.lines().find_map(|proxy| proxy.strip_prefix("content-length: ")?.parse().ok());
     let mut request = vec![0; length.unwrap_or(0)];
     stream.read_exact(&mut request).await.ok()?;
+
     let request = serde_json::from_slice(&request).unwrap_or_default();
     let (status, body) = match respond(head.split(' ').nth(1)?, &request) {
         _ if !head.contains("authorization: Basic YWRhOnNlc2FtZQ==\r") => (401, json!({})),

@@ -105,14 +105,17 @@ impl Receiver {
             while !head.ends_with("\r\n\r\n") {
                 stream.read_line(&mut head).await.ok().filter(|read| *read > 0)?;
             }
+
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: "))?;
             let mut body = vec![0; length.parse().ok()?];
             stream.read_exact(&mut body).await.ok()?;
+
             let event: Value = serde_json::from_slice(&body).ok()?;
             let (aggregate, sequence) = (
                 event["aggregate"]["id"].as_str()?.to_owned(),
                 event["aggregate"]["sequence"].as_u64()?,
             );
+
             let status = {
                 let mut requests = self.requests();
                 let status = self.script.lock().unwrap()(&aggregate, sequence, requests.len());
@@ -125,11 +128,13 @@ impl Receiver {
                 });
                 status
             };
+
             match status {
                 Self::DROP => return None,
                 Self::HANG => std::future::pending().await,
                 _ => tokio::time::sleep(self.latency).await,
             }
+
             self.stalled.subscribe().wait_for(|stalled| !stalled).await.ok()?;
             let response = format!("HTTP/1.1 {status}\r\ncontent-length: 12\r\n\r\nprivate text");
             stream.write_all(response.as_bytes()).await.ok()?;

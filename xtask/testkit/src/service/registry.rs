@@ -29,6 +29,7 @@ pub fn write_schema(app: &TestApp, format: &str, version: u32) -> String {
         ),
     };
     let name = format!("order{version}.{ending}");
+
     std::fs::write(
         app.path().join(&name),
         text.replace("COUNT", if version > 1 { count } else { "" }),

@@ -125,6 +125,7 @@ impl<S: SecretRef> CdcCommand<S> {
     pub async fn run(self, session: &CdcSession) -> anyhow::Result<Exit> {
         let cdc = &session.cdc;
         let wait = Duration::from_secs(self.wait.into());
+
         match self.action {
             Action::Config(which) => session.print_config(which.role()).await?,
             Action::Verify => return session.verify().await,
@@ -142,6 +143,7 @@ impl<S: SecretRef> CdcCommand<S> {
                     if without_connect { cdc.abandon(role).await } else { cdc.retire(role).await }
                 };
                 session.poll(wait, remove, |()| true).await?;
+
                 let text = match &name {
                     None => format!("this outbox has no {role} connector"),
                     Some(name) if without_connect => format!(
@@ -220,6 +222,7 @@ impl CdcSession {
                     );
                     passed = false;
                 }
+
                 self.print(
                     &text,
                     json!({"role": role.as_str(), "connector": null, "blockers": blockers}),
@@ -259,6 +262,7 @@ impl CdcSession {
             self.cdc.confirm(Shadow).await?;
             self.status(Shadow).await
         };
+
         let settled = |status: &CdcStatus| {
             complete(status) || status.gap().is_some() || status.failure().is_some()
         };
@@ -266,6 +270,7 @@ impl CdcSession {
         let counts = status.connector.comparison;
         let compared = counts.matched > 0;
         let equal = complete(&status) && counts.mismatched == 0;
+
         // Under load the newest events are always in flight, so they are counted apart from the
         // compared ones.
         let later =
@@ -276,6 +281,7 @@ impl CdcSession {
             text +=
                 &format!("\n  not compared: {later} events appended after the comparison began");
         }
+
         self.print(&text, json)?;
         if counts.mismatched > 0 {
             print_stderr(
@@ -308,12 +314,14 @@ impl CdcSession {
         };
         let done = self.cdc.backfill(&context).await?;
         let matched = done.comparison.matched;
+
         let resent = done.resent;
         let lost = done.lost;
         let text = format!(
             "{matched} events are in their topics; {resent} missing events were queued for the relay"
         );
         self.print(&text, json!({"matched": matched, "resent": resent, "lost": lost}))?;
+
         if lost > 0 {
             print_stderr(format_args!(
                 "{lost} missing events had been deleted from the outbox and cannot be resent"
@@ -333,10 +341,12 @@ fn render_status(status: &CdcStatus) -> (String, Value) {
         (_, _, Some(_)) => "inactive",
         (_, _, None) => "prepared",
     };
+
     let [slot_lsn, connect_lsn] =
         [status.slot_lsn, status.connect_lsn].map(|lsn| lsn.map(|lsn| lsn.to_string()));
     let retained = connector.slot.map_or(0, |slot| slot.retained_bytes);
     let counts = connector.comparison;
+
     let mut text = format!(
         "{} connector {}: {phase}, {}\n  events: {} matched, {} unconfirmed, {} mismatched\n  slot at {}, Connect offset at {}, \
              {retained} bytes of WAL retained",
@@ -352,6 +362,7 @@ fn render_status(status: &CdcStatus) -> (String, Value) {
     for finding in &status.findings {
         text += &format!("\n! {}: {}", finding.code, finding.text);
     }
+
     let json = json!({
         "role": connector.role.as_str(),
         "connector": connector.name,

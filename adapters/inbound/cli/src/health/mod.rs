@@ -37,6 +37,7 @@ pub async fn describe<B: AsRef<[u8]>>(
         }
         running = true;
     }
+
     if !running {
         print_stderr(format_args!(
             "no process serves {} on this machine; start one with `countersign serve`",
@@ -64,6 +65,7 @@ fn render(descriptor: &Value) -> String {
     let field = |name: &str| text(&descriptor[name]);
     let list = |name: &str| descriptor[name].as_array().into_iter().flatten();
     let map = |name: &str| descriptor[name].as_object().into_iter().flatten();
+
     let mut lines = vec![
         format!(
             "{}  {}  countersign {}  {}",
@@ -79,11 +81,13 @@ fn render(descriptor: &Value) -> String {
             descriptor["inTrouble"]
         ),
     ];
+
     let not_ready: Vec<_> =
         map("roles").filter(|(_, ready)| **ready == false).map(|(role, _)| role.as_str()).collect();
     if !not_ready.is_empty() {
         lines.push(format!("not ready: {}", not_ready.join(", ")));
     }
+
     lines.extend(list("reasons").map(|reason| {
         format!(
             "! {} for {} s: {}: {}",
@@ -93,15 +97,18 @@ fn render(descriptor: &Value) -> String {
             text(&reason["text"])
         )
     }));
+
     lines.extend(map("unverifiedTopicSettings").map(|(topic, settings)| {
         format!("topic {topic}: settings declared in the profile but not verified: {settings}")
     }));
     lines.extend(map("clientCertificates").map(|(key, validity)| {
         format!("{key}: the client certificate expires at {}", text(&validity["expiresAt"]))
     }));
+
     if descriptor["operatorEndpoint"] == false {
         lines.push("operator API: not served by this process".to_owned());
     }
+
     lines.push(format!("capabilities: {}", field("tupleId")));
     lines.push(match descriptor["stampedCommit"].as_str() {
         Some(commit) => format!("build: stamped release of commit {commit}"),

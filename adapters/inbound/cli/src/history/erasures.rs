@@ -145,10 +145,12 @@ async fn follow(session: &Session, id: &str) -> anyhow::Result<Exit> {
                 _ => Exit::PartlyApplied,
             });
         }
+
         if let Some(cause) = erasure.waiting_for.filter(|cause| Some(cause) != reported.as_ref()) {
             print_stderr(format_args!("the erasure is waiting for {cause}"));
             reported = Some(cause);
         }
+
         let more = match store.and_then(|store| store.erasure_store()) {
             Some(store) => store.advance(Some(&CommandId::parse(id)?)).await?,
             None => false,
@@ -186,6 +188,7 @@ fn details(erasure: &Erasure) -> String {
     ] {
         lines.extend(value.iter().map(|value| format!("  {label} {value}")));
     }
+
     if matches!(state, "RUNNING" | "DONE") {
         lines.push(format!("  erased {}", counts(&erasure.erased)));
     } else {
@@ -197,6 +200,7 @@ fn details(erasure: &Erasure) -> String {
             )
         }));
     }
+
     lines.extend(erasure.remaining.iter().map(|note| format!("! {note}")));
     lines.extend(match state {
         "PREVIEWED" => Some(format!(

@@ -80,6 +80,7 @@ fn summary(status: &ReconciliationStatus) -> String {
              countersign reconciliation repair {AUDIT_FLAGS}"
         ));
     }
+
     if status.unexplained > 0 {
         lines.push(format!(
             "To list the unexplained records, and acknowledge them after following runbooks/UNEXPLAINED_RECORDS.md:\n  \
@@ -103,6 +104,7 @@ fn account(account: &ReconciliationAccount) -> String {
             facts.push(format!("{count} {label}"));
         }
     }
+
     facts.extend(account.checked_through.iter().map(|at| format!("checked through {at}")));
     facts.extend(account.topic_checked_at.iter().map(|at| format!("topic verified at {at}")));
     let name = subject(account.destination.as_deref(), account.subscription.as_deref());

@@ -68,6 +68,7 @@ impl Republish {
             rate: self.rate,
             ..why.request()
         };
+
         let dry_run = self.dry_run;
         let no_input = self.no_input;
         bulk::create_and_apply(session, PATH, &request, why, dry_run, no_input).await

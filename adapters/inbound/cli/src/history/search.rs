@@ -77,6 +77,7 @@ impl History {
             first: self.newest_first.then(|| "newest".to_owned()),
             ..HistoryQuery::default()
         };
+
         let mut erased = false;
         let print = |page| {
             let page: HistoryPage = serde_json::from_value(page)?;
@@ -87,12 +88,14 @@ impl History {
                     erasure.events, erasure.erased_at, erasure.erasure_id
                 ));
             }
+
             for event in &page.events {
                 session.print(event, render::history_line)?;
             }
             Ok(page.events.len())
         };
         let listed = session.pages("history", &query, self.limit, print).await?;
+
         if listed == 0 && !erased && !session.json {
             print_stderr(
                 "no stored event matches; IDs must match exactly, and retention deletes old events",
@@ -112,6 +115,7 @@ impl Tail {
             cursor: None,
             last: Some(self.last),
         };
+
         let mut failing = false;
         while !is_closed() {
             let path = format!("history/tail?{}", query_string(&query)?);

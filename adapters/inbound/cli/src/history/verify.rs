@@ -55,24 +55,29 @@ impl Verify {
                 approval: None,
             };
             session.post("verifications", &id, &request).await?;
+
             print_stderr(format_args!(
                 "verification started; if interrupted, continue with `countersign outbox verify --report {id}{SERVER}`"
             ));
         }
+
         let path = format!("verifications/{}", segment(&id));
         let report = wait(session, &path).await?;
         if report.state == "FAILED" {
             bail!("the verification failed: {}", report.error.unwrap_or_default());
         }
+
         let report = VerificationDetails::from(report);
         session.print(&report, |report| summary(report))?;
         let unexplained = list_unexplained(session, &report.destination, self.limit).await?;
         if report.missing + report.different == 0 {
             return Ok(unexplained);
         }
+
         let path = format!("{path}/events");
         let query = PageQuery::default();
         session.list(&path, "events", &query, self.limit, item).await?;
+
         if !session.json {
             let destination = format!("--destination {} {AUDIT_FLAGS}", report.destination);
             let create = if report.topic_exists { "" } else { "\n  (create the topic again)" };
@@ -97,6 +102,7 @@ async fn list_unexplained(
         Err(CallError::Refused(problem)) if problem.status == 404 => return Ok(Exit::Done),
         status => status?,
     };
+
     let accounts = status
         .accounts
         .iter()
@@ -105,11 +111,13 @@ async fn list_unexplained(
     if records == 0 {
         return Ok(Exit::Done);
     }
+
     if !session.json {
         print_line(format_args!(
             "{records:>10}  unexplained: in the topic without an event; see runbooks/UNEXPLAINED_RECORDS.md"
         ))?;
     }
+
     let query = DiscrepancyQuery {
         destination: Some(destination.to_owned()),
         kind: Some("UNEXPLAINED".to_owned()),
@@ -129,10 +137,12 @@ async fn wait(session: &Session, path: &str) -> anyhow::Result<Verification> {
         if matches!(report.state.as_str(), "DONE" | "FAILED") {
             return Ok(report);
         }
+
         if let Some(error) = report.error.filter(|error| Some(error) != last_error.as_ref()) {
             print_stderr(format_args!("{error}; retrying"));
             last_error = Some(error);
         }
+
         polls += 1;
         if polls % PROGRESS_POLLS == 0 {
             print_stderr(match report.state.as_str() {
@@ -142,6 +152,7 @@ async fn wait(session: &Session, path: &str) -> anyhow::Result<Verification> {
                 _ => format!("{} events loaded, {} records read", report.events, report.records),
             });
         }
+
         if let Some(verifier) = &session.verifier {
             let id = CommandId::parse(report.report_id)?;
             verifier()?.attempt(Some(&id)).await?;
@@ -162,6 +173,7 @@ fn summary(report: &Verification) -> String {
     } else {
         format!("topic {} does not exist", report.topic)
     };
+
     for (count, always, label) in [
         (report.found, true, "found"),
         (report.missing, true, "missing"),

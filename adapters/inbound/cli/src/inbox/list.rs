@@ -40,6 +40,7 @@ impl List {
             ("failure", self.failure),
         ]);
         filter.retain(|_, value| value.is_some());
+
         if self.counts || !filter.is_empty() {
             let mut page: Value =
                 session.get(&format!("{path}?limit=1&{}", query_string(&filter)?)).await?;
@@ -48,11 +49,13 @@ impl List {
                 counts.is_object(),
                 "the server's release cannot filter or count records; upgrade it"
             );
+
             if self.counts {
                 session.print(&serde_json::from_value(counts)?, render::counts)?;
                 return Ok(Exit::Done);
             }
         }
+
         if self.retrying {
             session.list(path, "records", &filter, self.limit, render::retrying_record).await
         } else {

@@ -117,6 +117,7 @@ impl RecordAction {
         if self.selection.all {
             return self.selection.run(session, action, &self.why).await;
         }
+
         apply_to_each(
             action == Resume::Skip,
             &self.why,
@@ -157,6 +158,7 @@ impl RecordAction {
             }
             (version, _) => version,
         };
+
         let row_version = match version {
             Some(version) => version,
             None => match (session.get::<HeldLine>(&path(id)).await, id.parse()) {
@@ -168,11 +170,13 @@ impl RecordAction {
                 (held, _) => held?.row_version,
             },
         };
+
         let request = RecordActionRequest {
             disposition: action.as_str().to_owned(),
             row_version,
             ..self.why.request()
         };
+
         let path = path(id) + "/dispositions";
         let target = format!("{id}@{row_version}");
         let outcome =
@@ -207,6 +211,7 @@ impl Selection {
             rate: self.rate,
             ..why.request()
         };
+
         let path = "inbox/selections";
         bulk::create_and_apply(session, path, &request, why, self.dry_run, self.no_input).await
     }

@@ -19,6 +19,7 @@ pub(super) fn replay(replay: &ReplayLine) -> String {
     if let (Some(matched), Some(sha256)) = (replay.matched, &replay.sha256) {
         lines.push(format!("{}, SHA-256 {sha256}", plural(matched, "matching event")));
     }
+
     lines.extend(approval(replay.approver.as_deref(), state));
     lines.extend(replay.left.map(|left| plural(left, "record") + " left to read"));
     // The consumer of a reprocessing replay is named `NAME@GENERATION`.
@@ -28,6 +29,7 @@ pub(super) fn replay(replay: &ReplayLine) -> String {
                 .to_owned(),
         );
     }
+
     lines.extend(replay.trouble.clone());
     lines.join(INDENT) + &prefixed("\n  waiting for ", replay.waits_for.as_ref())
 }
@@ -57,6 +59,7 @@ pub(super) fn held_details(held: &HeldDetails) -> String {
             one_line(&attempt.reason)
         );
     }
+
     format!(
         "{}\n  event ID: {}{attempts}\n\n\
          Fix the cause and retry the record, or skip it, in which case the consumer never applies it:\n  \
@@ -131,6 +134,7 @@ pub(super) fn subscription(one: &SubscriptionLine) -> String {
     lines.extend(one.reason.clone());
     lines
         .extend(one.paused_seconds.map(|seconds| format!("paused by an operator {seconds} s ago")));
+
     let filtered = one.filtered.filter(|count| *count > 0);
     lines.extend(filtered.map(|count| format!("records filtered out: {count}")));
     lines.extend(one.oldest_retries.iter().map(|retry| {
@@ -143,6 +147,7 @@ pub(super) fn subscription(one: &SubscriptionLine) -> String {
             cause.unwrap_or_default()
         )
     }));
+
     let losses = one.possible_loss.iter();
     lines.extend(losses.map(|loss| format!("topic replaced: {loss}")));
     lines.join(INDENT)

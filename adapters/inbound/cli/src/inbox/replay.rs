@@ -108,6 +108,7 @@ impl Count {
              See `countersign replay show {id}{SERVER}`",
             self.consumer, self.topic
         );
+
         let request = ReplayCount {
             base: ReplayRequest {
                 consumer: self.consumer,
@@ -128,6 +129,7 @@ impl Count {
             },
         };
         let outcome = with_retry_hint(session.post("replays", &id, &request).await, None, &id)?;
+
         session.print(&outcome, |_| message)?;
         Ok(Exit::Done)
     }
@@ -140,11 +142,13 @@ impl Step {
         let request = StepRequest { step: step.to_string(), ..why.request() };
         let result = session.post(&(path(&id) + "/steps"), &key, &request).await;
         suggest_approval(session, &result, &path(&id), ("replay", &id)).await;
+
         let outcome = with_retry_hint(result, None, &key)?;
         if session.json {
             print_line(outcome)?;
             return Ok(Exit::Done);
         }
+
         let status = session.show(&path(&id), render::replay).await;
         Ok(after_acceptance(status, "replay show", &id))
     }

@@ -26,6 +26,7 @@ impl Subscriptions {
                 session.print(subscription, render::subscription)?;
             }
         }
+
         // Scripts expect every line of JSON to have the same members.
         if receive_only || !session.json {
             for consumer in &list.receive_only {

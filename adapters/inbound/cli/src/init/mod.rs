@@ -25,6 +25,7 @@ pub fn init(folder: &Path) -> anyhow::Result<()> {
         folder.display(),
         existing.join(", ")
     );
+
     fs::create_dir_all(folder)
         .with_context(|| format!("cannot create directory {}", folder.display()))?;
     for (name, text) in FILES {
@@ -32,6 +33,7 @@ pub fn init(folder: &Path) -> anyhow::Result<()> {
         fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
         print_line(format_args!("wrote {}", file.display()))?;
     }
+
     let written = contracts::command::add_sample(
         &folder.join(CONTRACTS),
         &[folder.join("order.json")],
@@ -40,9 +42,11 @@ pub fn init(folder: &Path) -> anyhow::Result<()> {
         Some("shop-events"),
         Some("order"),
     )?;
+
     // The warnings about inferred types do not concern the example.
     let mut files = written.lines().filter(|line| line.starts_with("Wrote "));
     files.try_for_each(print_line)?;
+
     print_line(
         "\nTo work without Kafka, set DATABASE_URL and run `countersign dev`.\n\
          \nCreate the Kafka topic shop.events, set DATABASE_URL, then run:\n\

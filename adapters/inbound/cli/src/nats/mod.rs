@@ -110,6 +110,7 @@ impl OperationCommand {
             Self::Show { id } => show(executor, &id, json).await,
             Self::Cancel { id } => cancel(executor, &id, json).await,
         };
+
         result.or_else(|error| {
             let exit = match error.downcast_ref::<Error>() {
                 Some(Error::Store(StoreError::OutcomeUnknown(_))) => {
@@ -138,6 +139,7 @@ impl StartArgs {
         };
         let input = serde_json::from_slice(&contracts::to_utf8(&text))
             .map_err(|error| Error::Input(format!("--input is not JSON: {error}")))?;
+
         if self.no_wait && !executor.is_durable(&self.name) {
             let why = format!(
                 "`{}` keeps state in memory, which would end with this command; remove --no-wait",
@@ -145,6 +147,7 @@ impl StartArgs {
             );
             return Err(Error::Input(why).into());
         }
+
         let mut invocation = Invocation::new(self.name, self.key, input);
         invocation.parameters.extend(self.parameters);
         let (id, operation) = if self.no_wait {
@@ -160,6 +163,7 @@ impl StartArgs {
         let Some(operation) = operation else {
             return unknown(&id, json);
         };
+
         print_summary(executor, &operation, json).await?;
         Ok(match operation.outcome {
             None | Some(Outcome::Succeeded) => Exit::Done,
@@ -177,12 +181,14 @@ impl ListArgs {
             let known = executor.show(&id).await?.context("--after: there is no such operation")?;
             after = Some((known.created_ms, id));
         }
+
         let state = self.state.map(|state| state.to_uppercase());
         let mut rows = executor
             .list(&ListFilter { state, unsettled: self.unsettled, after, limit: self.limit + 1 })
             .await?;
         let more = rows.len() > self.limit as usize;
         rows.truncate(self.limit as usize);
+
         for row in &rows {
             if json {
                 let settled = row.due_ms.is_none();
@@ -199,6 +205,7 @@ impl ListArgs {
                 ))?;
             }
         }
+
         match rows.last() {
             Some(last) if more => {
                 print_stderr(format_args!("there are more; continue with --after {}", last.id))
@@ -214,22 +221,26 @@ async fn show(executor: &Executor, id: &str, json: bool) -> anyhow::Result<Exit>
     let Some(operation) = executor.show(id).await? else {
         return unknown(id, json);
     };
+
     print_summary(executor, &operation, json).await?;
     if json {
         return Ok(Exit::Done);
     }
+
     print_line(format_args!(
         "  {} started by {} at {}",
         operation.name,
         operation.principal,
         time(operation.created_ms)
     ))?;
+
     if let Some(deadline) = operation.deadline_ms {
         print_line(format_args!("  deadline: {}", time(deadline)))?;
     }
     if let Some(parent) = &operation.parent {
         print_line(format_args!("  pipeline: {parent}"))?;
     }
+
     for branch in &operation.branches {
         let cancellation =
             branch.cancellation.as_ref().map(|state| format!(", cancellation {state}"));
@@ -243,9 +254,11 @@ async fn show(executor: &Executor, id: &str, json: bool) -> anyhow::Result<Exit>
             cancellation.unwrap_or_default()
         ))?;
     }
+
     for (reason, count) in &operation.ignored {
         print_line(format_args!("  ignored results, {reason}: {count}"))?;
     }
+
     if let Some(error) = &operation.last_error {
         print_line(format_args!("  last error: {error}"))?;
     }
@@ -272,6 +285,7 @@ async fn print_summary(
     if json {
         return Ok(print_line(serde_json::to_string(operation)?)?);
     }
+
     let reason = operation.reason.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
     print_line(format_args!(
         "{}: {}{}{reason}",
@@ -279,6 +293,7 @@ async fn print_summary(
         operation.state(),
         votes(operation)
     ))?;
+
     for (number, step) in (1..).zip(&operation.steps) {
         let child = match &step.operation {
             Some(id) => executor.show(id).await?,
@@ -288,6 +303,7 @@ async fn print_summary(
             child.map(|child| format!("{} ({})", votes(&child), child.id)).unwrap_or_default();
         print_line(format_args!("  step {number}, {}: {}{detail}", step.name, step.state))?;
     }
+
     if let Some(invalid) = &operation.last_invalid_result {
         print_line(format_args!("  last invalid result: {invalid}"))?;
     }
@@ -317,6 +333,7 @@ fn unknown(id: &str, json: bool) -> anyhow::Result<Exit> {
         ));
         return Ok(Exit::Rejected);
     }
+
     let reason = "there is no record of it: the ID is wrong, its retention period is over, or another process kept it in memory";
     if json {
         print_line(json!({"id": id, "state": "INDETERMINATE", "reason": reason}))?;

@@ -121,11 +121,13 @@ pub(crate) async fn apply_to_each<T>(
         );
         return Ok(Exit::Rejected);
     }
+
     let key = why.key();
     if let [target] = targets {
         apply(target, &key).await?;
         return Ok(Exit::Done);
     }
+
     let mut exits = Vec::new();
     for target in targets {
         let name = name(target);
@@ -180,6 +182,7 @@ mod tests {
         let bad_gateway = exit_for(&CallError::NotUnderstood(502).into()).unwrap();
         let rejected = exit_for(&rejection("CHANGED")).unwrap();
         assert_eq!(exit_for(&CallError::NotUnderstood(404).into()), None);
+
         for (exits, exit) in [
             (vec![unknown, bad_gateway], Exit::OutcomeUnknown),
             (vec![Exit::Done, rejected, unknown], Exit::OutcomeUnknown),

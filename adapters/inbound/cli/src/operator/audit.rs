@@ -116,16 +116,19 @@ fn verify(old: &Path, new: &Path) -> anyhow::Result<Exit> {
     let newer = rows(new)?;
     let old = old.display();
     let new = new.display();
+
     // A failed export leaves an empty file, which would be a prefix of anything.
     ensure!(
         older.peek().is_some(),
         "{old} is empty, so its export may have failed; verify against another export"
     );
+
     let mut check = AuditCheck::default();
     let failed = || format!("{new} failed verification against {old}");
     for row in newer {
         check.next(&row?, older.next().transpose()?.as_ref()).with_context(failed)?;
     }
+
     let count = check.end(older.next().transpose()?.as_ref()).with_context(failed)?;
     print_line(format_args!(
         "{new}: the hash chain of {count} rows is intact and starts with every row of {old}"

@@ -84,6 +84,7 @@ impl Bulk {
         };
         let key = why.key();
         with_retry_hint(post_step(session, &id, step, &why, &key).await, None, &key)?;
+
         let status = match step {
             BulkStep::Apply | BulkStep::Resume => follow(session, &id).await,
             _ => show_when_stopped(session, &id).await,
@@ -113,8 +114,10 @@ pub(crate) async fn create_and_apply(
                           Check the filters with the `list` command."
             .to_owned();
     }
+
     with_retry_hint(created, None, &id)?;
     let bulk: BulkDetails = session.get(&path(&id)).await?;
+
     // An earlier run with the same key may have started it already.
     if bulk.state == BulkState::Previewed.as_str() {
         let apply = format!("countersign bulk apply {id} {AUDIT_FLAGS}");
@@ -131,9 +134,11 @@ pub(crate) async fn create_and_apply(
             });
             return Ok(if dry_run { Exit::Done } else { Exit::Rejected });
         }
+
         for warning in bulk.extra.republish.iter().flat_map(|republish| republish.warnings()) {
             print_stderr(format_args!("warning: {warning}"));
         }
+
         if !no_input && !confirm(&render::bulk_summary(&bulk))? {
             session.print(&bulk, render::bulk)?;
             print_stderr(format_args!(
@@ -141,6 +146,7 @@ pub(crate) async fn create_and_apply(
             ));
             return Ok(Exit::Rejected);
         }
+
         let key = derive_key(&id, "apply");
         let started = post_step(session, &id, BulkStep::Apply, why, &key).await;
         // A retry needs the command's key; the derived one would create a second bulk action.
@@ -149,6 +155,7 @@ pub(crate) async fn create_and_apply(
         session.print(&bulk, render::bulk)?;
         return Ok(Exit::Done);
     }
+
     let status = follow(session, &id).await;
     Ok(after_acceptance(status, "bulk follow", &id))
 }
@@ -156,6 +163,7 @@ pub(crate) async fn create_and_apply(
 async fn export(session: &Session, id: &str, why: &Justification) -> anyhow::Result<Exit> {
     let path = path(id) + "/export";
     let key = why.key();
+
     let mut request = why.request::<ExportRequest>();
     let mut exported = 0;
     loop {
@@ -169,6 +177,7 @@ async fn export(session: &Session, id: &str, why: &Justification) -> anyhow::Res
             exported += 1;
         }
         anyhow::ensure!(!is_closed(), "the export is incomplete, because its output was closed");
+
         request.cursor = page.next_cursor;
         if request.cursor.is_none() {
             print_stderr(format_args!("exported {}", render::plural(exported, "event")));
@@ -238,12 +247,14 @@ async fn wait(session: &Session, id: &str) -> anyhow::Result<BulkDetails> {
             let processed = bulk.applied + bulk.conflicted + bulk.failed;
             let _ = write!(io::stderr(), "\rprocessed {processed} of {}", bulk.matched);
         }
+
         let republish = bulk.extra.republish.as_ref();
         if republish.is_some_and(|republish| republish.blocked_by.is_some())
             || bulk.state != BulkState::Running.as_str() && !is_finishing(&bulk)
         {
             break bulk;
         }
+
         let advanced = match &session.store {
             Some(store) => store.advance(BULK_STEP_EVENTS).await?,
             None => 0,
@@ -254,6 +265,7 @@ async fn wait(session: &Session, id: &str) -> anyhow::Result<BulkDetails> {
         };
         session.timer.sleep(pause).await;
     };
+
     if terminal {
         let _ = writeln!(io::stderr());
     }

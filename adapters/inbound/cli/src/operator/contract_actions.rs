@@ -41,6 +41,7 @@ impl<C: FromArgMatches, S: SecretRef> FromArgMatches for WithContractActions<C, 
         if let Some((LIST, _)) = subcommand {
             return Ok(Self::List);
         }
+
         if let Some((name, arguments)) = subcommand
             && let Some(descriptor) =
                 descriptors(Contracts::GROUP).find(|descriptor| descriptor.command[1] == name)

@@ -27,6 +27,7 @@ pub(super) fn subcommand(descriptor: &'static Descriptor) -> Command {
     let subject = descriptor.subject.iter().map(|subject| {
         Arg::new(subject.name).value_name(subject.cli).help(subject.help).required(true)
     });
+
     let options = descriptor.options.iter().map(|option| {
         let flag = Arg::new(option.name).long(option.cli.trim_start_matches('-')).help(option.help);
         let placeholder = match option.format {
@@ -42,6 +43,7 @@ pub(super) fn subcommand(descriptor: &'static Descriptor) -> Command {
                     .action(clap::ArgAction::Set);
             }
         };
+
         flag.value_name(placeholder)
             // A Kafka cluster or topic id may start with a hyphen.
             .allow_hyphen_values(option.format == Format::Text)
@@ -49,6 +51,7 @@ pub(super) fn subcommand(descriptor: &'static Descriptor) -> Command {
     });
     let command = Command::new(descriptor.command[1]).args(subject).args(options);
     let command = Justification::augment_args(command).about(descriptor.summary);
+
     // `mut_arg` would reorder the flags in the help.
     command.mut_args(|argument| {
         if descriptor.needs_approval && argument.get_id() == "approval" {
@@ -86,6 +89,7 @@ impl Described {
         for (name, value) in self.options {
             request[name] = value.into();
         }
+
         let key = self.why.key();
         let outcome = session.post(path.trim_start_matches('/'), &key, &request).await;
         let outcome = with_retry_hint(outcome, None, &key)?;

@@ -104,6 +104,7 @@ pub(crate) async fn show(session: &Session, id: &str) -> anyhow::Result<Exit> {
     if session.json {
         return session.show(&path(id), Value::to_string).await;
     }
+
     let mut event = session.get(&path(id)).await;
     if let Err(CallError::Refused(problem)) = &mut event
         && matches!(problem.status, 400 | 404)
@@ -112,6 +113,7 @@ pub(crate) async fn show(session: &Session, id: &str) -> anyhow::Result<Exit> {
         problem.detail +=
             " For an aggregate's events, use `countersign events history --aggregate ID`.";
     }
+
     let event = event?;
     print_line(render::event_details(available_actions(session, id).await.as_ref(), &event))?;
     if let Some(reason) = super::pending::reason(session, &event).await {
@@ -138,6 +140,7 @@ impl ByIdOrFilter {
             let change = Change::State(disposition, None);
             return ById { ids, why, dry_run }.run(session, change).await;
         }
+
         let request = BulkRequest {
             disposition: disposition.to_string(),
             events: EventFilter::from(self.filter).into(),
@@ -175,6 +178,7 @@ impl ById {
             Change::LegalHold(true) => ("place a legal hold on", "legal hold placed"),
             Change::LegalHold(false) => ("remove the legal hold from", "legal hold removed"),
         };
+
         if self.dry_run {
             let EventDetails { state, blocks, .. } = details().await?;
             let parked = render::parked(blocks);
@@ -187,6 +191,7 @@ impl ById {
             }
             return Ok(());
         }
+
         let outcome = match change {
             Change::State(disposition, compensating_event_id) => {
                 let (delivery_generation, row_version) = match event.version {
@@ -196,6 +201,7 @@ impl ById {
                         (current.delivery_generation, current.row_version)
                     }
                 };
+
                 let request = EventActionRequest {
                     disposition: disposition.to_string(),
                     delivery_generation,
@@ -203,6 +209,7 @@ impl ById {
                     compensating_event_id: compensating_event_id.map(str::to_owned),
                     ..self.why.request()
                 };
+
                 let path = path(id) + "/dispositions";
                 let target = format!("{id}@{delivery_generation}.{row_version}");
                 with_retry_hint(session.post(&path, key, &request).await, Some(&target), key)?
@@ -220,6 +227,7 @@ impl ById {
                 with_retry_hint(outcome, Some(id), key)?
             }
         };
+
         session.print(&outcome, |_| {
             format!("{id}: {done}; see `countersign events show {id}{SERVER}`")
         })
@@ -249,6 +257,7 @@ impl FromStr for EventRef {
             let (generation, version) = version.split_once('.')?;
             Some((generation.parse().ok()?, version.parse().ok()?))
         };
+
         let (id, version) = match text.split_once('@') {
             Some((id, version)) => {
                 let version = parse(version).ok_or("expected ID or ID@GENERATION.VERSION")?;

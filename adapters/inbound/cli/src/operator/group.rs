@@ -81,6 +81,7 @@ impl<C: Commands, S: SecretRef> Group<C, S> {
             Member::HandWritten(command) => command.execute(connect).await,
             Member::Described(command) => command.run(&connect()?).await,
         };
+
         result.or_else(|error| {
             let Some(exit) = action::exit_for(&error) else {
                 return Err(error);

@@ -143,6 +143,7 @@ pub(crate) async fn set_paused(
 async fn rebind(session: &Session, destination: &str, why: &Justification) -> anyhow::Result<Exit> {
     let key = why.key();
     let request = RebindRequest { destination: destination.to_owned(), ..why.request() };
+
     for batch in 1.. {
         let batch_key = derive_key(&key, &batch.to_string());
         let outcome = match session.post("rebindings", &batch_key, &request).await {
@@ -150,12 +151,14 @@ async fn rebind(session: &Session, destination: &str, why: &Justification) -> an
             Err(CallError::Refused(problem)) if batch > 1 && problem.code == "UNCHANGED" => break,
             result => with_retry_hint(result, None, &key)?,
         };
+
         session.print(&outcome, |outcome| {
             format!(
                 "{destination}: reassigned {} pending events to the topic's current partitions",
                 outcome["moved"]
             )
         })?;
+
         if outcome["more"] != true {
             break;
         }

@@ -16,10 +16,12 @@ pub(super) async fn reason(session: &Session, event: &EventDetails) -> Option<St
     if !is_pending || event.waits_for.is_some() || event.kept_back.is_some() {
         return None;
     }
+
     let status: DeploymentStatus = session.get("status").await.ok()?;
     if status.authority != Authority::PollingV2.as_str() {
         return None;
     }
+
     if status.relays.is_empty() {
         return Some(
             "This event waits because no relay is running. Start `countersign serve`, \
@@ -27,6 +29,7 @@ pub(super) async fn reason(session: &Session, event: &EventDetails) -> Option<St
                 .to_owned(),
         );
     }
+
     let name = &event.destination;
     let destination = status.destinations.iter().find(|destination| destination.name == *name)?;
     let cause = match destination.state.as_str() {
@@ -34,6 +37,7 @@ pub(super) async fn reason(session: &Session, event: &EventDetails) -> Option<St
         "STALLED" => format!("because delivery to the destination {name} is stalled"),
         _ => "for a running relay to send it".to_owned(),
     };
+
     let problems = status.problems.iter().filter(|problem| {
         problem.subscription.is_none() && problem.destination.iter().all(|other| other == name)
     });

@@ -50,9 +50,11 @@ pub(crate) fn history_line(event: &HistoryLine) -> String {
     if event.tenant != SYSTEM_SCOPE {
         let _ = write!(text, "  tenant {}", event.tenant);
     }
+
     if event.parked {
         text += "  parked";
     }
+
     for delivery in &event.subscriptions {
         let _ = write!(text, "  {}={}", delivery.name(), delivery.state);
     }
@@ -82,6 +84,7 @@ pub(crate) fn aggregate(first: &EventLine) -> String {
     let key = &first.record_key;
     let aggregate = &first.aggregate;
     let since = &first.since;
+
     match State::from_name(&first.state) {
         Some(State::Ready) => format!(
             "{aggregate}  paused by an operator  {} pending  oldest since {since}\n  \
@@ -109,10 +112,12 @@ pub(crate) fn cause(cause: &CauseDetails) -> String {
         cause.contract,
         cause.first
     );
+
     for one in &cause.extra.fields {
         let events = plural(one.events, "event");
         let _ = write!(text, "{INDENT}{} is {} in {events}", one.field, one.problem);
     }
+
     let remedy = match cause.failure.as_deref().map(FailureClass::from_name) {
         Some(Some(class)) => application_core::advice(class),
         // A newer server's class.
@@ -134,8 +139,10 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventTimelin
         event.payload_version,
         event.sensitivity
     );
+
     let destination = event.destination.clone() + &prefixed(", partition ", event.partition);
     let blocks = (event.blocks > 0).then(|| parked(event.blocks) + " behind this event");
+
     let fields = [
         ("appended", Some(appended)),
         ("destination", Some(destination)),
@@ -155,9 +162,11 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventTimelin
         let state = &delivery.state;
         let _ = write!(text, "{INDENT}{:<13} {name}: {state}", "subscription");
     }
+
     for step in &event.extra.timeline {
         let _ = write!(text, "{INDENT}{}", timeline_entry(step));
     }
+
     // A server of an earlier release sends no timeline.
     if event.extra.timeline.is_empty() {
         for HistoryEntry { at, what, by, why } in &event.history {
@@ -166,6 +175,7 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventTimelin
             let _ = write!(text, "{INDENT}{at}  {what}{by}{why}");
         }
     }
+
     for delivery in &event.extra.subscriptions {
         if let Some(record) = &delivery.record
             && delivery.state == Consumption::Held.as_str()
@@ -177,6 +187,7 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventTimelin
             );
         }
     }
+
     // An event can be both paused and parked, and is sent only once both are resolved.
     if let Some(pause) = &event.kept_back {
         let _ = write!(
@@ -201,6 +212,7 @@ fn next_steps(event: &EventDetails, actions: Option<&EventActions>) -> Option<St
         let id = &event.event_id;
         format!("{INDENT}countersign events {verb} {id} {AUDIT_FLAGS}{flags}")
     };
+
     let approval = " --approval CHANGE";
     match State::from_name(&event.state) {
         Some(State::Exhausted | State::Hold) => {
@@ -212,6 +224,7 @@ fn next_steps(event: &EventDetails, actions: Option<&EventActions>) -> Option<St
             } else {
                 command("requeue", "")
             };
+
             // The advice for any other class suggests a requeue.
             let advice = match no_requeue {
                 Some(reason) if !permanent => {
@@ -246,6 +259,7 @@ pub(crate) fn outbox_status(status: &OutboxStatus) -> String {
             finding.code, finding.seconds, finding.about, finding.text, finding.runbook
         )
     });
+
     let mut lines: Vec<_> = findings.collect();
     let stalled = (status.findings.iter()).any(|finding| finding.code == "CUTOVER_STALLED");
     let appends = match status.frozen {
@@ -253,6 +267,7 @@ pub(crate) fn outbox_status(status: &OutboxStatus) -> String {
         true => "frozen by an operator; rejected until `countersign outbox unfreeze`",
         false => "accepted",
     };
+
     lines.push(format!(
         "publisher: {}, epoch {}\nappends: {appends}\nunresolved events: {}{}\n\
          failed events: {} EXHAUSTED, {} HOLD\naggregates blocked behind a failed event: {}",
@@ -264,12 +279,14 @@ pub(crate) fn outbox_status(status: &OutboxStatus) -> String {
         count(status.held),
         capped(status.aggregates, COUNT_LIMIT),
     ));
+
     if let Some(records @ 1..) = status.records_held {
         lines.push(format!(
             "records held by consumers: {}; see `countersign inbox list{SERVER}`",
             capped(records, HeldRecords::MOST.into())
         ));
     }
+
     lines.extend(status.fences.iter().map(|pause| {
         let target = pause_target(&pause.kind, &pause.name);
         format!("paused by an operator: {target}")
@@ -315,6 +332,7 @@ pub(crate) fn bulk_summary(bulk: &BulkDetails) -> String {
         let aggregates = plural(bulk.scopes, "aggregate");
         return format!("{verb} {events} of {aggregates}: {}", republish.scope(bulk.matched));
     }
+
     match &bulk.extra.records {
         Some(_) => format!(
             "{verb} {} of {} ({}), with {waiting} more stored behind them",
@@ -338,6 +356,7 @@ pub(crate) fn bulk(bulk: &BulkDetails) -> String {
     if let Some(republish) = &bulk.extra.republish {
         lines.extend(republish.warnings().map(|text| format!("warning: {text}")));
     }
+
     // The summaries of the other kinds include their filters.
     if bulk.extra.records.is_none() && bulk.extra.republish.is_none() {
         lines.push(match bulk.filter() {
@@ -345,6 +364,7 @@ pub(crate) fn bulk(bulk: &BulkDetails) -> String {
             filter => format!("filter: {filter}"),
         });
     }
+
     lines.extend(bulk.extra.requested.as_ref().map(|request| {
         let Requested { by, at, reason, reference, .. } = request;
         format!("requested by {by} at {at}: {reason} ({reference})")
@@ -353,16 +373,19 @@ pub(crate) fn bulk(bulk: &BulkDetails) -> String {
         let flags = filter.iter().map(|(name, value)| format!(" --{name} {}", quoted(value)));
         format!("review: countersign events list{}{SERVER}", flags.collect::<String>())
     }));
+
     if bulk.offers_export() {
         lines.push(format!(
             "keep a copy: countersign bulk export {id} {AUDIT_FLAGS} > events.jsonl"
         ));
     }
+
     lines.extend(approval(bulk.approver.as_deref(), state));
     lines.push(format!(
         "{} {done}, {} changed since the preview, {} rejected",
         bulk.applied, bulk.conflicted, bulk.failed
     ));
+
     let republish = bulk.extra.republish.as_ref();
     lines.extend(republish.and_then(|republish| republish.blocked_by.clone()));
     if republish.is_some() && state == BulkState::Previewed.as_str() {
@@ -370,9 +393,11 @@ pub(crate) fn bulk(bulk: &BulkDetails) -> String {
             "retention keeps these and all later events for a day, unless you run: countersign bulk cancel {id} {AUDIT_FLAGS}"
         ));
     }
+
     let refusals = bulk.refusals.iter();
     lines.extend(refusals.map(|refused| format!("{}: {}", refused.event_id, refused.why)));
     lines.push(format!("history: countersign audit list --subject {id}{SERVER}"));
+
     if state == BulkState::Paused.as_str() {
         let check = match bulk.extra.records {
             Some(_) => "inbox list",

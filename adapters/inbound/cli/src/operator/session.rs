@@ -134,6 +134,7 @@ impl Session {
             };
             cursor = format!("&cursor={next}");
         }
+
         print_stderr(format_args!(
             "the list stops at --limit {limit} and there may be more; raise the limit to see them"
         ));

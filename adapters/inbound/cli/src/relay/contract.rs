@@ -131,6 +131,7 @@ impl Project<'_> {
             add.avro.is_empty() && add.proto.is_none() && add.subject.is_none(),
             "this program has no schema registry support"
         );
+
         self.validate_destination(&add)?;
         let report = match (add.source.zip(add.type_name), add.name) {
             (Some((source, type_name)), _) => command::add_type_to(
@@ -155,6 +156,7 @@ impl Project<'_> {
             (None, None) => unreachable!("clap requires a type or a named sample"),
         };
         print_line(report.map_err(one_per_line)?)?;
+
         self.warn_of_undefined_destinations();
         Ok(())
     }
@@ -204,6 +206,7 @@ impl Project<'_> {
                 "{folder} has no contracts yet; create one with `countersign contracts add`"
             ));
         }
+
         for ListedVersion { name, version, destination, locked, .. } in versions {
             if json {
                 print_unescaped(
@@ -245,6 +248,7 @@ impl Project<'_> {
             )
             .map_err(one_per_line)?,
         )?;
+
         self.warn_of_undefined_destinations();
         Ok(example
             .map_or(Ok(()), |example| print_line(format_args!("Example payload:\n{example:#}")))?)
@@ -329,6 +333,7 @@ impl Project<'_> {
                 binding.destination, binding.topic, binding.partitions
             ))?;
         }
+
         let periods = retention_periods(self.contracts, &contracts).map_err(one_per_line)?;
         for contract in contracts {
             let period = periods.get(&(contract.id.to_string(), contract.version.value()));
@@ -340,12 +345,14 @@ impl Project<'_> {
                 Some(false) => ("kept", "; its schema is unchanged"),
                 Some(true) => ("kept", "; it is still retired"),
             };
+
             print_line(format_args!(
                 "{action} contract {} for destination {}{retention}{state}",
                 contract.stem(),
                 contract.destination
             ))?;
         }
+
         // Locking comes last, so that a version the database rejected stays editable.
         if lock && self.development {
             self.lock()?;
@@ -373,6 +380,7 @@ impl Project<'_> {
             })
             .collect();
         ensure!(missing.is_empty(), missing.join("\n"));
+
         Ok(())
     }
 }

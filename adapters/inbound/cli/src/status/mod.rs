@@ -59,21 +59,25 @@ impl<S: SecretRef> StatusCommand<S> {
         if let Some(server) = &self.endpoint.server {
             suggestion::remember_server(server);
         }
+
         let session = connect(self.endpoint)?;
         let Some(seconds) = self.watch else {
             return print(&session, read(&session).await?);
         };
+
         let redraws = !session.json && io::stdout().is_terminal();
         while !is_closed() {
             let status = read(&session).await;
             if redraws {
                 print_unescaped(CLEAR_SCREEN)?;
             }
+
             match status {
                 Ok(status) => drop(print(&session, status)?),
                 Err(error) if is_outage(&error) => print_stderr(format_args!("{error:#}")),
                 Err(error) => return Err(error),
             }
+
             if !session.json && !redraws {
                 print_line("")?;
             }

@@ -18,12 +18,14 @@ pub(super) fn status(status: &DeploymentStatus) -> String {
         let environment = status.environment.as_ref().map(|name| format!(" ({name})"));
         parts[0] = format!("{}\nDatabase: {database}{}", parts[0], environment.unwrap_or_default());
     }
+
     parts.extend(status.problems.iter().map(|line| problem('!', line)));
     parts.extend(status.notices.iter().map(|notice| problem('?', notice)));
     parts.extend(tables(status).into_iter().flatten());
     if status.authority != "POLLING_V2" {
         parts.push(format!("Publisher: {}, not the relay.", status.authority));
     }
+
     if status.paused_aggregates > 0 {
         parts.push(format!(
             "Paused aggregates: {}; see `countersign aggregates list{SERVER}`.",
@@ -41,6 +43,7 @@ fn problem(mark: char, problem: &StatusProblem) -> String {
     if !problem.relays.is_empty() {
         facts.push(format!("reported by {}", problem.relays.join(", ")));
     }
+
     facts.extend(problem.severity.iter().map(|severity| format!("severity {severity}")));
     let mut lines =
         vec![format!("{mark} {} ({})", problem.summary, facts.join(", ")), problem.text.clone()];
@@ -50,6 +53,7 @@ fn problem(mark: char, problem: &StatusProblem) -> String {
         let server = REMOTE.contains(&group).then(|| SERVER.to_string()).unwrap_or_default();
         lines.push(format!("{label} {}{server}  # {}", step.command, step.purpose));
     }
+
     lines.push(format!("runbook: {}", problem.runbook));
     lines.join("\n  ")
 }
@@ -64,6 +68,7 @@ fn tables(status: &DeploymentStatus) -> [Option<String>; 5] {
             relay.destinations.join(", "),
         ]
     });
+
     let destinations = status.destinations.iter().map(|destination| {
         [
             destination.name.clone(),
@@ -77,6 +82,7 @@ fn tables(status: &DeploymentStatus) -> [Option<String>; 5] {
             destination.failed.to_string(),
         ]
     });
+
     let subscriptions = status.subscriptions.iter().map(|subscription| {
         [
             subscription.name.clone(),
@@ -89,6 +95,7 @@ fn tables(status: &DeploymentStatus) -> [Option<String>; 5] {
             if subscription.failing { "failing" } else { "" }.to_owned(),
         ]
     });
+
     let adopted = status.adopted_tables.iter().map(|adopted| {
         [
             adopted.table.clone(),
@@ -97,6 +104,7 @@ fn tables(status: &DeploymentStatus) -> [Option<String>; 5] {
             adopted.quarantined.to_string(),
         ]
     });
+
     let accounts = status.reconciliation.accounts.iter().map(|account| {
         let names = account.destination.iter().chain(&account.subscription);
         [
@@ -108,6 +116,7 @@ fn tables(status: &DeploymentStatus) -> [Option<String>; 5] {
             account.not_checked.join("; "),
         ]
     });
+
     [
         table("RELAY|STATE|VERSION|PARTITIONS|DESTINATIONS", relays),
         table("DESTINATION|STATE|TOPIC|PENDING|OLDEST|FAILED", destinations),
@@ -126,6 +135,7 @@ fn table<const N: usize>(head: &str, rows: impl Iterator<Item = [String; N]>) ->
         let widths = rows.iter().map(|row| row[column].chars().count());
         widths.max().unwrap_or(0)
     });
+
     let line = |row: &[String; N]| {
         let cells: Vec<_> =
             row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();

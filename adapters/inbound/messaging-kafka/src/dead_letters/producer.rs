@@ -53,6 +53,7 @@ impl Producer {
                 .or_else(|| self.diagnostics.rejection(start));
             failure.map(|failure| failure.to_string())
         };
+
         let send = async {
             loop {
                 let client = self.client().map_err(|error| creation_failure(&error).reason)?;
@@ -68,6 +69,7 @@ impl Producer {
                 }
             }
         };
+
         // Longer than the client's own limit for one record.
         let sent = tokio::time::timeout(self.connection.timeout * 4, send).await;
         sent.unwrap_or_else(|_| {
@@ -101,6 +103,7 @@ impl Producer {
         if let Some(client) = current.as_ref().filter(is_usable) {
             return Ok(Arc::clone(client));
         }
+
         let mut config = self.config.clone();
         let watch = ClientWatch::new(&self.connection, &mut config)?;
         let context = self.diagnostics.clone().watched_by(&watch);

@@ -48,6 +48,7 @@ impl SharedClient {
         {
             return Ok(client);
         }
+
         let client = Arc::new(Self {
             connection: connection.clone(),
             current: Mutex::new(Current::new(connection)?),

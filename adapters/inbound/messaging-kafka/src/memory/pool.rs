@@ -86,6 +86,7 @@ impl Account {
             pool.waiting.pop_front();
             return room;
         }
+
         match place {
             Some(place) => pool.waiting[place].1 = Instant::now(),
             None if self.is_empty() => {
@@ -105,6 +106,7 @@ impl Account {
         if before == bytes {
             return;
         }
+
         let mut pool = lock(&self.pool);
         pool.bytes = pool.bytes + bytes - before;
         pool.holders = pool.holders + usize::from(bytes > 0) - usize::from(before > 0);

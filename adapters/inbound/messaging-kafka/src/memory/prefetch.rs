@@ -90,6 +90,7 @@ impl<C: Context> Prefetcher<C> {
             flag.store(true, Ordering::Release);
             wakeup.wake();
         });
+
         lock(&self.partitions).push(Partition {
             grant,
             queue,
@@ -126,6 +127,7 @@ impl<C: Context> Prefetcher<C> {
         let shared = client.context().shared();
         let mut swept_at = Instant::now();
         self.wakeup.0.get_or_init(std::thread::current);
+
         while !self.stopped.load(Ordering::Acquire) {
             let mut partitions = lock(&self.partitions);
             if swept_at.elapsed() >= SWEEP_INTERVAL {
@@ -135,6 +137,7 @@ impl<C: Context> Prefetcher<C> {
                     partition.has_events.store(true, Ordering::Release);
                 }
             }
+
             if let Err(error) = serve(client, &mut partitions)
                 && !shared.session.is_ended()
             {
@@ -154,6 +157,7 @@ fn serve<C: Context>(client: &BaseConsumer<C>, partitions: &mut [Partition<C>]) 
     let limit = client.context().shared().share.prefetched();
     let backlogs = partitions.iter().filter(|partition| partition.has_backlog()).count();
     let turn = turns::size(limit, backlogs);
+
     let mut usage: Vec<_> = partitions.iter_mut().map(|partition| partition.usage(turn)).collect();
     if turns::is_short(limit, turn, &usage) {
         for (partition, usage) in partitions.iter_mut().zip(&mut usage) {
@@ -164,6 +168,7 @@ fn serve<C: Context>(client: &BaseConsumer<C>, partitions: &mut [Partition<C>]) 
             }
         }
     }
+
     let mut changes = turns::plan(limit, turn, &usage);
     for index in changes.rewind {
         let partition = &mut partitions[index];
@@ -176,13 +181,16 @@ fn serve<C: Context>(client: &BaseConsumer<C>, partitions: &mut [Partition<C>]) 
             partition.pause(client, first)?;
         }
     }
+
     for index in changes.resume {
         partitions[index].resume(client)?;
     }
+
     for partition in partitions {
         if !partition.has_events.swap(false, Ordering::AcqRel) {
             continue;
         }
+
         if lock(&partition.buffer).is_paused() {
             partition.discard();
         } else {
@@ -207,6 +215,7 @@ fn pass_markers<C: Context>(client: &BaseConsumer<C>, partitions: &[Partition<C>
     if shared.session.is_ended() || shared.watch.is_foreign(client.client()) {
         return;
     }
+
     for Partition { grant, buffer, .. } in partitions {
         let buffer = lock(buffer);
         if buffer.is_empty()
@@ -243,6 +252,7 @@ impl<C: Context> Partition<C> {
     fn fill(&mut self, client: &BaseConsumer<C>, room: usize) -> KafkaResult<usize> {
         let shared = client.context().shared();
         let number = self.grant.partition;
+
         let mut records = Vec::new();
         let mut bytes = 0;
         let mut dropped = None;
@@ -259,28 +269,33 @@ impl<C: Context> Partition<C> {
                 None => break,
             }
         }
+
         if let Some(position) = dropped {
             self.pause(client, position)?;
         } else if records.len() == CHUNK || error.is_some() {
             self.has_events.store(true, Ordering::Release);
             shared.prefetcher.wake();
         }
+
         let is_out_of_range = error
             .take_if(|error| error.rdkafka_error_code() == Some(Code::AutoOffsetReset))
             .is_some();
         if is_out_of_range {
             shared.watch.confirm_leaders(client.client(), &shared.topic, &[number], Instant::now());
         }
+
         // Neither the records nor the offset errors of another cluster count.
         // The client is about to be replaced.
         if shared.watch.is_foreign(client.client()) {
             return Ok(0);
         }
+
         if let Some(error) = error {
             shared.status.fetch_failed(number, error.to_string());
         } else if !records.is_empty() || dropped.is_some() {
             shared.status.fetched(number);
         }
+
         if is_out_of_range || !records.is_empty() {
             let may_filter = records
                 .iter()
@@ -321,11 +336,13 @@ impl<C: Context> Partition<C> {
         let Some(next) = next.filter(|_| !shared.session.is_ended()) else {
             return Ok(());
         };
+
         client.resume(&self.list(shared))?;
         next.seek(client, &shared.topic, self.grant.partition)?;
         let mut buffer = lock(&self.buffer);
         (buffer.paused_at, buffer.starving_since, self.resumed_at) =
             (None, None, Some(Instant::now()));
+
         // An error may be left in the queue, and the callback fires only when an empty one fills.
         self.has_events.store(true, Ordering::Release);
         Ok(())

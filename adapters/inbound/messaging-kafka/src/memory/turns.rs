@@ -57,6 +57,7 @@ pub(super) fn plan(limit: usize, turn: usize, usage: &[Usage]) -> Changes {
     };
     let mut waiting: Vec<_> = usage.iter().enumerate().filter(wants_turn).collect();
     waiting.sort_by_key(|(_, usage)| (usage.starving_since.is_none(), usage.starving_since));
+
     let mut changes = Changes::default();
     for (index, usage) in waiting {
         let needed = turn - usage.bytes;
@@ -68,6 +69,7 @@ pub(super) fn plan(limit: usize, turn: usize, usage: &[Usage]) -> Changes {
             changes.rewind.push(index);
             used -= usage.bytes;
         }
+
         let fits = used + needed <= limit;
         // The running partitions must not take what a starving one waits for.
         if fits || is_starving {
@@ -78,6 +80,7 @@ pub(super) fn plan(limit: usize, turn: usize, usage: &[Usage]) -> Changes {
         }
         changes.resume.push(index);
     }
+
     changes.free = limit.saturating_sub(used);
     changes
 }

@@ -99,10 +99,12 @@ pub(crate) async fn run(member: &Member, mut stop: Stopped) -> Result<(), Consum
             () = &mut stop => break,
             admission = ownership.admit() => admission.map_err(ConsumerError::Store)?,
         };
+
         let mut admitted = member.clone();
         admitted.configuration.group = Some(admission.group.clone());
         admitted.client_id = Some(probe::client_id(admission.rank));
         ownership.probe = None;
+
         let inspector =
             admitted.inspector(&member.configuration.topic).map_err(ConsumerError::Client)?;
         let leave = async {
@@ -157,18 +159,21 @@ impl Ownership<'_> {
         let configuration = &self.member.configuration;
         let group = store.own_group(self.member.group()).await?;
         self.probe.take_if(|(name, _)| *name != group);
+
         let (_, probe) = self.probe.get_or_insert_with(|| {
             let connection = configuration.connection.clone();
             let probe = Probe::new(connection, &configuration.topic, &group);
             (group.clone(), probe)
         });
         let view = probe.view().await?;
+
         let mut check = GroupCheck {
             group: &group,
             cluster: &view.cluster,
             members: view.members.listed(),
             role: GroupRole::Observer,
         };
+
         // An ordinary start ends here, because the database has its rank already.
         let mut rank = store.check_group(check).await?;
         if rank.is_none() {
@@ -183,11 +188,13 @@ impl Ownership<'_> {
                     "joining the group without checking for a database copy"
                 ),
             }
+
             let login = |_: &str| Ok(configuration.connection.clone());
             survey.run(store, &[], &login).await?;
             check.role = GroupRole::Candidate;
             rank = store.check_group(check).await?;
         }
+
         match rank {
             Some(rank) => Ok(Admission { group, cluster: view.cluster, rank }),
             None => Err(match store.refusal().await? {
@@ -223,6 +230,7 @@ impl Ownership<'_> {
             if previous == assignment && inspected.elapsed() < INSPECT_INTERVAL {
                 continue;
             }
+
             // The consumer's own client reports unavailable brokers.
             if let Ok((cluster, members)) = probe::members(inspector, &admission.group).await {
                 let has_others = members.iter().any(|member| member.rank != admission.rank);

@@ -89,6 +89,7 @@ impl Probe {
             group: group.to_owned(),
             failing_since: None,
         };
+
         // If no thread can be started, every request fails and says so.
         let thread = std::thread::Builder::new().name("kafka-group-probe".to_owned());
         let _ = thread.spawn(move || blocking.serve(&requests));
@@ -122,6 +123,7 @@ impl Blocking {
             let view = self.view(&client);
             let is_listed = matches!(&view, Ok(view) if view.members.listed().is_some());
             let _ = reply.send(view);
+
             // A client reports a denial only once, and may remember a broker that is gone.
             kept = is_listed.then_some(client);
         }
@@ -149,8 +151,10 @@ impl Blocking {
                 None => ProbeError::Unavailable(format!("no Kafka broker answered: {error}")),
             });
         }
+
         let listed =
             self.reach_coordinator(client).and_then(|()| list(client, &self.group, timeout));
+
         let group = &self.group;
         let members = match listed {
             Ok(members) => {
@@ -172,6 +176,7 @@ impl Blocking {
                 }
             }
         };
+
         let cluster = client
             .verify(&self.topic, &[])
             .map_err(|failure| ProbeError::Unavailable(failure.reason))?;
@@ -188,6 +193,7 @@ impl Blocking {
             let denial = client.serve_events().into_iter().find(is_denial);
             fetched.map(drop).map_err(|error| denial.unwrap_or(error))
         };
+
         match fetch(FIRST_TIMEOUT) {
             Err(error) if !is_denial(&error) => fetch(self.connection.timeout),
             result => result,

@@ -56,6 +56,7 @@ impl GroupSurvey {
         let mut groups = store.unchecked_groups(configured).await?;
         self.skipped.retain(|_, since| since.elapsed() < SKIP);
         groups.retain(|group| !self.skipped.contains_key(group));
+
         let mut earlier = std::mem::take(&mut self.probes);
         let mut requests = Vec::new();
         for group in groups {
@@ -65,6 +66,7 @@ impl GroupSurvey {
                 Err(reason) => self.skip(group, &reason),
             }
         }
+
         let mut result = Ok(());
         for (view, probe, group) in requests {
             match view.await {
@@ -76,6 +78,7 @@ impl GroupSurvey {
                         role: GroupRole::Observer,
                     };
                     store.check_group(check).await?;
+
                     match members {
                         Members::Listed(_) => {}
                         Members::Failed(reason) => result = Err(SurveyError::Brokers(reason)),

@@ -54,6 +54,7 @@ impl Reader {
         if let Some(error) = metadata.topics().iter().find_map(|topic| topic.error()) {
             return Err(KafkaError::MetadataFetch(error.into()));
         }
+
         let bounds = |partition| {
             let (begin, end) = self.watermarks(partition, *timeout)?;
             let offset_at = |time| self.offset_at(partition, time, end);
@@ -63,6 +64,7 @@ impl Reader {
                 until: scope.until.map(offset_at).transpose()?,
             })
         };
+
         metadata
             .topics()
             .iter()
@@ -86,6 +88,7 @@ impl Reader {
             let begin = Offset::Offset(range.begin);
             assignment.add_partition_offset(&self.topic, range.partition, begin)?;
         }
+
         self.client.assign(&assignment)?;
         let (identity, _) =
             library_kafka::identify(self.client.client(), &self.topic, self.timeout)
@@ -96,8 +99,10 @@ impl Reader {
             consumer: self.consumer.clone(),
             forwards_headers: subscription.forwards_headers(),
         };
+
         let ends: BTreeMap<_, _> =
             ranges.iter().map(|range| (range.partition, range.end)).collect();
+
         let mut unfinished: BTreeSet<_> = ends.keys().copied().collect();
         while !unfinished.is_empty() && !cancelled.load(Ordering::Acquire) {
             let partition = match self.client.poll(POLL) {
@@ -121,6 +126,7 @@ impl Reader {
             unfinished.remove(&partition);
             self.client.pause(&self.list(&[partition]))?;
         }
+
         self.client.unassign()?;
         self.verify(&[]).map(|()| tally)
     }

@@ -27,6 +27,7 @@ pub fn description() -> OpenApi {
              repeating an action with the same key returns the first result and changes nothing.",
         ))
         .build();
+
     let mut components = ComponentsBuilder::from(api.components.take().unwrap_or_default())
         .schema_from::<Problem>()
         .schema_from::<Current>()
@@ -40,9 +41,11 @@ pub fn description() -> OpenApi {
         .schema_from::<library_operator_api::reconciliation::DiscrepancyQuery>()
         .schema_from::<library_operator_api::verification::PageQuery>()
         .build();
+
     let token = HttpBuilder::new().scheme(HttpAuthScheme::Bearer).bearer_format("JWT").build();
     components.add_security_scheme("token", SecurityScheme::Http(token));
     api.components = Some(components);
+
     for item in api.paths.paths.values_mut() {
         if let Some(post) = &mut item.post {
             post.parameters.get_or_insert_default().push(RefOr::T(key()));

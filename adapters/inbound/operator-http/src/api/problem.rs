@@ -96,6 +96,7 @@ impl From<Code> for ApiError {
             detail: code.about().to_owned(),
             ..Problem::default()
         };
+
         let retry_after = match code {
             Code::TOO_MANY
             | Code::STORE_AWAY
@@ -157,6 +158,7 @@ impl From<Refusal> for ApiError {
         if let Some(detail) = detail(&refusal) {
             error.problem.detail = detail;
         }
+
         error.problem.current = match refusal {
             Refusal::Changed(status) => Some(status.into()),
             Refusal::HeldAnew(version) => {
@@ -240,6 +242,7 @@ pub(crate) async fn name_missing_object(request: Request, next: Next) -> Respons
         ("/subscriptions/", "subscription"),
         ("/handovers/", "destination"),
     ];
+
     let path = request.uri().path().strip_prefix(super::BASE).unwrap_or_default();
     let object = objects.iter().find(|(prefix, _)| path.starts_with(prefix));
     let mut response = next.run(request).await;

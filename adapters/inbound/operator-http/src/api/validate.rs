@@ -58,10 +58,12 @@ pub(crate) fn check(compiled: &Compiled, value: &Value) -> Result<(), Findings> 
     if !value.is_object() {
         return Err("request body: must be a JSON object".to_owned().into());
     }
+
     let mut errors = Vec::new();
     for error in validator.iter_errors(value).take(MAX_ERRORS) {
         errors.extend(explain(schema, &error));
     }
+
     // One field can violate several keywords.
     errors.dedup();
     errors.truncate(MAX_ERRORS);
@@ -78,6 +80,7 @@ pub(crate) fn parse<T: ToSchema + DeserializeOwned>(value: &Value) -> Result<T, 
     let compiled = compiled_for::<T>();
     check(&compiled, value)?;
     let schema = &compiled.schema;
+
     // The schema also admits integers that overflow their Rust type, and integers written as `1.0`.
     T::deserialize(value).map_err(|_| {
         check_scalars(value, "", &|value, pointer| {
@@ -116,6 +119,7 @@ pub(crate) fn pointer_to(name: &str) -> String {
 fn explain(root: &Value, error: &ValidationError<'_>) -> Vec<String> {
     let pointer = error.instance_path().as_str();
     let schema = schema_at(root, pointer);
+
     match error.kind() {
         ValidationErrorKind::Required { property } => {
             let name = property.as_str().unwrap_or_default();
@@ -143,10 +147,12 @@ fn expected(schema: &Value) -> String {
         let values: Vec<_> = values.iter().filter_map(Value::as_str).collect();
         return format!("one of {}", values.join(", "));
     }
+
     let limit = |keyword: &str, unit: &str| match schema[keyword].as_u64() {
         Some(max) => format!(" of at most {max} {unit}"),
         None => String::new(),
     };
+
     match type_of(schema) {
         "integer" => match (schema["minimum"].as_f64(), schema["maximum"].as_f64()) {
             (Some(min), Some(max)) => format!("an integer from {min} to {max}"),
@@ -171,6 +177,7 @@ fn describe_pattern(pattern: &str) -> String {
         .strip_suffix("}$")
         .and_then(|rest| rest.rsplit_once(','))
         .and_then(|(start, max)| Some((start, max.parse::<u32>().ok()?)));
+
     match repeated {
         Some(("^[A-Za-z0-9][A-Za-z0-9._:-]{0", max)) => format!(
             "1 to {} letters, digits or `._:-` characters, starting with a letter or digit",

@@ -38,6 +38,7 @@ pub(crate) async fn frame(request: Request, next: Next) -> Response {
         )
         .into_response()
     };
+
     for (name, value) in [
         (CONTENT_SECURITY_POLICY, POLICY),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -67,6 +68,7 @@ pub(crate) async fn enter(
             _ => sign_in_page(&guard, &wanted(request).await, None),
         };
     };
+
     match guard.recognize(&token).await {
         Ok(who) => {
             banner::reveal_database();
@@ -167,6 +169,7 @@ fn store_token(guard: &Guard, token: &str, to: &str, part: usize) -> Response {
         let next = format!("/console/sign-in?part={}", part + 1);
         return (cookies, Redirect::temporary(&next)).into_response();
     }
+
     let to = to.parse::<Uri>().ok().filter(|to| to.path().starts_with("/console"));
     let to = to.as_ref().and_then(Uri::path_and_query);
     let to = to.map_or("/console", |to| to.as_str());

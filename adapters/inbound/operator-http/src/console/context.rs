@@ -39,6 +39,7 @@ impl FromRequestParts<Router> for Context {
             .get::<Principal>()
             .cloned()
             .expect("the authentication layer sets the principal");
+
         let token = parts.extensions.get::<VerifiedToken>().cloned();
         let token = token.expect("the authentication layer sets the token");
         let caller = Caller::Here(api.clone().layer((Extension(who.clone()), Extension(token))));

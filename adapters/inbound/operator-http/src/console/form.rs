@@ -54,6 +54,7 @@ pub(crate) async fn handle(
     let Some(action) = actions.into_iter().find(|action| action.word == word) else {
         return Err(missing().await);
     };
+
     let mut refused = None;
     let mut moved = None;
     if form.sent {
@@ -71,6 +72,7 @@ pub(crate) async fn handle(
             Err(error) => refused = Some(label_errors(error, &action)),
         }
     }
+
     let body = html! {
         @if let Some(moved) = moved { p.subject { "Reassigned " (count(moved)) " events. More remain; submit the form again." } }
         (confirmation(&action, &form, refused.as_ref(), back, subject))
@@ -100,6 +102,7 @@ pub(crate) fn confirmation(
 ) -> Markup {
     let fields = action.all_fields();
     let names: Vec<_> = fields.iter().map(|field| field.name).collect();
+
     html! {
         (subject)
         p.effect { (action.effect) }
@@ -143,6 +146,7 @@ fn input(field: &Field, params: &Params, error: Option<&ErrorPage>) -> Markup {
         error.is_some_and(|error| error.0.errors.iter().any(|message| message.starts_with(&label)));
     let value = params.get(field.name);
     let hint = (!field.hint.is_empty()).then(|| format!("{}-hint", field.name));
+
     html! {
         label for=(field.name) { (field.label) }
         @if let Some(hint) = &hint { p id=(hint) { (field.hint) } }

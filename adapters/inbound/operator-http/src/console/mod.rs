@@ -82,6 +82,7 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>, view: Arc<dyn OperatorView
         .route("/console/{*other}", any(page::missing))
         .with_state(api)
         .layer(from_fn_with_state(guard.clone(), auth::enter));
+
     let open = Router::new()
         .route("/console/sign-in", get(auth::link).post(auth::sign_in))
         .route("/console/sso", get(sso::begin))
@@ -90,6 +91,7 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>, view: Arc<dyn OperatorView
         .route("/console/runbooks", get(runbook_page::show))
         .route("/console/runbooks/{name}", get(runbook_page::show))
         .with_state(guard.clone());
+
     let files = [
         ("style.css", "text/css", include_str!("assets/style.css")),
         ("script.js", "text/javascript", include_str!("assets/script.js")),

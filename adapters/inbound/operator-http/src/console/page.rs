@@ -90,6 +90,7 @@ pub(crate) fn sign_in(to: &str, problem: Option<&str>, sso: bool) -> Response {
             div.row { button { "Sign in" } }
         }
     };
+
     let frame = frame(
         "Sign in",
         &html! {
@@ -176,6 +177,7 @@ impl IntoResponse for ErrorPage {
                 }
             },
         );
+
         let status = StatusCode::from_u16(self.0.status).unwrap_or_default();
         (status, Html(frame.into_string())).into_response()
     }

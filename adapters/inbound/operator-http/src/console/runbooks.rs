@@ -96,6 +96,7 @@ fn render(markdown: &str) -> Runbook {
     let mut events = Parser::new_ext(markdown, Options::ENABLE_TABLES);
     let mut title = String::new();
     let mut output = Vec::new();
+
     // The target of the current link, if the console cannot serve it.
     let mut unserved = None;
     while let Some(event) = events.next() {
@@ -138,6 +139,7 @@ fn render(markdown: &str) -> Runbook {
             other => output.push(other),
         }
     }
+
     let mut html = String::new();
     pulldown_cmark::html::push_html(&mut html, output.into_iter());
     Runbook { title, html }
@@ -149,6 +151,7 @@ fn resolve(target: &str) -> Option<String> {
     if target.starts_with("https://") {
         return Some(target.to_owned());
     }
+
     let section = target.split_once('#').map(|(_, id)| id.to_uppercase());
     if let Some(code) = section.filter(|section| is_code(section)) {
         return url(&code);
@@ -156,6 +159,7 @@ fn resolve(target: &str) -> Option<String> {
     if target.starts_with('#') {
         return Some(target.to_owned());
     }
+
     let (name, fragment) = target.split_once(".md")?;
     Some(url(name.trim_start_matches("./"))? + fragment)
 }

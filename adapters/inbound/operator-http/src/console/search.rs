@@ -32,9 +32,11 @@ pub(crate) async fn search(context: Context, params: Params) -> Result<Response,
             matches.extend(indirect(&context, text).await?);
         }
     }
+
     if let [(_, only)] = &matches[..] {
         return Ok(Redirect::to(only).into_response());
     }
+
     let rows = html! { @for (name, to) in &matches { tr { td.name { a href=(to) { (name) } } td.line { code { (text) } } } } };
     let body = html! {
         div data-no-refresh {
@@ -65,21 +67,25 @@ async fn direct(context: &Context, id: &str) -> Result<Vec<Match>, ErrorPage> {
             matches.push((*name, format!("{pages}/{}", segment(id))));
         }
     }
+
     if record.is_some()
         && probe(context, &url("/inbox/retries", &[("record", id)])).await?["counts"]["total"] == 1
     {
         matches.push(("Retrying record", format!("/console/inbox/{}", segment(id))));
     }
+
     let list = probe(context, "/subscriptions").await?;
     let subscriptions = list["subscriptions"].as_array();
     if subscriptions.is_some_and(|all| all.iter().any(|candidate| candidate["name"] == id)) {
         let page = url("/console/inbox", &[("subscription", id)]);
         matches.push(("Subscription", page));
     }
+
     let receive_only = list["receiveOnly"].as_array();
     if receive_only.is_some_and(|all| all.iter().any(|candidate| candidate["name"] == id)) {
         matches.push(("Consumer", "/console/inbox#receive-only".to_owned()));
     }
+
     matches.extend(schedule_key(context, id).await?);
     matches.extend(audited(context, "Ticket", "reference", id).await?);
     Ok(matches)

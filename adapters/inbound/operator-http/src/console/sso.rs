@@ -25,6 +25,7 @@ pub(crate) async fn begin(State(guard): State<Arc<Guard>>, params: Params) -> Re
     let Some(sso) = guard.authenticator.sso() else {
         return sign_in_page(&guard, to, None);
     };
+
     let (url, attempt) = match sso.begin().await {
         Ok(begun) => begun,
         Err(error) => return failed(&guard, to, &Reason::SsoFailed.because(error)),
@@ -48,6 +49,7 @@ pub(crate) async fn callback(
         let detail = "no cookie matches the callback's `state`; the sign-in took too long, was already finished, or began in another browser or at another host than operators.sso.redirect-url";
         return failed(&guard, to, &Reason::SsoStale.because(detail));
     };
+
     let attempt = Attempt { state: state.to_owned(), verifier: verifier.to_owned() };
     let token = match params.get("code") {
         Some(code) => guard.authenticator.finish_sso(code, &attempt).await,
@@ -57,6 +59,7 @@ pub(crate) async fn callback(
             Err(Reason::SsoFailed.because(format!("the identity provider answered {error}")))
         }
     };
+
     let response = match token {
         Ok(token) => signed_in(&guard, &token, to),
         Err(rejection) => failed(&guard, to, &rejection),

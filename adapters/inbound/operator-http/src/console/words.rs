@@ -50,10 +50,12 @@ pub(crate) fn indented(json: &str) -> String {
     if serde_json::from_str::<IgnoredAny>(json).is_err() {
         return json.to_owned();
     }
+
     let mut text = String::new();
     let mut depth = 0_usize;
     let mut in_string = false;
     let mut escaped = false;
+
     let mut previous = ' ';
     for character in json.chars() {
         if in_string {
@@ -65,6 +67,7 @@ pub(crate) fn indented(json: &str) -> String {
         if character.is_ascii_whitespace() {
             continue;
         }
+
         let opened = matches!(previous, '{' | '[');
         let closes = matches!(character, '}' | ']');
         depth = depth + usize::from(opened) - usize::from(closes);
@@ -74,6 +77,7 @@ pub(crate) fn indented(json: &str) -> String {
         } else if previous == ':' {
             text.push(' ');
         }
+
         text.push(character);
         (in_string, previous) = (character == '"', character);
     }
@@ -109,9 +113,11 @@ mod tests {
   "e": {}
 }"#;
         assert_eq!(indented(json), expected);
+
         for unchanged in ["", "{\"a\":", "]", "not json", "\"a b\"", "null"] {
             assert_eq!(indented(unchanged), unchanged);
         }
+
         let deep = "[".repeat(10_000) + &"]".repeat(10_000);
         assert!(indented(&deep).len() < 40 * deep.len());
     }

@@ -79,12 +79,14 @@ impl Keys {
         if let (Some(key), false) = self.cache().find(id, &self.source) {
             return Some(key);
         }
+
         let _reloading = self.reloading.lock().await;
         // Another request may have reloaded the keys while this one waited for the lock.
         let (key, due) = self.cache().find(id, &self.source);
         if !due {
             return key;
         }
+
         let set = self.load().await;
         if let Some(health) = self.health.upgrade() {
             let finding = set.as_ref().err().map(|error| Finding {
@@ -97,6 +99,7 @@ impl Keys {
             });
             health.set_findings("token keys", Vec::from_iter(finding));
         }
+
         let mut cache = self.cache();
         cache.read = Some(Instant::now());
         match set {
@@ -123,6 +126,7 @@ impl Keys {
                 && !algorithms(key).is_empty()
                 && DecodingKey::from_jwk(key).is_ok()
         };
+
         if set.keys.iter().any(usable) {
             Ok(())
         } else {
@@ -156,6 +160,7 @@ async fn load(source: KeySource) -> Result<JwkSet, String> {
     };
     let mut set: JwkSet = serde_json::from_str(&text)
         .map_err(|error| format!("not a valid JWKS document: {error}"))?;
+
     // A JWKS may also list encryption keys, which are less well protected and must not verify
     // tokens.
     set.keys.retain(|key| {
@@ -186,6 +191,7 @@ mod tests {
         let keys = Keys::new(KeySource::Url(url));
         keys.cache().set = serde_json::from_str(SET).unwrap();
         keys.age(RELOAD_INTERVAL * 2);
+
         tokio::select! {
             biased;
             _ = keys.find("another") => panic!("the issuer answered"),
@@ -202,10 +208,12 @@ mod tests {
         let path = folder.path().join("keys.json");
         let keys = Keys::new(KeySource::File(path.clone()));
         assert!(keys.find("k1").await.is_none());
+
         std::fs::write(&path, SET).unwrap();
         assert!(keys.find("k1").await.is_none());
         keys.age(RELOAD_INTERVAL * 2);
         assert!(keys.find("k1").await.is_some());
+
         // A key that is removed from the file is no longer accepted.
         std::fs::write(&path, r#"{"keys":[]}"#).unwrap();
         keys.age(RELOAD_INTERVAL * 2);

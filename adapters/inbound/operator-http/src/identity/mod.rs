@@ -218,11 +218,13 @@ impl Tokens {
                 token.len()
             )));
         }
+
         // Until the signature is checked, the claims only explain a rejection.
         let unverified = insecure_decode::<Claims>(token).map_err(|_| {
             Reason::Malformed
                 .because("the token is not a signed JWT; opaque access tokens are not supported")
         })?;
+
         let shown = |name: &str| excerpt(unverified.claims.get(name));
         let wrong_issuer = || {
             Reason::WrongIssuer.because(format!(
@@ -231,6 +233,7 @@ impl Tokens {
                 self.issuer.name
             ))
         };
+
         let key = match &unverified.header.kid {
             Some(id) => self.keys.find(id).await,
             None => None,
@@ -247,6 +250,7 @@ impl Tokens {
                 "the token's `kid` is {id}, which names no signing key in operators.keys"
             )));
         };
+
         let algorithm = unverified.header.alg;
         if !signature::is_supported(&unverified.header) {
             return Err(Reason::Malformed
@@ -257,6 +261,7 @@ impl Tokens {
                 "the {algorithm:?} signature does not match its key in operators.keys"
             )));
         }
+
         let claims = &unverified.claims;
         let now = jsonwebtoken::get_current_timestamp() as f64;
         let time = |name: &str| {
@@ -271,6 +276,7 @@ impl Tokens {
                 Reason::Expired.because(format!("`exp` is {}, which has passed", shown("exp")))
             );
         }
+
         if claims.contains_key("nbf") && time("nbf")? > now + CLOCK_SKEW_SECONDS {
             return Err(Reason::NotYetValid.because(format!(
                 "`nbf` is {}, which is in the future; check the clocks",
@@ -280,6 +286,7 @@ impl Tokens {
         if !names_any(claims.get("iss"), &[&self.issuer.name]) {
             return Err(wrong_issuer());
         }
+
         if !names_any(claims.get("aud"), audiences) && !is_cognito_token_for(claims, audiences) {
             return Err(Reason::WrongAudience.because(format!(
                 "`aud` is {}, but must include one of {audiences:?}",
@@ -298,6 +305,7 @@ impl Tokens {
                 excerpt(subject)
             )));
         };
+
         // Users can often set an unverified address themselves, and would then approve under
         // another name.
         let unverified =
@@ -306,10 +314,12 @@ impl Tokens {
             return Err(Reason::InvalidSubject
                 .because(format!("the issuer has not verified the address {name}")));
         }
+
         let granted = claim(claims, &self.issuer.roles_claim);
         let roles = named(granted);
         let roles = roles.iter().filter_map(|role| self.issuer.roles.get(*role));
         let principal = Principal::with_roles(name, roles);
+
         if needs_role && principal.permissions.is_empty() {
             let elsewhere =
                 claims.get("_claim_names").and_then(|names| names.get(&self.issuer.roles_claim));
@@ -319,6 +329,7 @@ impl Tokens {
                     self.issuer.roles_claim, principal.name
                 )));
             }
+
             return Err(Reason::MissingRoles.because(format!(
                 "`{}` of {} is {}, but must include one of {:?}; see operators.roles-claim",
                 self.issuer.roles_claim,
@@ -357,6 +368,7 @@ fn operator_name(subject: &Value) -> Option<OperatorId> {
         Value::Number(number) => number.to_string(),
         _ => return None,
     };
+
     let lowercase = subject.to_ascii_lowercase();
     if subject.trim().is_empty()
         || subject.contains(char::is_control)
@@ -364,6 +376,7 @@ fn operator_name(subject: &Value) -> Option<OperatorId> {
     {
         return None;
     }
+
     let mut name = String::new();
     for byte in subject.bytes() {
         if byte.is_ascii_graphic() {
@@ -372,6 +385,7 @@ fn operator_name(subject: &Value) -> Option<OperatorId> {
             name += &format!("%{byte:02X}");
         }
     }
+
     if name.len() > NAME_BYTES {
         // The two-person rule ignores case, so the hash must too.
         let digest = Sha256Digest::of(lowercase.as_bytes());

@@ -17,6 +17,7 @@ impl Tokens {
             None => claims.get("oid"),
         };
         let client = ["aud", "azp", "appid", "cid", "client_id"].map(|name| claims.get(name));
+
         // Entra ID's subjects are always pairwise.
         // A provider that cannot be asked is assumed to be like it.
         let pairwise = claims.contains_key("oid")
@@ -24,6 +25,7 @@ impl Tokens {
                 Some(sso) => sso.has_only_pairwise_subjects().await != Ok(false),
                 None => false,
             };
+
         OperatorIdentity {
             name,
             subject: claims.get("sub").and_then(hash),

@@ -106,6 +106,7 @@ impl RejectionLog {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (total, logged) = &mut *state;
         *total += 1;
+
         if logged.get(&rejection.reason).is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             logged.insert(rejection.reason, Instant::now());
             tracing::warn!(

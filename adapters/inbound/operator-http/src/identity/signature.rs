@@ -47,6 +47,7 @@ pub(super) fn verify(token: &str, algorithm: Algorithm, key: &Jwk) -> bool {
     else {
         return false;
     };
+
     let message = message.as_bytes();
     let checked = match (algorithm, decoded.kind()) {
         _ if !algorithms(key).contains(&algorithm) => return false,

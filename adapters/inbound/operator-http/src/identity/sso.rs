@@ -177,6 +177,7 @@ impl Sso {
             .add_extra_param("nonce", state.clone())
             .set_pkce_challenge(challenge)
             .url();
+
         let verifier = verifier.into_secret();
         Ok((url, Attempt { state, verifier }))
     }
@@ -186,6 +187,7 @@ impl Sso {
         let secret = self.secret()?;
         let oauth = self.oauth(secret.as_ref()).await?;
         let secrets = [code, secret.as_ref().map_or("", ExposeSecret::expose_secret)];
+
         let response = oauth
             .exchange_code(AuthorizationCode::new(code.to_owned()))
             .set_pkce_verifier(PkceCodeVerifier::new(attempt.verifier.clone()))
@@ -207,6 +209,7 @@ impl Sso {
             _ => "the token endpoint's response is not an OAuth response".to_owned(),
         })?;
         let token = response.extra_fields().id_token.clone();
+
         token.ok_or_else(|| {
             "the provider returned no ID token; allow the client the scope `openid`".to_owned()
         })
@@ -225,11 +228,13 @@ impl Sso {
         } else {
             AuthType::BasicAuth
         };
+
         let client = Client::<EndpointNotSet>::new(ClientId::new(self.client.id.clone()))
             .set_auth_type(method)
             .set_redirect_uri(RedirectUrl::from_url(self.client.redirect_url.clone()))
             .set_auth_uri(metadata.authorization_endpoint)
             .set_token_uri(metadata.token_endpoint);
+
         Ok(match secret {
             Some(secret) => {
                 client.set_client_secret(ClientSecret::new(secret.expose_secret().to_owned()))
@@ -245,6 +250,7 @@ impl Sso {
         {
             return result.clone();
         }
+
         let url = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
         let result = match timeout(RESPONSE_TIME, remote::get(&url, RESPONSE_BYTES)).await {
             Ok(Ok(text)) => Metadata::parse(&text, &self.issuer),
@@ -268,6 +274,7 @@ impl Metadata {
                 metadata.issuer
             ));
         }
+
         let is_private = |url: &Url| {
             url.scheme() == "https"
                 || url.as_str().parse::<Uri>().is_ok_and(|uri| library_http::is_loopback(&uri))

@@ -35,6 +35,7 @@ impl TestIssuer {
             { "kty": "EC", "crv": "P-256", "kid": "encrypts", "use": "enc", "x": encoded(&point[1..33]), "y": encoded(&point[33..]) },
             { "kty": "oct", "kid": "shared", "k": encoded(b"secret"), "alg": "HS256" },
         ] });
+
         let mut file = tempfile::NamedTempFile::new().unwrap();
         write!(file, "{key}").unwrap();
         Self { pair, file }
@@ -50,6 +51,7 @@ impl TestIssuer {
             destinations: Reach::All,
             tenants: Reach::All,
         };
+
         Authenticator::trusting(Issuer {
             name: "https://login.example.com/".to_owned(),
             audience: "countersign".to_owned(),
@@ -81,12 +83,14 @@ async fn a_valid_token_yields_its_subject_and_known_roles() {
     let ada = auth.recognize(&test_issuer.token(&header, &claims())).await.unwrap();
     assert_eq!(ada.name.as_str(), "ada@example.com");
     assert!(ada.may(Permission::Dispose) && !ada.may(Permission::Destroy));
+
     let mut others = claims();
     others["aud"] = json!(["billing", "countersign"]);
     others["roles"] = json!("baker on-call");
     assert!(
         auth.recognize(&test_issuer.token(&header, &others)).await.unwrap().may(Permission::Read)
     );
+
     others["roles"] = json!({ "on-call": true });
     assert!(
         !auth.recognize(&test_issuer.token(&header, &others)).await.unwrap().may(Permission::Read)
@@ -97,6 +101,7 @@ async fn a_valid_token_yields_its_subject_and_known_roles() {
 async fn rejects_invalid_tokens() {
     let test_issuer = TestIssuer::new();
     let auth = test_issuer.authenticator();
+
     let good = json!({ "alg": "ES256", "kid": "k1" });
     for (claim, value) in [
         ("exp", json!("1999999999")),
@@ -125,6 +130,7 @@ async fn rejects_invalid_tokens() {
         let token = test_issuer.token(&good, &claims);
         assert!(auth.recognize(&token).await.is_none(), "{claim} {value}");
     }
+
     for header in [
         json!({ "alg": "none", "kid": "k1" }),
         json!({ "alg": "HS256", "kid": "k1" }),
@@ -142,6 +148,7 @@ async fn rejects_invalid_tokens() {
         let token = test_issuer.token(&header, &claims());
         assert!(auth.recognize(&token).await.is_none(), "{header}");
     }
+
     let token = test_issuer.token(&good, &claims());
     let (message, _) = token.rsplit_once('.').unwrap();
     let other = TestIssuer::new().token(&good, &claims());
@@ -150,6 +157,7 @@ async fn rejects_invalid_tokens() {
     {
         assert!(auth.recognize(&forged).await.is_none(), "{forged}");
     }
+
     // Algorithm confusion: the public key is used as an HMAC secret.
     let header = encoded(json!({ "alg": "HS256", "kid": "k1" }).to_string().as_bytes());
     let message = format!("{header}.{}", encoded(claims().to_string().as_bytes()));
@@ -176,6 +184,7 @@ async fn reads_roles_from_nested_claims_and_from_names_with_dots() {
     claims["https://example.com/roles"] = json!(["on-call"]);
     claims["both"] = json!({ "roles": ["on-call"] });
     claims["both.roles"] = json!([]);
+
     let token = test_issuer.token(&json!({ "alg": "ES256", "kid": "k1" }), &claims);
     for (path, granted) in [
         ("realm_access.roles", true),
@@ -201,6 +210,7 @@ async fn tells_the_reasons_for_a_rejection_apart() {
         claims[name] = value;
         test_issuer.token(header, &claims)
     };
+
     let other_key = json!({ "alg": "ES256", "kid": "k2" });
     for (token, reason, detail) in [
         (
@@ -234,6 +244,7 @@ async fn tells_the_reasons_for_a_rejection_apart() {
         assert_eq!(rejection.reason, reason, "{rejection:?}");
         assert!(rejection.detail.contains(detail) && rejection.detail.len() < 400, "{rejection:?}");
     }
+
     let long = with(&header, "groups", json!("x".repeat(24_000)));
     assert!(authenticator.verify(&long, true).await.is_ok());
 }
@@ -268,6 +279,7 @@ async fn preflight_needs_a_key_that_can_verify_a_token() {
     let test_issuer = TestIssuer::new();
     let authenticator = test_issuer.authenticator();
     assert_eq!(authenticator.preflight().await, [("operators.keys", Ok(()))]);
+
     for (text, expected) in [
         (r#"{"keys":[]}"#, "no signing key"),
         (r#"{"keys":[{"kty":"oct","kid":"k","k":"AA"}]}"#, "no signing key"),

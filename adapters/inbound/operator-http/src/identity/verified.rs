@@ -48,6 +48,7 @@ pub(crate) async fn record_identity(
     else {
         return Ok(next.run(request).await);
     };
+
     let identity = tokens.identity(name, &claims).await;
     operators.store.record_identity(&identity).await?;
     let mut response = next.run(request).await;
@@ -74,6 +75,7 @@ pub(crate) async fn name_limiting_roles(request: Request, next: Next) -> Respons
                 (Reach::All, _) => "tenants",
                 _ => "destinations and tenants",
             };
+
             if granted.contains(&name.as_str()) {
                 let _ = write!(
                     detail,

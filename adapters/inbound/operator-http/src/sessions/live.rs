@@ -61,6 +61,7 @@ pub(super) async fn follow(
             })?
         }
     };
+
     let place = endpoint.place()?;
     let events = endpoint.events(&who, &session, after, BATCH_UPDATES).await?;
     let follower = Follower {
@@ -73,6 +74,7 @@ pub(super) async fn follow(
         end: Instant::now() + MAX_LIFETIME,
         _place: place,
     };
+
     let events = stream::unfold(follower, async |mut follower| {
         let event = follower.next().await?;
         Some((Ok::<_, Infallible>(event), follower))
@@ -106,6 +108,7 @@ impl Follower {
             if Instant::now() > self.end {
                 return None;
             }
+
             let read = self.endpoint.events(&self.who, &self.session, self.after, BATCH_UPDATES);
             let read = read.await.inspect_err(super::log);
             self.read = read.ok()?.into();
@@ -159,6 +162,7 @@ impl Talk {
     async fn run(mut self, mut socket: WebSocket) {
         let end = Instant::now() + MAX_LIFETIME;
         let mut second = poll_timer();
+
         let mut taken = 0;
         let why = loop {
             let due = self.followed.values().map(|session| session.due).min();
@@ -188,6 +192,7 @@ impl Talk {
                     Some(Ok(Message::Close(_)) | Err(_)) | None => return,
                 },
             };
+
             for message in messages {
                 let sent = socket.send(Message::text(message.to_string()));
                 if !matches!(timeout(SEND, sent).await, Ok(Ok(()))) {
@@ -195,8 +200,10 @@ impl Talk {
                 }
             }
         };
+
         let (code, reason) = why;
         let reason = reason.into();
+
         // The close frame is best effort.
         let _ = timeout(SEND, socket.send(Message::Close(Some(CloseFrame { code, reason })))).await;
     }
@@ -214,6 +221,7 @@ impl Talk {
                 ),
             });
         }
+
         let reply = self.endpoint.answer(&self.who, &request, operation).await;
         if let Some((session, head)) = reply.opened {
             // Reopening a session keeps the client's position.
@@ -223,6 +231,7 @@ impl Talk {
                 pause: POLL_INTERVAL,
             });
         }
+
         let data = &reply.message["data"];
         if data["disposition"] == "accepted"
             && let Some(session) =
@@ -240,6 +249,7 @@ impl Talk {
         let Some((session, attachment)) = first else {
             return Ok(Vec::new());
         };
+
         let events =
             self.endpoint.events(&self.who, session, attachment.sent, BATCH_UPDATES).await?;
         if let Some((last, _)) = events.last() {

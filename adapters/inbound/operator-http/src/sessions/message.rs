@@ -52,6 +52,7 @@ pub(super) fn read(message: &[u8]) -> Result<(String, Result<Operation, Refusal>
     let value = json::read(message, json::MAXIMUM_DEPTH)
         .map_err(|error| Findings::from(format!("message: invalid JSON: {error}")))?;
     let id = value["requestid"].as_str();
+
     // Request ids have the grammar of command ids.
     // A reply that repeated any other would itself be invalid.
     let id = id.filter(|id| CommandId::parse(*id).is_ok()).ok_or_else(|| {
@@ -82,9 +83,11 @@ fn check_attributes(message: &Value) -> Result<(), &'static str> {
     if subject.is_some_and(|subject| *subject != message["data"]["session_id"]) {
         return Err("/subject: must equal /data/session_id, or be omitted");
     }
+
     let forbidden = |c: char| {
         c.is_control() || ('\u{fdd0}'..='\u{fdef}').contains(&c) || u32::from(c) & 0xfffe == 0xfffe
     };
+
     let mut attributes = message.as_object().into_iter().flatten();
     if attributes.any(|(_, value)| value.as_str().is_some_and(|text| text.contains(forbidden))) {
         return Err(
@@ -133,6 +136,7 @@ mod tests {
         let deep = (1..16).fold(json!({}), |inner, _| json!({ "a": inner }));
         assert!(parse_operation(command(&deep)).is_ok());
         let members: Vec<_> = (0..1_025).collect();
+
         for (input, part) in [
             (json!({ "a": 1.5 }), "/data/input/…: a number must be an integer"),
             (json!({ "a": 1.0 }), "a number must be an integer"),
@@ -156,6 +160,7 @@ mod tests {
             message[name] = value;
             parse_operation(message).map(drop).map_err(|refusal| refusal.code())
         };
+
         for (name, valid, invalid) in [
             ("subject", json!("s"), json!("another")),
             ("id", json!("ä 1"), json!("a\nb")),
@@ -172,6 +177,7 @@ mod tests {
             assert_eq!(with(name, valid), Ok(()), "{name}");
             assert_eq!(with(name, invalid), Err("invalid_message"), "{name}");
         }
+
         for name in ["data_base64", "Label"] {
             assert_eq!(with(name, json!("e30=")), Err("invalid_message"), "{name}");
         }
@@ -183,11 +189,13 @@ mod tests {
         wrong["specversion"] = json!("0.3");
         wrong["data"]["session_id"] = json!("hunter 2");
         wrong["data"]["extra"] = json!(1);
+
         let error = refusal(&wrong).to_string();
         for part in ["/specversion", "/data/session_id", "/data"] {
             assert!(error.contains(part), "{part}: {error}");
         }
         assert!(!error.contains("hunter"), "{error}");
+
         wrong["type"] = json!("dasp.v2.command");
         assert_eq!(refusal(&wrong).code(), "unsupported_version");
         for text in [

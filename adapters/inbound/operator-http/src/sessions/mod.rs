@@ -95,6 +95,7 @@ impl Endpoint {
                 (last, operation.and(Err(unavailable)))
             }
         };
+
         let answer = match operation {
             Ok(operation) => self.ask(who, &source, operation, &mut opened).await,
             Err(refusal) => Err(refusal),
@@ -163,6 +164,7 @@ impl Endpoint {
                     name: known(CommandName::parse(name))?,
                     input: input.to_string(),
                 };
+
                 let (disposition, sequence, error) = match self.host.admit(who, &command).await {
                     Ok(one) if one.again => ("duplicate", Some(one.sequence), None),
                     Ok(one) => ("accepted", Some(one.sequence), None),
@@ -172,6 +174,7 @@ impl Endpoint {
                     }
                     Err(refusal) => ("rejected", None, Some(reply::error(&refusal))),
                 };
+
                 let data = json!({
                     "session_id": command.session.as_str(),
                     "command_id": command.id.as_str(),
@@ -210,6 +213,7 @@ impl Endpoint {
                     next = update.sequence;
                     events.push(event);
                 }
+
                 let data = json!({
                     "session_id": session.as_str(),
                     "after": after,

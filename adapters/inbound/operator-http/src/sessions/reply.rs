@@ -21,6 +21,7 @@ pub(super) fn update(source: &str, session: &SessionId, update: &Update) -> Valu
         UpdateKind::Application => json!({ "name": name(update), "data": data(update) }),
         _ => outcome(update),
     };
+
     json!({
         "specversion": "1.0",
         "id": format!("{session}:{}", update.sequence),
@@ -47,6 +48,7 @@ pub(super) fn outcome(update: &Update) -> Value {
         UpdateKind::Cancelled => ("cancelled", false),
         _ => ("completed", false),
     };
+
     let (output, error) = if error {
         (Value::Null, payload::readable_error(&update.data))
     } else {

@@ -36,6 +36,7 @@ fn relays(relays: &[RelayLine]) -> Markup {
     let head = html! {
         th { "Process" } th { "State" } th { "Version" } th.number { "Partitions" } th { "Destinations" } th.wide { "Kafka cluster" }
     };
+
     let rows = html! { @for relay in relays {
         tr {
             td.name { (relay.name) }
@@ -54,6 +55,7 @@ fn destinations(destinations: &[DestinationLine]) -> Markup {
         th { "Destination" } th { "State" } th { "Topic" } th.number { "Partitions" } th.number { "Relays" }
         th.number { "Pending" } th.number { "Oldest" } th.number { "Failed" }
     };
+
     let rows = html! { @for one in destinations {
         @let only = [("destination", one.name.as_str())];
         tr {
@@ -77,6 +79,7 @@ fn contracts(contracts: &[ContractLine]) -> Markup {
     let head = html! {
         th { "Contract" } th.number { "Version" } th { "Aggregate" } th { "Order" } th { "Sensitivity" } th { "Destination" }
     };
+
     let rows = html! { @for one in contracts {
         tr {
             td.name { a href=(url("/console/history", &[("contract", one.name.as_str())])) { (one.name) } @if one.retired { " " (badge("RETIRED")) } }

@@ -41,6 +41,7 @@ fn problem(problem: &StatusProblem, actions: &[(String, String)]) -> Markup {
         Some(_) => without_commands(&problem.text),
         None => &problem.text,
     };
+
     html! {
         div.first {
             @match problem.severity.as_deref() {
@@ -73,15 +74,18 @@ fn actions(
     let Some(name) = problem.subscription.as_deref() else {
         return Vec::new();
     };
+
     let (pause, retry_now, retry_held) = match problem.code.as_str() {
         "SUBSCRIPTION_FAILING" => (true, true, true),
         "DELIVERY_RETRIED" | "CONSUMER_WAITS" => (true, true, false),
         "RECORDS_HELD" => (false, false, true),
         _ => return Vec::new(),
     };
+
     // A subscription has a line for each of its topics.
     let lines = || status.subscriptions.iter().filter(|subscription| subscription.name == name);
     let is_running = lines().any(|line| line.paused_seconds.is_none());
+
     let mut actions = Vec::new();
     for (label, kind, suits) in [
         (format!("Pause subscription {name}"), ActionKind::PauseSubscription, pause),
@@ -96,6 +100,7 @@ fn actions(
             actions.push((label, form));
         }
     }
+
     if retry_held
         && lines().any(|line| line.held > 0)
         && missing(who, needed(Resume::Retry)).is_none()
@@ -111,6 +116,7 @@ fn list(problem: &StatusProblem) -> Option<(&'static str, String)> {
     let command = &problem.next.first()?.command;
     let group = command.split(' ').nth(1)?;
     let subscription = problem.subscription.as_deref().unwrap_or_default();
+
     Some(match (problem.code.as_str(), group) {
         ("FENCED", _) => match &problem.destination {
             Some(name) => ("Unpause", pause_url("lift", "DESTINATION", name)),

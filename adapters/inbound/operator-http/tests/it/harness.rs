@@ -42,6 +42,7 @@ impl ApiHarness {
         let events =
             ["a"; 3].map(|aggregate| transaction.append(&Append::order(aggregate)).unwrap());
         transaction.commit().unwrap();
+
         let worker = ClaimToken::from_random([1; 16]);
         let lease = LeaseRequest {
             worker: "worker-1".to_owned(),
@@ -52,6 +53,7 @@ impl ApiHarness {
             leaving: false,
         };
         store.lease(&lease).await.unwrap();
+
         let harness = Self { store, event: events[0].clone(), worker };
         harness.exhaust(&events[0]).await;
         harness

@@ -30,11 +30,13 @@ async fn lists_and_releases_a_held_record() {
     let router = harness.authenticated();
     let (status, held) = call(&router, get(INBOX)).await;
     assert_eq!(status, StatusCode::OK, "{held}");
+
     let record = &held["records"][0];
     assert_eq!(
         (&record["record"], &record["eventId"], &record["trouble"], &record["rowVersion"]),
         (&json!(RECORD), &json!("e-1"), &json!("HANDLER_FAILED: no stock"), &json!(1))
     );
+
     let (_, single) = call(&router, get(&format!("{INBOX}/{RECORD}"))).await;
     assert_eq!(single, *record);
 
@@ -42,6 +44,7 @@ async fn lists_and_releases_a_held_record() {
         let path = format!("{INBOX}/{record}/dispositions");
         post(&path, key, decision)
     };
+
     for (request, code) in [
         (decide(RECORD, "a", &decision("RETRY", 2)), Code::CHANGED),
         (decide(RECORD, "a", &decision("SKIP_WITH_GAP", 1)), Code::NO_APPROVAL),
@@ -53,10 +56,12 @@ async fn lists_and_releases_a_held_record() {
         let found = (status, problem["code"].as_str().unwrap_or_default());
         assert_eq!(found, (code.status(), code.as_str()), "{problem}");
     }
+
     let retry = || decide(RECORD, "a", &decision("RETRY", 1));
     let (status, done) = call(&router, retry()).await;
     assert_eq!((status, &done["how"]), (StatusCode::OK, &json!("RETRY")), "{done}");
     assert_eq!(call(&router, retry()).await, (status, done));
+
     let (_, held) = call(&router, get(INBOX)).await;
     let [held] = &held["records"].as_array().unwrap()[..] else { panic!("{held}") };
     assert_eq!(held["released"], true, "no consumer has retried it yet");
@@ -71,6 +76,7 @@ async fn skipping_a_record_needs_the_same_permissions_as_an_event() {
         skip["approval"] = json!("CHG-1");
         post(&format!("{INBOX}/{RECORD}/dispositions"), "a", &skip)
     };
+
     let read = [Permission::Read];
     let dispose = [Permission::Read, Permission::Dispose];
     for (router, code) in [
@@ -81,10 +87,12 @@ async fn skipping_a_record_needs_the_same_permissions_as_an_event() {
         let (_, problem) = call(&router, skip()).await;
         assert_eq!(problem["code"], code.as_str(), "{problem}");
     }
+
     // Several destinations can share a topic, so a role limited to one may not list its records.
     let limited = harness.with_permissions(Permission::ALL, Some("shop-events"));
     let (_, problem) = call(&limited, get(INBOX)).await;
     assert_eq!(problem["code"], Code::BEYOND_ROLE.as_str());
+
     let (status, _) = call(&harness.with_permissions(Permission::ALL, None), skip()).await;
     assert_eq!(status, StatusCode::OK);
 }

@@ -61,15 +61,18 @@ async fn serve(settings: &str) {
     let [database, folder, step] = settings.split(' ').collect::<Vec<_>>()[..] else {
         panic!("{settings}")
     };
+
     let storage = ServiceStorage { folder: folder.into(), database: database.to_owned() };
     let service = Service::start(&storage).await;
     service.gate.close(step);
+
     // When blocking during admission, start no worker: it would dispatch the command before the
     // kill.
     if !["admission", "admitted"].contains(&step) {
         let lease = if step.is_empty() { LIMIT } else { LEASE };
         tokio::spawn(work(service.host.clone(), lease));
     }
+
     println!("listening on {}", service.address());
     service.gate.reached(1).await;
     println!("blocked at the step");
@@ -96,6 +99,7 @@ async fn run_admission() {
     if let Ok(settings) = std::env::var(CHILD_SETTINGS) {
         return serve(&settings).await;
     }
+
     on_both_stores(async |storage| {
         let mut before = Vec::new();
         for (step, ended, printed) in [
@@ -117,10 +121,12 @@ async fn run_admission() {
             let (_, receipt) = call(next.address, "command", print(step, 1)).await;
             let new = step == "admission";
             assert_eq!(receipt["disposition"], if new { "accepted" } else { "duplicate" });
+
             let now = history(next.address, step).await;
             assert_eq!(now[..before.len()], before, "earlier updates are unchanged");
             assert_eq!(now.len(), before.len() + 2, "{step}: admitted once, ended once");
             assert_eq!(receipt["admission_sequence"], now[before.len()]["data"]["sequence"]);
+
             let status = &now[before.len() + 1]["data"]["payload"]["status"];
             assert_eq!((status, storage.printed(step)), (&json!(ended), printed), "{step}");
             before = now;

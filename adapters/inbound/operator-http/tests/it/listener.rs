@@ -30,6 +30,7 @@ async fn serves_one_request_per_connection() {
     let requests = "GET / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(3);
     stream.write_all(requests.as_bytes()).await.unwrap();
     let mut responses = Vec::new();
+
     // The unread requests may cause a connection reset after the response.
     let _ = stream.read_to_end(&mut responses).await;
     let responses = String::from_utf8(responses).unwrap();
@@ -41,6 +42,7 @@ async fn rejects_a_slow_body_or_an_invalid_content_length() {
     let harness = ApiHarness::new().await;
     let server = OperatorServer::start("127.0.0.1:0".parse().unwrap(), harness.authenticated());
     let server = server.await.unwrap();
+
     for (head, body, status) in [
         ("content-length: 2", "{}", "400"),
         ("content-length: 100", "{", "408"),
@@ -61,6 +63,7 @@ async fn idle_connections_do_not_block_other_clients() {
     for _ in 0..300 {
         silent.push(TcpStream::connect(server.address()).await.unwrap());
     }
+
     // The response must arrive well before the first idle connection times out.
     let response = send(&server, "content-length: 2", "{}");
     let response = timeout(Duration::from_secs(10), response).await;

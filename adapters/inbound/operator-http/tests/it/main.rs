@@ -21,6 +21,7 @@ async fn serves_the_current_status_on_a_private_socket() {
     let folder = tempfile::tempdir().unwrap();
     let run = folder.path().join("run");
     assert!(sockets(&run).unwrap().is_empty());
+
     let ready = Arc::new(AtomicBool::new(false));
     let page: Page = {
         let ready = Arc::clone(&ready);
@@ -32,6 +33,7 @@ async fn serves_the_current_status_on_a_private_socket() {
     let server = LocalServer::start(&run, vec![("/readyz", page)]).unwrap();
     let path = server.path().to_owned();
     assert_eq!(sockets(&run).unwrap(), std::slice::from_ref(&path));
+
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode(&run), mode(&path)), (0o700, 0o600));
 
@@ -40,6 +42,7 @@ async fn serves_the_current_status_on_a_private_socket() {
         response.map(|response| response.status().as_u16())
     };
     assert_eq!(status(&path, "/readyz").await, Some(503));
+
     ready.store(true, Ordering::Relaxed);
     assert_eq!(status(&path, "/readyz").await, Some(200));
     assert_eq!(status(&path, "/other").await, Some(404));
@@ -55,6 +58,7 @@ async fn a_truncated_response_is_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("1.sock");
     let listener = tokio::net::UnixListener::bind(&path).unwrap();
+
     for (body, whole) in [("{}", true), ("{", false)] {
         let response = async {
             let (mut stream, _) = listener.accept().await.unwrap();

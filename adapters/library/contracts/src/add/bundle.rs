@@ -97,10 +97,12 @@ impl Bundle {
         if index == ROOT {
             return Ok(Target::Root(format!("#{fragment}")));
         }
+
         let key = (index, decoded(fragment));
         if let Some(name) = self.definitions.get(&key) {
             return Ok(Target::Definition(name.clone()));
         }
+
         let Document { path, schema } = &self.documents[index];
         let found = match key.1.as_str() {
             pointer if pointer.is_empty() || pointer.starts_with('/') => schema.pointer(pointer),
@@ -109,15 +111,18 @@ impl Bundle {
         let found = found
             .filter(|found| found.is_object() || found.is_boolean())
             .ok_or_else(|| format!("{} has no schema at #{fragment}", path.display()))?;
+
         let name = free_name(path, &key.1, &self.taken);
         let dialect =
             schema["$schema"].as_str().or(self.documents[ROOT].schema["$schema"].as_str());
         let mut schema = found.clone();
+
         // The definitions that it uses become parts of their own.
         if let Some(keywords) = schema.as_object_mut() {
             keywords
                 .retain(|name, _| !["$defs", "definitions", "$schema"].contains(&name.as_str()));
         }
+
         let part = Part {
             name: name.clone(),
             reference: reference.to_owned(),
@@ -141,6 +146,7 @@ impl Bundle {
         if location.is_empty() || location == id {
             return Ok(self.current);
         }
+
         // Schemas that are published together refer to each other by URLs beside their own `$id`.
         let beside = id
             .rsplit_once('/')
@@ -152,15 +158,18 @@ impl Bundle {
                         relative path"
                 .to_owned());
         }
+
         let path = from.path.parent().unwrap_or(Path::new("")).join(relative);
         let identity = canonical(&path);
         if let Some(index) = self.opened.get(&identity) {
             return Ok(*index);
         }
+
         let about = |error: std::io::Error| format!("{}: {error}", path.display());
         let bytes = SCHEMA.read(&path).map_err(about)?;
         self.bytes += bytes.len();
         SCHEMA.admit(self.bytes).map_err(|error| format!("the total of all files {error}"))?;
+
         let schema = json::read(&to_utf8(&bytes), json::MAXIMUM_DEPTH)
             .map_err(|error| format!("{} is not strict JSON: {error}", path.display()))?;
         self.opened.insert(identity, self.documents.len());

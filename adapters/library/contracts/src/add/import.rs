@@ -38,6 +38,7 @@ pub(crate) fn from_schema(
     let schema = json::read(&to_utf8(file), json::MAXIMUM_DEPTH)
         .map_err(|error| Findings::from(format!("the schema is not strict JSON: {error}")))?;
     let import = |bundle| Import { open, bundle, ..Import::default() };
+
     // A reference that looks like a file can name an `$id` within the schema, so other files are
     // the second choice.
     let drafted = draft(&stem, schema.clone(), import(None)).or_else(|_| {
@@ -47,6 +48,7 @@ pub(crate) fn from_schema(
     let Some(root) = schema.as_object().filter(|root| !declares_fields(root)) else {
         return drafted;
     };
+
     match drafted {
         Ok(mut draft) => {
             draft.notes.push(format!(
@@ -84,10 +86,12 @@ fn draft(stem: &str, mut schema: Value, mut import: Import) -> Result<Draft, Fin
     let Some(root) = schema.as_object_mut() else {
         return Err("the schema must be a JSON object".to_owned().into());
     };
+
     let dialect = root.remove("$schema");
     if dialect.as_ref().is_none_or(|dialect| dialect != DIALECT) {
         import.note("", "set `$schema` to Draft 2020-12");
     }
+
     let dialect = dialect.as_ref().and_then(Value::as_str).unwrap_or_default();
     import.ignores_ref_siblings = dialect.contains("draft-0");
     match root.remove("type") {
@@ -102,6 +106,7 @@ fn draft(stem: &str, mut schema: Value, mut import: Import) -> Result<Draft, Fin
             .into());
         }
     }
+
     import.convert(&mut schema, "");
     import.add_parts(&mut schema)?;
     schema["type"] = "object".into();
@@ -166,9 +171,11 @@ impl Import {
                 ));
             }
         }
+
         let Some(Value::String(reference)) = keywords.get_mut("$ref") else {
             return;
         };
+
         match self.bundle.as_mut().map(|bundle| bundle.resolve(reference)) {
             None => *reference = moved(reference),
             Some(Ok(Target::Root(fragment))) => *reference = moved(&fragment),
@@ -181,10 +188,12 @@ impl Import {
         let Some(keywords) = schema.as_object_mut() else {
             return;
         };
+
         self.upgrade(keywords, at);
         self.relink(keywords, at);
         self.warn(keywords, at);
         self.strings(keywords, at);
+
         keywords.retain(|name, _| {
             let keep = is_known(name) && name != "$schema";
             if !keep {
@@ -201,10 +210,12 @@ impl Import {
             }
             keep
         });
+
         if keywords.is_empty() && !at.is_empty() {
             self.note(at, "wrote the empty schema as `true`; it allows any value");
             *schema = true.into();
         }
+
         for (_, below, child) in children(schema, at) {
             self.convert(child, &below);
         }
@@ -220,6 +231,7 @@ impl Import {
                 self.note(at, "removed keywords next to `$ref`, which the original draft ignores");
             }
         }
+
         let mut rename = |keywords: &mut Keywords, old: &str, new: &str| {
             if let Some(value) = keywords.remove(old) {
                 match (keywords.get_mut(new), value) {
@@ -230,10 +242,12 @@ impl Import {
             }
         };
         rename(keywords, "definitions", "$defs");
+
         if keywords.get("items").is_some_and(Value::is_array) {
             rename(keywords, "items", "prefixItems");
             rename(keywords, "additionalItems", "items");
         }
+
         for (flag, bound) in [("exclusiveMinimum", "minimum"), ("exclusiveMaximum", "maximum")] {
             if keywords.get(flag).is_some_and(Value::is_boolean)
                 && keywords.remove(flag) == Some(true.into())
@@ -241,6 +255,7 @@ impl Import {
                 rename(keywords, bound, flag);
             }
         }
+
         if let Some(Value::Object(dependencies)) = keywords.remove("dependencies") {
             for (name, rule) in dependencies {
                 let keyword =
@@ -251,6 +266,7 @@ impl Import {
             }
             self.note(at, "split `dependencies` into `dependentRequired` and `dependentSchemas`");
         }
+
         if !at.is_empty() && keywords.remove("nullable") == Some(true.into()) {
             let schema = std::mem::take(keywords);
             keywords.insert("anyOf".to_owned(), json!([schema, {"type": "null"}]));
@@ -271,6 +287,7 @@ impl Import {
             values.len() > 1
                 && values.iter().all(|value| value.as_u64().is_some_and(u64::is_power_of_two))
         };
+
         for (applies, warning) in [
             (
                 text("pattern").contains(r"\w"),
@@ -313,9 +330,11 @@ impl Import {
                 self.note(at, "removed a `pattern` that not every client can run, such as one with look-around");
             }
         }
+
         let Some(format) = keywords.get("format").and_then(Value::as_str).map(str::to_owned) else {
             return;
         };
+
         let has_pattern = keywords.contains_key("pattern");
         let change = match format.as_str() {
             _ if !compiles("format", &format.as_str().into()) => {
@@ -344,6 +363,7 @@ impl Import {
             }
             _ => return,
         };
+
         keywords.remove("format");
         self.note(at, change);
     }
@@ -366,12 +386,14 @@ impl Import {
     fn close(&mut self, schema: &mut Value, at: &str, parts: &BTreeSet<String>) {
         let has = |keyword: &str| schema.get(keyword).is_some();
         let settled = ["additionalProperties", "unevaluatedProperties", "oneOf", "anyOf", "$ref"];
+
         if (has("properties") || schema.get("type").is_some_and(|kind| kind == "object"))
             && !settled.into_iter().any(has)
         {
             let composed = ["allOf", "if", "dependentSchemas"].into_iter().any(has);
             let open = self.open || composed || parts.contains(at) || !has("properties");
             schema["additionalProperties"] = open.into();
+
             self.note(
                 at,
                 if open {
@@ -384,6 +406,7 @@ impl Import {
                 },
             );
         }
+
         for (_, below, child) in children(schema, at) {
             self.close(child, &below, parts);
         }
@@ -400,6 +423,7 @@ fn find_parts(schema: &mut Value, at: &str, is_part: bool, parts: &mut BTreeSet<
     if let Some(target) = schema.get("$ref").and_then(Value::as_str).filter(|_| shares_fields) {
         parts.insert(target.trim_start_matches('#').to_owned());
     }
+
     // Pydantic 1 wraps a described reference in an `allOf` of one.
     let wrapper = schema["allOf"].as_array().is_some_and(|all| all.len() == 1);
     for (keyword, below, child) in children(schema, at) {
@@ -460,6 +484,7 @@ fn render(mut schema: Value) -> String {
         }
     }
     schema["$schema"] = DIALECT.into();
+
     let mut members: Vec<_> =
         schema.as_object_mut().map(std::mem::take).into_iter().flatten().collect();
     members.sort_by_key(|(name, _)| match name.as_str() {

@@ -59,15 +59,18 @@ fn document(schema: Json, definitions: Vec<(String, Json)>) -> String {
     let Json::Object(members) = schema else {
         return String::new();
     };
+
     let mut whole =
         vec![("$schema".to_owned(), Json::from("https://json-schema.org/draft/2020-12/schema"))];
     if !members.iter().any(|(name, _)| name == "type") {
         whole.push(("type".to_owned(), Json::from("object")));
     }
+
     whole.extend(members);
     if !definitions.is_empty() {
         whole.push(("$defs".to_owned(), Json::Object(definitions)));
     }
+
     let text = serde_json::to_string_pretty(&Json::Object(whole)).expect("names are texts");
     text + "\n"
 }

@@ -29,12 +29,14 @@ fn admit_at(tokens: TokenStream, depth: usize) -> Result<(), TooDeep> {
     // Open `<`, and prefixes such as `&`, `*const` and `fn() ->`.
     let mut angles = 0_usize;
     let mut prefixes = 0;
+
     let mut previous = ' ';
     for token in tokens {
         let level = depth + angles + prefixes;
         if level > MAXIMUM_DEPTH {
             return Err(TooDeep);
         }
+
         let (mark, ends_type) = match token {
             TokenTree::Group(group) => {
                 admit_at(group.stream(), level + 1)?;
@@ -45,6 +47,7 @@ fn admit_at(tokens: TokenStream, depth: usize) -> Result<(), TooDeep> {
             TokenTree::Literal(_) => (' ', true),
             TokenTree::Ident(_) => (' ', false),
         };
+
         match mark {
             _ if ends_type => (angles, prefixes) = (0, 0),
             '<' => angles += 1,

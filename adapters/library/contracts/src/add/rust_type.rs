@@ -27,6 +27,7 @@ pub(crate) fn from_source(source: &str, type_name: &str) -> Result<Draft, Findin
     })?;
     let mut types = BTreeMap::new();
     collect(&file.items, &mut types);
+
     let item = *types.get(type_name).ok_or_else(|| {
         Findings::from(format!("type {type_name} was not found in the source file"))
     })?;
@@ -36,6 +37,7 @@ pub(crate) fn from_source(source: &str, type_name: &str) -> Result<Draft, Findin
         _ => return Err(format!("{type_name} must be a struct or an enum").into()),
     };
     let declared = declared.map_err(|error| Findings::from(format!("{type_name}: {error}")))?;
+
     let mut reader = Reader {
         types,
         started: BTreeSet::new(),
@@ -44,6 +46,7 @@ pub(crate) fn from_source(source: &str, type_name: &str) -> Result<Draft, Findin
         depth: Ok(0),
     };
     let schema = reader.item(item, type_name);
+
     reader.depth?;
     Ok(Draft {
         stem: declared.stem(),
@@ -113,12 +116,14 @@ impl Reader<'_> {
             }
             _ => Vec::new(),
         };
+
         for (part, attributes, fields) in parts {
             let fields =
                 fields.into_iter().flatten().enumerate().map(|(index, field)| match &field.ident {
                     Some(name) => (format!("{part}.{name}"), &field.attrs),
                     None => (format!("{part}.{index}"), &field.attrs),
                 });
+
             for (at, attributes) in fields.chain([(part.clone(), attributes)]) {
                 self.notes.extend(attributes.iter().filter_map(unevaluated).map(|name| {
                     format!(
@@ -137,6 +142,7 @@ impl Reader<'_> {
             Item::Enum(item) => &item.attrs,
             _ => &[],
         });
+
         if let Some(into) = serde.into {
             let written = nesting::admit(&into).ok().and_then(|()| syn::parse_str(&into).ok());
             return match written {
@@ -144,6 +150,7 @@ impl Reader<'_> {
                 None => self.left_open(at, "the serialized type"),
             };
         }
+
         match item {
             Item::Struct(item) => match &item.fields {
                 syn::Fields::Named(fields) => {
@@ -171,12 +178,14 @@ impl Reader<'_> {
             let Some(ident) = field.ident.as_ref().filter(|_| !serde.skipped) else {
                 continue;
             };
+
             let name = serde.name(&ident.unraw().to_string(), rule, false);
             let at = format!("{at}.{ident}");
             if serde.flatten {
                 self.flatten(&mut all, &field.ty, &at);
                 continue;
             }
+
             let inner = option_of(&field.ty);
             let written = inner.unwrap_or(&field.ty);
             let schema = match &serde.with {
@@ -233,6 +242,7 @@ impl Reader<'_> {
             .map(|variant| (variant, Serde::of(&variant.attrs)))
             .filter(|(_, own)| !own.skipped)
             .collect();
+
         let name = |(variant, own): &(&Variant, Serde)| {
             own.name(&variant.ident.unraw().to_string(), serde.rename_all.as_deref(), true)
         };
@@ -241,11 +251,13 @@ impl Reader<'_> {
             let names = variants.iter().map(|variant| Json::Text(name(variant))).collect();
             return object([("type", "string".into()), ("enum", Json::List(names))]);
         }
+
         let mut forms = Vec::new();
         for one in &variants {
             let (variant, own) = one;
             let rule = own.rename_all.as_deref().or(serde.rename_all_fields.as_deref());
             let at = format!("{at}::{}", variant.ident);
+
             let named = object([("const", Json::Text(name(one)))]);
             if let (Some(tag), None) = (&serde.tag, &serde.content) {
                 let mut fields = Fields::none();
@@ -263,9 +275,11 @@ impl Reader<'_> {
                         }
                     }
                 }
+
                 forms.push(fields.closed());
                 continue;
             }
+
             let inside = match &variant.fields {
                 syn::Fields::Unit => None,
                 syn::Fields::Named(fields) => Some(self.fields(fields, rule, &at).closed()),
@@ -273,6 +287,7 @@ impl Reader<'_> {
                     Some(self.tuple(fields.unnamed.iter().map(|field| &field.ty), &at))
                 }
             };
+
             let mut fields = Fields::none();
             forms.push(match (&serde.tag, &serde.content, inside) {
                 (Some(tag), Some(content), inside) => {
@@ -288,6 +303,7 @@ impl Reader<'_> {
                 }
             });
         }
+
         let keyword = if serde.untagged { "anyOf" } else { "oneOf" };
         object([(keyword, Json::List(forms))])
     }
@@ -299,6 +315,7 @@ impl Reader<'_> {
         if count == 1 {
             return items.remove(0);
         }
+
         object([
             ("type", "array".into()),
             ("prefixItems", Json::List(items)),
@@ -331,6 +348,7 @@ impl Reader<'_> {
         let Some(segment) = segment else {
             return self.left_open(at, "the type");
         };
+
         let name = segment.ident.to_string();
         // A type in this file shadows a well-known type of the same name.
         if let Some(item) = self.types.get(&name).copied() {
@@ -340,6 +358,7 @@ impl Reader<'_> {
             }
             return object([("$ref", Json::Text(format!("#/$defs/{name}")))]);
         }
+
         let arguments = arguments(segment);
         let between = |least, greatest| {
             object([
@@ -348,6 +367,7 @@ impl Reader<'_> {
                 ("maximum", Json::Number(greatest)),
             ])
         };
+
         match (name.as_str(), arguments.as_slice()) {
             ("String" | "str" | "char", _) => kind("string"),
             ("bool", _) => kind("boolean"),

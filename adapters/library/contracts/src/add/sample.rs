@@ -42,6 +42,7 @@ pub(crate) fn from_samples(stem: String, files: &[PathBuf], open: bool) -> Resul
         SAMPLES
             .admit(total)
             .map_err(|error| file_error(format!("the total of all files {error}")))?;
+
         let sample = json::read(&to_utf8(&sample), MAXIMUM_DEPTH)
             .map_err(|error| file_error(format!("the sample is not strict JSON: {error}")))?;
         if sample.is_object() {
@@ -51,6 +52,7 @@ pub(crate) fn from_samples(stem: String, files: &[PathBuf], open: bool) -> Resul
         }
     };
     let samples = files.iter().map(read).collect::<Result<Vec<_>, _>>()?;
+
     let mut inference = Inference { open, notes: Notes::default() };
     let is_schema = |sample: &Value| sample["type"] == "object" && sample["properties"].is_object();
     if samples.iter().any(is_schema) {
@@ -59,6 +61,7 @@ pub(crate) fn from_samples(stem: String, files: &[PathBuf], open: bool) -> Resul
             "warning: a sample looks like a JSON Schema; if it is one, pass it with --schema",
         );
     }
+
     let schema = schema_of(&samples.iter().collect::<Vec<_>>(), "", &mut inference);
     Ok(Draft {
         stem,
@@ -77,6 +80,7 @@ fn schema_of(all: &[&Value], at: &str, inference: &mut Inference) -> Json {
     };
     let non_null: Vec<&Value> = all.iter().copied().filter(|value| !value.is_null()).collect();
     let are = |kind: fn(&Value) -> bool| non_null.iter().all(|value| kind(value));
+
     let schema = if non_null.is_empty() {
         cannot_infer("the type, because every sample value is null")
     } else if are(Value::is_boolean) {
@@ -116,9 +120,11 @@ fn fields_of(objects: &[&Value], at: &str, inference: &mut Inference) -> Fields 
         }
         values.push(value);
     }
+
     if names.is_empty() && !inference.open {
         inference.notes.add(at, EMPTY);
     }
+
     let mut fields = Fields::none();
     fields.further = Json::Bool(inference.open);
     for name in names {
@@ -144,16 +150,19 @@ fn text_schema(texts: &[&Value], at: &str, notes: &mut Notes) -> Json {
             "warning: inferred {inferred}, so any other string will be rejected; remove `{keyword}` to allow them"
         ));
     };
+
     // A string of only digits may be a code rather than a number.
     if all().all(is_decimal) && all().any(|text| text.contains('.')) {
         warn("a decimal number", "pattern");
         return decimal();
     }
+
     let fits =
         |schema: &Schema| all().all(|text| schema.check(&serde_json::json!({ "a": text })).is_ok());
     let Some((format, _)) = FORMATS.iter().find(|(_, schema)| fits(schema)) else {
         return kind("string");
     };
+
     warn(&format!("the format `{format}`"), "format");
     text_of(format)
 }

@@ -42,6 +42,7 @@ impl Serde {
                         Ok(())
                     })?;
                 }
+
                 let name = meta.path.get_ident().map(ToString::to_string).unwrap_or_default();
                 match name.as_str() {
                     "rename" => serde.rename = value,
@@ -69,6 +70,7 @@ impl Serde {
         if let Some(name) = &self.rename {
             return name.clone();
         }
+
         let words = words(ident, variant);
         let capital = |word: &String| {
             let mut letters = word.chars();
@@ -78,6 +80,7 @@ impl Serde {
                 .unwrap_or_default()
         };
         let capitals: Vec<String> = words.iter().map(capital).collect();
+
         match rule {
             Some("lowercase") if variant => words.concat(),
             Some("UPPERCASE") if variant => words.concat().to_uppercase(),
@@ -116,6 +119,7 @@ fn words(ident: &str, variant: bool) -> Vec<String> {
     if !variant {
         return ident.split('_').map(str::to_owned).collect();
     }
+
     let mut words: Vec<String> = Vec::new();
     for letter in ident.chars() {
         match words.last_mut() {

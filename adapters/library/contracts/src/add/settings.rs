@@ -27,6 +27,7 @@ pub(crate) fn validate(draft: &Draft) -> Result<(), Findings> {
         let error = name.parse::<LogicalDestinationId>().err()?;
         Some(format!("{error}; `to` names a destination of the profile, not its topic"))
     });
+
     let aggregate = draft.aggregate.as_deref().and_then(|name| {
         let error = name.parse::<AggregateType>().err()?;
         Some(format!("{error}; `aggregate` names a type of entity, such as order"))
@@ -54,11 +55,13 @@ pub(crate) fn render(draft: &Draft, base: Option<&str>, lock: &Lock) -> Result<S
             .into());
         }
     };
+
     for (key, given) in draft.given() {
         let value = lock.setting(stem, key).unwrap_or(given);
         if read_setting(&text, key).as_deref() == Some(value) {
             continue;
         }
+
         let table = DeTable::parse(&text).map_err(|error| {
             format!(
                 "cannot set the {key} of {stem}: fix the contract's .toml file, {}",
@@ -70,6 +73,7 @@ pub(crate) fn render(draft: &Draft, base: Option<&str>, lock: &Lock) -> Result<S
             .iter()
             .find(|(name, _)| name.get_ref() == key)
             .map(|(_, old)| old.span());
+
         match place {
             Some(place) => text.replace_range(place, &format!("{value:?}")),
             None => text.insert_str(0, &format!("{key} = {value:?}\n")),

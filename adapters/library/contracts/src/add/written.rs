@@ -66,6 +66,7 @@ pub(super) fn nullable(schema: Json) -> Json {
     if members.is_empty() {
         return unknown();
     }
+
     // Add null to the type, unless the schema has an `enum`, which would still reject it.
     if let [(name, Json::Text(one)), rest @ ..] = members.as_mut_slice()
         && name == "type"

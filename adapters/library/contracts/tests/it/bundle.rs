@@ -17,9 +17,11 @@ fn import(files: &[(&str, Value)]) -> Result<(String, Schema), String> {
         fs::create_dir_all(file.parent().expect("a parent")).expect("created");
         fs::write(file, schema.to_string()).expect("written");
     }
+
     let (contracts, root) = (folder.path().join("contracts"), folder.path().join(files[0].0));
     let added = add_schema(&contracts, &root, "shop.order.paid", 1, Some("shop"), Some("order"));
     assert_eq!(contracts.exists(), added.is_ok());
+
     let report = added.map_err(|error| error.to_string())?;
     let contract = contracts::load(&contracts).expect("valid").remove(0);
     Ok((report, Schema::compile(&contract.schema).expect("compiles")))
@@ -44,6 +46,7 @@ fn resolves_each_reference_from_its_own_file() {
         "code": {"$ref": "./price.json"},
         "free": {"$ref": "#/definitions/price"},
     }});
+
     let (report, schema) = import(&[
         ("events/paid.json", root),
         ("events/price.json", json!({"type": "integer"})),
@@ -59,6 +62,7 @@ fn resolves_each_reference_from_its_own_file() {
         report.contains("/$defs/order_item: copied from ../definitions/order%20item.json"),
         "{report}"
     );
+
     // The two references to definitions/price.json share one copy.
     assert_eq!(report.matches("price.json").count(), 2, "{report}");
     assert_accepts(
@@ -87,6 +91,7 @@ fn follows_pointers_anchors_ids_and_cycles() {
         "Count": {"$anchor": "count", "type": "integer"},
         "Unused": {"$ref": "absent.json"},
     }}});
+
     let node = json!({"type": "object", "properties": {"next": {"$ref": "#"}, "root": {"$ref": "root.json"}}});
     let (_, schema) =
         import(&[("root.json", root), ("api.json", api), ("node.json", node)]).expect("imported");

@@ -76,6 +76,7 @@ fn adds_and_locks_a_type_and_rejects_later_changes() {
     folder.change("shop.order.placed.v1.toml", "shop-events", "other-events");
     folder.change("shop.order.placed.v1.toml", "7d", "168h");
     folder.change("shop.order.placed.v1.schema.json", "\"coupon\"", "\"voucher\"");
+
     let before = fs::read_to_string(contracts.join("contracts.lock")).expect("read");
     let message = refusal(lock(&contracts));
     assert!(message.contains("destination changed from shop-events to other-events"), "{message}");
@@ -87,6 +88,7 @@ fn adds_and_locks_a_type_and_rejects_later_changes() {
     let changed = SOURCE.replace("coupon", "voucher");
     let source = folder.file("events.rs", &changed);
     assert!(refusal(add_type(&contracts, &source, "OrderPlaced")).contains("version 2"));
+
     let source = folder.file("events.rs", &changed.replace("placed\",", "placed\", version = 2,"));
     add_type(&contracts, &source, "OrderPlaced").expect("a new version");
     assert!(contracts.join("shop.order.placed.v2.toml").is_file());
@@ -97,8 +99,10 @@ fn generates_a_readable_schema() {
     let folder = Folder::new();
     let source = folder.file("events.rs", SOURCE);
     add_type(&folder.contracts(), &source, "OrderPlaced").expect("written");
+
     let schema = fs::read_to_string(folder.contracts().join("shop.order.placed.v1.schema.json"))
         .expect("read");
+
     let expected = r##"{
   "$schema": "https://json-schema.org/draft/2020-12/schema",
   "type": "object",
@@ -145,6 +149,7 @@ fn reports_types_that_cannot_be_inferred() {
     let text = SOURCE
         .replace("Decimal", "money::Money")
         .replace("#[serde(with = \"time::serde::rfc3339\")]", "");
+
     let source = folder.file("events.rs", &text);
     let report = add_type(&folder.contracts(), &source, "OrderPlaced").expect("written");
     assert!(
@@ -164,16 +169,19 @@ fn adds_a_contract_from_a_sample() {
         let samples = [path.to_owned()];
         add_sample(&contracts, &samples, "shop.order.placed", 1, to, Some("order"))
     };
+
     let whole = sample(
         r#"{"id":"7b0e3c52-6d0f-4a53-9b59-0f6f5b1f6a11","at":"2026-07-28T05:10:30Z","total":1.5,
             "lines":[{"quantity":1},{"quantity":1.5}],"note":null,"tags":[]}"#,
     );
     assert!(refusal(add(&whole, None)).contains("`to`"));
     assert!(!contracts.exists(), "nothing is half written");
+
     let report = add(&whole, Some("shop-events")).expect("written");
     for place in ["/note", "/tags"] {
         assert!(report.contains(&format!("Review {place}: ")), "{report}");
     }
+
     let plain = sample("\u{feff}{\"id\":\"7b0e3c52-6d0f-4a53-9b59-0f6f5b1f6a11\"}");
     add(&plain, None).expect("the contract file is there already");
     check(&contracts).expect("right");
@@ -192,6 +200,7 @@ fn warns_of_a_newly_required_field() {
         folder.file("plain.json", r#"{"id":1,"lines":[{"sku":"a"}]}"#),
         folder.file("bare.json", r#"{"id":1}"#),
     ];
+
     let named = |version, samples| -> Vec<String> {
         let (to, about) = (Some("shop-events"), Some("order"));
         let report =
@@ -215,11 +224,13 @@ fn new_version_keeps_its_destination_and_aggregate() {
     add(1, Some("shop-events"), Some("order")).expect("written");
     folder.change("shop.order.placed.v1.toml", "7d", "3d");
     add(3, None, None).expect("the terms are those of version 1");
+
     let terms = |version| {
         fs::read_to_string(contracts.join(format!("shop.order.placed.v{version}.toml")))
             .expect("read")
     };
     assert_eq!(terms(3), terms(1));
+
     add(4, Some("shop-events"), Some("order")).expect("the same is said again");
     assert_eq!(terms(4), terms(1));
     check(&contracts).expect("right");
@@ -247,6 +258,7 @@ fn fields_missing_from_a_sample_are_optional() {
     let (to, about) = (Some("shop-events"), Some("order"));
     let report = add_sample(&contracts, &samples, "shop.order.placed", 1, to, about);
     assert!(!report.expect("written").contains("cannot infer"));
+
     let schema = fs::read(contracts.join("shop.order.placed.v1.schema.json")).expect("read");
     let schema: serde_json::Value = serde_json::from_slice(&schema).expect("JSON");
     let fields = &schema["properties"];
@@ -255,12 +267,14 @@ fn fields_missing_from_a_sample_are_optional() {
     assert_eq!(required, ["lines", "note", "total"]);
     assert_eq!(fields["total"]["type"], "number");
     assert_eq!(fields["note"]["type"], serde_json::json!(["string", "null"]));
+
     let line = &fields["lines"]["items"];
     assert_eq!(line["required"], serde_json::json!(["price", "sku"]));
     // The same schema as for a Rust type with an `Option` and a `Decimal`.
     let or_null = serde_json::json!(["boolean", "null"]);
     assert_eq!(line["properties"]["gift"]["type"], or_null);
     assert_eq!(line["properties"]["sku"]["pattern"], serde_json::Value::Null);
+
     let decimal = "^-?[0-9]+(\\.[0-9]+)?$";
     assert_eq!(line["properties"]["price"]["pattern"], decimal);
 }
@@ -270,12 +284,14 @@ fn reports_all_problems_in_a_directory() {
     let folder = Folder::new();
     let contracts = folder.contracts();
     assert!(refusal(check(&contracts)).contains("messaging/contracts"));
+
     fs::create_dir_all(&contracts).expect("made");
     assert!(check(&contracts).expect("empty").contains("no contracts yet"));
     folder.file("messaging/contracts/a.b.v1.toml", "destination = \"A\"\naggregate = \"a\"");
     folder.file("messaging/contracts/a.c.v1.schema.json", "{}");
     folder.file("messaging/contracts/lone.toml", "");
     folder.file("messaging/contracts/lone.schema.json", "{\"type\":\"object\"}");
+
     let message = refusal(check(&contracts));
     for part in [
         "a.b.v1.schema.json is missing",
@@ -295,10 +311,12 @@ fn windows_checkout_is_the_same_contract() {
     let contracts = folder.contracts();
     add_type(&contracts, &source, "OrderPlaced").expect("written");
     lock(&contracts).expect("locked");
+
     let before = locked(&contracts).expect("publishable");
     folder.change("shop.order.placed.v1.schema.json", "\n", "\r\n");
     folder.change("shop.order.placed.v1.toml", "\n", "\r\n");
     assert_eq!(locked(&contracts).expect("publishable"), before);
+
     folder.change("contracts.lock", "\naggregate =", "\nkind =");
     assert!(refusal(check(&contracts)).contains("has no `aggregate`"));
     folder.change("contracts.lock", "[\"shop", "<<<<<<< HEAD\n[\"shop");
@@ -339,6 +357,7 @@ fn adding_a_contract_again_keeps_each_edited_file_in_a_copy() {
     add();
     let generated = read(schema);
     assert!(!add().contains(".bak"));
+
     for (number, field) in [(1, "voucher"), (2, "discount")] {
         folder.change(schema, "coupon", field);
         let (edited, copy) = (read(schema), format!("{schema}.{number}.bak"));
@@ -346,5 +365,6 @@ fn adding_a_contract_again_keeps_each_edited_file_in_a_copy() {
         assert_eq!((read(&copy), read(schema)), (edited, generated.clone()));
     }
     assert!(read(&format!("{schema}.1.bak")).contains("voucher"));
+
     lock(&contracts).expect("the copies are not contracts");
 }

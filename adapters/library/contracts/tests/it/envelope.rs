@@ -52,6 +52,7 @@ fn the_encoder_in_rust_makes_the_golden_bytes() {
             ..stored
         };
         assert_eq!(envelope.write(), document, "{name}");
+
         let hash = envelope_sha256(document.as_bytes());
         assert_eq!(hash.to_hex(), vector["envelope_sha256"], "{name}");
         let key = PartitionKey::derive(
@@ -61,6 +62,7 @@ fn the_encoder_in_rust_makes_the_golden_bytes() {
             &envelope.aggregate_id,
         );
         assert_eq!(key.as_str(), vector["key"], "{name}");
+
         let partitions = if envelope.destination == "shop-events" { 12 } else { 7 };
         assert_eq!(partition_of(key.as_bytes(), partitions), vector["partition"], "{name}");
     }
@@ -114,12 +116,14 @@ fn names_each_invalid_member() {
         let refusal = decode(changed.as_bytes()).expect_err(to).to_string();
         assert!(refusal.contains(place), "{to}: {refusal}");
     }
+
     for (whole, rule) in
         [("[]", "object"), ("null", "object"), ("{}", "/payload"), ("{\"payload\":[]}", "/payload")]
     {
         let refusal = decode(whole.as_bytes()).expect_err(whole).to_string();
         assert!(refusal.contains(rule), "{refusal}");
     }
+
     for cut in 0..document.len() {
         assert!(decode(&document.as_bytes()[..cut]).is_err(), "cut at {cut}");
     }

@@ -62,6 +62,7 @@ fn a_sample_warns_about_each_guess_that_can_reject_a_payload() {
     let mut payload: Value = serde_json::from_str(sample).expect("JSON");
     payload["extra"]["new"] = 1.into();
     assert!(!project.accepts(payload.clone()));
+
     let report = project.add(1, Origin::Samples { files, open: true });
     assert!(!report.contains("/extra"), "{report}");
     payload["new"] = 1.into();
@@ -77,6 +78,7 @@ fn open_keeps_only_explicitly_closed_objects_closed() {
     }});
     assert!(project.add_schema(1, &schema, false).contains("pass --open"));
     assert!(!project.accepts(json!({"new": 1})));
+
     project.add_schema(1, &schema, true);
     assert!(project.accepts(json!({"new": 1, "a": {"new": 1}})));
     assert!(
@@ -123,6 +125,7 @@ fn a_wider_version_is_backward_but_not_forward_compatible() {
         for (version, field) in [(9, narrow), (10, wide)] {
             project.add_schema(version, &json!({"properties": {"x": field}}), false);
         }
+
         let (folder, verdict) =
             (project.contracts(), format!("not forward compatible with version 9: {reason}"));
         let report = check(&folder).expect("compatibility is advice");
@@ -134,9 +137,11 @@ fn a_wider_version_is_backward_but_not_forward_compatible() {
         let require =
             |direction, allowed: &[String]| require_compatibility(&folder, &[direction], allowed);
         assert_eq!(require(Direction::Backward, &[]), Ok(()));
+
         let error = require(Direction::Forward, &[]).expect_err(reason).to_string();
         assert!(error.starts_with(&format!("shop.order.paid.v10 is {verdict}.")), "{error}");
         assert_eq!(require(Direction::Forward, &["shop.order.paid.v10".to_owned()]), Ok(()));
+
         require(Direction::Backward, &["shop.order.paid.v11".to_owned()])
             .expect_err("no such version");
     }

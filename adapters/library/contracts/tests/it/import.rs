@@ -61,6 +61,7 @@ fn exported_schemas_accept_their_models_json() {
             vec![json!({"k": "b", "u": ""})],
         ),
     ];
+
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/schemas");
     assert_eq!(fs::read_dir(&folder).expect("the cases").count(), cases.len());
     for (name, valid, invalid) in cases {
@@ -79,6 +80,7 @@ fn earlier_drafts_keep_their_meaning() {
         json!({"$schema": "http://json-schema.org/draft-07/schema#", "type": "object", "properties": {"x": schema},
                "definitions": {"text": {"type": "string"}, "a": {"properties": {"a": {"type": "integer"}}}}}).to_string()
     };
+
     for (schema, valid, invalid) in [
         (
             json!({"items": [{"type": "integer"}, {"$ref": "#/properties/x/items/0"}], "additionalItems": false}),
@@ -133,6 +135,7 @@ fn a_date_time_is_imported_with_a_warning_from_any_encoding() {
         r#"{"type": "object", "properties": {"x": {"type": "string", "format": "date-time"}}}"#;
     let marked = format!("\u{feff}{schema}\r\n");
     let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+
     for file in [schema.as_bytes(), marked.as_bytes(), &utf16] {
         let report =
             imported(file, &x(json!(["2026-01-01T10:00:00Z"])), &x(json!(["2026-01-01T10:00:00"])));
@@ -183,6 +186,7 @@ fn check_says_whether_a_version_is_backward_compatible() {
         let schema = json!({"type": "object", "properties": fields, "required": required});
         add(folder.path(), version, schema.to_string()).expect("imported");
     }
+
     let report = check(&folder.path().join("contracts")).expect("compatibility is advice");
     assert!(report.contains("\n  backward compatible with version 1\n"), "{report}");
     assert!(
@@ -198,6 +202,7 @@ fn reformatting_a_locked_schema_is_no_change() {
     add(folder.path(), 1, source).expect("imported");
     let contracts = folder.path().join("contracts");
     lock(&contracts).expect("locked");
+
     let (file, lock_file) =
         (contracts.join("shop.order.placed.v1.schema.json"), contracts.join("contracts.lock"));
     let read = |path| fs::read_to_string(path).expect("a file");
@@ -223,6 +228,7 @@ fn reformatting_a_locked_schema_is_no_change() {
     fs::write(&file, &reordered).expect("written");
     let error = locked(&contracts).expect_err("it cannot be compared").to_string();
     assert!(error.contains("delete this version's entry"), "{error}");
+
     fs::write(&file, reindented).expect("written");
     locked(&contracts).expect("only the white space differs");
     let released_lock = read(&lock_file);

@@ -24,6 +24,7 @@ pub(crate) fn describe_acls<C: ClientContext>(
     let topic = CString::new(topic).map_err(|_| Code::InvalidTopic)?;
     let kind = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBEACLS;
     let request = AdminRequest::new(client, kind, timeout)?;
+
     // SAFETY: the name is NUL-terminated and is copied; a null principal or host matches any;
     // without a buffer no text is written. Client, options and queue are alive, and the bindings
     // live as long as the event.
@@ -40,6 +41,7 @@ pub(crate) fn describe_acls<C: ClientContext>(
             0,
         );
         let filter = Owned::take(filter, rd_kafka_AclBinding_destroy)?;
+
         let options = request.options.pointer;
         let queue = request.queue.pointer;
         rd_kafka_DescribeAcls(client.native_ptr(), filter.pointer, options, queue);
@@ -48,6 +50,7 @@ pub(crate) fn describe_acls<C: ClientContext>(
         if result.is_null() {
             return Err(Code::Fail);
         }
+
         let mut count = 0;
         let acls = rd_kafka_DescribeAcls_result_acls(result, &raw mut count);
         Ok(list(acls, count).iter().map(|acl| read(*acl)).collect())

@@ -12,10 +12,12 @@ pub fn all_headers(message: &BorrowedMessage<'_>) -> Vec<(String, Option<Vec<u8>
     if unsafe { rd_kafka_message_headers(message.ptr(), &raw mut headers) } != OK {
         return Vec::new();
     }
+
     let header = |index| {
         let mut name = null();
         let mut value = null();
         let mut size = 0;
+
         // SAFETY: the list lives as long as the message. On success the name is NUL-terminated, and
         // the value is null or has `size` bytes. Both are copied.
         unsafe {
@@ -26,6 +28,7 @@ pub fn all_headers(message: &BorrowedMessage<'_>) -> Vec<(String, Option<Vec<u8>
                 &raw mut value,
                 &raw mut size,
             );
+
             (code == OK).then(|| {
                 let value = (!value.is_null()).then(|| list(value.cast::<u8>(), size).to_vec());
                 (text(name).unwrap_or_default(), value)

@@ -28,6 +28,7 @@ pub(crate) fn set_token<C: ClientContext>(client: &Client<C>, token: &Token) -> 
     // librdkafka's own error text may quote the token.
     const INVALID: &str = "the SASL token is malformed or has already expired";
     let value = CString::new(token.value.expose_secret()).map_err(|_| INVALID)?;
+
     let extensions = token
         .extensions
         .iter()
@@ -38,6 +39,7 @@ pub(crate) fn set_token<C: ClientContext>(client: &Client<C>, token: &Token) -> 
     let mut pointers: Vec<_> = extensions.iter().map(|text| text.as_ptr()).collect();
     let expiry = (token.issued + token.lifetime).duration_since(UNIX_EPOCH).map_err(|_| INVALID)?;
     let expiry = i64::try_from(expiry.as_millis()).map_err(|_| INVALID)?;
+
     // SAFETY: every string is NUL-terminated and outlives the call, which copies it. With a buffer
     // size of zero no error text is written.
     let code = unsafe {

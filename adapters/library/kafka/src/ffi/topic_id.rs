@@ -30,6 +30,7 @@ unsafe fn read(
         let id = rd_kafka_TopicDescription_topic_id(description);
         (topic_of(description)?, text(rd_kafka_Uuid_base64str(id)))
     };
+
     // librdkafka uses the standard base64 alphabet, Kafka's tools the URL-safe one.
     let id = id.filter(|id| id != NO_ID).map(|id| id.replace('+', "-").replace('/', "_"));
     match i32::try_from(topic.partitions.len()) {

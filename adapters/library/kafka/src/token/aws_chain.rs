@@ -30,6 +30,7 @@ impl ProvideCredential for Chain {
             .no_ecs()
             .no_imds();
         let web_identity = AssumeRoleWithWebIdentityCredentialProvider::default();
+
         // Name, provider, and two variables that belong together: reqsign silently skips a source
         // with only the first.
         let sources: [(&str, Source, Option<[&str; 2]>); 6] = [
@@ -52,6 +53,7 @@ impl ProvideCredential for Chain {
                 None,
             ),
         ];
+
         for (name, source, variables) in sources {
             let found = source.provide_credential_dyn(context).await;
             let failed =
@@ -59,6 +61,7 @@ impl ProvideCredential for Chain {
             if let Some(credential) = found.map_err(failed)? {
                 return Ok(Some(credential));
             }
+
             if let Some([set, missing]) = variables
                 && variable(context, set).is_some()
             {
@@ -89,6 +92,7 @@ async fn check_profile(context: &Context) -> Result<()> {
     let Some(name) = variable(context, "AWS_PROFILE").filter(|name| name != "default") else {
         return Ok(());
     };
+
     for (setting, default, header) in [
         ("AWS_CONFIG_FILE", "~/.aws/config", format!("profile {name}")),
         ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials", name.clone()),
@@ -104,6 +108,7 @@ async fn check_profile(context: &Context) -> Result<()> {
             return Ok(());
         }
     }
+
     Err(Error::config_invalid(format!(
         "no readable AWS config or credentials file has the profile {name}; correct AWS_PROFILE"
     )))
@@ -175,6 +180,7 @@ mod tests {
             .split_whitespace()
             .filter_map(|pair| pair.split_once('='))
             .map(|(name, value)| (name.to_owned(), value.to_owned()));
+
         let aws = FakeAws::default();
         let context = Context::new()
             .with_crypto(Host)
@@ -219,6 +225,7 @@ mod tests {
                 "container endpoint: ECS metadata service error: agent is restarting",
             ),
         ];
+
         let direct = MskIam::new("eu-west-1").unwrap();
         let assumed = direct.clone().assume_role("arn:aws:iam::111122223333:role/billing");
         for iam in [direct, assumed] {

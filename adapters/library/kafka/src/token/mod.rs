@@ -65,6 +65,7 @@ impl Security {
         let Some(source) = self.token_source().cloned() else {
             return Ok(());
         };
+
         let owner = Arc::downgrade(owner);
         let refresh = move || {
             let poll = || owner.upgrade().map(|owner| sasl::take_token_request(client(&owner)));
@@ -73,6 +74,7 @@ impl Security {
                     std::thread::park_timeout(POLL_INTERVAL);
                     continue;
                 }
+
                 let token = source.token(wall_clock(), Provider::fetch);
                 let Some(owner) = owner.upgrade() else { return };
                 let error = token.and_then(|token| sasl::set_token(client(&owner), &token)).err();
@@ -82,6 +84,7 @@ impl Security {
                 *source.error.lock().unwrap_or_else(PoisonError::into_inner) = error;
             }
         };
+
         match std::thread::Builder::new().name("kafka-token".to_owned()).spawn(refresh) {
             Ok(_) => Ok(()),
             Err(error) => Err(KafkaError::ClientCreation(format!(
@@ -136,6 +139,7 @@ impl TokenSource {
         {
             return Ok(token.clone());
         }
+
         match (fetch(&self.provider), &*cached) {
             (Ok(token), _) => Ok(cached.insert(token).clone()),
             // The failed fetch may have taken all of its time.
@@ -164,6 +168,7 @@ impl Provider {
             }
         };
         let result = runtime.block_on(async { tokio::time::timeout(FETCH_TIMEOUT, fetch).await });
+
         // Dropping the runtime would wait for a stuck DNS lookup.
         runtime.shutdown_background();
         result.unwrap_or_else(|_| Err(format!("no token was obtained within {FETCH_TIMEOUT:?}")))
@@ -184,6 +189,7 @@ mod tests {
     fn caches_tokens_and_outlasts_a_provider_outage() {
         let source = TokenSource::new(Provider::Msk(MskIam::new("eu-west-1").unwrap()));
         let at = |minute| UNIX_EPOCH + Duration::from_mins(minute);
+
         let issued = |minute, available: bool| {
             let token = Token {
                 value: "token".into(),

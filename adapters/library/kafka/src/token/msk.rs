@@ -67,10 +67,12 @@ impl MskIam {
                 "found no AWS credentials in the environment, shared profile, \
                     web identity, container or instance",
             )?;
+
         let remaining = credential
             .expires_in
             .map_or(Ok(LIFETIME), |expiry| expiry.as_system_time().duration_since(now))
             .map_err(|_| "the AWS credentials have expired")?;
+
         let url = self
             .presign(credential, now)
             .map_err(|error| format!("cannot sign the MSK IAM token: {error}"))?;
@@ -88,11 +90,13 @@ impl MskIam {
         let (Some(role_arn), Some(source)) = (&self.role_arn, &source) else {
             return Ok(source);
         };
+
         let mut keys =
             StaticCredentialProvider::new(&source.access_key_id, &source.secret_access_key);
         if let Some(token) = &source.session_token {
             keys = keys.with_session_token(token);
         }
+
         let sts = Signer::new(context.clone(), keys, RequestSigner::new("sts", &self.region));
         AssumeRoleCredentialProvider::new(role_arn.clone(), sts)
             // The name is part of the principal, which must not change when a connection
@@ -121,9 +125,11 @@ impl MskIam {
             "countersign",
         )
         .into();
+
         let mut settings = SigningSettings::default();
         settings.signature_location = SignatureLocation::QueryParams;
         settings.expires_in = Some(LIFETIME);
+
         let parameters = SigningParams::builder()
             .identity(&identity)
             .region(region)
@@ -131,12 +137,14 @@ impl MskIam {
             .time(now)
             .settings(settings)
             .build()?;
+
         let request = SignableRequest::new(
             "GET",
             url.as_str(),
             std::iter::empty(),
             SignableBody::Bytes(&[]),
         )?;
+
         // The signer traces the canonical request, which contains the session token.
         let silent = tracing::subscriber::NoSubscriber::new();
         let signed =

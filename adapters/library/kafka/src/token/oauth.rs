@@ -118,12 +118,14 @@ impl ClientCredentials {
         if !self.scopes.is_empty() {
             form.append_pair("scope", &self.scopes.join(" "));
         }
+
         // Section 2.3.1 form-encodes both parts.
         // A literal tilde also suits servers that do not decode them.
         let basic = [&self.client_id, &self.client_secret].map(|part| {
             let encoded = form_urlencoded::byte_serialize(part.expose_secret().as_bytes());
             encoded.collect::<String>().replace("%7E", "~")
         });
+
         Request::post(&self.token_url)
             .header(header::AUTHORIZATION, format!("Basic {}", STANDARD.encode(basic.join(":"))))
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
@@ -141,10 +143,12 @@ fn parse_response(status: StatusCode, body: &[u8]) -> Result<(SecretString, Dura
         let code = code.map(|code| format!(" ({code})")).unwrap_or_default();
         return Err(format!("the OAuth token endpoint answered {status}{code}"));
     }
+
     let token = body["access_token"]
         .as_str()
         .filter(|token| !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()))
         .ok_or("the OAuth token endpoint's response has no valid access_token")?;
+
     let seconds = match &body["expires_in"] {
         Value::Null => Some(DEFAULT_LIFETIME.as_secs()),
         Value::String(seconds) => seconds.parse().ok(),

@@ -36,6 +36,7 @@ fn texts(template: &Template<'_>) -> BTreeSet<String> {
         })
         .collect();
     let plain = example.join(".");
+
     let mut texts = BTreeSet::from([
         String::new(),
         format!("{plain}.a"),
@@ -43,6 +44,7 @@ fn texts(template: &Template<'_>) -> BTreeSet<String> {
         example[1..].join("."),
         plain,
     ]);
+
     for (position, part) in template.parts.iter().enumerate() {
         let token = &example[position];
         let mut near = vec![String::new(), "*".to_owned(), token.to_uppercase(), "ä".to_owned()];
@@ -53,6 +55,7 @@ fn texts(template: &Template<'_>) -> BTreeSet<String> {
             near.extend(["0", "-a", "_", "a", "g-0"].map(str::to_owned));
             near.extend(domain.listed().into_iter().flatten().cloned());
         }
+
         for token in near {
             let mut tokens = example.clone();
             tokens[position] = token;

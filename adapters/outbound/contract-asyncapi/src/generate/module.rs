@@ -53,17 +53,20 @@ impl<'m> Module<'m> {
                 domain: contract.domains.get(name.as_str())?.as_ref().ok()?,
             })
         });
+
         let mut templates = Vec::new();
         for (name, channel) in &contract.channels {
             let Some(address) = channel.address else {
                 continue;
             };
+
             templates.push(Template {
                 type_name: type_name(&[name, "subject"]),
                 pointer: format!("/channels/{name}"),
                 text: address,
                 parts: parts(contract, name, address),
             });
+
             let filters = profile.channels.get(*name).map(|channel| &channel.filters);
             for (filter, text) in filters.into_iter().flatten() {
                 templates.push(Template {
@@ -74,6 +77,7 @@ impl<'m> Module<'m> {
                 });
             }
         }
+
         Self {
             name: module(contract),
             source: format!("{} {}, sha256 {}", contract.id, contract.version, contract.sha256),

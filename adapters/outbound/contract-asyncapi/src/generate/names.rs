@@ -35,6 +35,7 @@ fn words(name: &str) -> Vec<String> {
         }
         before = next;
     }
+
     words.retain(|word| !word.is_empty());
     words
 }
@@ -75,6 +76,7 @@ pub(super) fn module(contract: &Contract<'_>) -> String {
         name => name,
     };
     let name = snake(name);
+
     // An identifier begins with a letter.
     if name.starts_with(|first: char| first.is_ascii_alphabetic()) {
         name
@@ -91,6 +93,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                 format!("{other} generates the same module name; rename one of the directories.");
             findings.add(GENERATE_NAME, (contract.file, ""), reason);
         }
+
         let mut types: BTreeMap<String, String> =
             TAKEN.split(' ').map(|name| (name.to_owned(), "a built-in type".to_owned())).collect();
         let mut claim = |identifier: String, pointer: String| {
@@ -102,10 +105,12 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                 findings.add(GENERATE_NAME, (contract.file, pointer), reason);
             }
         };
+
         let profile = contract.profile;
         for name in profile.token_types.keys() {
             claim(type_name(&[name]), format!("/x-nats-contract/tokenTypes/{name}"));
         }
+
         for (name, channel) in &profile.channels {
             claim(type_name(&[name, "subject"]), format!("/channels/{name}"));
             for filter in channel.filters.keys() {
@@ -118,6 +123,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                 claim(format!("{name}.{}", snake(parameter)), at);
             }
         }
+
         for name in profile.interactions.keys() {
             let at = format!("/x-nats-contract/interactions/{name}");
             claim(type_name(&[name, "interaction"]), at);

@@ -60,6 +60,7 @@ pub(super) fn files(modules: &[Module<'_>]) -> Vec<Generated> {
         .iter()
         .map(|module| format!("#[rustfmt::skip]\npub mod {};\n", module.name))
         .collect();
+
     let text = format!(
         "{HEAD}//! Subjects, filters and interactions of a bundle of contracts.\n\n{declared}#[cfg(test)]\n#[rustfmt::skip]\nmod cases;\n"
     );
@@ -73,12 +74,15 @@ fn text(module: &Module<'_>) -> String {
     for token in &module.tokens {
         text += &self::token(module, token);
     }
+
     for template in &module.templates {
         text += &self::template(module, template);
     }
+
     if !module.interactions.is_empty() {
         text += INTERACTION;
     }
+
     for (name, it) in &module.interactions {
         text += &format!(
             "
@@ -121,6 +125,7 @@ fn token(module: &Module<'_>, token: &Token<'_>) -> String {
                     "\n                && rest.starts_with(|first: char| first.is_ascii_alphabetic())"
                 }
             };
+
             format!(
                 "({min_length}..={max_length}).contains(&text.len())
             && text.strip_prefix({prefix:?}).is_some_and(|rest| {{
@@ -129,6 +134,7 @@ fn token(module: &Module<'_>, token: &Token<'_>) -> String {
             )
         }
     };
+
     format!(
         "
 /// {}: {}#{}
@@ -177,6 +183,7 @@ fn template(module: &Module<'_>, template: &Template<'_>) -> String {
             }
         }
     }
+
     let fields = if fields.is_empty() { String::new() } else { format!("\n{fields}") };
     format!(
         "
@@ -220,6 +227,7 @@ fn cases(modules: &[Module<'_>]) -> String {
             );
         }
     }
+
     text + "            other => panic!(\"{other:?} has no type\"),
         };
         assert_eq!(read.as_deref(), taken.then_some(parts[5]), \"{line}\");

@@ -38,9 +38,11 @@ fn text(module: &Module<'_>) -> String {
     for token in &module.tokens {
         text += &self::token(module, token);
     }
+
     for template in &module.templates {
         text += &self::template(module, template);
     }
+
     for (name, it) in &module.interactions {
         let descriptor = json!({
             "name": name,
@@ -49,6 +51,7 @@ fn text(module: &Module<'_>) -> String {
             "completion": it.completion.mode,
             "deadlineMs": it.completion.deadline_ms,
         });
+
         text += &format!(
             "\n/** {}#/x-nats-contract/interactions/{name} */\nexport const {}Interaction = {descriptor} as const;\n",
             module.file,
@@ -68,6 +71,7 @@ fn token(module: &Module<'_>, token: &Token<'_>) -> String {
                 Alphabet::Lower => ("a-z", "0-9a-z_-"),
                 Alphabet::Ascii => ("A-Za-z", "0-9A-Za-z_-"),
             };
+
             let letter = match first {
                 First::Any => String::new(),
                 First::Letter => format!("[{letters}]"),
@@ -77,6 +81,7 @@ fn token(module: &Module<'_>, token: &Token<'_>) -> String {
             )
         }
     };
+
     format!(
         "
 /** {}: {}#{} */
@@ -119,6 +124,7 @@ fn template(module: &Module<'_>, template: &Template<'_>) -> String {
             }
         }
     }
+
     format!(
         "
 /** {}: {}#{} */

@@ -21,6 +21,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
         let mut add =
             |code, rest: String, reason: String| findings.add(code, parts.at(rest), reason);
         let bindings = &parts.interaction.bindings;
+
         match &parts.request {
             Some(request) => {
                 built(request, bindings, &mut |code, rest, reason| {
@@ -37,6 +38,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
         }
         adapters(model, &parts, &mut add);
     }
+
     for contract in &model.contracts {
         for (name, pipeline) in &contract.profile.pipelines {
             for (position, step) in pipeline.steps.iter().enumerate() {
@@ -63,12 +65,14 @@ fn built<S>(of: &OperationRef<'_, '_>, bindings: &Bindings<S>, add: &mut Add<'_>
             add(BINDING_MISSING, "/subject".to_owned(), reason);
         }
     }
+
     for name in bindings.subject.keys() {
         if !of.channel.parameters.contains(name.as_str()) {
             let reason = format!("The subject has no parameter `{name}`; remove the binding.");
             add(BINDING_TYPE, format!("/subject/{name}"), reason);
         }
     }
+
     for pointer in bindings.payload.keys() {
         let inside = format!("{pointer}/");
         if let Some(inner) = bindings.payload.keys().find(|other| other.starts_with(&inside)) {
@@ -76,6 +80,7 @@ fn built<S>(of: &OperationRef<'_, '_>, bindings: &Bindings<S>, add: &mut Add<'_>
             add(BINDING_OVERLAP, format!("/payload/{}", escaped(inner)), reason);
         }
     }
+
     if let Some(payload) = of.operation.messages.first().and_then(payload) {
         descend(&payload, "", &bindings.payload, add);
     }
@@ -87,6 +92,7 @@ fn descend<S>(schema: &Node<'_>, pointer: &str, bindings: &Named<S>, add: &mut A
     if bindings.contains_key(pointer) {
         return;
     }
+
     let begins = |inside: &str| {
         bindings.keys().any(|other| {
             other.strip_prefix(inside).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -108,6 +114,7 @@ fn descend<S>(schema: &Node<'_>, pointer: &str, bindings: &Named<S>, add: &mut A
         }
         return;
     };
+
     for (key, field) in &fields.properties {
         let inside = format!("{pointer}/{}", escaped(key));
         if begins(&inside) {
@@ -118,6 +125,7 @@ fn descend<S>(schema: &Node<'_>, pointer: &str, bindings: &Named<S>, add: &mut A
             add(BINDING_MISSING, "/payload".to_owned(), reason);
         }
     }
+
     for bound in bindings.keys() {
         let step = bound
             .strip_prefix(pointer)
@@ -156,6 +164,7 @@ fn correlation(parts: &Parts<'_, '_>, add: &mut Add<'_>) {
             // A missing field and a bound parent have their own findings.
             None => true,
         };
+
         if !right {
             let at = format!("/bindings/payload/{}", escaped(pointer));
             let reason = format!(
@@ -187,14 +196,17 @@ fn types<'a>(
             );
         }
     }
+
     let Some(payload) = request.operation.messages.first().and_then(payload) else {
         return;
     };
+
     for (pointer, source) in &bindings.payload {
         let at = format!("/bindings/payload/{}", escaped(pointer));
         let Some(destination) = destination(&payload, pointer) else {
             continue;
         };
+
         let fit = source_of(parts, source).map_or(Fit::Unproved, |it| it.fits(model, &destination));
         match fit {
             Fit::Never => {
@@ -250,6 +262,7 @@ fn source_of<'a>(parts: &Parts<'_, 'a>, source: &'a InteractionSource) -> Option
         let input = parts.interaction.inputs.get(name)?;
         contract.schema(input.schema.as_ref()?)
     };
+
     Some(match source {
         InteractionSource::Literal(value) => Source::Literal(value),
         InteractionSource::Context(field) => Source::context(field),
@@ -283,6 +296,7 @@ fn adapters(model: &Model<'_>, parts: &Parts<'_, '_>, add: &mut Add<'_>) {
         let payload = payload(of.as_ref()?.operation.messages.first()?)?;
         model.schemas.identity(&payload).ok()
     };
+
     let request = message(&parts.request);
     let result = message(&parts.result);
     let adapters = [
@@ -290,11 +304,13 @@ fn adapters(model: &Model<'_>, parts: &Parts<'_, '_>, add: &mut Add<'_>) {
         ("/aggregation", &interaction.aggregation, result),
         ("/delivery/adapter", &interaction.delivery.adapter, request),
     ];
+
     for (at, name, wanted) in adapters {
         let adapter = name.as_ref().and_then(|name| parts.contract.profile.adapters.get(name));
         let schema =
             adapter.and_then(|adapter| parts.contract.schema(adapter.input_schema.as_ref()?));
         let taken = schema.and_then(|schema| model.schemas.identity(&schema).ok());
+
         if adapter.is_some() && (taken != wanted || taken.is_none()) {
             let reason = match (at == "/delivery/adapter", &parts.request, &parts.result) {
                 (true, None, _) => "The interaction sends no request; remove this adapter.",

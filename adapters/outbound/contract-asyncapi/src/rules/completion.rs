@@ -19,6 +19,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
         if let Some(reason) = mode(&parts, completion) {
             add(COMPLETION_MODE, "", reason);
         }
+
         let possible = match &completion.quorum {
             None => true,
             Some(Quorum::Count(count)) => *count > 0,
@@ -26,11 +27,13 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                 0 < *numerator && numerator <= denominator
             }
         };
+
         if !possible {
             let reason =
                 "The quorum must be a count of at least 1, or a fraction above 0 and at most 1.";
             add(COMPLETION_THRESHOLD, "/quorum", reason.to_owned());
         }
+
         if let (Some(success), Some(result)) = (&completion.success, &parts.result) {
             let field = result
                 .operation
@@ -38,6 +41,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                 .first()
                 .and_then(payload)
                 .and_then(|payload| required_field(&payload, &success.field));
+
             let scalar = !success.equals.is_object() && !success.equals.is_array();
             let fits = field.map(|field| Source::Literal(&success.equals).fits(model, &field));
             if !scalar || fits != Some(Fit::Yes) {
@@ -48,6 +52,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                 add(COMPLETION_SUCCESS, "/success", reason);
             }
         }
+
         if completion.remaining.as_deref() == Some("cooperative") {
             for reason in cancellation(model, &parts, completion) {
                 add(COMPLETION_CANCEL, "", reason.to_owned());
@@ -74,6 +79,7 @@ fn mode(parts: &Parts<'_, '_>, completion: &Completion) -> Option<String> {
         ("cancelResultOperation", completion.cancel_result_operation.is_some() && !cancels, false),
         ("cancelTimeoutMs", completion.cancel_timeout_ms.is_some() && !cancels, false),
     ];
+
     let named = |wrong: fn(bool, bool) -> bool| {
         let wrong = fields.iter().filter(|(_, has, needs)| wrong(*has, *needs));
         wrong.map(|(name, ..)| *name).collect::<Vec<_>>().join(", ")
@@ -82,6 +88,7 @@ fn mode(parts: &Parts<'_, '_>, completion: &Completion) -> Option<String> {
     let foreign = named(|has, needs| has && !needs);
     let one = parts.interaction.dispatch.mode == DispatchMode::OneEligible;
     let mode = &completion.mode;
+
     if !missing.is_empty() {
         Some(format!("Mode {mode} requires {missing}."))
     } else if !foreign.is_empty() {
@@ -109,6 +116,7 @@ fn cancellation(
         let schema = model.documents.node(file, &format!("/$defs/{name}"))?;
         model.schemas.identity(&schema).ok()
     };
+
     let carries = |name: &Option<String>, sends: bool, schema: &str| {
         let of: Option<OperationRef<'_, '_>> =
             name.as_ref().and_then(|name| parts.contract.own(name));
@@ -124,6 +132,7 @@ fn cancellation(
                 && identity == fixed(schema)
         })
     };
+
     let mut found = Vec::new();
     if !carries(&completion.cancel_operation, true, "CancelRequest") {
         found.push(
@@ -131,12 +140,14 @@ fn cancellation(
              subject whose only parameter is the peer.",
         );
     }
+
     if !carries(&completion.cancel_result_operation, false, "CancelResult") {
         found.push(
             "cancelResultOperation must receive CancelResult from \
              profile/cancellation.schema.json on a subject whose only parameter is the peer.",
         );
     }
+
     if completion.cancel_timeout_ms.is_none() {
         found.push("Cooperative cancellation requires cancelTimeoutMs.");
     }

@@ -33,6 +33,7 @@ pub(crate) fn all<'m, 'a>(model: &'m Model<'a>) -> impl Iterator<Item = Parts<'m
         let own = move |name: &Option<String>| contract.own(name.as_ref()?);
         let foreign = move |name: &'a Option<Reference>| model.operation(contract, name.as_ref()?);
         let interactions = contract.profile.interactions.iter();
+
         interactions.map(move |(name, interaction)| Parts {
             contract,
             name,
@@ -90,6 +91,7 @@ fn operations(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, St
         ("/requestOperation", "receiverOperation", &parts.request, &parts.receiver, true),
         ("/resultOperation", "senderOperation", &parts.result, &parts.sender, false),
     ];
+
     for (member, counterpart, ours, theirs, sends) in ends {
         let (Some(ours), Some(theirs)) = (ours, theirs) else {
             if ours.is_some() || theirs.is_some() {
@@ -98,6 +100,7 @@ fn operations(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, St
             }
             continue;
         };
+
         let (send, receive) = if sends { (ours, theirs) } else { (theirs, ours) };
         let is = |of: &OperationRef<'_, '_>, reference: &Reference| {
             let found = model.operation(parts.contract, reference);
@@ -105,12 +108,14 @@ fn operations(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, St
                 (found.contract.file, found.name) == (of.contract.file, of.name)
             })
         };
+
         let linked = parts
             .contract
             .profile
             .links
             .iter()
             .any(|link| is(send, &link.send) && is(receive, &link.receive));
+
         found.extend(violations(
             member,
             [
@@ -126,6 +131,7 @@ fn operations(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, St
             ],
         ));
     }
+
     if parts.request.is_none() && parts.result.is_none() {
         found.push((
             "",
@@ -142,12 +148,14 @@ fn inputs(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)> {
         first: First::Any,
         length: 66..=66,
     });
+
     let inputs = parts.interaction.inputs.iter();
     let wrong = inputs.filter(|(name, input)| {
         let domain = input.token_type.as_deref().and_then(|kind| parts.contract.domains.get(kind));
         input.source == InputSource::Generated
             && !(name.as_str() == "operationId" && domain == Some(&wanted))
     });
+
     wrong
         .map(|(name, _)| {
             let reason = format!(
@@ -166,6 +174,7 @@ fn audience(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
     let unknown =
         |name: &Option<String>| name.as_ref().is_some_and(|name| !inputs.contains_key(name));
     let online = parts.interaction.delivery.mode != "durable-per-recipient";
+
     violations(
         "/audience",
         [
@@ -194,18 +203,21 @@ fn dispatch(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
         .branches_input
         .as_ref()
         .and_then(|name| interaction.inputs.get(name)?.schema.as_ref());
+
     let branch = manifest.and_then(|schema| parts.contract.schema(schema)?.get("items"));
     let listed = branch.is_some_and(|branch| {
         ["/branchId", "/peerId"].iter().all(|field| {
             required_field(&branch, field).is_some_and(|id| id.text("type") == Some("string"))
         })
     });
+
     let operation = interaction.inputs.get("operationId");
     let given = operation.is_some_and(|input| input.source == InputSource::Argument);
     let target = dispatch.target_parameter.as_ref();
     let peer = InteractionSource::Branch("peerId".to_owned());
     let addressed =
         target.is_some_and(|name| interaction.bindings.subject.get(name) == Some(&peer));
+
     violations(
         "/dispatch",
         [
@@ -247,6 +259,7 @@ fn delivery(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
     let Delivery {
         mode, state, restart, max_attempts, retry_backoff_ms, adapter, state_store, ..
     } = &parts.interaction.delivery;
+
     if state == "memory" {
         let wrong = mode != "online-best-effort" || restart != "fail-unknown";
         let again = *max_attempts != 1 || *retry_backoff_ms != 0;
@@ -262,6 +275,7 @@ fn delivery(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
         // An interaction that only gathers results delivers nothing.
         let delivers = parts.request.is_some();
         let adapters = (delivers && adapter.is_none()) || state_store.is_none();
+
         violations(
             "/delivery",
             [
@@ -282,6 +296,7 @@ fn ownership(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)
         .ownership
         .as_ref()
         .is_some_and(|ownership| ownership.renew_every_ms.saturating_mul(2) >= ownership.lease_ms);
+
     violations(
         "/delivery",
         [
@@ -303,11 +318,13 @@ fn retention(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, Str
     if delivery.state != "durable" {
         return Vec::new();
     }
+
     let milliseconds = [
         parts.interaction.completion.deadline_ms,
         delivery.recovery_grace_ms,
         delivery.settlement_grace_ms,
     ];
+
     let longest = milliseconds.into_iter().fold(0, u64::saturating_add);
     let longest = longest.saturating_mul(1_000_000);
     let kept = |stream: Option<Stream<'_>>| {
@@ -319,10 +336,12 @@ fn retention(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, Str
                 && stream.number("duplicate_window") >= longest
         })
     };
+
     let stream = format!(
         "Durable delivery requires a stream with `storage: file`, `retention: limits`, `discard: new`, and a max_age \
          and duplicate_window of at least {longest}."
     );
+
     let mut found = Vec::new();
     if let (Some(request), Some(receiver)) = (&parts.request, &parts.receiver) {
         // The name has the same placeholders as the filter, so the filter shows whether each peer
@@ -334,6 +353,7 @@ fn retention(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, Str
             let filter = native::consumer(model, receiver).map_or("", |consumer| consumer.filter());
             filter.split('.').nth(position).is_some_and(|token| token.starts_with('{'))
         });
+
         let apart = "Each peer needs its own consumer; put the peer's {parameter} in filter_subject and \
             durable_name.";
         found.extend(violations(
@@ -342,6 +362,7 @@ fn retention(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, Str
         ));
         found.extend(violations("/receiverOperation", [(!own, apart)]));
     }
+
     if let (Some(result), Some(sender)) = (&parts.result, &parts.sender) {
         let read = native::consumer(model, result).map(|consumer| consumer.stream);
         found.extend(violations("/resultOperation", [(!kept(read), &stream)]));
@@ -360,6 +381,7 @@ fn correlation(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, S
         .flatten()
         .filter_map(|of| payload(of.operation.messages.first()?))
         .collect();
+
     for (field, _, pointer) in parts.interaction.correlation_fields() {
         let schemas: Vec<_> = payloads
             .iter()
@@ -368,6 +390,7 @@ fn correlation(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, S
                 model.schemas.identity(&schema).ok()
             })
             .collect();
+
         if schemas.contains(&None) || schemas.windows(2).any(|two| two[0] != two[1]) {
             let reason = format!(
                 "{pointer} is the correlation field for the {field}; the request and the result must both require \
@@ -376,6 +399,7 @@ fn correlation(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, S
             found.push(("/correlation", reason));
         }
     }
+
     if let Some(result) = &parts.result {
         let channel = parts.contract.profile.channels.get(result.operation.channel);
         let identified = channel.is_some_and(|channel| channel.publisher_identity.is_some());

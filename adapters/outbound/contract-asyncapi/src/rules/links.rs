@@ -18,6 +18,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
             let [Some(send), Some(receive)] = ends else {
                 continue;
             };
+
             let same = send.contract.file == receive.contract.file;
             if !send.operation.sends || receive.operation.sends || same {
                 let reason = "A link must connect a send operation of one contract to a receive operation of \
@@ -25,9 +26,11 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                 findings.add(LINK_DIRECTION, at(), reason);
                 continue;
             }
+
             if let Some(reason) = subjects(&send, &receive) {
                 findings.add(LINK_SUBJECTS, at(), reason);
             }
+
             match payloads(model, &send, &receive) {
                 Ok(None) => {}
                 Ok(Some(reason)) => findings.add(LINK_PAYLOAD, at(), reason),
@@ -53,6 +56,7 @@ pub(crate) fn subjects(
                 .to_owned()
         });
     };
+
     if let Some(subject) = ours.example_outside(theirs) {
         let why = limit(&subject, receive);
         Some(format!(
@@ -79,6 +83,7 @@ fn limit(subject: &str, of: &OperationRef<'_, '_>) -> String {
         Segment::Token(domain) if !domain.contains(token) => Some((name, domain, token)),
         _ => None,
     });
+
     match stopped {
         Some((name, domain, token)) if name.starts_with('{') && tokens.len() == segments.len() => {
             let name = name.trim_matches(['{', '}']);
@@ -106,6 +111,7 @@ pub(crate) fn payloads<'a>(
     for message in &receive.operation.messages {
         *known.entry(model.message(message)?).or_default() += 1;
     }
+
     for message in &send.operation.messages {
         let count = known.get(&model.message(message)?).copied().unwrap_or(0);
         if count != 1 {
@@ -136,6 +142,7 @@ fn difference<'a>(
     let received = messages.iter().find(|it| name(it) == name(sent)).or(messages.first())?;
     let has_payload = schema::payload(sent).or(schema::payload(received)).is_some();
     let parts = [sent, received].map(schema::parts);
+
     (0..parts[0].len().max(parts[1].len())).find_map(|index| {
         let pair = parts.each_ref().map(|parts| parts.get(index).cloned());
         let (pointer, values) = model.schemas.difference(pair, Role::Schema)?;

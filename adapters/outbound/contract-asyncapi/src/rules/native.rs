@@ -112,15 +112,18 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     for contract in &model.contracts {
         fields(model, contract, findings);
     }
+
     if !findings.is_empty() {
         // The remaining checks need valid fields.
         return;
     }
+
     let mut bindings: BTreeMap<&str, Vec<&Contract<'_>>> = BTreeMap::new();
     for contract in &model.contracts {
         let binding = &contract.profile.deployment.binding;
         bindings.entry(binding).or_default().push(contract);
     }
+
     for contracts in bindings.values() {
         owners(model, contracts, findings);
         names(model, contracts, findings);
@@ -137,11 +140,13 @@ fn fields(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
         ("streams", &profile.streams, &validate::STREAM),
         ("consumers", &profile.consumers, &validate::CONSUMER),
     ];
+
     for (kind, natives, schema) in kinds {
         for (name, native) in natives {
             let Some(config) = config(model, native) else {
                 continue;
             };
+
             let place = |pointer: &str| place(contract, (kind, name, native), pointer);
             let mut errors = validate::errors(schema, config);
             if errors.is_empty() {
@@ -154,10 +159,12 @@ fn fields(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
                     (format!("/{field}"), reason.to_owned())
                 }));
             }
+
             let sound = errors.is_empty();
             for (pointer, reason) in errors {
                 findings.add(NATIVE_CONFIG, place(&pointer), reason);
             }
+
             if sound && kind == "streams" {
                 let stream = Stream(config);
                 let window = stream.number("duplicate_window");
@@ -214,6 +221,7 @@ fn durable_name(contract: &Contract<'_>, consumer: &str, config: &Value) -> Opti
         names
     };
     let name = names("durable_name");
+
     let filter = names("filter_subject");
     if name != filter || name.len() > 1 {
         // With two placeholders, different values could expand to the same name.
@@ -221,6 +229,7 @@ fn durable_name(contract: &Contract<'_>, consumer: &str, config: &Value) -> Opti
             "durable_name and filter_subject must use the same placeholder, and at most one.";
         return Some(reason.to_owned());
     }
+
     let literal = Stream(config).text("durable_name");
     let mut longest = literal.len();
     for placeholder in name {
@@ -230,6 +239,7 @@ fn durable_name(contract: &Contract<'_>, consumer: &str, config: &Value) -> Opti
         };
         longest = longest + domain.longest() - placeholder.len() - 2;
     }
+
     (longest > LONGEST_NAME).then(|| {
         format!(
             "The name can be {longest} bytes long, but the server's limit is {LONGEST_NAME}; \
@@ -252,9 +262,11 @@ fn owners(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Finding
             let key = (consumer.stream.text("name"), consumer.name());
             Some(("consumers", name, native, consumer.config, key))
         });
+
         for (kind, name, native, config, key) in streams.chain(consumers) {
             let owns = matches!(native.source, Source::Contract { .. });
             let at = contract.at(format_args!("/{kind}/{name}"));
+
             match known.get_mut(&key) {
                 None => {
                     known.insert(key, (config, owns, contract.file));
@@ -284,6 +296,7 @@ fn names(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings
             let Some(consumer) = Consumer::of(model, contract, name) else {
                 continue;
             };
+
             let known = streams.entry(consumer.stream.text("name")).or_default();
             let ours = consumer.name();
             if let Some(other) =
@@ -317,6 +330,7 @@ fn may_equal(one: &str, other: &str) -> bool {
     let has_room = |name: &str, (begin, end): (usize, usize), other: &str| {
         !name.contains('{') || other.contains('{') || other.len() > begin + name.len() - end
     };
+
     (one.contains('{') || other.contains('{'))
         && has_room(one, (begin, end), other)
         && has_room(other, (start, stop), one)
@@ -334,14 +348,17 @@ fn subjects(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findi
             let Some(stream) = config(model, native).map(Stream) else {
                 continue;
             };
+
             // Several contracts may describe one stream.
             if seen.insert(stream.text("name"), ()).is_some() {
                 continue;
             }
+
             for subject in stream.subjects() {
                 let Ok(pattern) = Pattern::parse(subject, |_| None) else {
                     continue;
                 };
+
                 let at = contract.at(format_args!("/streams/{name}"));
                 if subject.starts_with(['*', '>']) {
                     let reason = format!(
@@ -358,6 +375,7 @@ fn subjects(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findi
             }
         }
     }
+
     for contract in contracts {
         let operations = contract.operations.keys().filter_map(|name| contract.own(name));
         for of in operations.filter(OperationRef::has_native_reply) {
@@ -383,6 +401,7 @@ fn consumers(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Find
             let Some(consumer) = Consumer::of(model, contract, name) else {
                 continue;
             };
+
             let at = || contract.at(format_args!("/consumers/{name}"));
             let pattern = match filter(contract, name, consumer.filter()) {
                 Ok(pattern) => pattern,
@@ -392,19 +411,23 @@ fn consumers(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Find
                     continue;
                 }
             };
+
             if let Some(subject) = pattern.missed_by(&consumer.stream.subjects()) {
                 let reason = format!(
                     "The filter matches {subject}, which the stream does not store; narrow the filter_subject."
                 );
                 findings.add(NATIVE_FILTER, at(), reason);
             }
+
             if consumer.stream.text("retention") != "workqueue" {
                 continue;
             }
+
             if Stream(consumer.config).text("deliver_policy") == "new" {
                 let reason = "A consumer of a work queue requires `deliver_policy: all`.";
                 findings.add(NATIVE_FILTER, at(), reason);
             }
+
             let queue = queues.entry(consumer.stream.text("name")).or_default();
             let others = queue.meeting(&pattern);
             if let Some(other) = others.iter().find(|other| **other != consumer.name()) {

@@ -12,6 +12,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     for contract in &model.contracts {
         let standard = contract.operations.keys().copied();
         let profile = contract.profile.operations.keys().map(String::as_str);
+
         for name in standard.chain(profile).collect::<BTreeSet<_>>() {
             let at = contract.at(format_args!("/operations/{name}"));
             let Some(of) = contract.own(name) else {
@@ -26,6 +27,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                 findings.add(OPERATION_COVERAGE, at, reason);
                 continue;
             }
+
             let listed = of
                 .operation
                 .node
@@ -33,6 +35,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                 .get("messages")
                 .and_then(|some| some.as_array())
                 .map(Vec::len);
+
             if listed.is_some_and(|listed| listed != of.operation.messages.len()) {
                 let reason = "Each of the operation's messages must be a message of its channel.";
                 findings.add(OPERATION_COVERAGE, at.clone(), reason);
@@ -40,6 +43,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
             if let Some(reason) = reply(&of) {
                 findings.add(OPERATION_REPLY, at.clone(), reason);
             }
+
             if let Some(reason) = queue(&of) {
                 findings.add(OPERATION_QUEUE, at.clone(), reason);
             }
@@ -92,6 +96,7 @@ fn missed(model: &Model<'_>, of: &OperationRef<'_, '_>) -> Option<String> {
             "Stream {name} does not capture {subject}; add it to the stream's subjects."
         ));
     }
+
     let consumer = native::consumer(model, of)?;
     let name = consumer.name();
     let filter = of.contract.filter(of.operation.channel, consumer.filter());

@@ -60,6 +60,7 @@ impl<'a> Stage<'_, 'a> {
                 let reason = "The previous step has no output to adapt; remove the inputAdapter.";
                 return add(PIPELINE_OUTPUT_UNSUPPORTED, "/inputAdapter", reason);
             };
+
             let adapter = self.contract.profile.adapters.get(adapter);
             let schema = |pointer: &Option<String>| self.contract.schema(pointer.as_ref()?);
             let taken = adapter.and_then(|adapter| schema(&adapter.input_schema));
@@ -69,6 +70,7 @@ impl<'a> Stage<'_, 'a> {
             }
             input = adapter.and_then(|adapter| schema(&adapter.output_schema));
         }
+
         if let Some(name) = &step.interaction {
             let bindings = &step.bindings;
             if !bindings.subject.is_empty() || !bindings.payload.is_empty() {
@@ -76,6 +78,7 @@ impl<'a> Stage<'_, 'a> {
                     empty.";
                 add(PIPELINE_STEP, "/bindings", reason);
             }
+
             let interaction = self.contract.profile.interactions.get(name);
             if !self.first
                 && let Some(interaction) = interaction
@@ -116,6 +119,7 @@ impl<'a> Stage<'_, 'a> {
             let reason = "The previous step has no output to supply the interaction's arguments.";
             return add(PIPELINE_OUTPUT_UNSUPPORTED, "", reason);
         };
+
         let fits = fields(&input).is_some_and(|fields| {
             fields.properties.len() == arguments.len()
                 && arguments.iter().all(|(name, argument)| {
@@ -131,6 +135,7 @@ impl<'a> Stage<'_, 'a> {
                     }
                 })
         });
+
         if !fits {
             let reason = "The step's input must be a closed object that requires exactly the interaction's \
                 arguments.";
@@ -154,6 +159,7 @@ impl<'a> Stage<'_, 'a> {
             let schema = message.as_ref().and_then(|message| destination(message, pointer));
             (at, source, None, schema)
         });
+
         for (at, source, tokens, schema) in subject.chain(payload) {
             let taken = match source {
                 StageSource::Literal(value) => Source::Literal(value),
@@ -176,6 +182,7 @@ impl<'a> Stage<'_, 'a> {
                     Source::Schema(field)
                 }
             };
+
             let fits = match (tokens, schema) {
                 (Some(tokens), _) => match taken {
                     Source::Literal(value) => {
@@ -188,6 +195,7 @@ impl<'a> Stage<'_, 'a> {
                 (None, Some(schema)) => taken.fits(self.model, &schema) == Fit::Yes,
                 (None, None) => true,
             };
+
             if !fits {
                 add(
                     PIPELINE_TYPE,

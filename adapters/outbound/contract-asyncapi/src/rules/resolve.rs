@@ -28,6 +28,7 @@ fn imports(
     for (alias, import) in &contract.profile.imports {
         let at = contract.at(format_args!("/imports/{alias}"));
         let found = model.contract(&import.path);
+
         if in_cycles.contains(&(contract.file, import.path.as_str())) {
             let reason =
                 format!("Importing {} creates a cycle; remove one of the imports.", import.path);
@@ -38,6 +39,7 @@ fn imports(
                 ("version", &import.version, found.version),
                 ("sha256", &import.sha256, found.sha256.as_str()),
             ];
+
             for (field, _, actual) in
                 differs.iter().filter(|(_, pinned, actual)| pinned.as_str() != *actual)
             {
@@ -66,6 +68,7 @@ fn cycles<'m>(model: &'m Model<'_>) -> HashSet<(&'m str, &'m str)> {
         imports.map(|import| import.path.as_str()).collect()
     };
     let mut found = HashSet::new();
+
     // Whether each visited contract is still on the search path.
     let mut open = BTreeMap::new();
     for start in &model.contracts {
@@ -73,6 +76,7 @@ fn cycles<'m>(model: &'m Model<'_>) -> HashSet<(&'m str, &'m str)> {
         if open.contains_key(start.file) {
             continue;
         }
+
         open.insert(start.file, true);
         while let Some((file, left)) = way.last_mut() {
             let Some(next) = left.pop() else {
@@ -80,6 +84,7 @@ fn cycles<'m>(model: &'m Model<'_>) -> HashSet<(&'m str, &'m str)> {
                 way.pop();
                 continue;
             };
+
             match open.get(next) {
                 Some(true) => {
                     found.insert((*file, next));
@@ -104,6 +109,7 @@ fn references<'a>(root: Node<'a>, seen: &mut HashSet<(&'a str, String)>, finding
                 let reason = "Keys next to `$ref` are ignored; remove them.";
                 findings.add(RESOLVE_REFERENCE, node.place(), reason);
             }
+
             // If a chain breaks further on, only the broken reference is reported.
             let cycle = node.resolved().err().filter(|reason| reason == CYCLE_MESSAGE);
             match (node.target(reference), cycle) {
@@ -118,6 +124,7 @@ fn references<'a>(root: Node<'a>, seen: &mut HashSet<(&'a str, String)>, finding
             }
             continue;
         }
+
         for (key, member) in node.members() {
             // Skip example data, which may look like a reference.
             // Members of `properties` can have any name.
@@ -159,6 +166,7 @@ fn artifacts(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings
         };
         findings.add(RESOLVE_IMPORT, contract.at(at), reason);
     };
+
     for (kind, natives) in [("streams", &profile.streams), ("consumers", &profile.consumers)] {
         for (name, native) in natives {
             if let Source::External { artifact, pointer } = &native.source {
@@ -166,6 +174,7 @@ fn artifacts(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings
             }
         }
     }
+
     for (name, workflow) in &profile.workflows {
         check(format!("/workflows/{name}"), &workflow.artifact, "");
     }
@@ -222,6 +231,7 @@ fn names(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
         if !contract.channels.contains_key(name.as_str()) {
             names.unknown(&at, "channel", name);
         }
+
         for (parameter, kind) in &channel.parameters {
             names.need(
                 &format!("{at}/parameters/{parameter}"),
@@ -230,16 +240,19 @@ fn names(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
                 &profile.token_types,
             );
         }
+
         if let Some(identity) = &channel.publisher_identity {
             names.need(&at, "parameter", &identity.peer_parameter, &channel.parameters);
         }
     }
+
     for (position, link) in profile.links.iter().enumerate() {
         for end in [&link.send, &link.receive] {
             let at = format!("/links/{position}");
             operation(model, &mut names, &at, end);
         }
     }
+
     for (name, operation) in &profile.operations {
         let at = format!("/operations/{name}");
         for transport in [&operation.publish, &operation.subscribe].into_iter().flatten() {
@@ -247,14 +260,17 @@ fn names(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
             names.need(&at, "consumer", &transport.consumer, &profile.consumers);
         }
     }
+
     for (name, consumer) in &profile.consumers {
         names.need(&format!("/consumers/{name}"), "stream", &consumer.stream, &profile.streams);
     }
+
     for (name, adapter) in &profile.adapters {
         let at = format!("/adapters/{name}");
         names.schema(&at, &adapter.input_schema);
         names.schema(&at, &adapter.output_schema);
     }
+
     for (name, pipeline) in &profile.pipelines {
         for (position, step) in pipeline.steps.iter().enumerate() {
             let at = format!("/pipelines/{name}/steps/{position}");
@@ -263,6 +279,7 @@ fn names(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
             names.adapter(&at, "transform", &step.input_adapter);
         }
     }
+
     for (name, workflow) in &profile.workflows {
         let at = format!("/workflows/{name}");
         names.adapter(&at, "workflow", &workflow.adapter);
@@ -285,20 +302,24 @@ fn interactions(model: &Model<'_>, names: &mut Names<'_, '_>) {
         ] {
             names.need(&at, "operation", local, &profile.operations);
         }
+
         for foreign in [&interaction.receiver_operation, &interaction.sender_operation] {
             foreign.iter().for_each(|foreign| operation(model, names, &at, foreign));
         }
+
         for (input, kind) in &interaction.inputs {
             let at = format!("{at}/inputs/{input}");
             names.need(&at, "token type", &kind.token_type, &profile.token_types);
             names.schema(&at, &kind.schema);
         }
+
         let bindings = &interaction.bindings;
         for source in bindings.subject.values().chain(bindings.payload.values()) {
             if let InteractionSource::Input(input) = source {
                 names.need(&format!("{at}/bindings"), "input", input, &interaction.inputs);
             }
         }
+
         names.adapter(&at, "audience", &interaction.audience.resolver);
         names.adapter(&at, "authorization", &interaction.audience.authorization);
         names.adapter(&at, "selection", &interaction.dispatch.selector);
@@ -324,6 +345,7 @@ fn operation(model: &Model<'_>, names: &mut Names<'_, '_>, at: &str, reference: 
             }
         }
     };
+
     if !known {
         let (Reference::Local(name) | Reference::Imported { operation: name, .. }) = reference;
         names.unknown(at, "operation", name);

@@ -17,6 +17,7 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
             let reason = format!("The interaction will be rejected: {reason}.");
             warnings.add(BINDING_TYPE, parts.at("/aggregation"), reason);
         }
+
         for (_, _, pointer) in parts.interaction.correlation_fields() {
             if let Some(parent) = parts.interaction.bound_parent(pointer) {
                 let reason = "This binding contains correlation fields, which the executor overwrites; bind each field separately.";
@@ -27,8 +28,10 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
                 );
             }
         }
+
         let requests = parts.request.and_then(|of| native::published(model, &of));
         let cancel_result = parts.interaction.completion.cancel_result_operation.as_ref();
+
         for (member, operation) in [
             ("/resultOperation", parts.result),
             (
@@ -39,6 +42,7 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
             let Some(consumer) = operation.and_then(|of| native::consumer(model, &of)) else {
                 continue;
             };
+
             let (name, stream) = (consumer.name(), consumer.stream.text("name"));
             if name.contains('{') {
                 let reason = format!(
@@ -47,6 +51,7 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
                 );
                 warnings.add(INTERACTION_RETENTION, parts.at(member), reason);
             }
+
             if parts.interaction.delivery.state == "durable"
                 && requests.as_ref().is_some_and(|it| it.text("name") == stream)
             {
@@ -83,6 +88,7 @@ pub(crate) fn aggregation_mismatch(
         _ => return None,
     };
     let fits = fits && (field.is_none() || allows(Some(&schema), "object"));
+
     (!fits).then(|| {
         format!(
             "{} returns {output}, which its outputSchema does not allow; declare that type, \

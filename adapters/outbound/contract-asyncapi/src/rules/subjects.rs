@@ -38,6 +38,7 @@ fn address(contract: &Contract<'_>, name: &str, channel: &Channel<'_>, findings:
     let profile = contract.profile.channels.get(name);
     let declared: BTreeSet<&str> =
         profile.iter().flat_map(|profile| profile.parameters.keys().map(String::as_str)).collect();
+
     let address = channel.address.unwrap_or_default();
     let placeholders: Vec<&str> =
         address.split('{').skip(1).filter_map(|rest| rest.split('}').next()).collect();
@@ -46,6 +47,7 @@ fn address(contract: &Contract<'_>, name: &str, channel: &Channel<'_>, findings:
         .split('.')
         .filter(|token| token.contains('{'))
         .filter(|token| token.starts_with('{') && token.ends_with('}'));
+
     if profile.is_none() {
         let reason = format!(
             "Channel `{name}` is missing from x-nats-contract; add it to `channels` there."
@@ -85,6 +87,7 @@ fn filters(contract: &Contract<'_>, name: &str, channel: &Channel<'_>, findings:
     else {
         return;
     };
+
     for (filter, text) in &profile.filters {
         let at = contract.at(format_args!("/channels/{name}/filters/{filter}"));
         match contract.filter(name, text) {
@@ -140,6 +143,7 @@ fn foreign(model: &Model<'_>, findings: &mut Findings) {
             }
         }
     }
+
     let mut bindings: HashMap<&str, Index<(&str, &str)>> = HashMap::new();
     for contract in &model.contracts {
         let index = bindings.entry(&contract.profile.deployment.binding).or_default();
@@ -147,6 +151,7 @@ fn foreign(model: &Model<'_>, findings: &mut Findings) {
             let Some(Ok(pattern)) = &channel.pattern else {
                 continue;
             };
+
             let here = (contract.file, *name);
             let group = groups.of(here);
             let mut others = index.meeting(pattern).into_iter().filter(|other| other.0 != here.0);
@@ -158,6 +163,7 @@ fn foreign(model: &Model<'_>, findings: &mut Findings) {
                 findings.add(CHANNEL_FOREIGN, (here.0, format!("/channels/{name}")), reason);
             }
         }
+
         for (name, channel) in &contract.channels {
             if let Some(Ok(pattern)) = &channel.pattern {
                 index.insert(pattern, (contract.file, *name));

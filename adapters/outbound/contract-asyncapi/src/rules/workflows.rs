@@ -15,11 +15,13 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
             let Some(document) = model.documents.node(&workflow.artifact.path, "") else {
                 continue;
             };
+
             let errors = validate::errors(&validate::WORKFLOW, document.value);
             if errors.is_empty() {
                 calls(contract, document.clone(), findings);
                 schemas(model, contract, workflow, &document, findings);
             }
+
             for (pointer, reason) in errors {
                 findings.add(WORKFLOW_DOCUMENT, (document.file, pointer), reason);
             }
@@ -37,6 +39,7 @@ fn calls(contract: &Contract<'_>, document: Node<'_>, findings: &mut Findings) {
         let Some((name, version)) = call.and_then(|call| call.split_once(':')) else {
             continue;
         };
+
         let interaction = contract.profile.interactions.get(name);
         let Some(interaction) = interaction.filter(|_| version == contract.version) else {
             let reason = format!(
@@ -46,12 +49,14 @@ fn calls(contract: &Contract<'_>, document: Node<'_>, findings: &mut Findings) {
             findings.add(WORKFLOW_CALL, node.place(), reason);
             continue;
         };
+
         let wanted: BTreeSet<&str> = interaction
             .inputs
             .iter()
             .filter(|(_, input)| input.source == InputSource::Argument)
             .map(|(name, _)| name.as_str())
             .collect();
+
         let with = node.member("with");
         let given: BTreeSet<&str> =
             with.iter().flat_map(Node::members).map(|(name, _)| name).collect();

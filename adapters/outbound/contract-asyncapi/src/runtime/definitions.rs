@@ -40,6 +40,7 @@ impl<'m, 'a> Converter<'m, 'a> {
                 senders.insert(name.clone(), self.sender(name)?);
             }
         }
+
         Ok(definition::Contract {
             id: contract.id.to_owned(),
             version: contract.version.to_owned(),
@@ -59,6 +60,7 @@ impl<'m, 'a> Converter<'m, 'a> {
     fn interaction(&mut self, interaction: &'a profile::Interaction) -> Result<Interaction> {
         let profile::Interaction { audience, dispatch, completion, .. } = interaction;
         let manifest = || required(dispatch.branches_input.clone(), "branchesInput");
+
         Ok(Interaction {
             request: interaction
                 .request_operation
@@ -118,6 +120,7 @@ impl<'m, 'a> Converter<'m, 'a> {
                 renew_every_ms: ownership.renew_every_ms,
             })
         });
+
         Ok(Delivery {
             durable: delivery.state == "durable",
             max_attempts: u32::try_from(delivery.max_attempts).unwrap_or(u32::MAX),
@@ -135,6 +138,7 @@ impl<'m, 'a> Converter<'m, 'a> {
         let pointer = |expression: &str| {
             expression.split_once('#').map_or("", |(_, pointer)| pointer).to_owned()
         };
+
         let success = required(completion.success.as_ref(), "success")?;
         let cancellation = match (&completion.cancel_operation, &completion.cancel_result_operation)
         {
@@ -145,6 +149,7 @@ impl<'m, 'a> Converter<'m, 'a> {
             }),
             _ => None,
         };
+
         Ok(Results {
             receiver: self.receiver(operation)?,
             correlation: Correlation {
@@ -194,9 +199,11 @@ impl<'m, 'a> Converter<'m, 'a> {
                     channel.into_iter().flat_map(|channel| channel.messages.values().cloned()),
                 );
             }
+
             let timeout_ms = options["timeoutMs"].as_u64().unwrap_or_default();
             self.payloads(&messages).map(|payloads| Reply { timeout_ms, payloads })
         });
+
         Ok(Sender {
             address: address(&of)?,
             payloads: self.payloads(&of.operation.messages)?,
@@ -220,6 +227,7 @@ impl<'m, 'a> Converter<'m, 'a> {
                 "results need a single consumer; remove the placeholder from {name}"
             ));
         }
+
         Ok(Receiver {
             channel: of.operation.channel.to_owned(),
             address: address(&of)?,
@@ -252,6 +260,7 @@ impl<'m, 'a> Converter<'m, 'a> {
         let adapter = required(self.contract.profile.adapters.get(name), name)?;
         let output =
             adapter.output_schema.as_ref().and_then(|pointer| self.contract.schema(pointer));
+
         Ok(Adapter {
             version: adapter.version.clone(),
             input_schema: adapter

@@ -105,14 +105,17 @@ impl Runtime {
             let key = UnparsedPublicKey::new(&ED25519, key.ok_or(EvidenceError::Key(number))?);
             signed |= key.verify(document, signature).is_ok();
         }
+
         if !signed {
             return Err(EvidenceError::Untrusted);
         }
+
         let document: Document = serde_json::from_slice(document)
             .map_err(|error| EvidenceError::Document(error.to_string()))?;
         let expires_at = OffsetDateTime::parse(&document.expires_at, &Rfc3339).map_err(|_| {
             EvidenceError::Document("expiresAt must be an RFC 3339 timestamp".to_owned())
         })?;
+
         let mut found = Vec::new();
         for (field, stated, expected) in [
             ("environment", &document.environment, trust.environment),
@@ -123,14 +126,17 @@ impl Runtime {
                 found.push(format!("{field} is {stated}, expected {expected}"));
             }
         }
+
         if document.users.is_empty() {
             found.push("users is empty; list every user of the account".to_owned());
         }
+
         let inbox = trust.inbox_prefix.unwrap_or("_INBOX");
         found.extend(self.boundary.violations(&document.users, &document.imports, inbox));
         if !found.is_empty() {
             return Err(EvidenceError::Refused(found));
         }
+
         let expires_at_ms = u64::try_from(expires_at.unix_timestamp()).unwrap_or(0) * 1000;
         Ok(Evidence { document, expires_at_ms })
     }

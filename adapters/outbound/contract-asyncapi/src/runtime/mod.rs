@@ -70,6 +70,7 @@ impl Bundle {
         let converted = converter.contract(closure_digest(&model, contract));
         let unsupported = |reason| Error::Unsupported { file: contract.file.to_owned(), reason };
         let interactions = contract.profile.interactions.iter();
+
         Ok(Runtime {
             aggregation_mismatches: interactions
                 .filter_map(|(name, it)| Some((name.clone(), aggregation_mismatch(contract, it)?)))
@@ -133,6 +134,7 @@ fn select<'m, 'a>(
     if let [contract] = model.contracts.iter().filter(matches).collect::<Vec<_>>()[..] {
         return Ok(contract);
     }
+
     let all = model.contracts.iter().map(|contract| format!("{} ({})", contract.id, contract.file));
     Err(Error::Application(all.collect::<Vec<_>>().join(", ")))
 }
@@ -146,6 +148,7 @@ fn closure_digest(model: &Model<'_>, contract: &model::Contract<'_>) -> String {
         if digests.contains_key(file) {
             continue;
         }
+
         digests.insert(file, model.sha256(file).unwrap_or_default());
         let imports =
             model.contract(file).into_iter().flat_map(|found| found.profile.imports.values());
@@ -153,6 +156,7 @@ fn closure_digest(model: &Model<'_>, contract: &model::Contract<'_>) -> String {
         let Some(root) = model.documents.node(file, "") else {
             continue;
         };
+
         let mut values = vec![root.value];
         while let Some(value) = values.pop() {
             files.extend(
@@ -162,6 +166,7 @@ fn closure_digest(model: &Model<'_>, contract: &model::Contract<'_>) -> String {
             values.extend(value.as_array().into_iter().flatten());
         }
     }
+
     let lines = digests.iter().map(|(file, digest)| format!("{digest} {file}\n"));
     sha256(lines.collect::<String>().as_bytes())
 }

@@ -51,6 +51,7 @@ impl Schemas for Validators {
             ),
             Err(error) => (error.pointer.clone(), format!("the value is {error}")),
         };
+
         Err(match pointer.as_str() {
             "" => reason,
             pointer => format!("at {pointer}: {reason}"),

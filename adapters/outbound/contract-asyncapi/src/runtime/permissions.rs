@@ -75,6 +75,7 @@ impl Boundary {
         let identities = profile.channels.iter().filter(|(name, channel)| {
             channel.publisher_identity.is_some() || cancellations.contains(&name.as_str())
         });
+
         let requests =
             profile.operations.iter().filter(|(_, operation)| operation.request_reply.is_some());
         Self {
@@ -111,13 +112,16 @@ impl Boundary {
                 "`{subject}` is not a plain subject; expand templates and omit queue names"
             ));
         }
+
         if !found.is_empty() {
             return found;
         }
+
         for user in users {
             let reasons = self.of_user(user, &inbox).into_iter();
             found.extend(reasons.map(|reason| format!("user {} {reason}", user.name)));
         }
+
         for import in imports {
             let subject = self
                 .identities
@@ -136,6 +140,7 @@ impl Boundary {
         if user.allow_responses {
             found.push("has allow_responses, which permits publishing to any reply subject; allow an inbox prefix instead".to_owned());
         }
+
         for (address, parameter) in &self.identities {
             let mut exempt = user.publish.deny.clone();
             let peer = user.peer.as_deref().filter(|peer| domain_core::subject::is_token(peer));
@@ -147,6 +152,7 @@ impl Boundary {
                 subject.map(|subject| format!("may publish to {subject} without being that peer")),
             );
         }
+
         let mut configuring = ["$JS.API", "$JS.*.API"]
             .into_iter()
             .flat_map(|api| CONFIGURING.map(|call| format!("{api}.{call}")));
@@ -157,6 +163,7 @@ impl Boundary {
                 "may publish to {subject}, which only an administrator that is not a peer may do"
             ));
         }
+
         for (operation, address) in
             self.requests.iter().filter(|(name, _)| !user.responds_to.contains(name))
         {
@@ -168,6 +175,7 @@ impl Boundary {
                 format!("may subscribe to {subject} without being a responder of {operation}")
             }));
         }
+
         if !self.requests.is_empty() && user.responds_to.is_empty() {
             let subject = user.publish.grants(inbox);
             found.extend(
@@ -204,6 +212,7 @@ impl Address {
             }
             tokens.push(if token == "*" { original } else { token });
         }
+
         match Pattern::parse(&tokens.join("."), |name| self.domains.get(name).cloned()) {
             Ok(pattern) => pattern.missed_by(exempt),
             Err(_) => Some(common),

@@ -30,6 +30,7 @@ fn outcome(both: &Value, case: &Value) -> Vec<Finding> {
     if let Err(findings) = plant.lock() {
         return findings;
     }
+
     edits(&case["then"]).iter().for_each(|edit| plant.edit(edit));
     if case["relock"] == true {
         plant.relock();
@@ -48,15 +49,18 @@ fn each_code_has_a_fixture_that_fails_with_it_alone_and_one_that_passes() {
         if fails.is_empty() || fails.iter().any(|finding| finding.code != *code) {
             wrong.push(format!("{code} should fail alone: {fails:#?}"));
         }
+
         for finding in fails {
             writeln!(shown, "{finding}").unwrap();
         }
+
         let passes = outcome(&fixture["both"], &fixture["passes"]);
         if !passes.is_empty() {
             wrong.push(format!("{code} should pass: {passes:#?}"));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+
     // A snapshot of all messages, for review. Set `UPDATE_FINDINGS` to regenerate it.
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/findings.txt");
     if std::env::var_os("UPDATE_FINDINGS").is_some() {
@@ -76,9 +80,11 @@ fn codes_fixtures_and_the_registry_are_the_same_list() {
             (code, cells.next().unwrap())
         })
         .collect();
+
     let known: Vec<(&str, &str)> =
         code::ALL.iter().map(|(code, meaning)| (code.as_str(), *meaning)).collect();
     assert_eq!(listed, known);
+
     let fixtures = fixtures();
     let fixtures: BTreeSet<&str> =
         fixtures.as_object().unwrap().keys().map(String::as_str).collect();

@@ -11,10 +11,12 @@ use std::path::Path;
 fn asyncapi_examples_lack_only_the_profile() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/asyncapi-3.1.0");
     let bundle = tempfile::tempdir().unwrap();
+
     let mut count = 0;
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap();
+
         if path.extension().is_some_and(|extension| extension == "yml") {
             std::fs::create_dir(bundle.path().join(name)).unwrap();
             std::fs::copy(&path, bundle.path().join(name).join("asyncapi.yaml")).unwrap();
@@ -33,9 +35,11 @@ fn asyncapi_examples_lack_only_the_profile() {
         }
     }
     assert_eq!(count, 24);
+
     let found = findings(Bundle::read(bundle.path()).unwrap_err());
     let files: BTreeSet<_> = found.iter().map(|finding| &finding.file).collect();
     assert_eq!(files.len(), count);
+
     let others: Vec<_> = found.iter().filter(|one| one.code != code::READ_PROFILE).collect();
     assert!(others.is_empty(), "{others:#?}");
 }

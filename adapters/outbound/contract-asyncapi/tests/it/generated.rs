@@ -63,6 +63,7 @@ fn typescript_compiles_and_passes_its_cases() {
         .args(["--strict", "--noUnusedLocals", "--noUncheckedIndexedAccess", "--target", "es2022"])
         .args(["--module", "es2022", "--moduleResolution", "bundler", "planner.ts", "worker.ts"])
         .current_dir(folder.path()));
+
     let package = folder.path().join("package.json");
     std::fs::write(package, r#"{"type": "module"}"#).unwrap();
     let printed = run(Command::new("node").arg("cases.test.mjs").current_dir(folder.path()));

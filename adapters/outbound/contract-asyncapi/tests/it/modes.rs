@@ -93,6 +93,7 @@ fn accepts_gathering_without_a_request() {
     ]);
     plant.edit(&["P", "stateStore:", "adapter: outbox, stateStore:"]);
     plant.lock().unwrap();
+
     let findings = plant.check(&Options::default()).unwrap_err();
     assert!(findings[0].message.contains("sends no request; remove"), "{findings:?}");
 }
@@ -110,6 +111,7 @@ fn in_memory_needs_no_adapters_and_no_results_need_no_verifier() {
         ["P", ", adapter: outbox, stateStore: store", ""],
         ["P", "offline: include", "offline: exclude"],
     ]);
+
     passes(&[
         [
             "P",
@@ -137,6 +139,7 @@ fn operation_messages_must_belong_to_its_channel() {
     let plant = Plant::new();
     plant.edit(&["P", ASK, &with("#/channels/notice/messages/notice")]);
     plant.lock().unwrap();
+
     let findings = plant.check(&Options::default()).unwrap_err();
     let findings: Vec<_> = findings.iter().map(ToString::to_string).collect();
     assert!(

@@ -62,9 +62,11 @@ fn converts_the_example() {
     assert_eq!(inspect.rule.mode, CompletionMode::Quorum(quorum));
     assert_eq!(inspect.peer_consumer.as_ref().unwrap().of("crew.north.ask").name, "worker-north");
     assert_eq!(inspect.aggregation.as_ref().unwrap().output_field.as_deref(), Some("approvals"));
+
     let results = inspect.results.as_ref().unwrap();
     assert_eq!(results.receiver.address.filter(), "crew.*.answer");
     assert_eq!(results.correlation.fence, "/fence");
+
     let reply = runtime.contract().senders["getPlan"].reply.as_ref().unwrap();
     let accepts = |value| runtime.schemas().validate(&reply.payloads[0], &value).is_ok();
     assert_eq!((reply.timeout_ms, accepts(json!(1)), accepts(json!("1"))), (500, true, false));
@@ -72,6 +74,7 @@ fn converts_the_example() {
     for name in ["worker", "urn:example:worker"] {
         assert!(!load(&plant, Some(name)).unwrap().needs_evidence());
     }
+
     let unknown = load(&plant, Some("work")).unwrap_err().to_string();
     assert!(unknown.contains("urn:example:planner (planner/"), "{unknown}");
     plant.edit(&["C", "Site: {type: string}", "Site: {type: integer}"]);
@@ -87,6 +90,7 @@ fn the_closure_digest_covers_referenced_files_only() {
     plant.edit(&["notes.txt", "unrelated"]);
     plant.lock().unwrap();
     assert_eq!(digests(&load(&plant, None).unwrap()), digests(&original));
+
     let changed =
         digests(&edited(&[["C", "Site: {type: string}", "Site: {type: string, maxLength: 9}"]]).1);
     assert_eq!(changed.0, digests(&original).0);
@@ -120,6 +124,7 @@ fn validation_of_a_recursive_union_is_bounded() {
             "{{type: object, properties: {{op: {{const: {op}}}, args: {{type: array, items: {{$ref: '#/Tree'}}}}}}}}"
         )
     };
+
     let runtime =
         with_tree(&format!("{{anyOf: [{}, {}, {{type: string}}]}}", branch("all"), branch("any")));
     let validate = |leaf| {
@@ -128,6 +133,7 @@ fn validation_of_a_recursive_union_is_bounded() {
         runtime.schemas().validate(schema, &tree)
     };
     assert_eq!(validate(json!("hall")), Ok(()));
+
     let error = validate(json!(1)).unwrap_err();
     assert!(error.starts_with("the value is not valid under any"), "{error}");
 }
@@ -184,6 +190,7 @@ fn evidence_counts_only_as_signed_and_until_it_expires() {
     );
     assert!(evidence.request_reply("getPlan", 10_001).is_err());
     assert_eq!(verify(&runtime, &json!({}), &document).unwrap_err(), EvidenceError::Untrusted);
+
     let trust = Trust { keys: &["AAAA".to_owned()], environment: "production", inbox_prefix: None };
     assert_eq!(runtime.verify_evidence(b"", b"", &trust).unwrap_err(), EvidenceError::Key(1));
 }
@@ -192,6 +199,7 @@ fn evidence_counts_only_as_signed_and_until_it_expires() {
 fn evidence_with_broad_permissions_is_refused() {
     let (plant, runtime) = edited(&REQUEST);
     let north = "/users/0/publish/allow/0";
+
     let cases = [
         ("/environment", json!("staging"), Some("environment is staging")),
         ("/bundleSha256", json!("00"), Some("bundleSha256 is 00")),
@@ -217,6 +225,7 @@ fn evidence_with_broad_permissions_is_refused() {
         ("/users/2/administrator", json!(false), Some("only an administrator")),
         ("/imports/0", json!("crew.>"), Some("import crew.> lets unlisted users")),
     ];
+
     for (pointer, value, expected) in cases {
         let mut document = document(&plant);
         *document.pointer_mut(pointer).unwrap() = value.clone();

@@ -81,6 +81,7 @@ pub(crate) fn measure(folder: &Path, extent: &Extent, figures: &mut Figures) {
     let (mut to_raw, mut to_single) = (Vec::new(), Vec::new());
     let (mut group_rates, mut raw_rates, mut single_rates) = (Vec::new(), Vec::new(), Vec::new());
     let mut batches = Vec::new();
+
     // The first turn warms up.
     for turn in 0..=extent.turns {
         let before = journal.head();
@@ -112,6 +113,7 @@ pub(crate) fn measure(folder: &Path, extent: &Extent, figures: &mut Figures) {
             batches.push(records / sizes.len() as f64);
         }
     }
+
     let head = journal.head();
     let record = head.end_offset() as f64 / head.records() as f64;
     figures.value("record_size", record, "bytes");
@@ -137,6 +139,7 @@ fn appending(runtime: &Runtime, journal: &Arc<Journal>, turn: Duration) -> Durat
             })
         })
         .collect();
+
     runtime.block_on(async {
         for producer in producers {
             producer.await.expect("a producer ends");

@@ -40,6 +40,7 @@ fn main() {
     let has_flag = |option| std::env::args().any(|argument| argument == option);
     let quick = has_flag("--quick");
     let extent = if quick { QUICK } else { WHOLE };
+
     // The temporary directory may be a tmpfs, where a sync does nothing.
     let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target/bench");
     std::fs::create_dir_all(&target).expect("a folder for the figures");

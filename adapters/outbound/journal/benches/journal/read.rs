@@ -30,6 +30,7 @@ fn open(path: &Path) -> Journal {
 pub(crate) fn measure(folder: &Path, extent: &Extent, figures: &mut Figures) {
     let path = folder.join("history");
     fill(&path, extent.records);
+
     let (mut validated, mut replayed) = (Vec::new(), Vec::new());
     let mut bytes = 0;
     for _ in 0..extent.readings {
@@ -50,6 +51,7 @@ pub(crate) fn measure(folder: &Path, extent: &Extent, figures: &mut Figures) {
         replayed.push(begun.elapsed().as_secs_f64());
         assert_eq!(consumer.0.load(Ordering::Relaxed), extent.records);
     }
+
     let records = extent.records as f64;
     let (validation, replay) = (median(validated), median(replayed));
     figures.value("validation_rate", records / validation, "records/s");
@@ -62,6 +64,7 @@ fn fill(path: &Path, records: u64) {
     let journal = open(path);
     // Below the append queue's limit.
     let at_once = 8_000;
+
     let mut number = 0;
     while number < records {
         let until = records.min(number + at_once);

@@ -80,8 +80,10 @@ impl Broker for JournalBroker {
                 }
             }
         }
+
         *whole = (end == BatchOutcome::Complete).then_some(batch.window);
         let send = since.elapsed();
+
         Box::pin(async move {
             let deadline = since + DEADLINE;
             let mut offsets = Vec::new();
@@ -109,6 +111,7 @@ impl Broker for JournalBroker {
                         )
                     }
                 };
+
                 end = BatchOutcome::Failed(SendFailure { failure, lane_only: false });
                 break;
             }
@@ -137,6 +140,7 @@ fn record(event: &OutboxEvent) -> Result<EnvelopePublished, Failure> {
         );
         return Err(Failure::new(Certainty::NotAccepted, FailureClass::RecordTooLarge, reason));
     }
+
     let key = PartitionKey::from_stored(&event.key).map_err(|error| {
         Failure::new(Certainty::NotAccepted, FailureClass::RecordIntegrity, error.to_string())
     })?;
@@ -199,6 +203,7 @@ mod tests {
         let broker = JournalBroker::new(journal.expect("opened"));
         let destination = "all".parse().expect("a name");
         let lane = Lane { number: 0, destination, partition: 0 };
+
         let event = OutboxEvent {
             position: 1,
             event_id: "e".to_owned(),
@@ -208,6 +213,7 @@ mod tests {
             traceparent: None,
             tracestate: None,
         };
+
         let send = async |window| {
             let events = Arc::new(vec![event.clone()]);
             broker
@@ -220,14 +226,17 @@ mod tests {
                 })
                 .await
         };
+
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+
         runtime.block_on(async {
             assert_eq!(broker.ready(&lane), Ok(()));
             assert_eq!(
                 (send(1).await.offsets, broker.ready(&lane)),
                 (vec![1], Ok(()))
             );
+
             for certainty in [Certainty::Indeterminate, Certainty::NotAccepted] {
                 let failed = send(2).await;
                 assert!(failed.offsets.is_empty());
@@ -235,6 +244,7 @@ mod tests {
                     matches!(failed.end, BatchOutcome::Failed(fault) if fault.failure.certainty == certainty)
                 );
             }
+
             assert!(broker.ready(&lane).is_err());
             assert!(matches!(
                 broker.check_topic(&lane).await,

@@ -105,6 +105,7 @@ impl Codec for EnvelopePublishedV1 {
             traceparent: payload.optional_ascii("traceparent")?.map(str::to_owned),
             envelope: payload.bytes("envelope")?.to_owned(),
         };
+
         payload.finish()?;
         if published.traceparent.as_deref().is_some_and(|text| !is_traceparent(text)) {
             return Err(Error::Field { name: "traceparent", expected: "55 ASCII characters" });

@@ -36,6 +36,7 @@ fn round_trips_and_prints_on_one_line() {
     };
     assert_eq!(read(&event), Ok(event.clone()));
     assert!(format!("{event:?}").contains(r"\t\t\t"), "{event:?}");
+
     event.traceparent = None;
     assert_eq!(read(&event), Ok(event.clone()));
     event.traceparent = Some(TRACEPARENT[1..].to_owned());

@@ -28,11 +28,13 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
         progress.reached(done, of);
     });
     drop(progress);
+
     let exported = exported.map_err(|error| match &error {
         ExportError::Open(source) => open_error(journal, source),
         ExportError::Schema(_) => Error::Invalid(format!("{}; {REGISTRY_HINT}", chain(&error))),
         _ => Error::File(chain(&error)),
     })?;
+
     let head = ChainPoint::from(exported.head);
     let cause = exported.reason.as_ref().map(|error| chain(error));
     if journal.json {
@@ -50,6 +52,7 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
         writeln!(out, "wrote {}: {records} records, {bytes} bytes", to.display())?;
         writeln!(out, "head: {head}")?;
     }
+
     match cause {
         None => Ok(()),
         Some(cause) => Err(Error::PartialExport(format!(

@@ -80,6 +80,7 @@ pub(super) fn open_error(journal: &JournalArgs, error: &OpenError) -> Error {
     let path = journal.path.display();
     let registry = journal.registry.name();
     let cause = chain(error);
+
     match (error, rejection(error).map(Rejection::layer)) {
         (OpenError::Locked { .. }, _) => Error::Locked(format!("{cause}; stop the writer first")),
         (_, Some(Layer::Schema)) => Error::Invalid(format!("{cause}; {REGISTRY_HINT}")),

@@ -71,6 +71,7 @@ impl Command {
             Action::ExportValid(arguments) => export::run(arguments, &mut out),
             Action::Stats(arguments) => stats::run(arguments, &mut out),
         };
+
         // Output written before a failure is part of the result.
         let flushed = out.flush().map_err(Error::Output);
         match result.and(flushed) {

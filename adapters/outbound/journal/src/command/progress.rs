@@ -32,6 +32,7 @@ impl Progress {
         if !self.terminal || self.started.elapsed() < SHOW_AFTER {
             return;
         }
+
         let title = self.title;
         let bar = self.bar.get_or_insert_with(|| {
             let style = "{msg:10} {wide_bar} {bytes}/{total_bytes}  {eta}";

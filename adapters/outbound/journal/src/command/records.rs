@@ -66,6 +66,7 @@ fn print(
 ) -> Result<(), Error> {
     let schemas = journal.registry.schemas();
     let into_file = progress::is_output_a_file();
+
     let mut progress = Some(Progress::new("read"));
     while reader.position().records() < through {
         let line = match reader.next_record().map_err(|error| read_error(&error))? {
@@ -73,6 +74,7 @@ fn print(
             Some(record) if record.sequence.value() < from => None,
             Some(record) => Some(Line::of(&record, &schemas)?),
         };
+
         if line.is_some() && !into_file {
             // The bar would interfere with the output or with a pager.
             progress = None;
@@ -80,6 +82,7 @@ fn print(
         if let Some(progress) = &mut progress {
             progress.read(reader);
         }
+
         let Some(line) = line else { continue };
         if journal.json {
             line.write_json(reader.position().checksum(), out)?;
@@ -95,6 +98,7 @@ impl Line {
         let unreadable = |error: &dyn std::error::Error| {
             Error::File(format!("cannot decode record {}: {error}", record.sequence))
         };
+
         let event = match schemas {
             Schemas::Unchecked => None,
             Schemas::Registry(registry) => Some(
@@ -104,6 +108,7 @@ impl Line {
                     .map_err(|error| unreadable(&error))?,
             ),
         };
+
         Ok(Line {
             sequence: record.sequence.value(),
             offset: record.offset,

@@ -41,6 +41,7 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
         progress.read(&reader);
     }
     drop(progress);
+
     let head = reader.head();
     if arguments.journal.json {
         let kinds: Vec<_> = kinds
@@ -55,6 +56,7 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
                 })
             })
             .collect();
+
         let stats = json!({
             "records": head.records(),
             "bytes": head.end_offset(),
@@ -63,11 +65,13 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
         writeln!(out, "{stats}")?;
         return Ok(());
     }
+
     writeln!(
         out,
         "{:<32} {:>7} {:>12} {:>15} {:>8}",
         "event", "version", "records", "bytes", "largest"
     )?;
+
     for ((name, version), kind) in &kinds {
         writeln!(
             out,
@@ -75,6 +79,7 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
             kind.records, kind.bytes, kind.largest
         )?;
     }
+
     writeln!(out, "{:<32} {:>7} {:>12} {:>15}", "total", "", head.records(), head.end_offset())?;
     Ok(())
 }

@@ -49,14 +49,17 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
         }
     };
     let head = reader.head();
+
     let compared = match reader.read_back() {
         ReadBack::Compared { bytes } => Some(bytes),
         ReadBack::Unavailable => None,
     };
+
     let found = match &arguments.expect_head {
         Some(expected) => contains(&mut reader, expected)?,
         None => true,
     };
+
     if journal.json {
         let verified = json!({
             "valid": true,
@@ -73,6 +76,7 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
         let bytes = head.end_offset();
         writeln!(out, "valid: {records} records, {bytes} bytes")?;
         writeln!(out, "head: {}", ChainPoint::from(head))?;
+
         writeln!(
             out,
             "schemas: {}",
@@ -81,6 +85,7 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
                 registry => registry.name(),
             }
         )?;
+
         match compared {
             Some(bytes) => writeln!(out, "disk: the last {bytes} bytes match the page cache")?,
             None => {
@@ -88,6 +93,7 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
             }
         }
     }
+
     match &arguments.expect_head {
         Some(expected) if !found => Err(Error::HeadMismatch(format!(
             "{} does not contain record {expected}: it was truncated or is a different journal; compare it with a backup",

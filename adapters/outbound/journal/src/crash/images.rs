@@ -20,6 +20,7 @@ pub(super) fn each(written: &[u8], batch: &Batch, mut visit: impl FnMut(&str, &[
     let cache = &written[..batch.end];
     let first = batch.durable / SECTOR;
     let sectors = sectors(batch);
+
     let mut shape = |name: &str, kept: &dyn Fn(usize) -> bool| {
         let mut image = cache[..batch.durable].to_vec();
         image.resize(batch.end, 0);
@@ -30,12 +31,14 @@ pub(super) fn each(written: &[u8], batch: &Batch, mut visit: impl FnMut(&str, &[
             image[from..to].copy_from_slice(&cache[from..to]);
             reached = to;
         }
+
         visit(name, &image);
         // The file size may lag, down to the last written sector, or may have been rounded up.
         visit(name, &image[..reached]);
         image.resize(batch.end.next_multiple_of(4_096), 0);
         visit(name, &image);
     };
+
     if sectors <= ALL_SUBSETS {
         for subset in 0_u32..1 << sectors {
             shape(&format!("subset {subset:#b}"), &|sector| subset & (1 << sector) != 0);

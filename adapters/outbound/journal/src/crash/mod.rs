@@ -53,6 +53,7 @@ fn open(cache: &[u8], disk: Option<&[u8]>) -> Result<(u64, ReadBack), Rejection>
         Schemas::Unchecked,
         &mut |_, _| {},
     );
+
     match opened {
         Ok(history) => Ok((history.head.records(), history.read_back)),
         Err(ReadError::Rejected(rejection)) => Err(rejection),
@@ -72,6 +73,7 @@ fn exported(cache: &[u8]) -> (Vec<u8>, u64) {
     );
     let (head, _) = copied.expect("memory takes everything");
     assert_eq!(head.end_offset(), copy.len() as u64);
+
     (copy, head.records())
 }
 
@@ -93,6 +95,7 @@ fn after_power_loss(written: &Recording, batch: &Batch, image: &[u8], seen: &mut
             assert_ne!(valid, image.len(), "a valid image is refused: {rejection}");
             assert_eq!(rejection.sequence, whole as u64 + 1);
             assert_eq!(rejection.offset, valid as u64);
+
             match expected_layer(&image[valid..]) {
                 Some(Layer::Framing) => {
                     assert_eq!(rejection.layer(), Layer::Framing, "{rejection:?}");
@@ -105,6 +108,7 @@ fn after_power_loss(written: &Recording, batch: &Batch, image: &[u8], seen: &mut
                     seen.inside += 1;
                 }
             }
+
             let (copy, records) = exported(image);
             assert_eq!((records, &copy[..]), (whole as u64, &truth[..valid]));
         }
@@ -150,6 +154,7 @@ fn every_image(written: &Recording) -> OutcomeCounts {
             let (_, records) = exported(&written.bytes[..batch.end]);
             assert_eq!(records, written.ends.len() as u64);
         }
+
         images::each(&written.bytes, batch, |name, image| {
             let _context = Context(name);
             after_power_loss(written, batch, image, &mut seen);

@@ -61,6 +61,7 @@ impl Recorder {
         let Some(records) = self.coming.next() else {
             return self.queue.close();
         };
+
         for record in records {
             let tape = Arc::clone(&self.tape);
             let ticket = Ticket::new(move |outcome| {
@@ -95,6 +96,7 @@ impl Storage for Recorder {
         // The last batch is the one whose sync fails.
         let synced = self.coming.len() > 0;
         self.queue();
+
         let mut tape = self.tape();
         let batch = Batch {
             durable: tape.durable,
@@ -106,6 +108,7 @@ impl Storage for Recorder {
         if !synced {
             return Err(io::Error::other("planted"));
         }
+
         tape.durable = tape.bytes.len();
         Ok(())
     }
@@ -145,6 +148,7 @@ pub(super) fn record_writer(batches: &[(usize, usize)]) -> Recording {
         .iter()
         .map(|(count, filler)| (0..*count).map(|number| record(number, *filler)).collect())
         .collect();
+
     let mut recorder = Recorder {
         tape: Arc::clone(&tape),
         published: Arc::clone(&published),

@@ -16,6 +16,7 @@ fn altered(event_type: &str, index: usize, write: impl Fn(&mut Encoder)) -> Resu
                 write(values);
                 continue;
             }
+
             match (position, event_type) {
                 (1, _) => values.integer(Some(Integer::from(-1_i64))),
                 (2, _) => values.integer(Some(Integer::from(2_u64))),
@@ -50,16 +51,20 @@ fn validates_the_ranges_of_common_values() {
         for seconds in [-31_557_014_167_219_200, 31_556_889_864_403_199] {
             assert_eq!(altered(event, 1, number(seconds)), Ok(()));
         }
+
         for seconds in [-31_557_014_167_219_201, 31_556_889_864_403_200] {
             assert_eq!(refused(altered(event, 1, number(seconds))), "occurredAt");
         }
         assert_eq!(altered(event, 2, number(999_999_999)), Ok(()));
+
         for nanos in [-1, 1_000_000_000, i64::MAX] {
             assert_eq!(refused(altered(event, 2, number(nanos))), "occurredAt");
         }
+
         // A null must have its field's type.
         assert_eq!(refused(altered(event, 3, |e| _ = e.ascii(None))), "note");
         assert_eq!(refused(altered(event, 3, |e| _ = e.bytes(None))), "note");
+
         let id = |bytes: &'static [u8]| altered(event, 4, move |e| _ = e.bytes(Some(bytes)));
         assert_eq!(id(&[0; 16]), Ok(()));
         for wrong in [id(&[0; 15]), id(&[0; 17]), id(&[])] {
@@ -75,11 +80,13 @@ fn validates_the_owner_id_type_and_name() {
     for wrong in [id(None), id(Some(&[0; 15])), id(Some(&[0; 17]))] {
         assert_eq!(refused(wrong), "assetOwnerId");
     }
+
     let kind = |name| altered(OWNER, 6, move |e| _ = e.ascii(Ascii::new(name)));
     assert_eq!(kind("NATURAL_PERSON"), Ok(()));
     for wrong in ["", "natural_person", "NATURAL_PERSON ", "PERSON", "0"] {
         assert_eq!(refused(kind(wrong)), "assetOwnerType", "{wrong:?}");
     }
+
     let as_utf8 = altered(OWNER, 6, |e| _ = e.utf8(Some("LEGAL_PERSON")));
     assert_eq!(refused(as_utf8), "assetOwnerType");
     assert_eq!(refused(altered(OWNER, 6, number(0))), "assetOwnerType");

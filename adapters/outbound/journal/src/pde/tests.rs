@@ -33,6 +33,7 @@ fn integers_take_the_codes_and_bytes_of_the_specification() {
         (i64::MAX, &[0x0b, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f]),
         (i64::MIN, &[0x13, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f]),
     ];
+
     for (number, bytes) in cases {
         let value = Integer::from(number);
         assert_eq!(encoded(|e| _ = e.integer(Some(value))), bytes, "{number}");
@@ -115,6 +116,7 @@ fn widths_that_are_not_minimal_are_refused() {
         &[0x91, 0x01, 0x00, 0x01],       // object of one byte, two length bytes
         &[0x5b, 0x04, 0x00, b'a', b'a', b'a', b'a'], // text of four, two length bytes
     ];
+
     for bytes in cases {
         let expected = Error { at: 0, kind: ErrorKind::NotMinimal };
         assert_eq!(refusal(bytes), expected, "{bytes:02x?}");
@@ -146,6 +148,7 @@ fn a_value_that_runs_past_its_end_is_refused_where_it_starts() {
     for length in 2..whole.len() {
         assert_eq!(refusal(&whole[..length]), Error { at: 1, kind: ErrorKind::PastEnd });
     }
+
     let huge = [0x2f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
     assert_eq!(refusal(&huge).kind, ErrorKind::PastEnd);
 }

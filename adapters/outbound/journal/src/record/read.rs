@@ -82,6 +82,7 @@ pub(crate) fn framed_len(available: &[u8], at_end: bool) -> Result<Option<usize>
             Ok(None)
         }
     };
+
     if let Some(&first) = available.first()
         && first != code::OBJECT_TWO_LENGTH_BYTES
     {
@@ -90,6 +91,7 @@ pub(crate) fn framed_len(available: &[u8], at_end: bool) -> Result<Option<usize>
     let [_, low, high, ..] = *available else {
         return truncated(HEADER_BYTES);
     };
+
     let declared = HEADER_BYTES + usize::from(u16::from_le_bytes([low, high]));
     if declared > MAX_RECORD_BYTES {
         return Err(FramingError::TooLong { declared });
@@ -136,12 +138,14 @@ fn parse_fields(record: &[u8]) -> Result<Parsed<'_>, Fault> {
         _ => None,
     }
     .ok_or(shape("sequence", "a positive integer"))?;
+
     let event_type = match field(&mut fields)? {
         Some(Value::Ascii(Some(text))) => Some(text.as_str()),
         _ => None,
     }
     .filter(|text| (1..=EventType::MAX_LEN).contains(&text.len()))
     .ok_or(shape("eventType", "1 to 32 ASCII characters"))?;
+
     let event_version = match field(&mut fields)? {
         Some(Value::Int(Some(integer))) => integer.as_u64(),
         _ => None,
@@ -149,15 +153,18 @@ fn parse_fields(record: &[u8]) -> Result<Parsed<'_>, Fault> {
     .and_then(|version| u32::try_from(version).ok())
     .and_then(EventVersion::new)
     .ok_or(shape("eventVersion", "an integer from 1 to 4294967295"))?;
+
     let payload_from = fields.position();
     let Some(Value::Object(Some(object))) = field(&mut fields)? else {
         return Err(shape("payload", "an object"));
     };
+
     pde::check_inside(object).map_err(Fault::Pde)?;
     let payload = &body[payload_from..fields.position()];
     if !fields.is_at_end() {
         return Err(Fault::Integrity(IntegrityError::ExtraField));
     }
+
     Ok(Parsed {
         link: Link { checksum, previous, sequence, covered, length: record.len() as u64 },
         event_type,

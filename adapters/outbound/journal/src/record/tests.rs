@@ -37,6 +37,7 @@ fn layout_matches_the_documented_format() {
     covered.extend_from_slice(&[0x36, b'S', b'e', b'v', b'e', b'n']);
     covered.extend_from_slice(&[0x04, 0x01]);
     covered.extend_from_slice(&[0x90, 0x02, 0x04, 0x07]);
+
     let mut expected = vec![0x91, (34 + covered.len()) as u8, 0x00, 0x28, 0x20];
     expected.extend_from_slice(Sha256Digest::of(&covered).as_bytes());
     expected.extend_from_slice(&covered);
@@ -70,6 +71,7 @@ fn a_record_of_1024_bytes_fits_and_one_of_1025_does_not() {
         .expect("some payload fits");
     let record = record_after(&ChainHead::EMPTY, &event_type, &largest);
     assert_eq!(record.len(), MAX_RECORD_BYTES);
+
     let refused = around(&payload_of(largest.as_bytes().len() - 5));
     assert_eq!(
         refused,
@@ -90,6 +92,7 @@ fn framing_needs_more_bytes_until_eof_then_reports_truncation() {
         framed_len(&[0x91, 10], true),
         Err(FramingError::TruncatedTail { needed: 3, present: 2 })
     );
+
     let mut record = vec![0x91, 0x10, 0x00];
     record.resize(18, 0);
     assert_eq!(framed_len(&record, false), Ok(None));
@@ -97,6 +100,7 @@ fn framing_needs_more_bytes_until_eof_then_reports_truncation() {
         framed_len(&record, true),
         Err(FramingError::TruncatedTail { needed: 19, present: 18 })
     );
+
     record.push(0);
     assert_eq!(framed_len(&record, false), Ok(Some(19)));
 }
@@ -106,6 +110,7 @@ fn framing_rejects_invalid_codes_and_lengths_early() {
     for code in (0..=255).filter(|code| *code != 0x91) {
         assert_eq!(framed_len(&[code], false), Err(FramingError::NotARecord(code)));
     }
+
     // The largest body has 1,021 bytes. Any bytes after it are ignored.
     assert_eq!(framed_len(&[0x91, 0xfd, 0x03], false), Ok(None));
     assert_eq!(
@@ -135,6 +140,7 @@ fn each_of_the_six_fields_must_have_its_shape() {
     let one = Some(Integer::from(1_u64));
     let minus = Some(Integer::from(-1_i64));
     let wide = Some(Integer::from(u64::from(u32::MAX) + 1));
+
     let ascii = |text| pde::Ascii::new(text);
     let cases: [(&str, Vec<u8>); 12] = [
         ("checksum", framed(|_| ())),
@@ -184,6 +190,7 @@ fn each_of_the_six_fields_must_have_its_shape() {
             }),
         ),
     ];
+
     for (expected, record) in cases {
         match parse(&record) {
             Err(Fault::Integrity(IntegrityError::Field { name, .. })) => {

@@ -150,11 +150,13 @@ fn rejects_conflicting_codecs() {
             CentimetresV2.decode(payload)
         }
     }
+
     impl WritingCodec for Renamed {
         fn encode(&self, event: &TreeMeasured, values: &mut Encoder) {
             CentimetresV2.encode(event, values);
         }
     }
+
     let renamed = Renamed(EventType::literal("TreeSized"));
     let twice = Registry::new([Entry::writing(CentimetresV2), Entry::writing(renamed)]);
     assert!(matches!(twice, Err(InvalidRegistry::WrittenTwice { .. })));

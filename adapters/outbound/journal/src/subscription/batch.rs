@@ -32,6 +32,7 @@ impl Batch {
                 rest = &[];
                 return Some(None);
             };
+
             let (record, behind) = rest.split_at(length);
             rest = behind;
             let at = offset;

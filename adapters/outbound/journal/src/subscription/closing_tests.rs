@@ -75,11 +75,13 @@ fn closing_wakes_barrier_waiters() {
         let published = Arc::clone(&journal.published);
         move || published.barrier(seat, Sequence::FIRST, true)
     });
+
     let begun = Instant::now();
     while !journal.published.is_awaited(seat) {
         assert!(begun.elapsed() < TIMEOUT, "no thread entered the barrier");
         thread::yield_now();
     }
+
     journal.close();
     let closed = Err(BarrierError::Closed { processed_through: 0 });
     assert_eq!(waiting.join().expect("it ended"), closed);

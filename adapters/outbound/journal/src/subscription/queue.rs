@@ -58,6 +58,7 @@ impl Queue {
         let State::Joined(waiting) = &mut self.state else {
             return;
         };
+
         // Batches are contiguous, so two heads give the queue's size.
         let first = waiting.front().unwrap_or(batch).before;
         let records = batch.after.records() - first.records();

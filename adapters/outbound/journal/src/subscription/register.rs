@@ -70,12 +70,14 @@ impl Journal {
                 }
             })
             .map_err(SubscribeError::Thread)?;
+
         let worker = Worker::registered(self, consumer, options, file)?;
         let subscription = Subscription {
             published: Arc::clone(&self.published),
             seat: worker.seat(),
             worker: thread.thread().id(),
         };
+
         // Cannot fail, because the thread is waiting for this message.
         _ = start.send(worker);
         Ok(subscription)

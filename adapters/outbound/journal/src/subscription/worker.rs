@@ -76,12 +76,14 @@ impl Worker {
         let replay_from = options.replay_from;
         let published = Arc::clone(&journal.published);
         let (seat, head) = published.join(&consumer, replay_from, options.queue)?;
+
         // The dispatcher checks the schema, so that each payload is read only once.
         let mut scanner = Scanner::new(file, Schemas::Unchecked);
         if replay_from.value() > head.records() {
             // Nothing is to be replayed, and the chain is known to hold up to here.
             scanner.resume(head);
         }
+
         Ok(Worker {
             scanner,
             file_through: head,
@@ -126,6 +128,7 @@ impl Worker {
             .consumer
             .online()
             .map_err(|source| Halt::Failed(Failure::Online(source)))?;
+
         self.dispatcher.step(Step::Readied)?;
         loop {
             self.process_some(u64::MAX)?;
@@ -151,6 +154,7 @@ impl Worker {
             }
             return Ok(());
         }
+
         match self.dispatcher.published.next(self.dispatcher.seat) {
             Next::Batch(batch) => {
                 for record in batch.iter() {
@@ -180,6 +184,7 @@ impl Dispatcher {
         if sequence < self.replay_from {
             return Ok(());
         }
+
         let refused = |source| {
             Halt::Failed(Failure::Read(ReadError::Rejected(Rejection {
                 sequence: sequence.value(),
@@ -219,10 +224,12 @@ impl Dispatcher {
             );
             return;
         }
+
         let before = self.published.progress(self.seat);
         // This step is illegal only if the subscription is already degraded, and only this thread
         // degrades it.
         _ = self.published.step(self.seat, Step::Failed);
+
         tracing::error!(
             consumer,
             identity = ?Arc::as_ptr(&self.consumer).cast::<()>(),

@@ -74,6 +74,7 @@ impl Writer {
             if tickets.is_empty() {
                 continue;
             }
+
             match self.store() {
                 Ok(()) => {
                     self.publish(head);
@@ -113,6 +114,7 @@ impl Writer {
                 &record.payload,
                 record.payload_len,
             );
+
             match written {
                 Ok((sequence, after)) => {
                     head = after;

@@ -53,6 +53,7 @@ impl Pending {
         let payload_len = payload.as_bytes().len();
         let name_len = event_type.as_str().len();
         let worst = record::worst_encoded_len(name_len, version.value(), payload_len);
+
         Pending {
             payload: if payload_len > MAX_RECORD_BYTES { Vec::new() } else { payload.into_bytes() },
             event_type,
@@ -115,6 +116,7 @@ impl Queue {
             }
             state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
+
         let mut idle = 0;
         let begun = Instant::now();
         while state.pending.len() < expected && idle < IDLE_YIELDS && begun.elapsed() < YIELDING {
@@ -124,6 +126,7 @@ impl Queue {
             state = self.lock();
             idle = if state.pending.len() > before { 0 } else { idle + 1 };
         }
+
         let mut bytes = 0;
         let taken = state
             .pending

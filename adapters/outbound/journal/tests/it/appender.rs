@@ -36,6 +36,7 @@ pub(crate) fn run_until_failure(command: &mut Command) -> AppenderExit {
     let Output { status, stdout, stderr } = command.output().expect("it starts");
     let stderr_text = String::from_utf8(stderr).expect("text");
     assert!(!status.success(), "the appender should have failed: {stderr_text}");
+
     let printed = String::from_utf8(stdout).expect("text");
     let count = |word| stderr_text.lines().filter(|line| line.starts_with(word)).count();
     AppenderExit {
@@ -60,6 +61,7 @@ pub(crate) fn assert_acknowledged_records_survive(path: &Path, acknowledged: u64
         assert_eq!(exported.head.end_offset(), torn.offset);
         fs::rename(&valid, path).expect("adopted");
     }
+
     let records = contents(path);
     let count = records.len() as u64;
     assert!(records.iter().map(|(sequence, _)| *sequence).eq(1..=count));
@@ -67,5 +69,6 @@ pub(crate) fn assert_acknowledged_records_survive(path: &Path, acknowledged: u64
         (acknowledged..=acknowledged + CONCURRENT_APPENDS).contains(&count),
         "{count} records, {acknowledged} acknowledged"
     );
+
     count
 }

@@ -38,6 +38,7 @@ fn records_are_refused_for_their_schema_and_take_no_sequence() {
         version: EventVersion::ONE,
         payload: Payload::encode(|_| ()).expect("canonical"),
     };
+
     for record in [stranger, newer] {
         assert!(matches!(
             refused(journal.append(record).wait()),
@@ -61,6 +62,7 @@ fn one_oversized_record_in_a_batch_fails_alone_with_the_real_sequence() {
     let journal = hooked::open(&path, Limits::default(), hooks).expect("it opens");
     let first = journal.append(numbered(1));
     gate.await_sync();
+
     let behind = [
         journal.append(numbered(2)),
         journal.append(filled(3, 1_000)),
@@ -69,10 +71,12 @@ fn one_oversized_record_in_a_batch_fails_alone_with_the_real_sequence() {
     ];
     gate.pass();
     assert_eq!(committed(first.wait()), 1);
+
     gate.await_sync();
     gate.pass();
     let [two, three, four, five] = behind.map(|append| append.wait());
     assert_eq!(committed(two), 2);
+
     for (oversized, filler) in [(three, 1_000_usize), (four, 100_000)] {
         match refused(oversized) {
             Refusal::Oversize { sequence, size } => {
@@ -82,6 +86,7 @@ fn one_oversized_record_in_a_batch_fails_alone_with_the_real_sequence() {
             other => panic!("{other:?}"),
         }
     }
+
     assert_eq!(committed(five), 3);
     assert_eq!(writes.sizes().len(), 2, "one write for the whole second batch");
     drop(gate);
@@ -121,9 +126,11 @@ fn batches_are_bounded_in_records_and_bytes() {
         gate.await_sync();
         appends.extend((1..6).map(|number| journal.append(filled(number, 200))));
         drop(gate);
+
         for (index, append) in appends.into_iter().enumerate() {
             assert_eq!(committed(append.wait()), index as u64 + 1);
         }
+
         let one = writes.sizes()[0];
         let expected: Vec<usize> = batches.iter().map(|records| records * one).collect();
         assert_eq!(writes.sizes(), expected, "{name}");
@@ -137,10 +144,12 @@ fn full_queue_rejects_appends_and_excludes_the_in_flight_batch() {
     let (gate, journal) = hooked::gated(&dir.path().join("j"), limits);
     let in_flight = journal.append(numbered(1));
     gate.await_sync();
+
     let waiting = [journal.append(numbered(2)), journal.append(numbered(3))];
     assert_eq!(refused(journal.append(numbered(4)).wait()), Refusal::QueueFull);
     drop(gate);
     assert_eq!(committed(in_flight.wait()), 1);
+
     let [two, three] = waiting.map(|append| append.wait());
     assert_eq!((committed(two), committed(three)), (2, 3));
 }
@@ -156,9 +165,11 @@ fn records_are_invisible_until_synced() {
     assert!(std::fs::metadata(&path).expect("there").len() > 0, "written");
     assert_eq!(journal.head().records(), 0);
     assert_eq!(reader.next_record().expect("readable"), None);
+
     gate.pass();
     assert_eq!(committed(append.wait()), 1);
     assert_eq!(journal.wait_beyond(0, TIMEOUT).records(), 1);
+
     let record = reader.next_record().expect("readable").expect("there");
     assert_eq!((record.sequence.value(), record.offset), (1, 0));
     assert_eq!((record.event_type, record.event_version), ("Numbered", 1));
@@ -180,6 +191,7 @@ fn dropped_appends_are_still_committed_on_close() {
     journal.close();
     assert_eq!(refused(journal.append(numbered(3)).wait()), Refusal::Closed);
     assert_eq!(contents(&path), [(1, 1), (2, 2)]);
+
     // Closing released the file, although the handle still exists.
     assert_eq!(open(&path).expect("free").head().records(), 2);
     // Waiting for more records returns immediately.
@@ -194,6 +206,7 @@ fn callback_panic_does_not_affect_other_appends() {
     let (gate, journal) = hooked::gated(&dir.path().join("j"), Limits::default());
     let first = journal.append(numbered(1));
     gate.await_sync();
+
     let (sender, outcomes) = channel();
     journal.append_with(numbered(2), |_| panic!("planted: a callback panics"));
     journal.append_with(numbered(3), move |outcome| {
@@ -201,6 +214,7 @@ fn callback_panic_does_not_affect_other_appends() {
     });
     drop(gate);
     assert_eq!(committed(first.wait()), 1);
+
     let third = outcomes.recv_timeout(TIMEOUT).expect("an answer");
     assert_eq!(committed(third), 3);
     assert_eq!(committed(journal.append(numbered(4)).wait()), 4);
@@ -220,6 +234,7 @@ fn the_last_handle_may_be_dropped_by_a_callback() {
         sender.send(outcome).expect("the receiver is alive");
     });
     drop(journal);
+
     release.send(()).expect("the callback waits");
     let outcome = done.recv_timeout(TIMEOUT).expect("an answer");
     assert_eq!(committed(outcome), 1);
@@ -236,6 +251,7 @@ fn closing_waits_for_the_writer_though_a_callback_closed_before() {
         move |_| journal.close()
     });
     gate.await_sync();
+
     let behind = journal.append(numbered(2));
     gate.pass();
     gate.await_sync();
@@ -244,6 +260,7 @@ fn closing_waits_for_the_writer_though_a_callback_closed_before() {
     assert_eq!(journal.head().records(), 2);
     assert_eq!(open(&path).expect("free").head().records(), 2);
     assert_eq!(committed(behind.wait()), 2);
+
     opener.join().expect("it ended");
 }
 
@@ -255,6 +272,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
             self.0.unpark();
         }
     }
+
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut context = Context::from_waker(&waker);
     let mut future = pin!(future);
@@ -274,6 +292,7 @@ fn append_future_needs_no_runtime() {
     gate.await_sync();
     let opener = thread::spawn(move || drop(gate));
     assert_eq!(committed(block_on(append)), 1);
+
     opener.join().expect("it ended");
     // An append that completes before it is polled.
     let refused_at_once =

@@ -55,6 +55,7 @@ fn golden() -> Vec<Box<dyn Event>> {
     use AssetOwnerType::{LegalPerson, NaturalPerson};
     let (nil, full) = (Uuid::nil(), Uuid::max());
     let (n, o) = (|count| "n".repeat(count), |count| "o".repeat(count));
+
     vec![
         owner(occurrence(0, 0, None, None), nil, NaturalPerson, ""),
         owner(occurrence(MIN_SECONDS, 0, Some(""), Some(nil)), full, LegalPerson, "A"),
@@ -113,6 +114,7 @@ fn appending_the_golden_facts_writes_the_golden_bytes() {
         assert_eq!(committed(outcome), index as u64 + 1);
     }
     drop(journal);
+
     let written = fs::read(&path).expect("readable");
     let difference = written.iter().zip(GOLDEN).position(|(ours, golden)| ours != golden);
     assert_eq!(difference, None, "the first differing byte");
@@ -124,6 +126,7 @@ fn reading_the_golden_file_gives_the_golden_facts() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/facts.journal");
     let registry = facts::registry();
     let schemas = Schemas::Registry(registry.clone());
+
     let mut reader = OfflineReader::open(&path, schemas).expect("valid");
     let mut expected = golden().into_iter();
     while let Some(record) = reader.next_record().expect("validated") {
@@ -138,6 +141,7 @@ fn reading_the_golden_file_gives_the_golden_facts() {
                 fact.downcast_ref()
             ),
         }
+
         assert_eq!(decoded.occurred_at(), fact.occurred_at());
         assert_eq!(decoded.note(), fact.note());
         assert_eq!(decoded.correlation_id(), fact.correlation_id());

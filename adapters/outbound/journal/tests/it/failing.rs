@@ -47,9 +47,11 @@ fn assert_latched(path: &Path, journal: Journal, published: &[(u64, i64)]) {
     assert!(matches!(open(path), Err(OpenError::AlreadyOpen { .. } | OpenError::Latched { .. })));
     drop(journal);
     assert!(matches!(open(path), Err(OpenError::Latched { .. })));
+
     let moved = path.with_extension("moved");
     fs::rename(path, &moved).expect("moved");
     assert!(matches!(open(&moved), Err(OpenError::Latched { .. })));
+
     fs::rename(&moved, path).expect("moved back");
     assert_eq!(fs::metadata(path).expect("there").len(), length, "neither truncated nor repaired");
 }
@@ -71,6 +73,7 @@ fn a_failed_sync_makes_its_batch_uncertain_and_the_queue_latched() {
     let (gate, journal) = hooked::gated(&path, limits);
     let first = journal.append(numbered(1));
     gate.await_sync();
+
     let batch = [journal.append(numbered(2)), journal.append(numbered(3))];
     let behind = [journal.append(numbered(4)), journal.append(numbered(5))];
     gate.pass();
@@ -81,14 +84,17 @@ fn a_failed_sync_makes_its_batch_uncertain_and_the_queue_latched() {
     for append in batch {
         assert_eq!(expect_uncertain(append.wait()), "cannot sync the journal file to disk");
     }
+
     for append in behind {
         assert_eq!(expect_latched(append.wait()), "cannot sync the journal file to disk");
     }
+
     match journal.failure().as_deref() {
         Some(CommitFailure::Sync(source)) => assert_eq!(source.to_string(), "planted"),
         other => panic!("{other:?}"),
     }
     assert_latched(&path, journal, &[(1, 1)]);
+
     // The uncertain batch did reach the file, so the next process sees it.
     // The latched records were never written.
     assert_eq!(contents(&as_next_process(&path)), [(1, 1), (2, 2), (3, 3)]);
@@ -112,6 +118,7 @@ fn a_failed_write_is_uncertain_and_not_tried_again() {
     };
     let journal = hooked::open(&path, Limits::default(), hooks).expect("it opens");
     assert_eq!(committed(journal.append(numbered(1)).wait()), 1);
+
     let offset = journal.head().end_offset();
     let failure = expect_uncertain(journal.append(numbered(2)).wait());
     assert_eq!(failure, format!("cannot write {offset} bytes at offset {offset}"));
@@ -138,6 +145,7 @@ fn disk_full_mid_record_leaves_a_truncated_tail() {
     };
     let journal = hooked::open(&path, Limits::default(), hooks).expect("it opens");
     assert_eq!(committed(journal.append(numbered(1)).wait()), 1);
+
     let end = journal.head().end_offset();
     let failure = expect_uncertain(journal.append(numbered(2)).wait());
     assert_eq!(
@@ -199,6 +207,7 @@ fn a_latched_file_cannot_be_replaced_by_one_that_gets_its_inode() {
     expect_uncertain(journal.append(numbered(1)).wait());
     drop(journal);
     fs::remove_file(&path).expect("removed");
+
     // The descriptor that the latch keeps pins the old inode, so each new file has another.
     for number in 0..20 {
         let fresh = dir.path().join(number.to_string());

@@ -28,12 +28,14 @@ fn a_journal_opens_on_a_full_disk_and_fails_closed_when_its_last_page_is_full() 
     std::fs::create_dir(dir.path().join("full")).expect("a directory");
     let path = dir.path().join("j");
     numbered::write(&path, 1..=4);
+
     let ended = run_until_failure(
         Command::new("unshare")
             .args(["--user", "--map-root-user", "--mount", "sh", "-c", SCRIPT])
             .arg(example_path("append_numbers"))
             .arg(dir.path()),
     );
+
     // A few more records fit in the journal's partly used last page.
     assert!(ended.acknowledged > 4, "{}", ended.stderr_text);
     assert!(ended.uncertain > 0, "{}", ended.stderr_text);

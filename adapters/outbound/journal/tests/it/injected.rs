@@ -28,6 +28,7 @@ fn injected(path: &Path, fault: &str) -> (AppenderExit, Vec<String>) {
             .arg(example_path("append_numbers"))
             .arg(path),
     );
+
     let calls = fs::read_to_string(&log).expect("strace is installed and wrote its log");
     (ended, calls.lines().map(str::to_owned).collect())
 }
@@ -47,12 +48,14 @@ fn write_or_sync_error_latches_the_journal_without_retry() {
         let (ended, calls) = injected(&path, fault);
         assert!(ended.uncertain > 0, "{fault}: {}", ended.stderr_text);
         assert!(ended.acknowledged > 0, "{fault}: {}", ended.stderr_text);
+
         let answered = ended.acknowledged + (ended.uncertain + ended.latched) as u64;
         assert_eq!(
             answered % CONCURRENT_APPENDS,
             0,
             "every append of a round should have exactly one outcome"
         );
+
         let last = calls.last().expect("calls");
         assert!(last.contains("INJECTED"), "{fault}: something follows in {calls:#?}");
         let count = assert_acknowledged_records_survive(&path, ended.acknowledged);

@@ -21,16 +21,19 @@ use crate::numbered::open;
 fn acknowledged_records_survive_sigkill() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
+
     let mut last_acknowledged = 0;
     for round in 1..=12_u64 {
         // Varies the point of the kill.
         let target = last_acknowledged + 7 * round;
+
         let mut child = Command::new(example_path("append_numbers"))
             .arg(&path)
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
             .expect("a child");
+
         let begun = Instant::now();
         let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
         let mut read_acknowledgement = |line: Option<std::io::Result<String>>| {
@@ -45,10 +48,12 @@ fn acknowledged_records_survive_sigkill() {
                 break;
             }
         }
+
         assert!(
             matches!(open(&path), Err(OpenError::Locked { .. })),
             "the running child should hold the file's lock"
         );
+
         child.kill().expect("killed");
         child.wait().expect("gone");
         // Reads the acknowledgements that are still in the pipe.

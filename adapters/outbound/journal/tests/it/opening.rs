@@ -109,6 +109,7 @@ fn only_regular_files_are_opened() {
     let fifo = dir.path().join("fifo");
     let made = Command::new("mkfifo").arg(&fifo).status().expect("mkfifo runs");
     assert!(made.success());
+
     let socket = dir.path().join("socket");
     let _listener = std::os::unix::net::UnixListener::bind(&socket).expect("a socket");
     let to_device = dir.path().join("to-device");
@@ -147,6 +148,7 @@ fn every_changed_byte_of_a_file_is_refused_and_left_as_it_is() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
     numbered::write(&path, [1, -70_000, 3]);
+
     let whole = fs::read(&path).expect("readable");
     for at in 0..whole.len() {
         let mut damaged = whole.clone();
@@ -166,6 +168,7 @@ fn a_torn_tail_is_refused_with_its_offset_and_not_repaired() {
     numbered::write(&path, [1]);
     let one = fs::metadata(&path).expect("there").len();
     numbered::write(&path, [2]);
+
     let whole = fs::read(&path).expect("readable");
     for length in 0..whole.len() as u64 {
         fs::write(&path, &whole[..length as usize]).expect("writable");
@@ -198,6 +201,7 @@ fn file_and_directory_are_synced_before_history_is_read() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
     fs::write(&path, b"not a journal").expect("writable");
+
     let syncs = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&syncs);
     let hooks = Hooks {

@@ -42,6 +42,7 @@ fn sequences_are_contiguous_and_every_acknowledged_record_is_there() {
             seen
         })
     };
+
     let producers: Vec<_> = (0..PRODUCERS)
         .map(|producer| {
             let journal = Arc::clone(&journal);
@@ -63,6 +64,7 @@ fn sequences_are_contiguous_and_every_acknowledged_record_is_there() {
     let acknowledged: BTreeMap<u64, i64> =
         producers.into_iter().flat_map(|producer| producer.join().expect("it ended")).collect();
     assert!(acknowledged.keys().copied().eq(1..=total), "contiguous from 1");
+
     let seen = follower.join().expect("it ended");
     let expected: Vec<_> = acknowledged.into_iter().collect();
     assert_eq!(seen, expected);
@@ -76,10 +78,12 @@ fn a_reader_outlives_its_journal() {
     let path = dir.path().join("j");
     let journal = open(&path).expect("it opens");
     assert_eq!(committed(journal.append(numbered(7)).wait()), 1);
+
     let mut reader = journal.reader().expect("a reader");
     drop(journal);
     let next = open(&path).expect("a reader holds no lock");
     assert_eq!(committed(next.append(numbered(8)).wait()), 2);
+
     let record = reader.next_record().expect("readable").expect("there");
     assert_eq!(number_of(record.payload), 7);
     // The reader does not see records appended after the reopen.

@@ -21,6 +21,7 @@ fn the_public_surface_is_the_one_checked_in() {
     if std::env::var_os(UPDATE).is_some() {
         fs::write(&path, &surface).expect("writable");
     }
+
     let known = fs::read_to_string(&path).expect("readable");
     let difference = surface.lines().zip(known.lines()).position(|(now, then)| now != then);
     assert!(
@@ -39,6 +40,7 @@ fn registration_head_offline_unregister_and_recovery_do_not_exist() {
     for known in ["Subscription", "barrier", "processed_through", "subscribe"] {
         assert!(names.contains(&known), "{known} is seen");
     }
+
     let forbidden = |name: &&&str| {
         let name = name.to_lowercase().replace('_', "");
         name == "offline"
@@ -47,6 +49,7 @@ fn registration_head_offline_unregister_and_recovery_do_not_exist() {
                 .any(|part| name.contains(part))
     };
     assert_eq!(names.iter().find(forbidden), None);
+
     // No fourth state: this would not compile.
     let (SubscriptionState::CatchingUp | SubscriptionState::Online | SubscriptionState::Degraded) =
         SubscriptionState::CatchingUp;

@@ -46,11 +46,13 @@ fn failed_force() {
     gate.await_sync();
     gate.fail(io::Error::other("the disk is gone"));
     assert!(matches!(candidate.wait(), AppendOutcome::Uncertain(_)));
+
     for _ in 0..3 {
         let later = journal.append(numbered(3)).wait();
         assert!(matches!(later, AppendOutcome::Latched(_)), "{later:?}");
     }
     assert_eq!(journal.head().records(), 1);
+
     // Records published before the failure are still delivered, and no later ones.
     assert_eq!(wait_until_processed(&subscription, 1), Ok(()));
     let late = subscribe(&journal, &Recorder::new());
@@ -58,6 +60,7 @@ fn failed_force() {
         let ended = Err(BarrierError::Latched { head: 1 });
         assert_eq!(wait_until_processed(subscription, 2), ended);
     }
+
     journal.close();
     let calls = recorder.calls();
     assert!(calls.contains(&Call::Event(1, 1)), "{calls:?}");
@@ -73,6 +76,7 @@ fn corrupt_history() {
     write(&path, 1..=3);
     let intact = fs::read(&path).expect("readable");
     let each = intact.len() / 3;
+
     // Damages the second record: its first byte, a checksum's length, its sequence, and bytes of
     // its name and payload that only the checksum covers.
     let damages = [
@@ -82,6 +86,7 @@ fn corrupt_history() {
         (76, 0x41, Layer::Integrity),
         (each - 1, 0xff, Layer::Integrity),
     ];
+
     for (at, value, layer) in damages {
         let mut damaged = intact.clone();
         assert_ne!(damaged[each + at], value, "byte {at} changes");
@@ -91,6 +96,7 @@ fn corrupt_history() {
         assert_eq!(refused.layer(), layer, "byte {at}: {refused:?}");
         assert_eq!((refused.sequence, refused.offset), (2, each as u64));
     }
+
     fs::write(&path, &intact).expect("writable");
     // Intact records are rejected too if the registry does not know their event type.
     let strangers = Journal::open(&path, facts::registry(), Limits::default());
@@ -115,9 +121,11 @@ fn historical_codec() {
     let journal = Journal::open(&path, registry, Limits::default()).expect("it opens");
     let eight = Numbered { number: 8, filler: 0 };
     assert_eq!(committed(journal.append_event(&eight).wait()), 2);
+
     let recorder = Recorder::new();
     let subscription = subscribe(&journal, &recorder);
     assert_eq!(wait_until_processed(&subscription, 2), Ok(()));
+
     let calls = recorder.calls();
     assert_eq!(calls[..2], [Call::Event(1, 700), Call::Event(2, 8)]);
 }
@@ -141,6 +149,7 @@ fn extra_payload_value() {
         })
         .expect("canonical"),
     };
+
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
     let journal = Journal::open(&path, facts::registry(), Limits::default()).expect("it opens");
@@ -173,6 +182,7 @@ fn chained_format_event() {
     };
     let journal = Journal::open(&path, facts::registry(), Limits::default()).expect("it opens");
     assert_eq!(committed(journal.append_event(&to(1)).wait()), 1);
+
     let end = journal.head().end_offset();
     for unsupported in [2, u64::MAX] {
         let refused = journal.append_event(&to(unsupported)).wait();
@@ -183,6 +193,7 @@ fn chained_format_event() {
         assert_eq!(target, unsupported);
     }
     assert_eq!(committed(journal.append_event(&to(1)).wait()), 2);
+
     let recorder = Recorder::new();
     let subscription = subscribe(&journal, &recorder);
     assert_eq!(wait_until_processed(&subscription, 2), Ok(()), "replayed normally");
@@ -210,6 +221,7 @@ fn late_subscriber() {
     for number in 1..=3 {
         committed(journal.append(numbered(number)).wait());
     }
+
     let (hold, held) = Hold::new();
     let early = Recorder::reacting(move |call| {
         if call == Call::Event(4, 4) {
@@ -227,6 +239,7 @@ fn late_subscriber() {
     committed(journal.append(numbered(5)).wait());
     assert_eq!(wait_until_processed(&late_subscription, 5), Ok(()));
     assert_eq!(early_subscription.processed_through(), 3);
+
     hold.release();
     assert_eq!(wait_until_processed(&early_subscription, 5), Ok(()));
 
@@ -252,20 +265,24 @@ fn filtered_progress() {
         asset_owner_type: AssetOwnerType::LegalPerson,
         name: "a name".to_owned(),
     };
+
     let append = |event: &dyn Event| committed(journal.append_event(event).wait());
     for _ in 1..1_000 {
         append(&owner);
     }
+
     let thousandth = Numbered { number: 1_000, filler: 0 };
     assert_eq!(append(&thousandth), 1_000);
     for _ in 1_000..1_050 {
         append(&owner);
     }
+
     let recorder = Recorder::new();
     let options =
         SubscribeOptions { filter: Filter::only::<Numbered>(), ..SubscribeOptions::default() };
     let subscription = journal.subscribe(recorder.clone(), options).expect("subscribed");
     assert_eq!(recorder.await_calls(2), [Call::Event(1_000, 1_000), Call::Online]);
+
     for _ in 1_050..1_100 {
         append(&owner);
     }
@@ -280,6 +297,7 @@ fn append_during_readiness_callback() {
     let dir = tempdir().expect("a directory");
     let journal = open(&dir.path().join("j")).expect("it opens");
     committed(journal.append(numbered(1)).wait());
+
     let (hold, held) = Hold::new();
     let recorder = Recorder::reacting(move |call| {
         if call == Call::Online {
@@ -287,15 +305,18 @@ fn append_during_readiness_callback() {
         }
         Ok(())
     });
+
     let subscription = subscribe(&journal, &recorder);
     hold.await_entry();
     committed(journal.append(numbered(2)).wait());
     committed(journal.append(numbered(3)).wait());
     assert_eq!(subscription.state(), SubscriptionState::CatchingUp);
     assert_eq!(subscription.processed_through(), 1);
+
     hold.release();
     assert_eq!(wait_until_processed(&subscription, 3), Ok(()));
     assert_eq!(subscription.state(), SubscriptionState::Online);
+
     let expected = [Call::Event(1, 1), Call::Online, Call::Event(2, 2), Call::Event(3, 3)];
     assert_eq!(recorder.calls(), expected);
 }
@@ -310,17 +331,20 @@ fn consumer_throws() {
         Call::Event(3, _) => Err("the model does not take it".into()),
         _ => Ok(()),
     });
+
     let other = Recorder::new();
     let (failed, unharmed) = (subscribe(&journal, &failing), subscribe(&journal, &other));
     for number in 1..=5 {
         committed(journal.append(numbered(number)).wait());
     }
     assert_eq!(wait_until_processed(&unharmed, 5), Ok(()));
+
     let degraded = Err(BarrierError::Degraded { processed_through: 2 });
     assert_eq!(wait_until_processed(&failed, 3), degraded);
     assert_eq!(wait_until_processed(&failed, 5), degraded);
     assert_eq!(wait_until_processed(&failed, 2), Ok(()), "the safe cursor is kept");
     assert_eq!(failed.state(), SubscriptionState::Degraded);
+
     await_online(&unharmed);
     assert!(!failing.calls().contains(&Call::Event(4, 4)));
 }

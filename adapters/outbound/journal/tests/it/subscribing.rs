@@ -53,14 +53,17 @@ fn blocked_callbacks_do_not_stall_the_writer_or_other_subscriptions() {
     for (_, recorder, _) in &blocked {
         recorder.await_calls(1);
     }
+
     append(&journal, 1..=2);
     for (hold, ..) in &blocked {
         hold.await_entry();
     }
+
     let free = Recorder::new();
     let subscription = subscribe(&journal, &free);
     append(&journal, 3..=50);
     assert_eq!(wait_until_processed(&subscription, 50), Ok(()));
+
     for (hold, recorder, subscription) in &blocked {
         assert_eq!(subscription.processed_through(), 1);
         assert_eq!(subscription.state(), SubscriptionState::Online);
@@ -83,12 +86,14 @@ fn a_consumer_that_falls_behind_reads_on_from_the_file_and_stays_online() {
         }
         Ok(())
     });
+
     let options = SubscribeOptions {
         queue: QueueBounds { records: 10, bytes: u64::MAX },
         ..SubscribeOptions::default()
     };
     let subscription = journal.subscribe(recorder.clone(), options).expect("subscribed");
     recorder.await_calls(1);
+
     // The first two rounds overflow the queue, and the third fits.
     for through in [500, 1_000, 1_005] {
         append(&journal, journal.head().records() as i64 + 1..=through);
@@ -122,6 +127,7 @@ fn identifies_consumers_by_arc_and_rejects_duplicates() {
     append(&journal, 1..=1);
     let twins = [Arc::new(Twin), Arc::new(Twin)];
     assert!(twins[0] == twins[1]);
+
     for twin in &twins {
         let subscribe = || journal.subscribe(twin.clone(), SubscribeOptions::default());
         let subscription = subscribe().expect("another consumer");
@@ -139,6 +145,7 @@ fn replay_starts_at_the_requested_record_without_a_gap() {
     let dir = tempdir().expect("a directory");
     let journal = open(&dir.path().join("j")).expect("it opens");
     append(&journal, 1..=3);
+
     let from = |replay_from| {
         let recorder = Recorder::new();
         let options =
@@ -148,11 +155,13 @@ fn replay_starts_at_the_requested_record_without_a_gap() {
     };
     let gap = from(5).map(|_| ());
     assert!(matches!(&gap, Err(SubscribeError::Range(range)) if range.next == 4), "{gap:?}");
+
     let begun = [2, 4].map(|first| (first, from(first).expect("without a gap")));
     for (first, (recorder, subscription)) in &begun {
         assert!(subscription.processed_through() >= first - 1);
         recorder.await_calls(5 - *first as usize);
     }
+
     append(&journal, 4..=5);
     for (first, (recorder, subscription)) in &begun {
         assert_eq!(wait_until_processed(subscription, 5), Ok(()));
@@ -168,6 +177,7 @@ fn a_callback_may_append_and_wait_but_not_for_itself() {
         own: OnceLock<Subscription>,
         seen: Mutex<Vec<Result<(), BarrierError>>>,
     }
+
     impl Consumer for Echo {
         fn apply(&self, sequence: Sequence, _event: &dyn Event) -> Result<(), ConsumerError> {
             let own = self.own.wait();
@@ -177,6 +187,7 @@ fn a_callback_may_append_and_wait_but_not_for_itself() {
             {
                 seen.push(own.barrier(before));
             }
+
             seen.push(own.barrier(sequence));
             if sequence.value() < 3 {
                 committed(self.journal.append(numbered(0)).wait());
@@ -184,9 +195,11 @@ fn a_callback_may_append_and_wait_but_not_for_itself() {
             Ok(())
         }
     }
+
     let dir = tempdir().expect("a directory");
     let journal = Arc::new(open(&dir.path().join("j")).expect("it opens"));
     append(&journal, 1..=1);
+
     let echo = Arc::new(Echo {
         journal: Arc::clone(&journal),
         own: OnceLock::new(),
@@ -196,6 +209,7 @@ fn a_callback_may_append_and_wait_but_not_for_itself() {
         journal.subscribe(echo.clone(), SubscribeOptions::default()).expect("subscribed");
     assert!(echo.own.set(subscription.clone()).is_ok());
     assert_eq!(wait_until_processed(&subscription, 3), Ok(()));
+
     let (reached, own) = (Ok(()), Err(BarrierError::OwnCallback));
     assert_eq!(*echo.seen.lock().expect("unpoisoned"), [own, reached, own, reached, own]);
     // The consumer holds the journal, so that dropping would not end it.
@@ -213,17 +227,21 @@ fn closing_ends_delivery_and_wakes_waiters() {
         }
         Ok(())
     });
+
     let subscription = subscribe(&journal, &recorder);
     recorder.await_calls(1);
     append(&journal, 1..=3);
     hold.await_entry();
     journal.close();
+
     let closed = Err(BarrierError::Closed { processed_through: 1 });
     assert_eq!(wait_until_processed(&subscription, 3), closed);
     assert_eq!(wait_until_processed(&subscription, 1), Ok(()));
+
     hold.release();
     await_release(&recorder);
     assert_eq!(recorder.calls(), online_before(1, 2));
+
     let late = journal.subscribe(Recorder::new(), SubscribeOptions::default());
     assert!(matches!(late, Err(SubscribeError::Closed)), "{late:?}");
 }
@@ -232,6 +250,7 @@ fn closing_ends_delivery_and_wakes_waiters() {
 fn a_consumer_that_is_refused_because_the_journal_closes_is_not_degraded() {
     let dir = tempdir().expect("a directory");
     let journal = Arc::new(open(&dir.path().join("j")).expect("it opens"));
+
     let (hold, held) = Hold::new();
     let recorder = Recorder::reacting({
         let journal = Arc::downgrade(&journal);
@@ -248,8 +267,10 @@ fn a_consumer_that_is_refused_because_the_journal_closes_is_not_degraded() {
         }
     });
     let subscription = subscribe(&journal, &recorder);
+
     append(&journal, 1..=1);
     hold.await_entry();
+
     // Block the writer in a callback.
     // The journal then rejects appends, while subscriptions continue.
     let (writer, in_callback) = Hold::new();
@@ -260,10 +281,12 @@ fn a_consumer_that_is_refused_because_the_journal_closes_is_not_degraded() {
             in_callback();
         }
     });
+
     writer.await_entry();
     hold.release();
     await_release(&recorder);
     assert_ne!(subscription.state(), SubscriptionState::Degraded);
+
     writer.release();
     let closed = Err(BarrierError::Closed { processed_through: 0 });
     assert_eq!(wait_until_processed(&subscription, 1), closed);
@@ -274,6 +297,7 @@ fn a_callback_may_close_the_journal() {
     let dir = tempdir().expect("a directory");
     let journal = Arc::new(open(&dir.path().join("j")).expect("it opens"));
     append(&journal, 1..=2);
+
     let recorder = Recorder::reacting({
         let journal = Arc::clone(&journal);
         move |call| {
@@ -287,6 +311,7 @@ fn a_callback_may_close_the_journal() {
     let closed = wait_until_processed(&subscription, 2);
     assert!(matches!(closed, Err(BarrierError::Closed { .. })), "{closed:?}");
     assert_eq!(recorder.await_calls(1), events(1..=1));
+
     open(&dir.path().join("j")).expect("the file is free");
 }
 
@@ -298,6 +323,7 @@ fn a_file_that_changed_under_a_subscription_degrades_it_alone() {
     append(&journal, 1..=3);
     let second = journal.head().end_offset() / 3;
     let file = File::options().write(true).open(&path).expect("it opens");
+
     // Damages the last byte of the second record.
     file.write_all_at(&[0xff], 2 * second - 1).expect("written");
     let recorder = Recorder::new();
@@ -361,12 +387,14 @@ fn every_failure_keeps_the_cursor_and_logs_its_context() {
     let dir = tempdir().expect("a directory");
     let journal = open(&dir.path().join("j")).expect("it opens");
     append(&journal, 1..=1);
+
     let failures = [
         ("refusing", "Online", 1, "no room in the model"),
         ("panicking", "Online", 1, "an index went wrong"),
         ("unready", "CatchingUp", 1, "the port is taken"),
         ("panicking-online", "CatchingUp", 1, "not even that"),
     ];
+
     let online = Recorder::new();
     let witness = subscribe(&journal, &online);
     let subscribed = failures.map(|(name, state, ..)| {
@@ -374,6 +402,7 @@ fn every_failure_keeps_the_cursor_and_logs_its_context() {
         let address = format!("{:p}", Arc::as_ptr(&consumer));
         let subscription =
             journal.subscribe(consumer, SubscribeOptions::default()).expect("subscribed");
+
         // The cut-over uses the current head, so wait for it before appending more.
         let settled = match state {
             "Online" => SubscriptionState::Online,
@@ -382,6 +411,7 @@ fn every_failure_keeps_the_cursor_and_logs_its_context() {
         until("it is online or degraded", || subscription.state() == settled);
         (subscription, address)
     });
+
     append(&journal, 2..=2);
     for ((name, state, processed_through, cause), (subscription, address)) in
         failures.into_iter().zip(subscribed)
@@ -389,6 +419,7 @@ fn every_failure_keeps_the_cursor_and_logs_its_context() {
         let degraded = Err(BarrierError::Degraded { processed_through });
         assert_eq!(wait_until_processed(&subscription, 2), degraded, "{name}");
         let line = logged(name);
+
         let fields = [
             format!("consumer=\"{name}\""),
             format!("identity={address}"),

@@ -26,6 +26,7 @@ pub(crate) fn of(root: &Path) -> String {
     let names = defined(&items);
     let mut impls = Vec::new();
     root.public_impls(&names, &mut impls);
+
     // Sort, so that moving code does not change the snapshot.
     let mut impls: Vec<Item> = impls.into_iter().map(Item::Impl).collect();
     impls.sort_by_key(|item| text(vec![item.clone()]));
@@ -39,6 +40,7 @@ impl Module {
         let parsed = syn::parse_file(&source).expect("it compiles");
         let items: Vec<Item> =
             parsed.items.into_iter().filter(|item| !is_for_tests(item)).collect();
+
         let mut children = BTreeMap::new();
         for item in &items {
             if let Item::Mod(ItemMod { ident, content: None, .. }) = item {
@@ -60,6 +62,7 @@ impl Module {
             if !subject(&item.self_ty).is_some_and(|name| names.contains(&name.to_string())) {
                 continue;
             }
+
             let mut item = item.clone();
             item.attrs.clear();
             if item.trait_.is_some() {
@@ -67,6 +70,7 @@ impl Module {
                 found.push(item);
                 continue;
             }
+
             item.items.retain_mut(bare_member);
             // One block a type, however many there are in the sources.
             let same = |known: &&mut ItemImpl| {
@@ -79,6 +83,7 @@ impl Module {
                 None => found.push(item),
             }
         }
+
         for child in self.children.values() {
             child.public_impls(names, found);
         }
@@ -124,6 +129,7 @@ fn follow(tree: &UseTree, module: &Module, root: &Module, whole: &ItemUse, found
     let UseTree::Path(path) = tree else {
         panic!("a re-export of a single name");
     };
+
     let name = path.ident.to_string();
     let private = module
         .items
@@ -135,6 +141,7 @@ fn follow(tree: &UseTree, module: &Module, root: &Module, whole: &ItemUse, found
         found.push(Item::Use(whole));
         return;
     }
+
     let child = &module.children[&name];
     let exported = public_items(child, root);
     for name in last_names(&path.tree) {
@@ -212,6 +219,7 @@ fn bare(mut item: Item) -> Option<Item> {
         Item::Type(item) => (is_public(&item.vis), &mut item.attrs),
         _ => return None,
     };
+
     attributes.retain(matters);
     public.then_some(item)
 }
@@ -236,6 +244,7 @@ fn bare_member(member: &mut ImplItem) -> bool {
 fn hide_private(fields: &mut Fields) {
     let hidden = fields.iter().any(|field| !is_public(&field.vis));
     let public = fields.iter().filter(|field| is_public(&field.vis)).cloned();
+
     let mut public: Punctuated<_, _> = public
         .map(|mut field| {
             field.attrs.clear();

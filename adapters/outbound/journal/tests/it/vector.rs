@@ -76,6 +76,7 @@ fn append(journal: &Journal, vector: &mut Vec<i64>, appends: &[Append]) -> bool 
         }
     };
     let pending: Vec<_> = appends.iter().map(|append| journal.append(record(*append))).collect();
+
     let mut latched = false;
     for (append, pending) in appends.iter().zip(pending) {
         match (append, pending.wait()) {
@@ -91,6 +92,7 @@ fn append(journal: &Journal, vector: &mut Vec<i64>, appends: &[Append]) -> bool 
         }
     }
     assert_eq!(journal.failure().is_some(), latched);
+
     !latched
 }
 
@@ -103,6 +105,7 @@ fn subscribe(journal: &Journal, vector: &[i64], back: i64, room: u64) -> Option<
         queue: QueueBounds { records: room, bytes: u64::MAX },
         ..SubscribeOptions::default()
     };
+
     match journal.subscribe(recorder.clone(), options) {
         Ok(subscription) => Some(Follower { recorder, subscription, from: from as usize }),
         Err(SubscribeError::Range(range)) => {

@@ -30,6 +30,7 @@ impl BestEffortBroker for Kafka {
             prepared.map_err(|failure| Failure { certainty: Certainty::NotAccepted, ..failure })?;
         let mut sent = formatted_record(&topic, 0, record);
         sent.partition = None;
+
         // The client implements the default itself.
         let partitioner = parts.setup().options.partitioners.get(&topic).copied();
         if let Some((partitioner, key)) = partitioner
@@ -39,6 +40,7 @@ impl BestEffortBroker for Kafka {
             let partitions = self.topics().remove(destination).ok_or_else(closed)?;
             sent.partition = Some(partitioner.partition_of(key, partitions));
         }
+
         let outcome = parts.send_one(&producer, sent).await?;
         match (outcome.offsets.first(), outcome.record_error) {
             (Some(offset), _) => Ok(*offset),

@@ -34,6 +34,7 @@ async fn follows_added_partitions_and_stops_the_lanes_of_removed_ones() {
     topic.kafka.create(1, &[]).await;
     await_partitions(&kafka, 1).await;
     assert_eq!(kafka.ready(&lane(0)), Ok(()));
+
     let TopicCheck::Changed(failure) = kafka.check_topic(&lane(2)).await else {
         panic!("the lane of a removed partition is ready");
     };
@@ -46,6 +47,7 @@ async fn stops_lanes_while_a_topic_setting_is_unsafe() {
     let topic = SharedTopic::new(1, &[]).await;
     let kafka = topic.adapter();
     probe_until(&kafka, None).await;
+
     for (name, value) in [
         ("cleanup.policy", "compact"),
         ("max.message.bytes", "1000"),
@@ -70,6 +72,7 @@ async fn never_asks_the_broker_to_create_a_topic() {
     let brokers = vec![cluster.bootstrap_servers()];
     let kafka = Kafka::start(configuration(brokers, Security::Plaintext, &topics)).expect("valid");
     assert!(kafka.look().await.is_err());
+
     let published = kafka.publish(batch(0, vec![event(1, 10)])).await;
     assert!(matches!(published.end, BatchOutcome::Failed(_)), "{published:?}");
 
@@ -101,9 +104,11 @@ async fn the_log_watch_does_not_ask_for_authorized_operations() {
             sender.send(response.clone()).unwrap();
         }
     });
+
     let connection = Connection::plaintext(&[&gateway.address.to_string()]);
     let watch = LogWatch::new(&connection).unwrap();
     assert_eq!(watch.bounds(&topic.name).unwrap().ends, [0]);
+
     let responses: Vec<_> = responses.try_iter().collect();
     assert!(!responses.is_empty());
     // The operations are a topic's last field, and have this value unless they were requested.

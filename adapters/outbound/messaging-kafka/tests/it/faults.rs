@@ -33,6 +33,7 @@ async fn survives_leader_changes_and_cut_connections() {
     let topic = brokers.topic(PARTITIONS, on_all_brokers).await;
     let mut harness = RelayHarness::start(brokers, Listener::Cut, &topic);
     harness.append(3_000);
+
     for broker in [2, 3] {
         if broker == 2 {
             brokers.kill(broker);
@@ -45,6 +46,7 @@ async fn survives_leader_changes_and_cut_connections() {
         harness.append_during(others).await;
         brokers.resume(broker);
     }
+
     // Connections are cut after a random amount of traffic, so keep appending until six have been
     // cut.
     harness.append_during(brokers.cut_more(6)).await;
@@ -60,6 +62,7 @@ async fn acknowledges_nothing_that_the_follower_lacks() {
     probe_until(&kafka, None).await;
     let replicated = kafka.publish(batch(0, vec![event(1, 10)])).await;
     assert_eq!(replicated.end, BatchOutcome::Complete);
+
     brokers.freeze(2);
     let unreplicated = kafka.publish(batch(0, vec![event(2, 10)])).await;
     brokers.resume(2);
@@ -77,9 +80,11 @@ async fn stalls_below_the_minimum_in_sync_replicas_and_recovers() {
     // rejected.
     brokers.until_in_sync(&harness.topic, &[1]).await;
     harness.append(500);
+
     let pending = harness.pending_lanes();
     harness.becomes_unready(0, FailureClass::BrokerUnavailable).await;
     assert_eq!(harness.pending_lanes(), pending);
+
     brokers.resume(2);
     harness.assert_delivered(brokers, &[]).await;
 }
@@ -90,18 +95,22 @@ async fn recovers_from_an_outage_longer_than_every_timeout() {
     for broker in [2, 3, 1] {
         brokers.freeze(broker);
     }
+
     harness.append(500);
     harness.becomes_unready(0, FailureClass::BrokerUnavailable).await;
     // Longer than the batch deadline and the client's message timeout.
     harness.append_for(TIMEOUT * 7).await;
     assert!(harness.unready(0).is_some());
+
     for broker in [1, 2, 3] {
         brokers.resume(broker);
     }
+
     // The cluster has to elect leaders first.
     brokers.until(&harness.topic, "every partition has a leader", |(_, leader)| leader > 0).await;
     let recovered_at = Instant::now();
     harness.until("the lane is ready again", || harness.unready(0).is_none()).await;
+
     // Recovery must not wait for the once-a-minute probe of a healthy cluster.
     assert!(recovered_at.elapsed() < Duration::from_secs(30), "{:?}", recovered_at.elapsed());
     harness.assert_delivered(brokers, &[]).await;
@@ -115,6 +124,7 @@ async fn a_best_effort_send_to_brokers_that_hang_is_indeterminate() {
         outbound_messaging_kafka::Kafka::start(plain(brokers, Listener::Plain, &harness.topic))
             .expect("valid");
     kafka.partitions().await.expect("the topic is usable");
+
     let (destination, record) = (harness.lane(0).destination, Default::default());
     let first = Outcome::from(kafka.send_once(&destination, &record).await);
     (1..=3).for_each(|broker| brokers.freeze(broker));
@@ -131,6 +141,7 @@ async fn reloading_secrets_while_brokers_hang_loses_no_event() {
     for broker in [2, 3, 1] {
         brokers.freeze(broker);
     }
+
     harness.append(500);
     harness.becomes_unready(0, FailureClass::BrokerUnavailable).await;
     let renewed = plain(brokers, Listener::Plain, &harness.topic);
@@ -148,15 +159,18 @@ async fn probing_dead_brokers_does_not_spin() {
     for broker in [2, 3, 1] {
         brokers.kill(broker);
     }
+
     harness.becomes_unready(0, FailureClass::BrokerUnavailable).await;
     let before = cpu_time();
     harness.append_for(Duration::from_secs(10)).await;
     let used = cpu_time() - before;
+
     // A busy retry loop would use about ten seconds.
     assert!(used < Duration::from_secs(5), "{used:?} in 10 s");
     for broker in [1, 2, 3] {
         brokers.resume(broker);
     }
+
     harness.append(100);
     harness.assert_delivered(brokers, &[]).await;
 }
@@ -178,6 +192,7 @@ async fn a_leaderless_partition_does_not_block_the_others() {
     brokers.kill(3);
     harness.append(1_000);
     harness.becomes_unready(0, FailureClass::BrokerUnavailable).await;
+
     let stalled_lane = harness.lane(0).number;
     let others = || harness.pending_lanes().iter().all(|lane| *lane == stalled_lane);
     harness.until("the other lanes drain", others).await;
@@ -193,6 +208,7 @@ async fn an_oversized_record_fails_alone() {
     let topic = brokers.topic(PARTITIONS, on_all_brokers).await;
     brokers.set(&topic, &[("max.message.bytes", &LIMIT.to_string())]).await;
     let large_topic = brokers.topic(1, on_all_brokers).await;
+
     // The other topic raises the client's size limit, so that the rejection comes from the broker.
     let topics = [
         ("shop-events", topic.as_str(), LIMIT),
@@ -200,15 +216,18 @@ async fn an_oversized_record_fails_alone() {
     ];
     let plain = configuration(brokers.addresses(Listener::Plain), Security::Plaintext, &topics);
     let mut harness = RelayHarness::with(plain);
+
     // Each lane has several batches in flight, with the oversized record among them.
     harness.append(4_000);
     let rejected_by_broker = harness.append_one("large", 60_000);
     harness.append(4_000);
+
     let rejected_by_client = harness.append_one("larger", 1_100_000);
     harness.append(4_000);
     harness.settled_except(2).await;
     let failed = harness.failed_events();
     assert_eq!(failed.len(), 2, "{failed:?}");
+
     for (_, failure) in &failed {
         assert_eq!(failure.class, FailureClass::RecordTooLarge);
         assert!(failure.reason.contains("too large"), "{failure}");
@@ -235,6 +254,7 @@ async fn continues_after_a_topic_is_expanded_or_recreated() {
     harness.append(500);
     harness.settled().await;
     brokers.delete(&topic).await;
+
     harness.forget_appended();
     harness.append(500);
     harness.becomes_unready(0, FailureClass::DestinationMissing).await;
@@ -260,6 +280,7 @@ async fn checks_provisioning_evidence_against_the_brokers() {
     let mut attested = plain(brokers, Listener::Plain, "shop.events");
     attested.evidence = Some(evidence.expect("signed"));
     let kafka = Kafka::start(attested).expect("a configuration");
+
     // Polls, because a configuration change reaches the brokers asynchronously.
     let probe_until_class = async |class: Option<FailureClass>| {
         let deadline = Instant::now() + BROKER_TIMEOUT;
@@ -272,9 +293,11 @@ async fn checks_provisioning_evidence_against_the_brokers() {
         }
     };
     probe_until_class(None).await;
+
     brokers.set("shop.events", &[("min.insync.replicas", "1")]).await;
     let reason = probe_until_class(Some(FailureClass::EvidenceRefused)).await;
     assert!(reason.contains("min.insync.replicas"), "{reason}");
+
     brokers.set("shop.events", &[("min.insync.replicas", "2")]).await;
     probe_until_class(None).await;
 }

@@ -85,6 +85,7 @@ pub(crate) fn configuration(
         };
         (LogicalDestinationId::parse(*destination).expect("valid"), binding)
     });
+
     Configuration {
         connection: Connection { brokers, security, timeout: TIMEOUT },
         destinations: destinations.collect(),
@@ -111,6 +112,7 @@ impl RelayHarness {
         let time = Arc::new(RealTime(Instant::now()));
         let store = FakeStore::new(time.clone(), None);
         let kafka = Arc::new(Kafka::start(configuration).expect("a configuration"));
+
         let observations = Arc::new(Observations::default());
         let relay = Relay {
             store: store.clone(),
@@ -132,6 +134,7 @@ impl RelayHarness {
                 lease: Duration::from_secs(60),
             },
         };
+
         let (stop, stopped) = oneshot::channel::<()>();
         let relaying = tokio::spawn(async move {
             relay
@@ -140,6 +143,7 @@ impl RelayHarness {
                 })
                 .await;
         });
+
         Self {
             topic,
             kafka,
@@ -168,10 +172,12 @@ impl RelayHarness {
         let mut append = Append::order(aggregate).with_id(&format!("e-{}", self.events));
         append.sequence = Some(self.events);
         append.payload = format!(r#"{{"text":"{}"}}"#, "x".repeat(bytes));
+
         let id = transaction.append(&append).expect("appended");
         transaction.commit().expect("committed");
         let key = PartitionKey::derive(SYSTEM_SCOPE, "shop-events", "order", aggregate);
         let lane = self.lane(partition_of(key.as_bytes(), PARTITIONS)).number;
+
         // This is the only writer, so an event's position equals its number.
         self.lanes.insert(self.events, lane);
         let sequences = self.appended.entry(aggregate.to_owned()).or_default();
@@ -270,6 +276,7 @@ impl RelayHarness {
         self.settled_except(missing.len()).await;
         drop(self.stop.take());
         (&mut self.relaying).await.expect("the relay ends");
+
         let (servers, topic) = (brokers.addresses(Listener::Plain), self.topic.clone());
         let read = move || {
             let mut seen: BTreeMap<String, Vec<i64>> = BTreeMap::new();
@@ -279,6 +286,7 @@ impl RelayHarness {
                 let envelope = Envelope::read(document).expect("a valid envelope");
                 assert_eq!(record.id, Some(envelope.event_id));
                 assert_eq!(record.contract_id, Some("shop.order.placed"));
+
                 let key = record.key.expect("a key");
                 assert_eq!(record.partition, partition_of(key, PARTITIONS));
                 records += 1;
@@ -291,12 +299,14 @@ impl RelayHarness {
             (seen, records - ids.len())
         };
         let (mut seen, repeated) = tokio::task::spawn_blocking(read).await.expect("read");
+
         for (aggregate, mut sequences) in std::mem::take(&mut self.appended) {
             sequences.retain(|sequence| !missing.contains(&format!("e-{sequence}")));
             let found = seen.remove(&aggregate).unwrap_or_default();
             assert_eq!(found, sequences, "aggregate {aggregate}");
         }
         assert!(seen.is_empty(), "unexpected events: {seen:?}");
+
         println!("{} events, {repeated} records repeated", self.events);
         repeated
     }

@@ -18,6 +18,7 @@ async fn refuses_a_record_whose_own_timestamp_is_rejected() {
     let topic = SharedTopic::new(1, &[("message.timestamp.before.max.ms", "3600000")]).await;
     let kafka = topic.adapter();
     probe_until(&kafka, None).await;
+
     let old = WireRecord { timestamp: Some(1_000), ..WireRecord::default() };
     let expected = Failure::new(
         Certainty::NotAccepted,
@@ -27,6 +28,7 @@ async fn refuses_a_record_whose_own_timestamp_is_rejected() {
     );
     let sent = kafka.send_once(&lane(0).destination, &old).await;
     assert_eq!(sent, Err(expected.clone()));
+
     for alone in [false, true] {
         let request = Batch { alone, ..batch(0, vec![event(1, 10)]) };
         let published = kafka.publish_formatted(request, [(1, old.clone())].into());
@@ -46,6 +48,7 @@ async fn reports_a_rejected_timestamp_with_its_remedy() {
     let brokers = vec![cluster.bootstrap_servers()];
     let mut configuration = configuration(brokers, Security::Plaintext, &topics);
     configuration.connection.timeout = Connection::TIMEOUT;
+
     let kafka = Kafka::start(configuration).expect("valid");
     let expected = Failure::new(
         Certainty::NotAccepted,
@@ -53,6 +56,7 @@ async fn reports_a_rejected_timestamp_with_its_remedy() {
         "InvalidTimestamp (Broker: Invalid timestamp): the record's timestamp is outside the topic's \
          message.timestamp.before.max.ms or message.timestamp.after.max.ms; correct the clock or raise the limit",
     );
+
     for timestamp in [None, Some(0)] {
         let record = WireRecord { timestamp, ..WireRecord::default() };
         let isolated = Batch { alone: true, ..batch(0, vec![event(1, 10)]) };
@@ -70,6 +74,7 @@ async fn an_invalid_record_within_a_batch_is_a_refusal() {
     let topic = SharedTopic::new(1, &[("cleanup.policy", "compact")]).await;
     let kafka = topic.adapter();
     probe_until(&kafka, Some(FailureClass::DestinationChanged)).await;
+
     // A producer's first record is sent on its own.
     let first = kafka.publish(batch(0, vec![event(0, 10)])).await;
     assert_eq!(first.end, BatchOutcome::Complete);
@@ -84,6 +89,7 @@ async fn an_invalid_record_within_a_batch_is_a_refusal() {
         (failure.certainty, failure.class),
         (Certainty::NotAccepted, FailureClass::RecordRefused)
     );
+
     let acknowledged = (0..=published.offsets.len()).map(|number| format!("e-{number}"));
     assert_eq!(topic.event_ids(0), acknowledged.collect::<Vec<_>>());
 }
@@ -103,6 +109,7 @@ async fn replaces_the_producer_after_a_fatal_error() {
     for rejected in [&rejected_locally, &rejected_by_broker] {
         assert!(matches!(rejected.end, BatchOutcome::Refused(_)), "{rejected:?}");
     }
+
     for published in [&rejected_locally, &second, &rejected_by_broker] {
         assert_eq!(published.producer, first.producer);
     }

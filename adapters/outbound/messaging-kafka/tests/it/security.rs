@@ -59,6 +59,7 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
     for broker in &mut by_address.connection.brokers {
         *broker = broker.replace("localhost", "127.0.0.1");
     }
+
     for (case, wrong, class) in [
         (
             "password",
@@ -93,6 +94,7 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
     const CHANGED: &str = "pa55-of-the-next-month-c0de";
     let both = format!("{trusted}{}", other.pem);
     let guessed = secure(brokers, &topic, user, "guessed", trusted);
+
     // A reload accepts the wrong password if validation times out.
     // In that case, restore the correct one and retry.
     let renew = async || match harness.kafka.renew(guessed.clone()).await {
@@ -105,12 +107,14 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
         }
     };
     assert_eq!(rejection(renew).await.class, FailureClass::AuthenticationFailed);
+
     harness
         .append_during(async {
             brokers.set_password(user, CHANGED).await;
             brokers.reissue("other.pem", &other).await;
         })
         .await;
+
     let renewed = harness.kafka.renew(secure(brokers, &topic, user, CHANGED, &both)).await;
     renewed.expect("the new password and CA are accepted");
     // Restarting a broker forces new connections, which need the new password and the new CA.
@@ -143,6 +147,7 @@ async fn assert_refused_until_renewed(name: &str, certificate: fn(&Authority) ->
     let topic = brokers.topic(1, |_| vec![1]).await;
     let [(user, password), _] = USERS;
     acls::grant(brokers.controller(), user, &topic, &PRODUCER);
+
     // Both CAs are trusted and the two certificates differ only in their dates, so those are the
     // only possible cause.
     let authority = Authority::create("the renewing authority");
@@ -162,10 +167,12 @@ async fn assert_refused_until_renewed(name: &str, certificate: fn(&Authority) ->
             break None;
         }
     };
+
     brokers.reissue("renewed.pem", &authority).await;
     if let Some(kafka) = &kafka {
         probe_until(kafka, None).await;
     }
+
     restore_certificates(brokers, &topic).await;
     assert!(kafka.is_some(), "the {name} certificate was accepted");
 }

@@ -45,6 +45,7 @@ pub(crate) fn event(number: i64, bytes: usize) -> OutboxEvent {
     }
     .write()
     .into_bytes();
+
     OutboxEvent {
         position: number,
         event_id,
@@ -92,6 +93,7 @@ async fn spreads_many_lanes_over_producers_and_reloads_them_all() {
     let plain = configuration(brokers.addresses(Listener::Plain), Security::Plaintext, &topics);
     let kafka = Kafka::start(plain.clone()).expect("a configuration");
     kafka.partitions().await.expect("a usable topic");
+
     let mut sender = Sender { kafka, partition: 0 };
     let producers = async |sender: &mut Sender| {
         let mut names = Vec::new();
@@ -106,6 +108,7 @@ async fn spreads_many_lanes_over_producers_and_reloads_them_all() {
     };
     let first = producers(&mut sender).await;
     assert_eq!(first.len(), 2, "{first:?}");
+
     sender.kafka.renew(plain).await.expect("a reload");
     let reloaded = producers(&mut sender).await;
     assert!(reloaded.iter().all(|name| !first.contains(name)), "{reloaded:?}");
@@ -119,10 +122,12 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     let topics = [("shop-events", topic.as_str(), TopicBinding::MESSAGE_BYTES)];
     let mut plain = configuration(brokers.addresses(Listener::Plain), Security::Plaintext, &topics);
     plain.buffer_bytes = 2 << 20;
+
     let sender = Sender { kafka: Kafka::start(plain).expect("a configuration"), partition: 1 };
     let destination = LogicalDestinationId::parse("shop-events").expect("valid");
     let partitions = sender.kafka.partitions().await.expect("a usable topic");
     assert_eq!(partitions, [(destination.clone(), 2)].into());
+
     let events = |numbers: std::ops::Range<i64>, bytes| {
         numbers.map(|number| event(number, bytes)).collect::<Vec<_>>()
     };
@@ -130,17 +135,20 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     // A batch is not sent if its predecessor is unknown or was only partly sent.
     let stray = sender.send(1, Some(9), false, events(0..3, 10)).await;
     assert_eq!((stray.offsets, stray.end), (vec![], BatchOutcome::Short));
+
     let (first, follower) = tokio::join!(
         sender.send(2, None, false, events(0..3, 10)),
         sender.send(3, Some(2), false, events(3..6, 10))
     );
     assert_eq!((first.offsets, first.end), (vec![0], BatchOutcome::Short));
     assert_eq!((follower.offsets, follower.end), (vec![], BatchOutcome::Short));
+
     let called = Instant::now();
     let whole = sender.send(4, None, false, events(1..4, 10));
     let follower = sender.send(5, Some(4), false, events(4..6, 10));
     let calls = called.elapsed();
     let (whole, follower) = tokio::join!(whole, follower);
+
     // A batch reaches the client only after its predecessor ends.
     // That wait counts as send time, not broker time.
     assert!(calls + follower.send >= whole.took);
@@ -159,6 +167,7 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     // sent.
     let mut with_giant = events(next..next + 3, 10);
     with_giant[1] = event(next + 1, 1_100_000);
+
     for alone in [false, true] {
         let refused = sender.send(7, None, alone, with_giant.clone()).await;
         assert_eq!(refused.offsets.len(), 1, "{refused:?}");
@@ -167,6 +176,7 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
         };
         assert_eq!(failure.class, FailureClass::RecordTooLarge);
     }
+
     let lane = Lane {
         number: 1,
         destination: LogicalDestinationId::parse("shop-events").expect("valid"),
@@ -183,6 +193,7 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     let sent = event(2, 10);
     assert_eq!(record.payload(), Some(sent.envelope.as_slice()));
     assert_eq!(record.key(), Some(sent.key.as_bytes()));
+
     let headers: Vec<_> = record.headers().expect("headers").iter().collect();
     let headers: Vec<_> = headers
         .iter()
@@ -199,6 +210,7 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
             ("traceparent", PARENT),
         ]
     );
+
     let now = std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_millis();
     let sent_at = record.timestamp().to_millis().and_then(|at| u128::try_from(at).ok());
     assert!(sent_at.is_some_and(|at| at <= now && now - at < 120_000), "{sent_at:?}");
@@ -215,6 +227,7 @@ fn read_one(
         .set("group.id", "reader")
         .create()
         .expect("consumer");
+
     let mut assignment = TopicPartitionList::new();
     let from = Offset::Offset(offset);
     assignment.add_partition_offset(topic, partition, from).expect("a partition");

@@ -125,6 +125,7 @@ impl ApiError {
             // A full stream, account or disk, or no leader. None of them is the event's fault.
             _ => (Certainty::NotAccepted, BrokerUnavailable),
         };
+
         let reason = format!("stream {stream}: {self}");
         Failure::new(certainty, class, reason)
     }

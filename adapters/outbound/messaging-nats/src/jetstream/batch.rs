@@ -43,12 +43,15 @@ pub(super) async fn publish(
             }
         }
     }
+
     let mut end = headers.len();
     let (mut ready, successors) = chains(&events[..end]);
     let mut sequences = vec![None; end];
+
     // One past the last event that the stream may have stored.
     let mut reached = 0;
     let started = Instant::now();
+
     let mut in_flight = FuturesOrdered::new();
     loop {
         while in_flight.len() < MAX_IN_FLIGHT
@@ -60,6 +63,7 @@ pub(super) async fn publish(
                 store(connection, binding, domain, headers, events[index].envelope.clone());
             in_flight.push_back(async move { (index, stored.await) });
         }
+
         match in_flight.next().await {
             None => break,
             Some((index, Ok(sequence))) => {
@@ -77,6 +81,7 @@ pub(super) async fn publish(
             }
         }
     }
+
     let offsets: Vec<_> = sequences.into_iter().map_while(|sequence| sequence).collect();
     let outcome = match failure {
         None if offsets.len() == events.len() => BatchOutcome::Complete,
@@ -114,6 +119,7 @@ fn incomplete(failure: Option<Failure>, may_be_stored: bool) -> BatchOutcome {
     if may_be_stored && failure.certainty == Certainty::NotAccepted {
         failure.certainty = Certainty::Indeterminate;
     }
+
     if failure.class.is_of_a_record() || failure.class.is_permanent() {
         BatchOutcome::Refused(failure)
     } else {

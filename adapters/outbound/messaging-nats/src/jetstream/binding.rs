@@ -57,6 +57,7 @@ impl Binding {
         if !subject.is_ok_and(|subject| subject.missed_by(&config.subjects).is_none()) {
             problems.push(format!("its subjects do not include {}", self.subject));
         }
+
         for (name, actual, required) in
             [("storage", &config.storage, "file"), ("retention", &config.retention, "limits")]
         {
@@ -64,6 +65,7 @@ impl Binding {
                 problems.push(format!("{name} is {actual}, but must be {required}"));
             }
         }
+
         for (name, is_set) in [
             ("no_ack", config.no_ack),
             ("sealed", config.sealed),
@@ -73,10 +75,12 @@ impl Binding {
         ] {
             problems.extend(is_set.then(|| format!("{name} must not be set")));
         }
+
         let max_msg_size = usize::try_from(config.max_msg_size)
             .ok()
             .filter(|size| *size > 0)
             .unwrap_or(usize::MAX);
+
         for (name, limit) in
             [("max_msg_size", max_msg_size), ("the server's max_payload", max_payload)]
         {
@@ -87,6 +91,7 @@ impl Binding {
                 ));
             }
         }
+
         if let Some((age, minimum)) = max_age(config).zip(self.minimum_retention)
             && age < minimum
         {
@@ -94,15 +99,18 @@ impl Binding {
                 "max_age is {age:?}, but must be at least {minimum:?} (minimum-retention)"
             ));
         }
+
         let replicas = config.num_replicas;
         if let Some(minimum) = self.minimum_replicas.filter(|minimum| replicas < *minimum) {
             problems.push(format!(
                 "num_replicas is {replicas}, but must be at least {minimum} (minimum-replication-factor)"
             ));
         }
+
         if problems.is_empty() {
             return Ok(max_msg_size.min(max_payload));
         }
+
         let reason = format!("stream {}: {}", self.stream, problems.join("; "));
         Err(rejected(FailureClass::DestinationChanged, reason))
     }
@@ -118,6 +126,7 @@ impl Binding {
                 "max_age is {age:?}, so messages can be deleted unread in less than a day"
             ));
         }
+
         for (name, limit, advised) in [
             ("max_bytes", config.max_bytes, ADVISED_BYTES),
             ("max_msgs", config.max_msgs, ADVISED_MESSAGES),
@@ -128,6 +137,7 @@ impl Binding {
                 ));
             }
         }
+
         let replicas = config.num_replicas;
         let advised = self.advised_replicas;
         if self.minimum_replicas.is_none() && replicas < advised {

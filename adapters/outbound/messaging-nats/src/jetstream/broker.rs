@@ -70,6 +70,7 @@ impl JetStream {
         let current = self.monitor.state();
         let next = State::new(connection, bindings).await;
         next.probe.servers()?;
+
         for (destination, binding) in next.bindings.iter() {
             if current.bindings.get(destination) == Some(binding)
                 && let Ok(in_use) = current.probe.stream(destination)
@@ -82,6 +83,7 @@ impl JetStream {
                 return Err(rejected(FailureClass::DestinationChanged, reason));
             }
         }
+
         self.monitor.replace(next);
         Ok(())
     }
@@ -133,6 +135,7 @@ impl Broker for JetStream {
         let previous = (self.latest_batches.lock())
             .unwrap_or_else(PoisonError::into_inner)
             .insert(batch.lane.number, LatestBatch { id, is_complete });
+
         let task = tokio::spawn(async move {
             let result = send(&monitor, &*generations, &batch, &records, previous, called)
                 .await
@@ -143,6 +146,7 @@ impl Broker for JetStream {
             let _ = completed.send(result.end == BatchOutcome::Complete);
             result
         });
+
         Box::pin(async move {
             task.await.unwrap_or_else(|_| {
                 let reason = "the NATS client is shutting down";
@@ -202,10 +206,12 @@ async fn send(
     if batch.follows.is_some() && batch.follows != completed {
         return Ok(PublishResult::nothing(BatchOutcome::Short));
     }
+
     let generations = generations.map_err(|error| {
         let reason = format!("cannot read the batch's delivery generations: {error}");
         rejected(FailureClass::Unknown, reason)
     })?;
+
     let state = monitor.state();
     let destination = &batch.lane.destination;
     let stream = state.probe.stream(destination)?;
@@ -221,6 +227,7 @@ async fn send(
             stream.max_message_bytes,
         )
     };
+
     let send = called.elapsed();
     let (offsets, end) =
         batch::publish(connection, binding, &stream.domain, &batch.events, headers_of).await;

@@ -33,6 +33,7 @@ pub(super) fn headers(
             "the stored envelope is malformed: its contract id and version cannot be read",
         )
     })?;
+
     if record.is_some_and(|record| {
         record.value.as_ref() != Some(&event.envelope)
             || record.key.as_deref() != Some(event.key.as_bytes())
@@ -42,11 +43,13 @@ pub(super) fn headers(
         );
         return Err(rejected(FailureClass::DestinationChanged, reason));
     }
+
     let rendered = record.iter().flat_map(|record| &record.headers);
     let declared = rendered
         .map(|(name, value)| (name.as_str(), value.as_deref()))
         .filter(|(name, _)| !header::ALL.contains(name));
     let message_id = message_id(event, generation);
+
     let mut headers = HeaderMap::new();
     let mut bytes = HEADER_FRAMING + event.envelope.len();
     let own = [
@@ -58,6 +61,7 @@ pub(super) fn headers(
         (header::TRACEPARENT, event.traceparent.as_deref()),
         (header::TRACESTATE, event.tracestate.as_deref()),
     ];
+
     for (name, value) in own.into_iter().chain(declared) {
         if let Some(value) = value {
             bytes += name.len() + ": \r\n".len() + value.len();
@@ -65,6 +69,7 @@ pub(super) fn headers(
             headers.insert(name, value.replace(['\r', '\n'], " "));
         }
     }
+
     if bytes > max_bytes {
         let reason = format!(
             "the message has {bytes} bytes, but the max_msg_size of stream {stream} and the server's max_payload \

@@ -60,6 +60,7 @@ impl Probe {
         if let Err(failure) = require_supported(connection).await {
             return Self { servers: Err(failure), streams: BTreeMap::new() };
         }
+
         let names: BTreeSet<&str> =
             bindings.values().map(|binding| binding.stream.as_str()).collect();
         let requests = names.iter().map(|name| api::stream_info(connection, name));
@@ -74,6 +75,7 @@ impl Probe {
                 domain: info.domain.clone(),
             })
         };
+
         // A server that is cut off from its cluster stays connected.
         // Another relay may reach a better one.
         let outages: Option<Vec<&Failure>> = infos
@@ -89,6 +91,7 @@ impl Probe {
             })
             .collect();
         let outage = outages.and_then(|all| all.into_iter().next());
+
         Self {
             servers: outage.map_or(Ok(()), |failure| {
                 Err(rejected(FailureClass::BrokerUnavailable, &failure.reason))

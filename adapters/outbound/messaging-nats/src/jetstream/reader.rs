@@ -75,6 +75,7 @@ impl StreamReader {
                 "it is a Kafka topic, and the profile is for JetStream",
             ));
         };
+
         let connect = || Connection::open(&self.settings);
         let connection = self
             .connection
@@ -86,6 +87,7 @@ impl StreamReader {
                 FailureClass::DestinationMissing => TopicReadError::Missing(topic.to_owned()),
                 _ => unavailable(topic, failure.reason),
             })?;
+
         let cursor = Cursor {
             connection: connection.clone(),
             topic: topic.to_owned(),
@@ -112,6 +114,7 @@ impl TopicReader for StreamReader {
     ) -> Result<Box<dyn TopicCursor>, TopicReadError> {
         let (_, mut cursor) = self.open(topic).await?;
         let first = cursor.next;
+
         let end = cursor.end[&0];
         cursor.next = match from {
             ReadFrom::Beginning => first,
@@ -155,13 +158,16 @@ impl TopicCursor for Cursor {
         let mut records = Vec::new();
         let mut bytes = 0;
         let end = self.end[&0];
+
         let max_payload = self.connection.client.max_payload().max(1);
         let max_requests = (MAX_RESPONSE_BYTES / max_payload).clamp(1, MAX_REQUESTS);
+
         while self.next < end && records.len() < MAX_BATCH_RECORDS && bytes < MAX_BATCH_BYTES {
             let sequences = (self.next..end).take(self.requests);
             let requests = sequences.map(|sequence| self.get(json!({ "seq": sequence })));
             let responses = try_join_all(Vec::from_iter(requests)).await?;
             let before = records.len();
+
             for response in responses {
                 match response.filter(|record| record.offset < end) {
                     // Every request for a sequence in a gap returns the message after the gap.
@@ -186,6 +192,7 @@ impl Cursor {
         request["next_by_subj"] = self.subject.as_str().into();
         let topic = &self.topic;
         let stream = &self.stream;
+
         match api::call::<Found>(&self.connection, "STREAM.MSG.GET", stream, request).await {
             Ok(Ok(found)) => match found.message.record() {
                 Some(record) => Ok(Some(record)),
@@ -206,6 +213,7 @@ impl StoredMessage {
             let (name, value) = line.split_once(':')?;
             Some((name.to_owned(), Some(value.trim().as_bytes().to_vec())))
         });
+
         let time = OffsetDateTime::parse(&self.time, &Rfc3339).ok()?;
         let mut record = TopicRecord {
             partition: 0,

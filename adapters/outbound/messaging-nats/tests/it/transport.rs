@@ -39,10 +39,12 @@ async fn stores_each_id_once_and_reports_refusals() {
         assert!(stored("1").await, "a full stream recognizes a stored id");
         assert!(!stored("2").await, "{} on {nodes} nodes acknowledged a refused id", version.0);
         assert_refused(&publish(&connection, message("other", "3")).await, "no stream captures");
+
         let elsewhere = Outgoing { stream: Some("T".to_owned()), ..message("s.ask", "4") };
         assert_refused(&publish(&connection, elsewhere).await, "10060");
         let large = Outgoing { payload: "5".repeat(2 << 20), ..message("s.ask", "5") };
         assert_refused(&publish(&connection, large).await, "max payload");
+
         nats.answer("STREAM.PURGE.S", &json!({}));
         if (version, nodes) == (VERSIONS[0], 3) {
             // This version blocks a refused id for the whole duplicate window.
@@ -53,6 +55,7 @@ async fn stores_each_id_once_and_reports_refusals() {
             );
             continue;
         }
+
         eventually("the refused message is stored", async || stored("2").await).await;
         assert_eq!(nats.answer("STREAM.INFO.S", &json!({}))["state"]["messages"], 1);
     }
@@ -66,6 +69,7 @@ async fn is_drained_only_when_earlier_messages_are_acknowledged() {
         let drained = async |time_ms| connection.is_drained(&answers, time_ms).await.unwrap();
         connection.publish(&[message("s.ask", "0")]).await;
         assert!(drained(u64::MAX).await, "other subjects do not count");
+
         connection.publish(&[message("s.answer", "1")]).await;
         let mut subscription =
             connection.subscribe(&Source::Consumer(answers.clone())).await.unwrap();
@@ -73,12 +77,14 @@ async fn is_drained_only_when_earlier_messages_are_acknowledged() {
         let stored_ms = first.stored_ms.unwrap();
         assert_eq!((first.subject.as_str(), &first.payload[..]), ("s.answer", &b"1"[..]));
         assert_eq!((drained(stored_ms - 1).await, drained(stored_ms).await), (true, false));
+
         subscription.settle(&[Disposition::Redeliver(Duration::from_millis(10))]).await.unwrap();
         assert_eq!(receive_one(&mut *subscription).await, first);
         connection.publish(&[message("s.answer", "2")]).await;
         subscription.settle(&[Disposition::Acknowledge]).await.unwrap();
         eventually("the first message is acknowledged", async || drained(stored_ms).await).await;
         assert!(!drained(u64::MAX).await);
+
         let missing =
             connection.subscribe(&Source::Consumer(consumer("absent"))).await.err().unwrap();
         assert!(missing.to_string().contains("bundle provision --apply"), "{missing}");
@@ -92,6 +98,7 @@ async fn delivers_core_messages_and_refuses_while_disconnected() {
     let mut subscription = connection.subscribe(&Source::Core("core.*".to_owned())).await.unwrap();
     let core = Outgoing { stream: None, ..message("core.a", "1") };
     assert_eq!(publish(&connection, core.clone()).await, Published::Acknowledged);
+
     let received = receive_one(&mut *subscription).await;
     assert_eq!((received.subject.as_str(), received.stored_ms), ("core.a", None));
     drop(nats);
@@ -107,11 +114,13 @@ async fn distinguishes_replies_from_silence_and_from_a_capturing_stream() {
         let connection = prepare(&nats, 1, 100).await;
         let ask = async |subject, limit| connection.request(subject, b"1", limit).await;
         assert!(matches!(ask("rpc", TIMEOUT).await, Response::Refused(_)));
+
         let captured = ask("s.rpc", TIMEOUT).await;
         assert!(
             matches!(&captured, Response::Unknown(text) if text.starts_with("stream S captures s.rpc")),
             "{captured:?}"
         );
+
         let _silent = connection.subscribe(&Source::Core("silent".to_owned())).await.unwrap();
         assert!(matches!(ask("silent", Duration::from_millis(100)).await, Response::Unknown(_)));
 
@@ -123,6 +132,7 @@ async fn distinguishes_replies_from_silence_and_from_a_capturing_stream() {
             write!(responder.get_mut(), "PUB {inbox} {}\r\n{reply}\r\n", reply.len()).unwrap();
             Message::read(&mut responder)
         });
+
         eventually("the responder replies", async || {
             ask("rpc", TIMEOUT).await == Response::Received(reply.into())
         })

@@ -17,12 +17,14 @@ async fn retries_failures_discards_malformed_requests_and_pulls_while_busy() {
         let pulling =
             async || connection.are_pulling(&[consumer("ask"), consumer("absent")]).await.unwrap();
         assert_eq!(pulling().await, [false, false]);
+
         let worker = Worker {
             connection: connection.clone(),
             stream: "S".to_owned(),
             consumer: "ask".to_owned(),
             result_subject: "s.answer".to_owned(),
         };
+
         let (calls, release) = (&AtomicU32::new(0), &Notify::new());
         let handler = |number: u32| async move {
             if calls.fetch_add(1, Ordering::SeqCst) == 0 {
@@ -31,21 +33,25 @@ async fn retries_failures_discards_malformed_requests_and_pulls_while_busy() {
             release.notified().await;
             Ok(number * 2)
         };
+
         let checks = async {
             connection.publish(&[message("s.ask", "malformed"), message("s.ask", "21")]).await;
             eventually("the request is redelivered", async || calls.load(Ordering::SeqCst) >= 2)
                 .await;
             eventually("the busy worker pulls", async || pulling().await == [true, false]).await;
             assert!(!connection.is_drained(&consumer("ask"), u64::MAX).await.unwrap());
+
             release.notify_one();
             let mut answers =
                 connection.subscribe(&Source::Consumer(consumer("answer"))).await.unwrap();
             assert_eq!(receive_one(&mut *answers).await.payload, b"42");
+
             eventually("both requests are settled", async || {
                 connection.is_drained(&consumer("ask"), u64::MAX).await.unwrap()
             })
             .await;
         };
+
         tokio::select! {
             ended = worker.run(handler) => panic!("{ended:?}"),
             () = checks => {}
@@ -64,6 +70,7 @@ async fn a_handler_that_panics_or_hangs_affects_only_its_own_request() {
         consumer: "ask".to_owned(),
         result_subject: "s.answer".to_owned(),
     };
+
     let calls = &AtomicU32::new(0);
     let handler = |number: u32| async move {
         match number {
@@ -72,6 +79,7 @@ async fn a_handler_that_panics_or_hangs_affects_only_its_own_request() {
         }
         Ok::<_, String>(number * 2)
     };
+
     let checks = async {
         connection.publish(&[message("s.ask", "0"), message("s.ask", "21")]).await;
         let answers = Source::Consumer(consumer("answer"));
@@ -79,6 +87,7 @@ async fn a_handler_that_panics_or_hangs_affects_only_its_own_request() {
         assert_eq!(receive_one(&mut *answers).await.payload, b"42");
         assert!(!connection.is_drained(&consumer("ask"), u64::MAX).await.unwrap());
     };
+
     tokio::select! {
         ended = worker.run(handler) => panic!("{ended:?}"),
         () = checks => {}

@@ -45,6 +45,7 @@ impl Application {
         let Some(pool) = lock(&self.unchecked).take() else {
             return Ok(());
         };
+
         let actual = settings(handler).await?;
         // The pool may be busy or closed, which must not delay the handler.
         tokio::spawn(async move {

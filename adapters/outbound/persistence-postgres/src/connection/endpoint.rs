@@ -64,6 +64,7 @@ impl Endpoint {
         {
             return Ok(Arc::clone(route));
         }
+
         let tunnel = self.upstream.clone().map(Tunnel::open).transpose()?;
         let options = match &tunnel {
             Some(tunnel) => tunnel.redirect(self.options.clone()),

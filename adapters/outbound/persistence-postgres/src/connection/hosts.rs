@@ -46,6 +46,7 @@ impl Hosts {
         if has_no_cache(&endpoints[0].options) {
             statements.stop_reusing();
         }
+
         Self {
             selected: Mutex::new((endpoints.len() == 1).then_some(0)),
             endpoints,
@@ -86,6 +87,7 @@ impl Hosts {
         {
             return result.clone().map_err(Fault::Unavailable);
         }
+
         let result = match self.connect(default_timeout).await {
             Ok((index, connection)) => {
                 let _ = timeout(default_timeout, connection.close()).await;
@@ -106,6 +108,7 @@ impl Hosts {
         let limit = self.connect_timeout.unwrap_or(default_timeout);
         let selected = self.selected();
         let others = (0..self.endpoints.len()).filter(|index| Some(*index) != selected);
+
         let mut reasons = Vec::new();
         for index in selected.into_iter().chain(others) {
             let endpoint = &self.endpoints[index];

@@ -69,6 +69,7 @@ impl Parameters {
             let is_word = name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
             let may_be_secret = after_secret || !is_word || value.is_empty() || value.contains('@');
             after_secret |= name.ends_with("password");
+
             // The spellings that sqlx accepts besides libpq's.
             let name = match &*name {
                 "ssl-mode" => "sslmode",
@@ -112,6 +113,7 @@ impl Parameters {
             if satisfied.is_some_and(|(_, value)| value.eq_ignore_ascii_case(&one.value)) {
                 continue;
             }
+
             match UNSUPPORTED.iter().find(|(names, _)| names.contains(&one.name.as_str())) {
                 Some((_, advice)) => self.warn(&one.name, &format!("is ignored: {advice}")),
                 None if one.may_be_secret && satisfied.is_none() => self.warn(

@@ -46,6 +46,7 @@ pub(crate) fn parse(text: &str, protected: bool) -> Result<Hosts, UrlError> {
     for name in FORWARDED {
         forwarded.extend(parameters.take(name).map(|value| (name.to_owned(), value)));
     }
+
     let mut endpoints = Vec::new();
     for address in addresses {
         // sqlx reads the password file while it parses, so each host gets its own URL.
@@ -54,10 +55,12 @@ pub(crate) fn parse(text: &str, protected: bool) -> Result<Hosts, UrlError> {
             .extend_pairs(&forwarded)
             .append_pair("host", &address.host)
             .append_pair("port", &address.port.to_string());
+
         let options = PgConnectOptions::from_url(&url)
             .map_err(|_| UrlError::Malformed)?
             .application_name(application.as_deref().unwrap_or("countersign"))
             .disable_statement_logging();
+
         let mut tls = Tls::from_options(&options);
         tls.crl.clone_from(&crl);
         tls.mode = match mode {
@@ -71,12 +74,15 @@ pub(crate) fn parse(text: &str, protected: bool) -> Result<Hosts, UrlError> {
             }
             Some(mode) => mode,
         };
+
         if protected && !tls.is_required() && !address.is_local() {
             return Err(UrlError::Unprotected);
         }
+
         if address.is_socket() && !matches!(mode, None | Some(PgSslMode::Disable)) {
             parameters.warn("sslmode", "is ignored for Unix sockets, which never use TLS");
         }
+
         report_unused_tls(&tls, &mut parameters);
         endpoints.push(Endpoint::new(options, address.hostaddr, tls));
     }
@@ -93,17 +99,20 @@ pub(crate) fn parse(text: &str, protected: bool) -> Result<Hosts, UrlError> {
             several
         }
     };
+
     match parameters.take("connect_timeout").map(|value| value.parse()) {
         None => {}
         Some(Ok(seconds @ 1..)) => hosts.connect_timeout = Some(Duration::from_secs(seconds)),
         Some(_) => parameters
             .warn("connect_timeout", "is ignored: use a whole number of seconds, at least 1"),
     }
+
     match parameters.take("pgbouncer").as_deref() {
         None | Some("false") => {}
         Some("true") => hosts.statements.stop_reusing(),
         Some(_) => parameters.warn("pgbouncer", "is ignored: use true or false"),
     }
+
     hosts.warnings = parameters.into_warnings();
     Ok(hosts)
 }
@@ -139,6 +148,7 @@ fn take_ssl_mode(text: &str, parameters: &mut Parameters) -> Option<String> {
     if mode.is_some() || is_libpq {
         return mode;
     }
+
     let mode = parameters.take("ssl")?.to_ascii_lowercase();
     match mode.as_str() {
         "true" | "" => Some("verify-full".to_owned()),
@@ -160,6 +170,7 @@ fn addresses(host_list: &str, parameters: &mut Parameters) -> Option<Vec<Address
         hosts.push(host.decode_utf8().ok()?.into_owned());
         ports.push(port.to_owned());
     }
+
     let mut hosts = parameters.take("host").map_or(hosts, split);
     let mut ports = parameters.take("port").map_or(ports, split);
     let hostaddrs = parameters.take("hostaddr").map(split);
@@ -168,6 +179,7 @@ fn addresses(host_list: &str, parameters: &mut Parameters) -> Option<Vec<Address
     if hosts == [""] {
         hosts = hostaddrs.clone().unwrap_or_else(|| split(default_host.clone()));
     }
+
     let hostaddrs = hostaddrs.unwrap_or_else(|| vec![String::new(); hosts.len()]);
     if let [port] = &ports[..] {
         ports = vec![port.clone(); hosts.len()];
@@ -175,6 +187,7 @@ fn addresses(host_list: &str, parameters: &mut Parameters) -> Option<Vec<Address
     if ports.len() != hosts.len() || hostaddrs.len() != hosts.len() {
         return None;
     }
+
     let entries = hosts.into_iter().zip(hostaddrs).zip(ports);
     let addresses = entries.map(|((host, hostaddr), port)| {
         let port = if port.is_empty() { defaults.get_port() } else { port.parse().ok()? };
@@ -201,12 +214,14 @@ fn report_unused_tls(tls: &Tls, parameters: &mut Parameters) {
     } else if !tls.verifies() && matches!(tls.root, Some(Pem::File(_))) {
         parameters.warn("sslrootcert", "names a missing file, so the server is not verified; fix the path and use sslmode=verify-full");
     }
+
     if tls.crl.as_ref().is_some_and(|file| !tls.verifies() || !file.exists()) {
         parameters.warn(
             "sslcrl",
             "is ignored: the file is missing or sslmode does not verify the server",
         );
     }
+
     for (name, pem) in [("sslcert", &tls.certificate), ("sslkey", &tls.key)] {
         if pem.is_some() && matches!(tls.mode, PgSslMode::Disable | PgSslMode::Allow) {
             parameters.warn(name, "is ignored: the connection does not use TLS");

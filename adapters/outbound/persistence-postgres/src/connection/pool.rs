@@ -209,6 +209,7 @@ impl Pool {
         let (hosts, index, mut tx) = self.acquire(Purpose::Poll, self.deadline).await?;
         let row = tx.connection().fetch_optional(AssertSqlSafe(sql));
         let row = timeout(self.deadline, row).await;
+
         match row.unwrap_or_else(|_| Err(late())) {
             Ok(row) => {
                 tx.release();
@@ -242,6 +243,7 @@ impl Pool {
             }
             Ok(begun)
         });
+
         match begun.await.unwrap_or_else(|_| Err(late().into())) {
             Ok((read_only, rows)) => {
                 self.read_only().seen |= read_only;
@@ -295,11 +297,13 @@ impl Pool {
             }
             None => None,
         };
+
         let hosts = self.hosts();
         let index = match hosts.selected() {
             Some(index) => index,
             None => hosts.search(self.default_timeout()).await?,
         };
+
         let pool = self.pool_for(&hosts, index)?;
         let error = match pool.acquire(self.deadline).await {
             Ok(connection) => {
@@ -308,9 +312,11 @@ impl Pool {
             }
             Err(error) => error,
         };
+
         let unavailable = |reason: String| {
             format!("no connection to the database at {}: {reason}", hosts.endpoints[index])
         };
+
         if matches!(error, sqlx::Error::PoolTimedOut) {
             pool.note_timeout();
 
@@ -319,6 +325,7 @@ impl Pool {
             if hosts.search(self.default_timeout()).await? != index {
                 return Err(primary_changed());
             }
+
             return Err(Fault::Unavailable(unavailable(format!(
                 "none of the pool's {} connections became available within {:.1?}; look for slow transactions, or raise \
                  postgres.max-connections (in a Rust service, its number of connections)",
@@ -326,6 +333,7 @@ impl Pool {
                 pool.pool.options().get_acquire_timeout(),
             ))));
         }
+
         let reason = explain(&error);
         let fault = match Fault::from(error) {
             // PgBouncer reports a failed login with the SQLSTATE of a statement mix-up.
@@ -352,6 +360,7 @@ impl Pool {
         if let Some(pool) = self.borrowed() {
             return Ok(RecentFirst::borrowed(pool.clone()));
         }
+
         let route = hosts.endpoints[index].route()?;
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         match &*state {
@@ -432,6 +441,7 @@ async fn begin(
         "{reset}BEGIN {isolation} READ WRITE; {settings}; \
          SELECT current_setting('default_transaction_read_only') = 'on' AS read_only, {catalog} AS in_catalog, {BACKEND}; {first}"
     );
+
     // A new connection may reach the primary even at the same address, through DNS or a load
     // balancer.
     let demoted = |reason| Fault::Again(format!("{}: {reason}", hosts.endpoints[index]));
@@ -449,11 +459,13 @@ async fn begin(
     if hosts.rejects_read_only && read_only {
         return Err(demoted(READ_ONLY));
     }
+
     if prepares && !reuses {
         connection.clear_cached_statements().await?;
     } else if prepares && is_own {
         verify_backend(connection, &row).await?;
     }
+
     let read_only = read_only || Columns(&row).get("in_catalog")?;
     Ok((read_only, rows.collect()))
 }

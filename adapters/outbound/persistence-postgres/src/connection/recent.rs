@@ -102,6 +102,7 @@ impl RecentFirst {
             state.waiting += 1;
             (state.kept.pop(), Waiting(self))
         };
+
         if let Some((mut connection, since)) = kept {
             let idle = since.elapsed();
             if idle < LONGEST_IDLE && is_usable(&mut connection, idle, deadline).await {
@@ -109,6 +110,7 @@ impl RecentFirst {
             }
             connection.discard();
         }
+
         let Some(logins) = &self.background_logins else {
             return self.check_out(deadline).await;
         };
@@ -119,9 +121,11 @@ impl RecentFirst {
         if let Ok(result) = timeout(POLL_INTERVAL, &mut attempt).await {
             return result;
         }
+
         let (sender, mut receiver) = oneshot::channel();
         self.state().overdue.retain(|task| !task.is_closed());
         self.state().overdue.push_back(sender);
+
         let connection = loop {
             let mut idle = tokio::select! {
                 biased;
@@ -134,6 +138,7 @@ impl RecentFirst {
             }
             idle.discard();
         };
+
         // The pool could not grow if every slow login were cancelled.
         if let Ok(permit) = Arc::clone(logins).try_acquire_owned() {
             let mut closed = self.pool.close_event();
@@ -174,6 +179,7 @@ impl RecentFirst {
                 Err(unwanted) => connection = unwanted,
             }
         }
+
         if state.waiting == 0 && !state.closed {
             if state.kept.len() == self.most_kept {
                 state.kept.remove(0);

@@ -69,6 +69,7 @@ pub(super) async fn verify_backend(
     let marker = format!("SELECT /* backend {backend} */");
     let cached = connection.cached_statements_size();
     connection.prepare(AssertSqlSafe(marker).into_sql_str()).await?;
+
     let moved = cached > 0 && connection.cached_statements_size() > cached;
     if moved || Columns(row).get::<Option<bool>>("pooled")? == Some(true) {
         let renamed = "SELECT bool_and(NOT starts_with(name, 'sqlx_s_')) IS TRUE FROM pg_prepared_statements \

@@ -66,6 +66,7 @@ impl Tls {
         };
         let root = pem("sslrootcert");
         let system_roots = root == Some(Pem::File("system".into()));
+
         Self {
             mode: options.get_ssl_mode(),
             root: root.filter(|_| !system_roots),
@@ -132,12 +133,14 @@ impl Tls {
             ssl.set_hostname(host)
                 .map_err(failed("send the host name, which may have up to 255 bytes"))?;
         }
+
         let rejected = |reason: &str| {
             let roots = if self.root.is_some() { "sslrootcert" } else { "the system CAs" };
             format!(
                 "the server's certificate failed verification against {roots}: {reason}; check the host name and sslrootcert"
             )
         };
+
         let mut stream = SslStream::new(ssl, socket).map_err(failed("create a connection"))?;
         if let Err(error) = Pin::new(&mut stream).connect().await {
             let result = stream.ssl().verify_result();
@@ -147,6 +150,7 @@ impl Tls {
                 format!("TLS handshake failed: {error}").into()
             });
         }
+
         let peer = stream.ssl().peer_certificate();
         if checks_name && !peer.is_some_and(|peer| names_host(&peer, host, ip)) {
             let kind = if ip.is_some() { "IP address" } else { "hostname" };
@@ -167,6 +171,7 @@ impl Tls {
             context.set_verify(SslVerifyMode::PEER);
             self.load_trust(&mut context)?;
         }
+
         match (&self.certificate, &self.key) {
             (None, None) => {}
             (Some(certificate), Some(key)) => {
@@ -177,6 +182,7 @@ impl Tls {
                         .add_extra_chain_cert(intermediate)
                         .map_err(failed("use the chain in sslcert"))?;
                 }
+
                 // Without a passphrase, OpenSSL would prompt for one on the terminal.
                 let key = pem::separate(&key.read("sslkey")?);
                 let key = PKey::private_key_from_pem_passphrase(key.as_bytes(), b"")
@@ -199,10 +205,12 @@ impl Tls {
                 system.iter().filter_map(|der| X509::from_der(der).ok()).collect()
             }
         };
+
         let store = context.cert_store_mut();
         for root in roots {
             store.add_cert(root).map_err(failed("trust a root certificate"))?;
         }
+
         if let Some(file) = self.crl.as_ref().filter(|file| file.exists()) {
             library_input::REVOCATION_LIST
                 .check(file)
@@ -212,6 +220,7 @@ impl Tls {
                 .map_err(failed("load sslcrl"))?
                 .load_crl_file(file, SslFiletype::PEM)
                 .map_err(|_| "sslcrl is not a readable PEM certificate revocation list")?;
+
             store
                 .set_flags(X509VerifyFlags::CRL_CHECK | X509VerifyFlags::CRL_CHECK_ALL)
                 .map_err(failed("use sslcrl"))?;
@@ -243,6 +252,7 @@ impl Pem {
             };
             certificates.extend(X509::stack_from_pem(block.as_bytes()).map_err(unreadable)?);
         }
+
         if certificates.is_empty() {
             Err(format!("{parameter} does not contain PEM certificates; convert a DER file with `openssl x509 -inform der`, and save a UTF-16 file as UTF-8").into())
         } else {
@@ -271,6 +281,7 @@ fn names_host(certificate: &X509, host: &str, ip: Option<IpAddr>) -> bool {
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
     });
+
     let mut has_own_type = false;
     for name in certificate.subject_alt_names().into_iter().flatten() {
         if let Some(pattern) = name.dnsname() {
@@ -285,6 +296,7 @@ fn names_host(certificate: &X509, host: &str, ip: Option<IpAddr>) -> bool {
             }
         }
     }
+
     let mut common_names = certificate.subject_name().entries_by_nid(Nid::COMMONNAME);
     let common_name = common_names.next().filter(|_| !has_own_type);
     common_name.is_some_and(|name| matches_name(name.data().as_slice(), host))

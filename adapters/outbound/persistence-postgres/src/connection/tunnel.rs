@@ -104,6 +104,7 @@ async fn accept(socket: UnixListener, upstream: Arc<Upstream>) {
     let this_process = std::process::id().cast_signed();
     let mut backoff = tokio::time::interval(ACCEPT_BACKOFF);
     backoff.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         let Ok((client, _)) = socket.accept().await else {
             backoff.tick().await;
@@ -135,6 +136,7 @@ async fn forward(mut client: UnixStream, upstream: Arc<Upstream>) -> io::Result<
     let mut startup = length.to_be_bytes().to_vec();
     let mut body = (&mut client).take(length.saturating_sub(4).into());
     body.read_to_end(&mut startup).await?;
+
     let connected = tokio::select! {
         connected = upstream.connect(&startup) => connected,
         _ = client.read_u8() => return Ok(()),
@@ -144,6 +146,7 @@ async fn forward(mut client: UnixStream, upstream: Arc<Upstream>) -> io::Result<
         Err(error) => return client.write_all(&error_response(&error)).await,
     };
     let (mut from_client, mut to_client) = client.split();
+
     tokio::select! {
         // A server that shuts down sends the reason first.
         biased;

@@ -77,9 +77,11 @@ mod tests {
         for _ in 0..1_000 {
             assert!(pin!(turns.take(0, now)).poll(context).is_pending());
         }
+
         for _ in 0..1_000 {
             turns.count(1, now);
         }
+
         let while_busy = pin!(turns.take(1, now)).poll(context);
         assert!(matches!(while_busy, Poll::Ready(None)));
         let later = now + Duration::from_secs(2);

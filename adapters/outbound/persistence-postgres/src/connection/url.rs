@@ -109,6 +109,7 @@ mod tests {
             let found: Vec<_> = hosts.endpoints.iter().map(ToString::to_string).collect();
             assert_eq!(found.join(" "), expected);
         }
+
         for url in [
             "a,b?port=1,2,3",
             "a,b?hostaddr=::1",
@@ -139,6 +140,7 @@ mod tests {
             assert_eq!(options.get_ssl_mode() as u8, mode as u8, "{url}");
             assert!(hosts.warnings.is_empty(), "{url}");
         }
+
         for (url, error) in [
             ("postgresql+asyncpg://db/x?ssl=disable", UrlError::Unprotected),
             ("postgresql+asyncpg://db/x?ssl=on", UrlError::Malformed),
@@ -155,6 +157,7 @@ mod tests {
         for url in ["localhost?", "127.0.0.2,[::1]?", "?host=/run/pg&", "db?hostaddr=::1&"] {
             assert_eq!(error(url), None, "{url}");
         }
+
         for url in [
             "localhost,db?",
             "localhost?host=db&",
@@ -197,6 +200,7 @@ mod tests {
         let mode = |url: &str, protected| {
             parse(url, protected).map(|hosts| hosts.endpoints[0].options.get_ssl_mode() as u8)
         };
+
         let full = Ok(PgSslMode::VerifyFull as u8);
         assert_eq!(mode("postgres://u:p@db/x", true), full);
         assert_eq!(mode("postgres://u:p@db/x?sslmode=verify-full", true), full);
@@ -206,6 +210,7 @@ mod tests {
             mode("postgres://u:p@db/x?sslmode=disable", false),
             Ok(PgSslMode::Disable as u8)
         );
+
         for bad in ["", "db", "mysql://u:hunter2@db/x", "postgres://u:hunter2@db:port/x"] {
             assert_eq!(mode(bad, false), Err(UrlError::Malformed), "{bad}");
         }

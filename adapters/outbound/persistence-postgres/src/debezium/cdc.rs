@@ -66,6 +66,7 @@ impl CdcStore for PostgresStore {
         let row = rows.row()?;
         let destinations: Vec<String> = row.get("destinations")?;
         let topics: Vec<String> = row.get("topics")?;
+
         Ok(Survey {
             name: row.get("name")?,
             publication: row.get("publication")?,
@@ -94,6 +95,7 @@ impl CdcStore for PostgresStore {
             json!({"topic": topic, "destination": destination, "offsets": offsets})
         });
         let topics = topics.collect::<serde_json::Value>().to_string();
+
         self.run_query(|| {
             query(
                 "SELECT countersign.cdc_register($1, $2, $3::text::jsonb, $4, $5, $6::text::jsonb)",
@@ -223,6 +225,7 @@ impl ExpectedEvents for Pending {
                 .bind(self.connector)
                 .bind(RESEND_BATCH)
                 .bind(context.approval.is_some());
+
             let rows = tx.fetch(backfill).await?;
             let row = rows.row()?;
             let taken = count(row, "taken")?;
@@ -232,6 +235,7 @@ impl ExpectedEvents for Pending {
                 lost: taken - resent,
                 finished: taken < u64::from(RESEND_BATCH.unsigned_abs()),
             };
+
             let details = json!({"resent": resent, "lost": batch.lost, "finished": batch.finished});
             audit::write(&mut tx, &context.entry("cdc_backfill", &self.name, &details)).await?;
             tx.commit().await?;
@@ -247,6 +251,7 @@ fn connector(row: Columns<'_>, role: ConnectorRole) -> Decoded<Connector> {
         let seconds = row.get::<Option<f64>>(column)?;
         Ok(Duration::try_from_secs_f64(seconds.unwrap_or_default()).unwrap_or_default())
     };
+
     let gap = |cause| -> Decoded<Gap> {
         Ok(Gap {
             cause: GapCause::from_name(cause).ok_or_else(|| invalid("gap_cause"))?,
@@ -254,6 +259,7 @@ fn connector(row: Columns<'_>, role: ConnectorRole) -> Decoded<Connector> {
             resolved: row.get("gap_resolved")?,
         })
     };
+
     let slot = |active| -> Decoded<Slot> {
         Ok(Slot {
             active,
@@ -262,6 +268,7 @@ fn connector(row: Columns<'_>, role: ConnectorRole) -> Decoded<Connector> {
             retained_bytes: count(row, "retained_bytes")?,
         })
     };
+
     Ok(Connector {
         id: row.get("id")?,
         name: row.get("name")?,

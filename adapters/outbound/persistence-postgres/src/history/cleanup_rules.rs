@@ -30,9 +30,11 @@ pub(super) fn record_watched<'q>(
         "SIZE": bounds.size_limit,
         "COMPACTION": (cleanup.compacts && topic.compacted).then_some(cleanup.tombstone_millis.unwrap_or(UNLIMITED_MILLIS)),
     });
+
     let partitions = (0_i32..).zip(bounds.starts.iter().zip(&bounds.ends));
     let filled =
         partitions.filter_map(|(partition, (start, end))| (start < end).then_some(partition));
+
     sqlx::query("SELECT countersign.record_cleanup_rules($1, $2, $3, $4, $5::jsonb, $6, $7, $8)")
         .bind(destination)
         .bind(topic.name)

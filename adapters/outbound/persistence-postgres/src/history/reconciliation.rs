@@ -40,6 +40,7 @@ impl ReconciliationStore for PostgresStore {
             let record = || cleanup_rules::record_watched(destination, topic, bounds);
             self.run(async |tx| tx.fetch_and_commit(record()).await).await?;
         }
+
         self.run_for(STEP_DEADLINE, async |mut tx| {
             let end_offsets = observe_log(&mut tx, destination, topic).await?;
             let step = sqlx::query("SELECT countersign.reconcile($1, $2, $3, $4) AS more")
@@ -76,9 +77,11 @@ impl ReconciliationStore for PostgresStore {
             "kind": filter.kind,
             "event": filter.event,
         });
+
         let mut after = filter.after.as_deref().unwrap_or_default().split('~');
         let position: i64 = after.next().and_then(|text| text.parse().ok()).unwrap_or(-1);
         let after: Vec<&str> = after.chain([""; 4]).take(4).collect();
+
         self.run(async |tx| {
             let list = sqlx::query(include_str!("sql/discrepancies.sql"))
                 .bind(wanted.to_string())
@@ -101,6 +104,7 @@ async fn observe_log<'t>(
 ) -> Result<&'t [i64]> {
     let observe = "SELECT countersign.observe_log($1, $2, $3, $4, $5, $6, $7 * interval '1 ms', $8 * interval '1 s') AS is_current";
     let bounds = topic.bounds.as_ref();
+
     // Compaction can move the start of a partition that still has records.
     let starts = bounds.map(|topic| {
         let start = |(start, end): (&i64, &i64)| {
@@ -108,6 +112,7 @@ async fn observe_log<'t>(
         };
         Vec::from_iter(topic.starts.iter().zip(&topic.ends).map(start))
     });
+
     let observe = sqlx::query(observe)
         .bind(destination)
         .bind(topic.shared)
@@ -132,15 +137,18 @@ pub(crate) async fn repair(
         let reason = "Only the relay can resend events. Switch the publication authority to POLLING_V2 first.";
         return Ok(Err(Rejection::NotAllowed(reason.to_owned())));
     }
+
     let repair =
         sqlx::query("SELECT * FROM countersign.repair_discrepancies($1::jsonb, $2, $3, $4)")
             .bind(filter(action))
             .bind(id.as_str())
             .bind(context.approval.is_some())
             .bind(REPAIR_EVENTS);
+
     let row = tx.fetch(repair).await?;
     let row = row.row()?;
     let past_horizon = row.count("past_horizon")?;
+
     let unexplained = row.count("unexplained")?;
     if row.count("selected")? == 0 {
         return Ok(Err(match (past_horizon, unexplained) {
@@ -158,6 +166,7 @@ pub(crate) async fn repair(
             ),
         }));
     }
+
     let republishes: bool = row.get("republishes")?;
     Ok(Ok(json!({
         "resent": row.count("resent")?,
@@ -183,6 +192,7 @@ pub(crate) async fn acknowledge(
     let event_ids: Vec<String> = row.get("event_ids")?;
     let open = "SELECT FROM countersign.open_discrepancies($1::jsonb, false, 1)";
     let open = tx.fetch(sqlx::query(open).bind(filter(action))).await?;
+
     Ok(match row.count("acknowledged")? {
         0 if waived.is_empty() => Err(Rejection::Unchanged(NO_MATCH.to_owned())),
         count => Ok(json!({
@@ -212,6 +222,7 @@ fn account(row: Columns<'_>) -> Decoded<Account> {
         "OLD_TOPIC" => Some(Stall::OldTopic),
         _ => None,
     })?;
+
     let is_behind: bool = row.get("is_behind")?;
     Ok(Account {
         destination: destination.map(str::parse).transpose()?,

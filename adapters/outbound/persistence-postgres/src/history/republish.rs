@@ -78,6 +78,7 @@ impl Effect<Tx> for RepublishSelection {
         {
             return Ok(Err(Refusal::NoDestination.into()));
         }
+
         let create = sqlx::query(bulk::CREATE)
             .bind(id.as_str())
             .bind(Disposition::Requeue.as_str())
@@ -87,6 +88,7 @@ impl Effect<Tx> for RepublishSelection {
         if tx.execute(create).await? == 0 {
             return Ok(Err(Refusal::Conflict.into()));
         }
+
         let select =
             sqlx::query("SELECT * FROM countersign.select_republish($1)").bind(id.as_str());
         let counts = tx.fetch(select).await?;
@@ -98,6 +100,7 @@ impl Effect<Tx> for RepublishSelection {
             Some(..0) => return Ok(Err(RepublishRefusal::TimedOut)),
             Some(_) => {}
         }
+
         let mut outcome = self.arguments();
         outcome["bulkId"] = id.as_str().into();
         for (member, column) in [
@@ -130,6 +133,7 @@ pub(crate) async fn advance(store: &PostgresStore, items: u32) -> Result<u32, St
             tx.commit().await.map(|()| processed)
         })
         .await?;
+
     if processed > 0 {
         // The batch locked every lane and invalidated the relay's fetches. `next_batch_at` keeps
         // other processes out of this gap.
@@ -149,10 +153,12 @@ async fn run_batch(tx: &mut Tx, limit: u32) -> Result<u32> {
     let Some((stored, bulk)) = next else {
         return Ok(0);
     };
+
     let allowed = bulk.pace.part(limit);
     if allowed == 0 {
         return Ok(0);
     }
+
     let batch = sqlx::query("SELECT * FROM countersign.republish_batch($1, $2)")
         .bind(bulk.id.as_str())
         .bind(allowed.cast_signed());
@@ -168,12 +174,14 @@ async fn run_batch(tx: &mut Tx, limit: u32) -> Result<u32> {
         failed: 0,
     };
     tx.save_progress(&bulk.id, &progress).await?;
+
     if queued > 0 {
         let details = json!({
             "events": queued,
             "firstPosition": batch.count("first_position")?,
             "lastPosition": batch.count("last_position")?,
         });
+
         let entry = AuditEntry {
             command: Some(bulk.id.to_string()),
             act: "republish".to_owned(),

@@ -30,15 +30,18 @@ pub(super) async fn apply(
         Some(permits) => permits.acquire().await.ok(),
         None => None,
     };
+
     let mut left = REPEATS;
     let mut reconnects = RECONNECTS;
     loop {
         let Some(events) = inbox.pending_holds.screen(inbox, events).await? else {
             return Ok(vec![Answer::Stored]);
         };
+
         let events = sharing_a_transaction(inbox, events);
         let mut batch = Batch::new(inbox, events);
         let started = Instant::now();
+
         let cause = match batch.apply().await {
             Ok(answers) => {
                 if batch.committed_early {
@@ -58,6 +61,7 @@ pub(super) async fn apply(
             Err(BatchError::Event(failure)) => return Err(ApplyError::Failed(failure)),
             Err(BatchError::Handler(cause)) => cause,
         };
+
         if let Some(transaction) = batch.guard.owned_transaction(&inbox.store)
             && !batch.unchecked.is_empty()
             && transaction.was_committed().await?
@@ -71,6 +75,7 @@ pub(super) async fn apply(
             );
             return Ok(vec![Answer::Applied]);
         }
+
         let code = guard::database_error(&*cause).and_then(|error| error.code());
         let in_autocommit = (code.as_deref() == Some(NO_TRANSACTION)).then_some(Ended::Autocommit);
         // A replacement transaction is rolled back, so its events can be retried singly to find the
@@ -84,6 +89,7 @@ pub(super) async fn apply(
         if let Some(later) = Later::find(&*cause) {
             return Err(ApplyError::Later(later));
         }
+
         match code.as_deref() {
             Some("40001" | "40P01") if left > 0 => left -= 1,
             // A prepared statement is missing, or its name is taken.
@@ -134,6 +140,7 @@ fn hold_unchecked(inbox: &PostgresInbox, ended: Ended, unchecked: &[&Received]) 
         }
         (_, events) => (events, ended.to_string()),
     };
+
     for event in events {
         tracing::error!(
             subscription = %inbox.consumer,
@@ -169,6 +176,7 @@ fn describe_failure(cause: &Cause) -> String {
             _ => reason,
         };
     }
+
     match driver_error(cause) {
         Some(sqlx::Error::Encode(_)) => {
             "the handler bound a value that cannot be encoded".to_owned()

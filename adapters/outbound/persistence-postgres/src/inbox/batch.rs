@@ -89,6 +89,7 @@ impl<'e> Batch<'e> {
         let handled = self.handle_all(tx.into_transaction(arm).await?, new);
         let handled = timeout(inbox.batch_time() + limit, handled).await;
         let (tx, answers) = handled.map_err(|_| timed_out(inbox))??;
+
         match timeout(limit, tx.commit()).await.unwrap_or_else(|_| Err(late())) {
             Ok(()) => Ok(answers),
             Err(error) if is_deferred_failure(&error) => Err(BatchError::Handler(error.into())),
@@ -105,6 +106,7 @@ impl<'e> Batch<'e> {
             inbox.handler_timeout.as_millis(),
             limit.as_millis()
         );
+
         let first = match self.events {
             [event] if (inbox.may_commit)(event) => guard::TRANSACTION_ID,
             _ => "",
@@ -122,8 +124,10 @@ impl<'e> Batch<'e> {
     ) -> Result<(Tx, Vec<Answer>), BatchError> {
         let inbox = self.inbox;
         let events = self.events;
+
         let mut answers = Vec::with_capacity(events.len());
         let begun = Instant::now();
+
         let mut checked_contracts = HashSet::new();
         for event in events {
             // With slow handlers a batch ends early, which bounds its transaction.
@@ -132,6 +136,7 @@ impl<'e> Batch<'e> {
                 delete_unapplied(&mut tx, inbox, &new).await?;
                 break;
             }
+
             let answer = if new.remove(&(event.tenant_scope(), event.event_id.as_str())) {
                 tx = self.handle(tx, event).await?;
                 Answer::Applied
@@ -142,6 +147,7 @@ impl<'e> Batch<'e> {
                 answer
             };
             answers.push(answer);
+
             // A check costs a round trip.
             // One per contract finds a handler that always ends its transaction.
             if answers.len() < events.len()
@@ -151,6 +157,7 @@ impl<'e> Batch<'e> {
                 self.check_guard(&mut tx).await?;
             }
         }
+
         // The retention cutoff is read after the inserts, because an event may have looked new only
         // because a concurrent cleanup deleted its inbox row. The statement shares a message with
         // the guard's, so it cannot have parameters.
@@ -160,9 +167,11 @@ impl<'e> Batch<'e> {
             hex::encode(inbox.consumer.id.as_str()),
             inbox.consumer.effect_generation
         );
+
         let released =
             self.guard.release_before(&mut tx, &cutoff).await.map_err(BatchError::Handler)?;
         self.committed_early = released.committed;
+
         let forgotten_before = released.rows.first().map_or(Ok(None), scalar)?;
         for (event, answer) in events.iter().zip(&answers) {
             if *answer == Answer::Applied && forgotten::is_old(event, forgotten_before) {
@@ -217,6 +226,7 @@ impl<'e> Batch<'e> {
             .fetch_one(&mut *tx)
             .await?;
         let status = EventStatus::from_row(&status)?;
+
         let released = match status.partition {
             None => false,
             Some(partition) => {
@@ -224,6 +234,7 @@ impl<'e> Batch<'e> {
                     && status.record_offset == Some(record.offset)
                     && status.envelope_sha256 == Some(&event.envelope_sha256[..])
                     && status.troubled == Some(false);
+
                 if !released {
                     let stored = super::holds::store(inbox, record, None).execute(&mut *tx).await?;
                     return match stored.rows_affected() {
@@ -234,6 +245,7 @@ impl<'e> Batch<'e> {
                 released
             }
         };
+
         // This precedes the handler, after which the transaction may have ended.
         if released {
             let done = "DELETE FROM countersign.inbox_hold WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 \
@@ -248,6 +260,7 @@ impl<'e> Batch<'e> {
                 .execute(&mut *tx)
                 .await?;
         }
+
         let answer = match status.is_duplicate {
             Some(true) => Answer::Duplicate,
             Some(false) => return Err(BatchError::Event(event.collision())),
@@ -269,6 +282,7 @@ impl<'e> Batch<'e> {
                         "another transaction is applying the same event".to_owned(),
                     )));
                 }
+
                 tx = self.handle(tx, event).await?;
                 Answer::Applied
             }
@@ -303,6 +317,7 @@ async fn insert_new<'e>(
     let Some(first) = events.first() else {
         return Ok(HashSet::new());
     };
+
     let column = |of: fn(&Received) -> &str| events.iter().map(|event| of(event)).collect();
     let tenants: Vec<&str> = column(|event| event.tenant_scope());
     let ids: Vec<&str> = column(|event| event.event_id.as_str());
@@ -319,11 +334,13 @@ async fn insert_new<'e>(
         .bind(inbox.epoch())
         .bind(Vec::from_iter(events.iter().map(|event| event.record.twin_hash())));
     let rows = tx.fetch(insert).await?.0;
+
     let mut new = HashSet::with_capacity(rows.len());
     if rows.len() == events.len() {
         new.extend(tenants.into_iter().zip(ids));
         return Ok(new);
     }
+
     let inserted =
         rows.iter().map(<(&str, &str)>::from_row).collect::<sqlx::Result<HashSet<_>>>()?;
     let is_new = |key: &(&str, &str)| inserted.contains(key);

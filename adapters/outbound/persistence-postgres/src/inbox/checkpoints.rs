@@ -38,6 +38,7 @@ impl CheckpointStore for PostgresInbox {
                 .bind(topic)
                 .bind(self.forwarder.is_some())
         };
+
         Ok(match self.store.run_query(find).await?.one()? {
             (true, _) => StartState::Started,
             (false, true) => StartState::TopicWasMissing,
@@ -123,6 +124,7 @@ impl CheckpointStore for PostgresInbox {
         let finished: Vec<_> = updates.iter().map(|update| update.finished).collect();
         let count = "UPDATE countersign.inbox_subscription SET filtered = filtered + $3 \
                       WHERE (consumer_id, topic) = ($1, $2)";
+
         self.store
             .run(async |mut tx| {
                 let save = "SELECT countersign.save_checkpoints($1, $2, $3, $4, $5, $6, $7, $8)";
@@ -140,6 +142,7 @@ impl CheckpointStore for PostgresInbox {
                     let count = sqlx::query(count).bind(self.consumer.id.as_str());
                     tx.execute(count.bind(&owner.topic).bind(filtered.cast_signed())).await?;
                 }
+
                 tx.commit().await?;
                 Ok(if saved { SaveOutcome::Saved } else { SaveOutcome::Conflict })
             })
@@ -163,6 +166,7 @@ impl CheckpointStore for PostgresInbox {
         let column = |value: fn(&DeliveryCount) -> u64| {
             Vec::from_iter(counts.iter().map(|count| value(count).cast_signed()))
         };
+
         let ages = Vec::from_iter(counts.iter().map(|count| count.age.as_secs_f64()));
         let save = || {
             sqlx::query("SELECT countersign.save_delivery_counts($1, $2, $3, $4, $5, $6)")
@@ -221,11 +225,13 @@ async fn resume(
     let Some(epoch) = tx.fetch(lock).await?.optional_scalar()? else {
         return tx.rollback().await.map(|()| None);
     };
+
     let numbers: Vec<_> = partitions.iter().map(|partition| partition.partition).collect();
     let commit = |assigned: &AssignedPartition| {
         let commit = assigned.commit.map(|(offset, origin)| (offset, name(origin)));
         commit.unzip()
     };
+
     let (commits, origins): (Vec<_>, Vec<_>) = partitions.iter().map(commit).unzip();
     let resume = sqlx::query(include_str!("sql/resume.sql"))
         .bind(consumer)

@@ -96,6 +96,7 @@ impl Forwarder {
             event.envelope_sha256,
             event.record.twin_hash().map(<[u8]>::to_vec),
         );
+
         if !lock(&self.unrecorded).contains(&identity) {
             match self.submit(inbox, event, Step::Screen).await? {
                 Screening::Deliverable => self.endpoint.send(event).await?,
@@ -105,6 +106,7 @@ impl Forwarder {
             }
             lock(&self.unrecorded).insert(identity.clone());
         }
+
         let recorded = self.submit(inbox, event, Step::Record).await?;
         lock(&self.unrecorded).remove(&identity);
         match recorded {
@@ -150,6 +152,7 @@ async fn serve(inbox: PostgresInbox, mut requests: mpsc::UnboundedReceiver<Reque
         // A cancelled delivery must store nothing: its partition may have a new owner.
         group.retain(|request| request.step == Step::Record || !request.reply.is_closed());
         let result = inbox.store.run(|tx| transact(tx, &inbox, &group)).await;
+
         for (index, request) in group.drain(..).enumerate() {
             drop(request.reply.send(match &result {
                 Ok(screenings) => Ok(screenings[index].clone()),
@@ -178,11 +181,13 @@ async fn transact(
             Step::Record => delivered.push(index),
         }
     }
+
     let mut results = vec![Screening::Answered(Answer::Applied); group.len()];
     if !screened.is_empty() {
         let screen = inbox.query(include_str!("sql/screen.sql"));
         let screen = with_events(screen, group, &screened).bind(inbox.epoch());
         let rows = tx.fetch(screen).await?.0;
+
         for (index, row) in screened.into_iter().zip(rows) {
             let event = &*group[index].event;
             let (same_document, is_next, cutoff): (Option<bool>, Option<bool>, _) =
@@ -191,6 +196,7 @@ async fn transact(
             if is_forgotten && let Some(proof) = forgotten::never_read(&inbox.consumer, event) {
                 is_forgotten = !tx.exists(proof).await?;
             }
+
             results[index] = match (same_document, is_next) {
                 (Some(true), _) => {
                     delivered.extend(is_next.and(Some(index)));
@@ -208,6 +214,7 @@ async fn transact(
             };
         }
     }
+
     // Retry conflicting rows once: only a second statement sees the transactions that the first one
     // waited for.
     for _ in 0..2 {
@@ -222,9 +229,11 @@ async fn transact(
             delivered = contested;
         }
     }
+
     for index in delivered {
         results[index] = Screening::Rejected(group[index].event.collision());
     }
+
     tx.commit().await?;
     Ok(results)
 }

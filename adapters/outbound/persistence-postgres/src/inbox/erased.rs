@@ -17,6 +17,7 @@ pub(super) async fn erased(
                                 FROM unnest($2::text[], $3::integer[], $4::bigint[], $5::text[], $6::bytea[]) \
                                      WITH ORDINALITY AS given (topic, partition, record_offset, event_id, value, place) \
                                ORDER BY place) AS erased";
+
     let each = || records.iter();
     let heads = each().map(|record| &record.value[..record.value.len().min(HEADER_BYTES)]);
     let check = sqlx::query(check)

@@ -27,10 +27,12 @@ impl GroupStore for PostgresStore {
             .members
             .map(|all| all.iter().map(|member| (member.rank, member.host.clone())).unzip())
             .unzip();
+
         let held = match check.role {
             GroupRole::Member(rank) => Some(rank),
             GroupRole::Observer | GroupRole::Candidate => None,
         };
+
         let rank = || {
             sqlx::query("SELECT countersign.check_group($1, $2, $3, $4, $5, $6) AS rank")
                 .bind(check.group)

@@ -115,6 +115,7 @@ impl PostgresStore {
     ) -> PostgresInbox {
         let pool = Arc::new(self.pool.for_handlers(connections));
         let permits = Arc::new(Semaphore::new(connections as usize));
+
         PostgresInbox {
             store: self.clone(),
             permits: pool.borrowed().map(|_| permits),

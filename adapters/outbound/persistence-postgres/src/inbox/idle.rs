@@ -46,6 +46,7 @@ impl PostgresInbox {
 async fn beat(store: PostgresStore) {
     let mut turn = interval(INTERVAL);
     turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         turn.tick().await;
         let consumers = store.heartbeat.consumers();
@@ -53,11 +54,13 @@ async fn beat(store: PostgresStore) {
         if consumers.is_empty() {
             return;
         }
+
         let beats = store.run(async |tx| {
             let query =
                 sqlx::query("SELECT * FROM countersign.inbox_heartbeat($1)").bind(&consumers);
             tx.fetch_and_commit(query).await?.all::<Beat>()
         });
+
         // After a failure the consumers poll by themselves, and report the cause.
         for beat in beats.await.unwrap_or_default() {
             store.heartbeat.record(beat, began_at);

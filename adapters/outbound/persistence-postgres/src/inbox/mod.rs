@@ -105,6 +105,7 @@ impl Inbox for PostgresInbox {
         if !self.may_have_replays() {
             return Ok(None);
         }
+
         let next = self.store.run(async |tx| replays::running(tx, self, topics).await);
         Ok(next.await?.map(|replay| {
             let mut inbox = self.clone();

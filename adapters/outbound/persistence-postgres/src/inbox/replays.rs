@@ -56,6 +56,7 @@ fn read(row: Columns<'_>, inbox: &PostgresInbox) -> Decoded<Replay> {
             "a replay's stored range (inbox_replay.scope) is invalid; cancel the replay".to_owned(),
         )
     };
+
     let json = |text: &str| serde_json::from_str::<Value>(text).map_err(|_| damaged());
     let parts = match row.get::<Option<&str>>("parts")? {
         None => None,
@@ -70,6 +71,7 @@ fn read(row: Columns<'_>, inbox: &PostgresInbox) -> Decoded<Replay> {
             Some(parts.ok_or_else(damaged)?)
         }
     };
+
     let id = CommandId::parse(row.get::<String>("replay_id")?);
     Ok(Replay {
         id: id.map_err(|error| InvalidData(format!("inbox_replay: {error}")))?,
@@ -126,6 +128,7 @@ pub(super) async fn report(
             sqlx::query(ended).bind(replay.as_str()).bind(what).bind(running)
         }
     };
+
     tx.execute(report).await?;
     tx.commit().await
 }

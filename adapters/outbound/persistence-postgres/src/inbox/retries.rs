@@ -44,6 +44,7 @@ impl RetryStore for PostgresInbox {
                 if stored > 0 {
                     tx.execute(note).await?;
                 }
+
                 tx.commit().await?;
                 self.retry_scheduled(&record.topic, record.partition);
                 Ok(if stored == 0 { HoldOutcome::Full } else { HoldOutcome::Stored })
@@ -65,6 +66,7 @@ impl RetryStore for PostgresInbox {
                 .bind(partition)
                 .bind(except)
                 .bind(i64::try_from(limit).unwrap_or(i64::MAX));
+
             let rows = tx.fetch_and_commit(due).await?;
             let topic: Arc<str> = topic.into();
             rows.each(|row| {
@@ -76,6 +78,7 @@ impl RetryStore for PostgresInbox {
                 })
             })
         });
+
         match except {
             [] => self.unless_idle(topic, partition, read).await,
             // An empty result says nothing about those keys.

@@ -92,6 +92,7 @@ impl TopicStore for PostgresInbox {
         if self.consumer.effect_generation != 0 {
             return Ok(());
         }
+
         let record = || {
             sqlx::query("SELECT countersign.record_filter($1, $2, $3, $4, $5, $6)")
                 .bind(self.consumer.id.as_str())
@@ -113,6 +114,7 @@ impl TopicStore for PostgresInbox {
         if self.consumer.effect_generation != 0 {
             return Ok(PeerContracts::default());
         }
+
         let read = || {
             sqlx::query(
                 "SELECT contracts, is_overdue \
@@ -160,6 +162,7 @@ impl TopicStore for PostgresInbox {
         let Some(contract) = contract else {
             return Ok(None);
         };
+
         let invalid = || Fault::Refused(format!("replay {replay} has an invalid contract filter"));
         let version = version.map(u32::try_from).transpose();
         Ok(Some(ContractFilter {
@@ -193,6 +196,7 @@ impl PostgresInbox {
             .unzip();
         let (next, end): (Vec<_>, Vec<_>) =
             report.partitions.iter().map(|partition| partition.offsets.unzip()).unzip();
+
         let reason = report.reason.as_ref().map(|reason| reason.replace('\0', "\u{fffd}"));
         self.store
             .run(async |mut tx| {
@@ -207,6 +211,7 @@ impl PostgresInbox {
                     .bind(&truncated)
                     .bind(keep_checkpoints);
                 tx.execute(save).await?;
+
                 let state = subscription.state(&mut tx, group).await?;
                 tx.commit().await?;
                 Ok(state)
@@ -239,6 +244,7 @@ impl Subscription<'_> {
         let row = rows.row()?;
         let known = identity(row)?;
         let replaced: Vec<Option<String>> = row.get("replaced_topic_ids")?;
+
         let accepted: Option<String> = row.get("accepted_cluster_id")?;
         let action = match known.change_to(observed) {
             None => None,
@@ -256,6 +262,7 @@ impl Subscription<'_> {
                 return Ok(AttachOutcome::ClusterChanged(known.cluster_id.unwrap_or_default()));
             }
         };
+
         // Also runs without a change: a member that noticed one late may have stored into a
         // partition that is gone.
         let origin = action.map(|_| known).unwrap_or_default();
@@ -267,11 +274,13 @@ impl Subscription<'_> {
             .bind(origin.topic_id);
         tx.execute(rekey).await?;
         tx.execute(self.query("SELECT countersign.recount_holds($1, $2)")).await?;
+
         if let Some(action) = action {
             let replace = self.query(include_str!("sql/replace_topic.sql"));
             tx.execute(replace.bind(&observed.cluster_id).bind(&observed.topic_id).bind(action))
                 .await?;
         }
+
         let learn = "UPDATE countersign.inbox_subscription \
                         SET cluster_id = coalesce(cluster_id, $3), topic_id = coalesce(topic_id, $4), found_cluster_id = NULL, \
                             initial_partitions = coalesce(initial_partitions, (SELECT max(partition) + 1 \
@@ -288,10 +297,12 @@ impl Subscription<'_> {
         let state = self.query(include_str!("sql/topic_state.sql"));
         let generation = self.inbox.consumer.effect_generation;
         let rows = tx.fetch(state.bind(group).bind(generation)).await?;
+
         // A failover can lose the row. The empty stamp makes the member attach again.
         let Some(first) = rows.iter().next() else {
             return Ok(TopicState::default());
         };
+
         self.inbox.is_paused.store(first.get("paused")?, Ordering::Relaxed);
         let mut partitions = BTreeMap::new();
         for row in rows.iter() {
@@ -305,6 +316,7 @@ impl Subscription<'_> {
                 partitions.insert(partition, state);
             }
         }
+
         Ok(TopicState {
             stamp: OffsetStamp { identity: identity(first)?, revision: first.get("revision")? },
             reset_revision: first.get("reset_revision")?,

@@ -28,6 +28,7 @@ impl PostgresStore {
                     age: Duration::from_secs_f64(row.get("age")?),
                 })
             })?;
+
             let failed = sqlx::query(include_str!("sql/troubles.sql")).bind(COUNTED);
             let failed = tx.fetch(failed).await?.each(|row| {
                 let destination = row.get("destination")?;

@@ -74,6 +74,7 @@ impl PostgresStore {
             reached(LATEST_VERSION + 1),
             repeatable_digest()
         );
+
         let imported = format!(
             "NOT EXISTS ({} AND coalesce(i.phase, '') NOT IN ('DONE', 'SKIPPED'))",
             super::layout1::DISCOVER
@@ -105,10 +106,12 @@ impl PostgresStore {
                     EXISTS (SELECT FROM pg_proc WHERE pronamespace = to_regnamespace('countersign') AND proname = 'partition_of'), \
                     {HAS_CITUS}"
         );
+
         let read = async |tx: Tx, rows: Vec<PgRow>| {
             tx.commit().await?;
             Rows(rows).one()
         };
+
         let (has_tables, has_functions, has_citus) = self.run_after(&query, read).await?;
         let presence = match (has_tables, has_functions) {
             (true, _) => SchemaPresence::Present,

@@ -100,6 +100,7 @@ impl PostgresStore {
                 }
             }
         }
+
         connection.close().await;
         Ok(())
     }
@@ -127,6 +128,7 @@ async fn step_with_retries(
             attempt = step(connection, task, short_waits >= 2) => attempt,
             never = blockers.watch(store) => match never {},
         };
+
         match attempt {
             Ok(step @ (Step::More(_) | Step::Last(_))) => {
                 connection.commit().await?;
@@ -139,6 +141,7 @@ async fn step_with_retries(
             Err(error) if !Fault::is_contention(&error) => return Err(error.into()),
             Err(_) => connection.rollback().await?,
         };
+
         let deadline = *deadline.get_or_insert_with(|| Instant::now() + LOCK_RETRIES);
         let was_long = blockers.wait(connection, deadline, report).await?;
         short_waits = if was_long { 0 } else { short_waits + 1 };
@@ -162,9 +165,11 @@ async fn step(connection: &mut Connection, task: Task<'_>, may_queue: bool) -> s
         // autovacuum.
         connection.run("SET LOCAL lock_timeout = '200ms'").await?;
     }
+
     if let Task::Layout1(from) = task {
         return layout1::step(connection, from).await;
     }
+
     let occupied =
         "SELECT WHERE to_regclass('countersign.outbox_delivery_attempt_observation') IS NOT NULL";
     if !connection.run(occupied).await?.is_empty() {
@@ -176,13 +181,16 @@ async fn step(connection: &mut Connection, task: Task<'_>, may_queue: bool) -> s
                 .to_owned(),
         ));
     }
+
     let history = "SELECT version, encode(checksum, 'hex') FROM countersign.migration";
     let history: Vec<(i64, String)> = connection.all(history).await?;
+
     // When a schema with only the deduplication tables (`receipts`) is extended, all migrations up
     // to theirs share one transaction. Otherwise an earlier release would take those tables as
     // proof that their migration was applied.
     let has_receipts = "SELECT WHERE to_regclass('countersign.inbox_receipt') IS NOT NULL";
     let extends_receipts = history.is_empty() && !connection.run(has_receipts).await?.is_empty();
+
     let mut changes = Vec::new();
     for (migration, version) in VERSIONED.iter().zip(1..) {
         match history.iter().find(|(applied, _)| *applied == version) {
@@ -201,10 +209,12 @@ async fn step(connection: &mut Connection, task: Task<'_>, may_queue: bool) -> s
             }
         }
     }
+
     if history.iter().all(|(version, _)| *version <= LATEST_VERSION) {
         changes.extend(citus::install(connection).await?);
         changes.extend(install_definitions(connection).await?);
     }
+
     changes.extend(connection.texts(include_str!("seed.sql")).await?);
     changes.extend(repair_sequences(connection).await?);
     Ok(Step::Last(changes))
@@ -227,6 +237,7 @@ async fn apply(
     } else {
         "recorded existing"
     };
+
     let record = format!(
         "INSERT INTO countersign.migration (version, description, success, checksum, execution_time) \
          VALUES ({version}, '{}', true, decode('{}', 'hex'), extract(epoch FROM clock_timestamp() - now()) * 1e9)",
@@ -245,6 +256,7 @@ async fn install_definitions(connection: &mut Connection) -> sqlx::Result<Option
     if !connection.run(&current).await?.is_empty() {
         return Ok(None);
     }
+
     run_file(connection, REPEATABLE).await?;
     let record = format!(
         "INSERT INTO installation (source_digest, catalog_digest) VALUES ({digests}) ON CONFLICT (only_row) \
@@ -258,9 +270,11 @@ async fn repair_sequences(connection: &mut Connection) -> sqlx::Result<Vec<Strin
     if connection.run(LAGGING_SEQUENCES).await?.is_empty() {
         return Ok(Vec::new());
     }
+
     let stop_writers = "SELECT hold_appends(); LOCK TABLE outbox_worker, inbox_hold IN SHARE MODE; \
                         UPDATE outbox_lane SET revision = revision + 1";
     connection.run(stop_writers).await?;
+
     let mut changes = connection.texts(include_str!("reorder.sql")).await?;
     for (sequence, stored) in connection.all::<(String, i64)>(LAGGING_SEQUENCES).await? {
         // Unlike setval, RESTART rolls back together with the reordering.

@@ -28,9 +28,11 @@ pub fn receipts_script() -> String {
         .sql
         .split_once("CREATE TABLE ")
         .expect("a released migration does not change");
+
     let functions = FUNCTIONS.map(definition).join("\n\n");
     let guard = super::citus::script();
     let rest = include_str!("receipts.sql");
+
     statement(&format!(
         "{before_roles}'consumer'{after_roles}
 

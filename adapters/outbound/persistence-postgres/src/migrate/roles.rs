@@ -23,6 +23,7 @@ pub(super) fn execute(sql: &str) -> String {
     } else {
         sql.to_owned()
     };
+
     format!(
         "EXECUTE regexp_replace($countersign_step$\n{sql}\n$countersign_step$,\n    \
          (SELECT coalesce('(?<=TO|,)[[:space:]]+(' || string_agg(name, '|') || ')(?=[,;])', '^all roles exist')\n       \

@@ -20,6 +20,7 @@ pub fn migration_script() -> String {
         let marker = migration.marker().unwrap_or_default();
         let checksum = migration.checksum();
         let apply = roles::execute(&migration.statements());
+
         steps += &format!(
             "
 IF NOT EXISTS (SELECT FROM countersign.migration WHERE version = {version}) THEN
@@ -35,10 +36,12 @@ END IF;
 "
         );
     }
+
     let definitions = roles::execute(REPEATABLE);
     let seed = execute(include_str!("seed.sql"));
     let digest = repeatable_digest();
     let guard = execute(&super::citus::script());
+
     statement(&format!(
         "{steps}
 -- A later release keeps its own functions and privileges.

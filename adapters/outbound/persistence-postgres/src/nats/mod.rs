@@ -49,6 +49,7 @@ impl InteractionStore for PostgresStore {
             ));
             let rows = tx.fetch(load.bind(id).bind(signed(after))).await?;
             tx.rollback().await?;
+
             let (now_ms, revision): (i64, i64) = rows.one()?;
             let entries = rows.all::<(i64, i64, Option<_>)>()?.into_iter();
             Ok(Loaded {
@@ -77,12 +78,14 @@ impl InteractionStore for PostgresStore {
             if tx.execute(write).await? == 0 {
                 return tx.rollback().await.map(|()| Committed::Conflict);
             }
+
             if commit.snapshot && commit.expected > 0 {
                 let delete = sqlx::query(
                     "DELETE FROM countersign.interaction_entry WHERE operation_id = $1",
                 );
                 tx.execute(delete.bind(&row.id)).await?;
             }
+
             let append = sqlx::query(
                 "INSERT INTO countersign.interaction_entry (operation_id, revision, entry) \
                  VALUES ($1, $2, $3)",
@@ -132,6 +135,7 @@ impl InteractionStore for PostgresStore {
                 )
             };
         }
+
         // Few operations are unsettled, and they have an index of their own.
         let sql = if filter.unsettled {
             list!(
@@ -140,6 +144,7 @@ impl InteractionStore for PostgresStore {
         } else {
             list!("(SELECT * FROM countersign.interaction_operation)")
         };
+
         self.run(async |mut tx| {
             let (created_ms, id) = filter.after.clone().unwrap_or((u64::MAX, String::new()));
             let list = sqlx::query(sql)

@@ -36,6 +36,7 @@ pub(super) async fn read(
     } else {
         (" > ", " ORDER BY number LIMIT ", 0)
     };
+
     let mut query = QueryBuilder::new(include_str!("sql/read_audit.sql"));
     query.push(beyond).push_bind(from.unwrap_or(end));
     if let Some(subject) = &filter.subject {
@@ -44,6 +45,7 @@ pub(super) async fn read(
     if let Some(operator) = &filter.operator {
         query.push(" AND operator = ").push_bind(operator);
     }
+
     query.push(order).push_bind(i64::from(limit));
     let found = tx.fetch(query.build()).await?;
     found.each(|row| rows::audit(row, "acted_micros"))

@@ -34,6 +34,7 @@ impl BulkTransaction for Tx {
         if self.execute(create).await? == 0 {
             return Ok(None);
         }
+
         let items = sqlx::query(include_str!("sql/select_bulk.sql"));
         let items = view::bind(items, &selection.filter)
             .bind(id.as_str())
@@ -95,6 +96,7 @@ impl BulkTransaction for Tx {
         if bulk.disposition == Disposition::Compensate {
             self.execute(sqlx::query("SELECT countersign.join_writers()")).await?;
         }
+
         let items = sqlx::query(if bulk.of_held_records {
             include_str!("sql/next_holds.sql")
         } else {
@@ -102,6 +104,7 @@ impl BulkTransaction for Tx {
         });
         let items = items.bind(bulk.id.as_str()).bind(bulk.done_to);
         let items = self.fetch(items.bind(limit.cast_signed())).await?;
+
         if bulk.of_held_records {
             items.each(|row| bulk_holds::item(row, bulk.disposition))
         } else {

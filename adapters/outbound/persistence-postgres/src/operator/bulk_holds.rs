@@ -37,10 +37,12 @@ pub(super) async fn select(
         // A concurrent request has this command id. The caller's duplicate check reports that.
         return Ok(Ok(None));
     }
+
     let mut wanted = selection.filter();
     if let Some(listed) = listed {
         wanted["listed"] = listed.into();
     }
+
     let select = sqlx::query(include_str!("sql/select_holds.sql"))
         .bind(id.as_str())
         .bind(wanted.to_string())

@@ -89,6 +89,7 @@ pub(super) async fn is_valid(tx: &mut Tx, id: &EventId) -> Result<bool> {
     let Some((position, contract)) = tx.optional::<(i64, String)>(find).await? else {
         return Ok(false);
     };
+
     let versions = Versions::load(tx, &contract).await?;
     let stored = envelopes(tx, vec![position]).await?;
     Ok(stored.values().any(|event| {
@@ -119,6 +120,7 @@ pub(super) async fn preview(
         let message = "Give either a new version (`--to-version`) for invalid payloads, or `--failure TOO_OLD` for expired events. Requeue events with other failures.";
         return Ok(Err(Rejection::NotAllowed(message.to_owned())));
     }
+
     if tx.exists(sqlx::query("SELECT WHERE countersign.has_cdc_guard()")).await? {
         let message = "Events cannot be replaced while a production CDC connector exists. Under polling, run `countersign cdc remove` first.";
         return Ok(Err(Rejection::NotAllowed(message.to_owned())));
@@ -126,6 +128,7 @@ pub(super) async fn preview(
     if !create(tx, id, contract, class, ["toVersion", "canary", "rate"].map(number)).await? {
         return Ok(Err(Refusal::Conflict.into()));
     }
+
     match target {
         Some(target) => select_invalid(tx, id, context, contract, target).await,
         None => select_expired(tx, id, context, contract).await,
@@ -148,6 +151,7 @@ async fn select_expired(
             examples.join(", ")
         )
     });
+
     let mut outcome = json!({ "contract": contract, "failure": FailureClass::TooOld.as_str() });
     add_counts(tx, id, &mut outcome).await?;
     if outcome["matched"] == 0 {
@@ -158,6 +162,7 @@ async fn select_expired(
             Some(excluded) => format!("No event can be re-appended: {excluded}."),
         })));
     }
+
     audit_selection(tx, id, context, &outcome).await?;
     outcome["excluded"] = excluded.as_slice().into();
     outcome["more"] = more.into();
@@ -183,6 +188,7 @@ async fn select_invalid(
             "Version {target} of this contract is retired. Choose another, or run `countersign contracts unretire`."
         ))));
     }
+
     let find = sqlx::query("SELECT * FROM countersign.compensation_candidates($1, $2, $3)");
     let candidates: Vec<Candidate> =
         tx.all(find.bind(contract).bind(target).bind(MAX_EVENTS)).await?;
@@ -203,6 +209,7 @@ async fn select_invalid(
             }
         }
     }
+
     let excluded = selected.describe_excluded(&versions, target);
     if selected.items.is_empty() {
         return Ok(Err(Rejection::NotAllowed(if excluded.is_empty() {
@@ -213,6 +220,7 @@ async fn select_invalid(
             format!("No event can be re-appended: {}.", excluded.join("; "))
         })));
     }
+
     save_items(tx, id, &selected.items).await?;
     add_counts(tx, id, &mut outcome).await?;
     let failed = candidates.iter().filter(|candidate| candidate.failed).count();
@@ -248,9 +256,11 @@ async fn create(
         Filter { class: Some(class), contract: contract.parse().ok(), ..Filter::default() };
     let mut filter = filter.facts();
     filter["toVersion"] = target.into();
+
     // Release 0.1.1 would reject every item of this action.
     // It skips a bulk action whose filter has `republish`.
     filter["republish"] = Value::Null;
+
     let create = sqlx::query(bulk::CREATE)
         .bind(id.as_str())
         .bind(Disposition::Compensate.as_str())
@@ -374,6 +384,7 @@ impl<'c> Selected<'c> {
                 fields.join(", ")
             ));
         }
+
         let others = self.unsuitable.iter();
         phrases.extend(
             others.map(|(reason, events)| format!("{events} of the events, because {reason}")),

@@ -22,6 +22,7 @@ pub(super) async fn claim(tx: &mut Tx) -> Result<Result<Value, Rejection>> {
 pub(super) async fn detach(tx: &mut Tx, confirm: Option<&str>) -> Result<Result<Value, Rejection>> {
     let status = "SELECT left(store_id::text, 8) AS id, countersign.is_in_service() AS in_service \
                     FROM countersign.outbox_gate";
+
     let (id, in_service): (String, bool) = tx.one(sqlx::query(status)).await?;
     let rejection = match confirm {
         Some(given) if given != id => format!(

@@ -50,6 +50,7 @@ impl EventTransaction for Tx {
             .bind(details.tenant.as_str())
             .bind(&event.aggregate_id);
         self.execute(write).await?;
+
         let release = sqlx::query("SELECT countersign.release_scope($1)").bind(&details.key);
         self.execute(release).await?;
         Ok(())
@@ -67,6 +68,7 @@ impl EventTransaction for Tx {
         let Some((position,)) = self.optional::<(i64,)>(find).await? else {
             return Ok(None);
         };
+
         let change = if held {
             "INSERT INTO countersign.outbox_legal_hold (position) VALUES ($1) ON CONFLICT DO NOTHING"
         } else {

@@ -23,6 +23,7 @@ pub(super) async fn page(
     let items = sqlx::query(items).bind(bulk.as_str()).bind(after).bind(PAGE_EVENTS + 1);
     let items: Vec<(i64, EventId)> =
         tx.fetch(items).await?.each(|row| Ok((row.get("position")?, row.id("event_id")?)))?;
+
     let mut page = ExportPage::default();
     let mut bytes = 0;
     let mut last = after;
@@ -31,6 +32,7 @@ pub(super) async fn page(
             page.next = Some(last);
             break;
         }
+
         last = position;
         let entry = AuditEntry { subject: id.to_string(), ..entry.clone() };
         audit::write(&mut tx, &entry).await?;
@@ -40,6 +42,7 @@ pub(super) async fn page(
             page.events.push((id, envelope));
         }
     }
+
     tx.commit().await?;
     Ok(page)
 }

@@ -49,6 +49,7 @@ impl ControlTransaction for Tx {
         if self.execute(change.bind(kind).bind(name)).await? == 0 {
             return Ok(false);
         }
+
         if let Fence::Scope(key) = fence {
             // A marker at position 0 parks all events of the aggregate.
             let park = sqlx::query(if paused {
@@ -92,6 +93,7 @@ impl ControlTransaction for Tx {
         if let Some(until) = in_flight.first(|row| row.instant("until"))? {
             return Ok(Err(Refusal::InFlight(until)));
         }
+
         let rebind = "SELECT countersign.rebind($1, $2) AS moved";
         let rebind = sqlx::query(rebind).bind(destination).bind(REBIND_LIMIT);
         Ok(match self.scalar::<i64>(rebind).await? {
@@ -125,6 +127,7 @@ pub(crate) async fn block_appends(tx: &mut Tx, wait: Duration) -> Result<bool> {
     let millis = wait.as_millis().max(1);
     let limit = format!("SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = {millis}");
     tx.simple(AssertSqlSafe(limit)).await?;
+
     match tx.simple("SELECT countersign.hold_appends()").await {
         Err(error) if Fault::is_timeout(&error) => Ok(false),
         locked => {

@@ -45,8 +45,10 @@ impl InboxTransaction for Tx {
         if let Err(refusal) = request.judge(approved, version) {
             return Ok(Err(refusal));
         }
+
         let held = held.row()?;
         let sha256: &[u8] = held.get("envelope_sha256")?;
+
         let change = match request.how {
             Resume::Retry => {
                 // A record that was released before may be in backoff.
@@ -69,6 +71,7 @@ impl InboxTransaction for Tx {
                                                                        envelope_sha256, twin_hash, skipped) \
                             SELECT DISTINCT $1, $2, tenant_scope, event_id, $6, $8, true FROM gone WHERE event_id IS NOT NULL \
                                 ON CONFLICT DO NOTHING";
+
                 let scope: &[u8] = held.get("scope")?;
                 let event: Option<&str> = held.get("event_id")?;
                 named(skip, &request.record)
@@ -79,6 +82,7 @@ impl InboxTransaction for Tx {
             }
         };
         self.execute(change).await?;
+
         let class = held.variant("trouble", TroubleClass::from_name)?;
         let sha256 = Sha256Digest::from_slice(sha256).map_err(|error| {
             Fault::Refused(format!("inbox_hold.envelope_sha256 is invalid: {error}"))

@@ -43,6 +43,7 @@ impl Effect<Tx> for ListedSelection {
                 bulk_holds::select(tx, id, &ALL_HELD_RECORDS, listed, self.arguments()).await?
             }
         };
+
         // `Ok(None)` means that another request has this command id, which the caller's duplicate
         // check reports.
         let outcome = selected.ok().flatten();
@@ -72,6 +73,7 @@ async fn select_events(
     if tx.execute(create).await? == 0 {
         return Ok(Ok(None));
     }
+
     let ids: Vec<_> = events.iter().map(|(id, ..)| id.as_str()).collect();
     let (generations, versions): (Vec<i64>, Vec<i64>) =
         events.iter().map(|&(_, generation, version)| (generation, version)).unzip();
@@ -84,6 +86,7 @@ async fn select_events(
         .bind(texts(filter.destinations.as_deref()))
         .bind(texts(filter.tenants.as_deref()));
     tx.execute(items).await?;
+
     let counts = sqlx::query(include_str!("sql/bulk_effect.sql")).bind(id.as_str());
     let counts = rows::bulk_counts(tx.fetch(counts).await?.row()?)?;
     let mut outcome = selection.arguments();

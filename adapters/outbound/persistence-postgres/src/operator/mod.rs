@@ -125,10 +125,12 @@ impl OperatorStore for PostgresStore {
                     "the database user lacks the role countersign_operator".to_owned(),
                 ));
             }
+
             let processed = execute::advance_bulk(&mut tx, most).await?;
             let republishing = republish::any_active(&mut tx).await?;
             tx.commit().await.map(|()| (processed, republishing))
         });
+
         match step.await? {
             (processed, true) => Ok(processed + republish::advance(self, most).await?),
             (processed, false) => Ok(processed),
@@ -209,6 +211,7 @@ async fn perform(
             return Ok(Err(Refusal::Busy));
         }
     }
+
     let mut result = execute::perform(&mut tx, &command, known, context, action).await?;
     // Last, because the payload can be read only after the action's audit row.
     if let OperatorAction::Dispose(request) = action

@@ -44,6 +44,7 @@ async fn page<T>(
             .bind(search.record.as_ref().map(ToString::to_string))
     };
     let counts = tx.fetch(matching(COUNTS)).await?.json()?;
+
     // One row beyond the page shows that another page exists.
     let read =
         matching(PAGE).bind(search.after.0).bind(search.after.1).bind(i64::from(search.limit) + 1);
@@ -52,6 +53,7 @@ async fn page<T>(
     let limit = search.limit as usize;
     page.counts = serde_json::from_value(counts)
         .map_err(|error| Fault::Refused(format!("cannot decode the counts: {error}")))?;
+
     for row in found.iter().take(limit) {
         page.records.push(decode(row)?);
         if found.0.len() > limit {

@@ -56,6 +56,7 @@ fn read(row: Columns<'_>) -> Decoded<ReplayStatus> {
             Some((matched.unsigned_abs(), sha256))
         }
     };
+
     Ok(ReplayStatus {
         id: row.id("replay_id")?,
         consumer: Consumer {
@@ -95,6 +96,7 @@ pub(super) async fn request(
         .bind(i64::from(request.rate))
         .bind(context.operator.as_str());
     let generation: i64 = tx.scalar(insert).await?;
+
     Ok(Ok(Some(json!({
         "replayId": id.as_str(),
         "consumer": request.consumer.as_str(),
@@ -114,6 +116,7 @@ pub(super) async fn step(
     let Some(mut replay) = replay else {
         return Ok(Err(Refusal::Bulk(None)));
     };
+
     let earlier = match step {
         BulkStep::Approve => Some(&mut replay.asked_by),
         _ => replay.approver.as_mut(),
@@ -122,10 +125,12 @@ pub(super) async fn step(
         let name = super::identities::resolve(tx, earlier, context.operator.as_str()).await?;
         *earlier = name.into();
     }
+
     let after = match replay.after(step, &context.operator) {
         Ok(after) => after,
         Err(refusal) => return Ok(Err(refusal)),
     };
+
     let write = "UPDATE countersign.inbox_replay \
                     SET state = $2, approver = CASE WHEN $3 THEN $4 ELSE approver END WHERE replay_id = $1";
     let write = sqlx::query(write)
@@ -137,6 +142,7 @@ pub(super) async fn step(
     if step != BulkStep::Cancel {
         return Ok(Ok(None));
     }
+
     let given_up = discard_cancelled_holds(tx, replay.consumer.id.as_str()).await?;
     Ok(Ok(Some(json!({
         "replayId": id.as_str(),

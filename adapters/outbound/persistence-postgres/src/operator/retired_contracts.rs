@@ -33,10 +33,12 @@ pub(super) async fn set(
         let message = "This contract version is not published. Give its name and version, such as shop.order.placed.v1.";
         return Ok(Err(Rejection::NotFound(message.to_owned())));
     };
+
     if retired == reason.is_some() {
         let state = if retired { "already" } else { "not" };
         return Ok(Err(Rejection::Unchanged(format!("This version is {state} retired."))));
     }
+
     let set = sqlx::query(
         "SELECT details::text, refusal FROM countersign.set_retirement($1, $2, $3, $4)",
     );

@@ -29,6 +29,7 @@ async fn obstacle(tx: &mut Tx, name: &str, successor: Option<&str>) -> Result<Op
             "No subscription named {name} has run against this database. Check the name in the list of subscriptions."
         ))
     };
+
     let unread_topic: Option<&str> = status.get("unread_topic")?;
     Ok(Some(match (successor, unread_topic) {
         _ if !status.get::<bool>("known")? => not_found(name),

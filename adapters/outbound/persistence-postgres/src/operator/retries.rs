@@ -40,6 +40,7 @@ pub(super) async fn retry_now(
         .bind(record.map(|record| &record.topic))
         .bind(record.map(|record| record.partition))
         .bind(record.map(|record| record.offset));
+
     let (records, is_known): (i64, bool) = tx.one(retry).await?;
     Ok(match records {
         0 if record.is_some() => Err(no_record()),

@@ -65,6 +65,7 @@ pub(super) async fn send_now(tx: &mut Tx, event: &str) -> Result<Result<Value, R
     let Some((details, suspended, due)) = before.optional()? else {
         return Ok(Err(not_scheduled()));
     };
+
     Ok(match (suspended, due) {
         (true, _) => Err(Rejection::NotAllowed(
             "The event is suspended, because this database is a detached copy. \

@@ -270,6 +270,7 @@ async fn history(mut tx: Tx, id: &EventId) -> Result<EventHistory> {
     let Some((position, lane)) = tx.optional::<(i64, Option<i32>)>(find).await? else {
         return tx.commit().await.map(|()| EventHistory::default());
     };
+
     let attempts =
         sqlx::query(ATTEMPTS).bind(lane).bind(position).bind(i64::from(EventHistory::MOST));
     let attempts = tx.fetch(attempts).await?;
@@ -278,11 +279,13 @@ async fn history(mut tx: Tx, id: &EventId) -> Result<EventHistory> {
     let paused_by = sqlx::query(include_str!("sql/fence_of_event.sql")).bind(position);
     let paused_by = tx.fetch(paused_by).await?;
     let filter = AuditFilter::for_event(id);
+
     let mut decisions = audit::read(&mut tx, &filter, None, EventHistory::MOST).await?;
     let republish = sqlx::query(include_str!("sql/republish_of_event.sql")).bind(position);
     let republish = tx.fetch_and_commit(republish).await?;
     decisions.extend(republish.first(|row| rows::audit(row, "acted_micros"))?);
     decisions.sort_by_key(|row| row.number);
+
     Ok(EventHistory {
         attempts: rows::attempts(attempts.iter())?,
         decisions,
@@ -297,6 +300,7 @@ async fn notes(mut tx: Tx, position: i64) -> Result<EventNotes> {
     notes.legal_hold = Some(tx.exists(sqlx::query(held).bind(position)).await?);
     let correlation = "SELECT (SELECT head::json ->> 'correlationId' FROM countersign.outbox_head WHERE position = $1)";
     notes.correlation_id = tx.scalar(sqlx::query(correlation).bind(position)).await?;
+
     let failures = sqlx::query(include_str!("sql/event_failures.sql")).bind(position);
     for row in tx.fetch_and_commit(failures).await?.iter() {
         let at = row.instant("failed_at")?;

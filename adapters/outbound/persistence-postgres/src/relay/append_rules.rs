@@ -29,6 +29,7 @@ impl PostgresStore {
                 let contract = (id, i32::unsigned_abs(version));
                 rules.requires_sequence.insert(contract, required);
             }
+
             let destinations = "SELECT destination, requires_validation \
                                 FROM countersign.outbox_destination";
             let rows = tx.fetch_and_commit(sqlx::query(destinations)).await?;
@@ -52,6 +53,7 @@ impl PostgresStore {
                     tx.execute(set.bind(name).bind(required)).await?;
                 }
             }
+
             for (contract @ (id, version), required) in &rules.requires_sequence {
                 if published.requires_sequence.get(contract) != Some(required) {
                     let set = sqlx::query("SELECT countersign.require_sequence($1, $2, $3)");

@@ -97,6 +97,7 @@ impl PostgresStore {
                               WHERE destination = $1";
                 let before = sqlx::query(before).bind(&destination.name);
                 let before: Option<(String, i32)> = tx.optional(before).await?;
+
                 let format = formats.destinations.get(&destination.name);
                 let publish = sqlx::query(
                     "SELECT countersign.publish_binding($1, $2, $3, $4, $5, $6, $7, \
@@ -112,11 +113,13 @@ impl PostgresStore {
                 .bind(options.get(&destination.name).map_or(json!({}), options_json).to_string())
                 .bind(self.capability_level());
                 tx.execute(publish).await?;
+
                 for pin in
                     options.get(&destination.name).into_iter().flat_map(|options| &options.new_pins)
                 {
                     super::pins::insert(&mut tx, &destination.name, pin).await?;
                 }
+
                 if let Some((topic, partitions)) = before {
                     let handover = sqlx::query(include_str!("sql/begin_handover.sql"))
                         .bind(&destination.name)
@@ -128,6 +131,7 @@ impl PostgresStore {
                     }
                 }
             }
+
             for contract in contracts {
                 tx.execute(with_contract(PUBLISH_CONTRACT, contract, formats)).await?;
             }
@@ -166,6 +170,7 @@ impl PostgresStore {
                             AS requeue_horizon, sensitivity, schema \
                        FROM countersign.outbox_contract";
         let rows = self.run_query(|| sqlx::query(query)).await?;
+
         Ok(rows.each(|row| {
             Ok(PublishedContract {
                 name: row.get("contract_id")?,
@@ -188,6 +193,7 @@ impl PostgresStore {
         let query = "SELECT destination, topic, partitions, maximum_payload_bytes, tenants \
                        FROM countersign.outbox_destination";
         let rows = self.run_query(|| sqlx::query(query)).await?;
+
         Ok(rows.each(|row| {
             Ok(Destination {
                 name: row.get("destination")?,
@@ -230,6 +236,7 @@ impl PostgresStore {
                      normalizes_request_ids \
                        FROM countersign.outbox_destination LEFT \
                        JOIN countersign.outbox_header_set ON revision = header_revision";
+
         let rows = self.run_query(|| sqlx::query(query)).await?;
         let entry = |(name, partitioner, headers, normalizes)| {
             let mut options = DestinationOptions::default();

@@ -82,6 +82,7 @@ pub(crate) async fn accept(tx: &mut Tx, action: &Invocation) -> Result<Result<Va
             "Destination {destination} is already served on cluster {cluster}."
         ))));
     }
+
     let accept = sqlx::query("SELECT countersign.accept_cluster($1, $2) AS previous")
         .bind(destination)
         .bind(cluster);
@@ -92,6 +93,7 @@ pub(crate) async fn accept(tx: &mut Tx, action: &Invocation) -> Result<Result<Va
             known.cluster_id
         ))));
     };
+
     // If the cluster was active already, report the one that it replaced as the previous cluster.
     let confirmed = known.previous_cluster_id.as_ref().filter(|_| previous == cluster);
     Ok(Ok(json!({ "clusterId": cluster, "previousClusterId": confirmed.unwrap_or(&previous) })))

@@ -97,6 +97,7 @@ impl BatchRows {
                 } else {
                     Phase::Late
                 };
+
                 let mut row = batch_row(window, phase, *lane, positions);
                 row["offsets"] = json!(encoded(offsets));
                 row["producer"] = json!(&**producer);

@@ -76,6 +76,7 @@ async fn load(tx: &mut Tx, encoders: Option<Encoders>, name: &str) -> Result<Lay
         );
         headers = declarations(tx.fetch(read.bind(revision)).await?.scalar()?)?;
     }
+
     if !digest.is_empty() {
         let compile = encoders.ok_or_else(|| {
             Fault::Refused(
@@ -115,6 +116,7 @@ impl FormatRow<'_> {
         let Some(name) = self.wire_format else {
             return Ok(None);
         };
+
         let format = lookup(name).ok_or_else(unknown_format)?;
         let key = if self.has_own_key { KeySource::AggregateId } else { KeySource::Hash };
         Ok(Some(EventFormat {

@@ -55,6 +55,7 @@ async fn renew_and_share(
         if lease.leaving && lease.busy.is_empty() { Duration::ZERO } else { lease.duration };
     let destinations: Option<Vec<_>> =
         routes.map(|routes| routes.destinations.iter().map(LogicalDestinationId::as_str).collect());
+
     let renew = "SELECT kind, destination, active_cluster_id, other_cluster_id \
                    FROM countersign.renew_worker($1, $2, $3, $4 * interval '1 second', $5, $6, $7, $8)";
     let renew = sqlx::query(renew)
@@ -67,6 +68,7 @@ async fn renew_and_share(
         .bind(routes.and_then(|routes| routes.cluster_id.as_deref()))
         .bind(level);
     let problems: Vec<ProblemRow> = tx.all(renew).await?;
+
     let share = sqlx::query(include_str!("sql/share_lanes.sql")).bind(token).bind(&lease.busy);
     let lanes: Vec<LaneRow> = tx.all(share).await?;
     tx.commit().await?;

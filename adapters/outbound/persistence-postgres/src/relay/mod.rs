@@ -68,6 +68,7 @@ impl RelayStore for PostgresStore {
         if is_idle && !self.any_pending().await? {
             return Ok(Default::default());
         }
+
         let fetched = match short_queue::fetch(self, requests).await? {
             Some(fetched) => fetched,
             None => read::fetch(self, requests).await?,

@@ -53,6 +53,7 @@ pub(super) async fn insert(tx: &mut Tx, destination: &str, pin: &SchemaPin) -> R
     let insert = "INSERT INTO countersign.outbox_schema_pin \
                   SELECT $1, $2, format, $3, $4, left(encode(sha256(convert_to($3 || $4, 'UTF8')), 'hex'), 32) \
                     FROM countersign.outbox_destination WHERE destination = $5 ON CONFLICT DO NOTHING";
+
     let (contract, version) = &pin.contract;
     let insert = sqlx::query(insert)
         .bind(contract)

@@ -123,6 +123,7 @@ async fn load_batches(
     let mut lanes = Vec::new();
     let mut selected = Vec::new();
     let mut total = 0;
+
     // The lanes with the oldest events go first, so that none waits forever.
     heads.sort_by_key(|head| head.events.first().map(|event| event.position));
     for (index, mut head) in heads.into_iter().enumerate() {
@@ -137,6 +138,7 @@ async fn load_batches(
             rest: head.events,
         });
     }
+
     let formats = load_events(&mut tx, encoders, selected, &mut lanes).await?;
     tx.commit().await?;
     lanes.retain(|lane| {
@@ -159,6 +161,7 @@ fn lane_heads<'a>(
         let (revision, events) = request.rest.clone()?;
         Some(LaneHead { request, revision, events })
     });
+
     let mut heads: Vec<_> = prefetched.collect();
     for row in rows {
         let row = LaneRow::from_row(row)?;
@@ -181,6 +184,7 @@ async fn load_events(
     if selected.is_empty() {
         return Ok(formats);
     }
+
     selected.sort_by_key(|(event, _)| event.position);
     let positions: Vec<_> = selected.iter().map(|(event, _)| event.position).collect();
     let (starts, ends): (Vec<_>, Vec<_>) = scan_ranges(&positions).into_iter().unzip();
@@ -188,6 +192,7 @@ async fn load_events(
         sqlx::query(include_str!("sql/read_events.sql")).bind(starts).bind(ends).bind(&positions);
     let rows = tx.fetch(query).await?.0;
     load_layouts(tx, encoders, &rows).await?;
+
     for row in &rows {
         let position: i64 = Columns(row).get("position")?;
         // Two lanes can select one position: after a failover, one of them may have prefetched it
@@ -250,6 +255,7 @@ impl LaneRow {
                 since: since.map(DatabaseInstant::from_epoch_micros),
             })
             .filter(|event| in_flight.binary_search(&event.position).is_err());
+
         LaneHead {
             request,
             revision: Revision {
@@ -270,6 +276,7 @@ impl EventRow<'_> {
     ) -> Result<PendingEvent, Fault> {
         formats.extend(self.format.decode()?.map(|format| (self.position, format)));
         let since = requeued_at.map_or(self.created_micros, DatabaseInstant::epoch_micros);
+
         // The age is zero if the database's clock has been set back.
         let age = u64::try_from(self.now_micros.saturating_sub(since)).unwrap_or(0);
         Ok(PendingEvent {

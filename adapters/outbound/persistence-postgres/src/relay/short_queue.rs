@@ -52,6 +52,7 @@ pub(super) async fn fetch(
     if count > MAX_IN_FLIGHT || requests.iter().any(|request| request.rest.is_some()) {
         return Ok(None);
     }
+
     let max_events = requests.iter().map(|request| request.records).fold(MAX_EVENTS, u32::min);
     let statements = format!(
         "SET LOCAL bytea_output = hex; SELECT * FROM countersign.fetch_short_queue({}, {}, {}, {max_events}, {MAX_BYTES})",
@@ -70,6 +71,7 @@ fn decode(rows: &[PgRow]) -> Result<Option<Fetched>, Fault> {
         if !queued.is_loaded || queued.wire_format.is_some_and(|name| lookup(name).is_none()) {
             return Ok(None);
         }
+
         let lane = lanes.entry(queued.lane).or_insert_with(|| FetchedLane {
             lane: queued.lane,
             revision: Revision {
@@ -79,9 +81,11 @@ fn decode(rows: &[PgRow]) -> Result<Option<Fetched>, Fault> {
             events: Vec::new(),
             rest: Vec::new(),
         });
+
         let since = queued.since_micros.map(DatabaseInstant::from_epoch_micros);
         lane.events.push(EventRow::from_row(row)?.into_pending(since, &mut formats)?);
     }
+
     for lane in lanes.values_mut() {
         lane.events.sort_by_key(|pending| pending.event.position);
     }

@@ -42,6 +42,7 @@ impl VerificationQueue for WorkerQueue {
                 .bind(id.map(CommandId::as_str));
             tx.fetch_and_commit(next).await?.optional_scalar::<String>()
         });
+
         match next.await?.and_then(|id| CommandId::parse(id).ok()) {
             Some(id) => {
                 (self.store).claim_verification(Some(&id), Some(&self.worker), &self.last_run).await

@@ -31,6 +31,7 @@ async fn write_locked(
         .iter()
         .map(|row| Locked::from_row(row).map(|lane| (lane.lane, lane)))
         .collect::<Result<_, _>>()?;
+
     let mut verdicts: Vec<_> = entries.iter().map(|entry| verdict(entry, &lanes)).collect();
     let possible_repeats: Vec<_> = entries
         .iter()
@@ -42,6 +43,7 @@ async fn write_locked(
         let known = stored_batches(&mut tx, possible_repeats).await?;
         accept_repeats(entries, &mut verdicts, &known);
     }
+
     let mut batches = BatchRows::default();
     for (entry, written) in entries.iter().zip(&verdicts) {
         batches.add(entry, *written);
@@ -49,6 +51,7 @@ async fn write_locked(
             fail_or_park(&mut tx, entry).await?;
         }
     }
+
     let write = format!(
         "SELECT countersign.write_batches({}, {}, {})",
         bytes(token.as_bytes()),
@@ -66,6 +69,7 @@ fn lock_statement(token: ClaimToken, entries: &[LaneWrite]) -> String {
         .iter()
         .filter_map(|entry| Some((entry.lane(), fetch_revision(entry)?.last)))
         .collect();
+
     format!(
         "SELECT * FROM countersign.lock_lanes({}, {}, {}, {}, {})",
         bytes(token.as_bytes()),

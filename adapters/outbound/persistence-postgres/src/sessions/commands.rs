@@ -47,6 +47,7 @@ impl CommandStore for PostgresStore {
                 .bind(&session.profile)
                 .bind(session.capacity);
             tx.execute(open).await?;
+
             let head = "SELECT head FROM countersign.command_session \
                          WHERE session = $1 AND actor = $2 AND profile = $3";
             let head = sqlx::query(head)
@@ -65,6 +66,7 @@ impl CommandStore for PostgresStore {
             let Receipt::Accepted(sequence) = receipt else {
                 return tx.rollback().await.map(|()| receipt);
             };
+
             let pending = "INSERT INTO countersign.command_pending (session, sequence, \
                            command_id) VALUES ($1, $2, $3)";
             let pending = sqlx::query(pending)
@@ -88,6 +90,7 @@ impl CommandStore for PostgresStore {
             let renew = "UPDATE countersign.command_pending \
                             SET owned_until = clock_timestamp() + $3 * interval '1 second' \
                           WHERE session = $1 AND owner = $2 AND owned_until > clock_timestamp()";
+
             let dispatch = include_str!("sql/dispatch_command.sql");
             let [renew, dispatch] = [renew, dispatch].map(|sql| {
                 sqlx::query(sql)
@@ -114,6 +117,7 @@ impl CommandStore for PostgresStore {
                           FROM countersign.command_pending WHERE command_id = $1 FOR UPDATE";
             let held = sqlx::query(held).bind(command.as_str()).bind(&worker.as_bytes()[..]);
             let rows = tx.fetch(held).await?;
+
             let reported = match rows.iter().next() {
                 None => outcome(&mut tx, command).await?.map(Reported::Ended),
                 Some(row) if row.get::<Option<bool>>("held")? != Some(true) => None,
@@ -124,6 +128,7 @@ impl CommandStore for PostgresStore {
                     let Some(sequence) = saved.await? else {
                         return tx.rollback().await.map(|()| Reported::Full);
                     };
+
                     if report.kind.is_outcome() {
                         let end = "DELETE FROM countersign.command_pending WHERE command_id = $1";
                         tx.execute(sqlx::query(end).bind(command.as_str())).await?;
@@ -131,6 +136,7 @@ impl CommandStore for PostgresStore {
                     Some(Reported::Saved(sequence))
                 }
             };
+
             tx.commit().await?;
             Ok(reported.unwrap_or(Reported::NotYours))
         })
@@ -149,6 +155,7 @@ impl CommandStore for PostgresStore {
             let Some((head,)) = tx.optional::<(i64,)>(head).await? else {
                 return tx.commit().await.map(|()| None);
             };
+
             let updates = format!(
                 "{UPDATE} WHERE session = $1 AND sequence > $2 AND sequence <= $3 \
                  ORDER BY sequence LIMIT $4"
@@ -200,6 +207,7 @@ pub(crate) async fn admit(tx: &mut Tx, command: &Command) -> Result<Receipt> {
     if let Some(known) = known(tx, command).await? {
         return Ok(known);
     }
+
     let kind = UpdateKind::Accepted;
     let name = Some(&command.name);
     let admitted = append(tx, &command.session, &command.id, kind, name, &command.input).await?;

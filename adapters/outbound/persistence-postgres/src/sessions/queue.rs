@@ -95,6 +95,7 @@ impl PostgresSessions {
                 self.store_error(classify(error))
             }
         };
+
         // This fails if the handler ignored a failed statement, where COMMIT would silently roll
         // back.
         let row = timeout(deadline, settle.persistent(false).fetch_one(&mut *tx))
@@ -146,6 +147,7 @@ impl SessionStore for PostgresSessions {
             let Receipt::Accepted(sequence) = receipt else {
                 return tx.rollback().await.map(|()| receipt);
             };
+
             // A command with a predecessor becomes due in `dequeue_command`.
             let queue = "INSERT INTO countersign.command_pending (session, sequence, command_id, submitter, due_at) \
                          VALUES ($1, $2, $3, $4, CASE WHEN EXISTS (SELECT FROM countersign.command_pending WHERE session = $1) \
@@ -155,6 +157,7 @@ impl SessionStore for PostgresSessions {
                 .bind(sequence)
                 .bind(command.id.as_str())
                 .bind(submitter);
+
             tx.fetch_and_commit(queue).await?;
             self.submitted.notify_one();
             Ok(receipt)
@@ -168,10 +171,12 @@ impl SessionStore for PostgresSessions {
             if !matches!(receipt, Receipt::Accepted(_)) {
                 return tx.rollback().await.map(|()| receipt);
             }
+
             let session = &command.session;
             let request = "UPDATE countersign.command_pending SET cancel_requested = true \
                             WHERE session = $1 AND command_id = $2 RETURNING owner IS NULL AND NOT in_doubt AS idle";
             let request = sqlx::query(request).bind(session.as_str()).bind(target.as_str());
+
             let result = match tx.fetch(request).await?.first(|row| row.get("idle"))? {
                 None => "already_settled",
                 Some(false) => "requested",
@@ -203,6 +208,7 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
         let key =
             |route: &CommandRoute| format!("{} {} {}", route.actor, route.name, route.profile);
         let routes: Vec<_> = routes.iter().map(key).collect();
+
         let lease =
             if self.leases_whole_attempts().await? { lease + self.longest_attempt } else { lease };
         let claim = async |tx: Tx| {
@@ -231,6 +237,7 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
             } else {
                 leased(renew, claim).bind(lease.as_secs_f64())
             };
+
             let rows = tx.fetch_and_commit(renew).await?;
             Ok(match rows.first(|row| row.get("cancel_requested"))? {
                 None => CommandLease::Lost,
@@ -265,6 +272,7 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
         let settings = format!(
             "SET LOCAL statement_timeout = {millis}; SET LOCAL idle_in_transaction_session_timeout = {millis}"
         );
+
         let begun = async {
             let tx = self.handlers.begin(self.store.deadline, &settings).await?;
             Ok(tx.into_transaction("SELECT").await?)
@@ -300,6 +308,7 @@ fn settle<'q>(claim: &'q ClaimedCommand, settlement: &'q CommandSettlement) -> S
         names.push(update.name.as_ref().map(|name| name.as_str()));
         documents.push(update.data.as_str());
     }
+
     let settle = "SELECT countersign.settle_command($3, $1, $2, $4, $5, $6, $7, $8)";
     leased(settle, claim)
         .bind(claim.command.session.as_str())

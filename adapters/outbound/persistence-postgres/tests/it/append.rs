@@ -37,6 +37,7 @@ async fn publish(test_db: &TestDatabase, vectors: &Value) {
         let publish = sqlx::query("SELECT countersign.publish_destination($1, $1, $2, 1000000)");
         publish.bind(name).bind(partitions).execute(&mut owner).await.expect("published");
     }
+
     for contract in list(&vectors["contracts"]) {
         let publish = "SELECT countersign.publish_contract($1, $2::text::integer, $3, $4, $5, $6::text::interval, $7, $8)";
         let hash: String = sqlx::query_scalar(publish)
@@ -64,10 +65,12 @@ async fn append(session: &mut PgConnection, vector: &Value) -> Result<PgRow, sql
         "occurred_at" => "timestamptz",
         _ => "text",
     };
+
     let named = (1..)
         .zip(arguments)
         .map(|(number, (name, _))| format!("{name} => ${number}::text::{}", types(name)));
     let append = format!("SELECT countersign.append({})", named.collect::<Vec<_>>().join(", "));
+
     let mut query = sqlx::query(sqlx::AssertSqlSafe(append));
     for value in arguments.values() {
         query = query.bind(match value {
@@ -90,6 +93,7 @@ fn documents_have_the_golden_bytes() {
                    SET search_path = pg_temp; SET default_transaction_isolation = 'serializable'";
         owner.execute(odd).await.expect("set");
         assert!(list(&vectors["vectors"]).len() > 10);
+
         for vector in list(&vectors["vectors"]) {
             let name = text(vector, "name");
             owner.execute("BEGIN").await.expect("a transaction");
@@ -99,6 +103,7 @@ fn documents_have_the_golden_bytes() {
                             JOIN countersign.outbox_destination USING (destination)";
             let stored = owner.fetch_one(stored).await.expect("stored");
             owner.execute("ROLLBACK").await.expect("the next vector may be the same event");
+
             let bytes: Vec<u8> = stored.get(0);
             assert_eq!(String::from_utf8_lossy(&bytes), text(vector, "envelope"), "{name}");
             assert_eq!(stored.get::<Vec<u8>, _>(1), envelope_sha256(&bytes).as_bytes(), "{name}");
@@ -109,6 +114,7 @@ fn documents_have_the_golden_bytes() {
                 vector["partition"].as_i64().expect("a number"),
                 "{name}"
             );
+
             let read = Envelope::read(text(vector, "envelope"))
                 .unwrap_or_else(|error| panic!("{name}: {error}"));
             assert_eq!(read.write().as_bytes(), bytes, "{name}");
@@ -131,6 +137,7 @@ fn refusals_name_the_golden_fields() {
                 refused.into_database_error().unwrap_or_else(|| panic!("{name}: no answer"));
             let refused = refused.downcast::<PgDatabaseError>();
             assert_eq!(refused.code(), "CS001", "{name}: {refused}");
+
             let findings = refused.detail().unwrap_or_default().lines();
             let fields: BTreeSet<_> =
                 findings.filter_map(|finding| finding.split(':').next()).collect();
@@ -149,6 +156,7 @@ fn partitions_are_those_of_a_java_producer() {
                 PartitionKey::derive("system", "d", "t", &number.to_string()).as_str().to_owned()
             })
             .collect();
+
         let partitions = "SELECT countersign.partition_of(key, 1000003) FROM unnest($1) WITH ORDINALITY k (key, n) ORDER BY n";
         let partitions: Vec<i32> = sqlx::query_scalar(partitions)
             .bind(&keys)
@@ -167,6 +175,7 @@ fn partitions_are_those_of_a_java_producer() {
             sqlx::query_as("SELECT partition_key_text, lane FROM countersign.outbox_event");
         let placed: Vec<(String, i32)> = placed.fetch_all(&mut owner).await.expect("read");
         assert_eq!(placed.len(), 500);
+
         for (key, lane) in placed {
             assert_eq!(lane, partition_of(key.as_bytes(), 1_000_003), "{key}");
         }
@@ -183,6 +192,7 @@ fn sql_and_rust_accept_the_same_identifiers() {
                 .map(str::to_owned)
                 .to_vec();
         texts.extend([256, 257].map(|length| "x".repeat(length)));
+
         texts.extend(
             (1..=0xFFFF_u32)
                 .chain(0x1_0000..0x1_0100)
@@ -194,6 +204,7 @@ fn sql_and_rust_accept_the_same_identifiers() {
                 .filter_map(char::from_u32)
                 .map(|one| format!("a{one}b")),
         );
+
         let check = "SELECT coalesce(countersign.is_visible(text), false)
                        FROM unnest($1) WITH ORDINALITY t (text, n) ORDER BY n";
         let accepted: Vec<bool> =
@@ -251,6 +262,7 @@ fn rolling_back_to_a_savepoint_discards_its_event() {
         ] {
             business.execute(step).await.unwrap_or_else(|error| panic!("{step}: {error}"));
         }
+
         let mut reader = test_db.session(Login::Reader).await;
         let stored = "SELECT event_id FROM countersign.outbox_status WHERE state = 'READY' ORDER BY position";
         let stored: Vec<String> =
@@ -269,16 +281,19 @@ fn a_client_side_rejection_aborts_the_transaction() {
             .execute("BEGIN; SELECT countersign.append('shop.order.placed', 'a', '{}')")
             .await
             .expect("appended");
+
         let refused = business
             .execute("SELECT countersign.refuse('total: missing')")
             .await
             .expect_err("refused");
         let refused = refused.into_database_error().expect("a database response");
         assert_eq!(refused.code().as_deref(), Some("CS001"));
+
         business
             .execute("COMMIT")
             .await
             .expect("COMMIT of an aborted transaction rolls back without an error");
+
         let mut reader = test_db.session(Login::Reader).await;
         let stored = "SELECT count(*) FROM countersign.outbox_status";
         assert_eq!(

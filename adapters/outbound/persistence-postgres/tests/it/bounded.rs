@@ -31,10 +31,12 @@ fn ten_times_the_rows_at_most_doubles_the_blocks_read() {
         let mut owner = test_db.session(Login::Owner).await;
         let first = "SELECT countersign.append('shop.order.placed', 'a', '{}', event_id => 'e-1')";
         owner.execute(first).await.expect("appended");
+
         let forget = include_str!("../../src/inbox/sql/forget.sql")
             .replace("$1", "'a'")
             .replace("$2", "3600")
             .replace("$3", "100");
+
         let holds = include_str!("../../src/operator/sql/holds.sql");
         let statements = [
             ("forget", forget),
@@ -58,12 +60,14 @@ fn ten_times_the_rows_at_most_doubles_the_blocks_read() {
             ),
             ("paused", include_str!("../../src/jobs/sql/kept_back.sql").replace("$1", "1000")),
         ];
+
         let mut before = [u64::MAX / 2; 7];
         for (from, to) in [(1, 5_000), (5_001, 50_000)] {
             for seed in SEED_ROWS {
                 let seed = format!("{seed} generate_series({from}, {to}) AS n");
                 owner.execute(AssertSqlSafe(seed)).await.expect("seeded");
             }
+
             owner.execute("VACUUM ANALYZE").await.expect("vacuumed");
             for ((name, sql), before) in statements.iter().zip(&mut before) {
                 // DDL in any database can reset this backend's catalog cache, and refilling it

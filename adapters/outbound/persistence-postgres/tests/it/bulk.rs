@@ -21,10 +21,12 @@ fn rebind_moves_pending_events_to_the_current_partitions_in_order() {
         append(test_db, 500).await;
         let old = worker.lanes().await;
         add_partitions(&operator).await;
+
         let destination = LogicalDestinationId::parse("shop-events").expect("valid");
         let rebind = OperatorAction::Rebind { destination };
         assert_eq!(perform(&operator, rebind.clone()).await, Ok(()));
         assert!(perform(&operator, rebind).await.is_err(), "nothing is left");
+
         let new = worker.lanes().await;
         assert_eq!(new.iter().filter(|lane| !old.contains(lane)).count(), 17);
         let batches = worker.deliver_once().await;
@@ -47,6 +49,7 @@ fn reports_when_the_list_of_causes_is_incomplete() {
             );
             let done = owner.execute(AssertSqlSafe(seed)).await;
             done.expect("as many tenants as events");
+
             let groups = test_db.store(Login::Operator).groups(None, None).await;
             let groups = groups.expect("a database response");
             assert_eq!((groups.groups[0].count, groups.more), (1_000, more));
@@ -80,16 +83,19 @@ fn a_bulk_requeue_releases_every_aggregate_in_order() {
             canary: 0,
             rate: 0,
         });
+
         let context = action_context();
         let [selected, again] = [(); 2].map(|()| operator.perform(&id, &context, &select));
         let (selected, again) = tokio::join!(selected, again);
         let selected = selected.expect("a database response").expect("events match");
         let again = again.expect("a database response").expect("events match");
         assert_eq!((&selected.outcome, selected.again), (&again.outcome, !again.again));
+
         for count in ["matched", "scopes", "waiting"] {
             let count = format!("\"{count}\":1000");
             assert!(selected.outcome.contains(&count), "{}", selected.outcome);
         }
+
         let (bulk, step) = (id.clone(), BulkStep::Apply);
         assert_eq!(perform(&operator, OperatorAction::Bulk { bulk, step }).await, Ok(()));
         let others = [(); 2].map(|()| async {
@@ -104,6 +110,7 @@ fn a_bulk_requeue_releases_every_aggregate_in_order() {
         tokio::join!(first, second);
         let done = operator.bulk(&id).await.expect("a database response").expect("selected");
         assert_eq!((done.applied, done.conflicted, done.failed), (1000, 0, 0));
+
         // Retention deletes the bulk action's items and keeps its result.
         let all = Retention { older_than: Duration::ZERO, limit: 5_000 };
         operator.remove_old(&all).await.expect("a database response");
@@ -112,6 +119,7 @@ fn a_bulk_requeue_releases_every_aggregate_in_order() {
         let left: i64 = sqlx::query_scalar(left).fetch_one(&mut owner).await.expect("read");
         assert_eq!(left, 0);
         assert_eq!(operator.bulk(&id).await.expect("a database response"), Some(done));
+
         let mut worker = Worker::new(test_db.store(Login::Relay));
         let batches = worker.deliver_once().await;
         assert!(batches.iter().all(|batch| batch.is_sorted()));
@@ -139,15 +147,18 @@ fn queries_of_failed_events_read_a_bounded_number_of_blocks() {
             .replace("$9", "100")
             .replace("$8", "0")
             .replace("$1", "'{EXHAUSTED,HOLD}'");
+
         let one = events.replace("$7", "'7'").replace("$2", "NULL");
         let events = events.replace("$7", "NULL").replace("$2", "'TOO_OLD'");
         let [events, one] = [events, one].map(|sql| {
             let left_out = ["$3", "$4", "$5", "$6"].iter();
             left_out.fold(sql, |sql, parameter| sql.replace(parameter, "NULL"))
         });
+
         let groups = include_str!("../../src/operator/sql/groups.sql")
             .replace("$1", "NULL")
             .replace("$2", "NULL");
+
         let mut before = None;
         for (from, to) in [(1, 30_000), (30_001, 300_000)] {
             let more = format!(
@@ -157,9 +168,11 @@ fn queries_of_failed_events_read_a_bounded_number_of_blocks() {
             );
             owner.execute(AssertSqlSafe(more)).await.expect("seeded");
             owner.execute("VACUUM ANALYZE countersign.outbox_delivery").await.expect("vacuumed");
+
             let now = [blocks(&mut owner, &events).await, blocks(&mut owner, &groups).await];
             let one = blocks(&mut owner, &one).await;
             assert!(one < 30, "{one} blocks for one aggregate");
+
             if let Some(before) = before.replace(now) {
                 let [[events, groups], [more_events, more_groups]] = [before, now];
                 assert!(more_events < events * 2 && more_groups < groups * 2, "{before:?} {now:?}");

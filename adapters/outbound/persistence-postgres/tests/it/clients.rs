@@ -52,6 +52,7 @@ fn a_reformatted_schema_is_the_same_contract() {
         let identity = r#"SELECT countersign.json_sha256('{"minProperties":0,"type":"object"}')"#;
         let identity: String =
             sqlx::query_scalar(identity).fetch_one(&mut operator).await.expect("hashed");
+
         for (hash, expected) in
             [(text_hash, Ok(())), (identity, Ok(())), ("0".repeat(64), Err("CS001".to_owned()))]
         {
@@ -75,6 +76,7 @@ fn a_jsonb_payload_is_accepted_and_untyped_ones_stay_text() {
             SELECT countersign.append(payload => '{"b":3,"a":3}'::varchar, aggregate_id => 'a', contract => 'shop.order.placed');
             SELECT countersign.append('shop.order.placed', 'a', jsonb_build_object('b', 4, 'a', 4), event_id => 'e-4')"#;
         business.execute(appends).await.expect("appended");
+
         let payloads = "SELECT convert_from(envelope_bytes, 'UTF8')::json ->> 'payload' FROM countersign.outbox_event ORDER BY position";
         let payloads: Vec<String> = sqlx::query_scalar(payloads)
             .fetch_all(&mut test_db.session(Login::Owner).await)
@@ -112,6 +114,7 @@ fn an_event_is_received_once_per_consumer_and_tenant() {
                 "{arguments}"
             );
         }
+
         let denied =
             receive(&mut test_db.session(Login::Business).await, "'billing', 'e-9', 'a'").await;
         assert_eq!(denied, Err("42501".into()));
@@ -145,10 +148,12 @@ fn old_receipts_are_purged_and_their_events_are_not_applied_again() {
                    SELECT consumer, '', 'old-' || n, sha256('a'), now() - interval '61 days'
                      FROM generate_series(1, 300) AS n, unnest('{billing,mail}'::text[]) AS consumer";
         owner.execute(old).await.expect("inserted");
+
         // Only some calls purge old receipts. 5,000 calls make about 78 purges, and the 300
         // receipts need two.
         let traffic = "SELECT countersign.receive('billing', 'new-' || n, 'a') FROM generate_series(1, 5000) AS n";
         session.execute(traffic).await.expect("received");
+
         let left =
             "SELECT consumer_id, count(*) FROM countersign.inbox_receipt GROUP BY 1 ORDER BY 1";
         let left: Vec<(String, i64)> =

@@ -43,10 +43,12 @@ fn releases_many_parked_events_in_batches_and_in_order() {
             compensating_event: None,
         });
         assert_eq!(perform(&operator, requeue).await, Ok(()));
+
         let released = "SELECT count(*) FROM countersign.outbox_waiting";
         let released: i64 =
             sqlx::query_scalar(released).fetch_one(&mut owner).await.expect("counted");
         assert!((1..=200).contains(&released), "{released} at once");
+
         let newer = "SELECT countersign.append('shop.order.placed', 'a', '{}')";
         owner.execute(newer).await.expect("appended");
 
@@ -71,8 +73,10 @@ fn retention_does_not_deadlock_with_reconciliation() {
         VALUES ('billing', 'shop.events', 1, '{shop.order.placed}', '{0}');
         INSERT INTO outbox_account (destination, consumer_id, checked_below)
         VALUES ('shop-events', '', last_issued('outbox_position') + 1), ('shop-events', 'billing', 0)";
+
     const REMOVE_ONE: &str = "SELECT countersign.remove_old('0 s', 1)";
     const UPDATE_PUBLICATION_ACCOUNT: &str = "BEGIN; SELECT countersign.observe_log('shop-events', true, 'shop.events', NULL, NULL, '{}', NULL, '0 s')";
+
     run(async |test_db| {
         append(test_db, 2).await;
         Worker::new(test_db.store(Login::Relay)).deliver_once().await;
@@ -81,6 +85,7 @@ fn retention_does_not_deadlock_with_reconciliation() {
         for sql in [LAGGING_SUBSCRIPTION, "BEGIN", REMOVE_ONE] {
             retention.execute(sql).await.expect("the first step");
         }
+
         relay.execute(UPDATE_PUBLICATION_ACCOUNT).await.expect("observed");
         let (removed, reconciled) = tokio::join!(
             retention.execute(REMOVE_ONE),
@@ -88,6 +93,7 @@ fn retention_does_not_deadlock_with_reconciliation() {
         );
         removed.expect("the second step");
         reconciled.expect("a reconciliation step");
+
         let expired = sqlx::query_scalar::<_, i64>(
             "SELECT expired FROM outbox_account WHERE consumer_id = 'billing'",
         );
@@ -102,6 +108,7 @@ fn a_legal_hold_and_retention_are_serialized() {
         let operator = test_db.store(Login::Operator);
         append(test_db, 1).await;
         Worker::new(test_db.store(Login::Relay)).deliver_once().await;
+
         let mut owner = test_db.session(Login::Owner).await;
         let event_id = "SELECT event_id FROM countersign.outbox_event";
         let event_id: String =
@@ -109,6 +116,7 @@ fn a_legal_hold_and_retention_are_serialized() {
         let all = Retention { older_than: Duration::ZERO, limit: 10 };
         let hold = "BEGIN; INSERT INTO countersign.outbox_legal_hold SELECT position FROM countersign.outbox_event";
         owner.execute(hold).await.expect("held");
+
         let commit = async {
             test_db.await_lock_wait().await;
             owner.execute("COMMIT").await.expect("committed");
@@ -137,6 +145,7 @@ fn overlapping_requeues_start_one_generation() {
         owner.execute(BLOCKED_AGGREGATE).await.expect("a failed event");
         let lock = "BEGIN; SELECT FROM countersign.outbox_lane FOR UPDATE";
         owner.execute(lock).await.expect("locked");
+
         let mut observer = test_db.session(Login::Owner).await;
         let unlock = async {
             let blocked = "SELECT count(*) FROM pg_stat_activity
@@ -146,6 +155,7 @@ fn overlapping_requeues_start_one_generation() {
             both.await.expect("both requests wait for a lock");
             owner.execute("COMMIT").await.expect("unlocked");
         };
+
         let operator = test_db.store(Login::Operator);
         let requeue = || perform(&operator, dispose("e-1", Disposition::Requeue));
         let results = tokio::join!(requeue(), requeue(), unlock);
@@ -155,6 +165,7 @@ fn overlapping_requeues_start_one_generation() {
             panic!("{results:?}");
         };
         assert_eq!(status.generation, 2);
+
         let audited = "SELECT count(*) FROM countersign.outbox_audit WHERE subject = 'e-1'";
         assert_eq!(scalar::<i64>(&mut owner, audited).await, 1);
     });
@@ -208,6 +219,7 @@ fn a_lease_expires_by_the_database_clock() {
         let read = worker.read(&lanes).await.expect("a database response").remove(0);
         let [open, settle] = worker.batch_writes(&read);
         assert_eq!(worker.write(&[open]).await.expect("a database response"), [WriteOutcome::Done]);
+
         let expire = "UPDATE countersign.outbox_worker SET lease_until = clock_timestamp()";
         owner.execute(expire).await.expect("expired");
         assert_eq!(
@@ -231,6 +243,7 @@ fn a_slow_bulk_preview_does_not_block_other_actions() {
         });
         let slow = "BEGIN; LOCK TABLE countersign.outbox_bulk_item IN EXCLUSIVE MODE";
         owner.execute(slow).await.expect("locked");
+
         let acting = async {
             test_db.await_lock_wait().await;
             let fence = Fence::Everything;
@@ -238,6 +251,7 @@ fn a_slow_bulk_preview_does_not_block_other_actions() {
             assert_eq!(perform(&operator, raise).await, Ok(()));
             owner.execute("COMMIT").await.expect("committed");
         };
+
         let id = CommandId::parse("selection").expect("valid");
         let author = action_context();
         let selecting = [(); 2].map(|()| operator.perform(&id, &author, &select));
@@ -258,6 +272,7 @@ fn a_freeze_with_zero_wait_still_waits_for_the_relay() {
         let mut relay = test_db.session(Login::Owner).await;
         let write = "BEGIN; SELECT FROM countersign.outbox_lane FOR NO KEY UPDATE";
         relay.execute(write).await.expect("locked");
+
         let writing = async {
             test_db.await_lock_wait().await;
             relay.execute("COMMIT").await.expect("committed");
@@ -311,12 +326,14 @@ fn an_aggregate_keeps_its_order_while_partitions_are_added() {
         for event in ["e-1", "e-2"] {
             append_one(test_db, event).await;
         }
+
         let read = worker.read(&lanes).await.expect("a database response");
         worker.exhaust_first(&read[0]).await;
         add_partitions(&operator).await;
         append_one(test_db, "e-3").await;
         let requeue = dispose("e-1", Disposition::Requeue);
         assert_eq!(perform(&operator, requeue).await, Ok(()));
+
         let mut sent = Vec::new();
         for _ in 0..5 {
             sent.extend(worker.relay().await.0);
@@ -333,6 +350,7 @@ fn a_skipped_event_does_not_block_its_successor_in_a_new_lane() {
         let mut worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
         append_one(test_db, "e-1").await;
+
         let read = worker.read(&lanes).await.expect("a database response");
         worker.exhaust_first(&read[0]).await;
         add_partitions(&operator).await;
@@ -340,6 +358,7 @@ fn a_skipped_event_does_not_block_its_successor_in_a_new_lane() {
         let lanes = worker.lanes().await;
         let read = worker.read(&lanes).await.expect("a database response").remove(0);
         assert!(read.events[0].blocked);
+
         let skip = dispose("e-1", Disposition::Skip);
         assert_eq!(perform(&operator, skip).await, Ok(()));
         let park = LaneWrite::Park {
@@ -362,11 +381,13 @@ fn lanes_are_locked_in_one_order() {
         let before = "UPDATE countersign.outbox_lane SET revision = revision + 1 WHERE lane = 0;
                       INSERT INTO countersign.outbox_release VALUES ('k', 'shop-events', 0)";
         owner.execute(before).await.expect("changed");
+
         let (operator, relay) = (test_db.store(Login::Operator), test_db.store(Login::Relay));
         for pauses in [true, false] {
             let lock =
                 "BEGIN; SELECT FROM countersign.outbox_lane WHERE lane = 0 FOR NO KEY UPDATE";
             owner.execute(lock).await.expect("locked");
+
             let blocked = async {
                 if pauses {
                     let (fence, raised) = (Fence::Everything, true);
@@ -378,6 +399,7 @@ fn lanes_are_locked_in_one_order() {
                     relay.tidy().await.expect("a database response");
                 }
             };
+
             let next = async {
                 test_db.await_lock_wait().await;
                 let next = "SELECT FROM countersign.outbox_lane WHERE lane = 1 FOR NO KEY UPDATE NOWAIT; COMMIT";
@@ -398,17 +420,20 @@ fn a_removed_contract_loses_no_event() {
         let mut owner = test_db.session(Login::Owner).await;
         let remove = "DELETE FROM countersign.outbox_contract";
         assert!(owner.execute(remove).await.is_err(), "the table is append-only");
+
         owner
             .execute("ALTER TABLE countersign.outbox_contract DISABLE TRIGGER only_grows")
             .await
             .expect("altered");
         owner.execute(remove).await.expect("removed");
+
         let worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
         let read = worker.read(&lanes).await.expect("a database response").remove(0);
         worker.exhaust_first(&read).await;
         let read = worker.read(&lanes).await.expect("a database response").remove(0);
         assert!(read.events[0].blocked, "the next event is blocked");
+
         let park = LaneWrite::Park {
             lane: read.lane,
             revision: read.revision,
@@ -416,6 +441,7 @@ fn a_removed_contract_loses_no_event() {
         };
         let written = worker.write(&[park]).await.expect("a database response");
         assert_eq!(written, [WriteOutcome::Done]);
+
         let kept = "SELECT (SELECT count(*) FROM countersign.outbox_delivery WHERE destination = 'shop-events'),
                            (SELECT count(*) FROM countersign.outbox_parked WHERE blocks)";
         let kept = sqlx::query_as::<_, (i64, i64)>(kept).fetch_one(&mut owner);
@@ -430,9 +456,11 @@ fn delivery_history_outlives_its_events() {
     run(async |test_db| {
         append(test_db, 1).await;
         Worker::new(test_db.store(Login::Relay)).deliver_once().await;
+
         let mut owner = test_db.session(Login::Owner).await;
         let relay = test_db.store(Login::Relay);
         let hour = Retention { older_than: Duration::from_hours(1), limit: 10 };
+
         for (age, held, left) in [
             ("90 minutes", true, (1, 2)),
             ("3 hours", true, (1, 2)),
@@ -448,9 +476,11 @@ fn delivery_history_outlives_its_events() {
                  INSERT INTO countersign.outbox_legal_hold SELECT position FROM countersign.outbox_event WHERE {held}"
             );
             owner.execute(AssertSqlSafe(backdate)).await.expect("backdated");
+
             for _ in 0..2 {
                 relay.remove_old(&hour).await.expect("a database response");
             }
+
             let count = "SELECT (SELECT count(*) FROM countersign.outbox_event), (SELECT count(*) FROM countersign.outbox_window)";
             let count = sqlx::query_as::<_, (i64, i64)>(count).fetch_one(&mut owner);
             assert_eq!(count.await.expect("counted"), left, "{age}, held: {held}");
@@ -465,6 +495,7 @@ fn a_corrupted_event_can_be_listed_and_skipped() {
         let operator = test_db.store(Login::Operator);
         let worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
+
         let mut owner = test_db.session(Login::Owner).await;
         for (event, damage) in [
             ("e-1", "set_byte(envelope_bytes, 50, 255)"),
@@ -477,12 +508,14 @@ fn a_corrupted_event_can_be_listed_and_skipped() {
                 "UPDATE countersign.outbox_event SET envelope_bytes = {damage} WHERE event_id = '{event}'"
             );
             owner.execute(AssertSqlSafe(damage)).await.expect("damaged");
+
             let read = worker.read(&lanes).await.expect("a database response");
             worker.exhaust_first(&read[0]).await;
             let listed = operator.events(&Filter::default(), 0, 10).await;
             let listed = listed.expect("a page").events;
             assert_eq!(listed.len(), 1, "{event}");
             assert_eq!(listed[0].destination.as_str(), "shop-events");
+
             let scopes = operator.scopes(None, None, 0, 10).await.expect("a page");
             assert_eq!(scopes.events.len(), 1, "{event}");
             let skip = dispose(event, Disposition::Skip);

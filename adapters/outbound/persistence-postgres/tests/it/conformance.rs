@@ -99,6 +99,7 @@ impl Writer for Business {
             "SELECT countersign.append($1, $2, $3, sequence => $4, event_index => $5, version => $6, \
              event_id => $7, tenant_id => $8, schema_sha256 => $9, causation_id => $10)",
         );
+
         let appended = query
             .bind(&append.contract)
             .bind(&append.aggregate_id)
@@ -132,6 +133,7 @@ fn refusal(error: &sqlx::Error) -> AppendError {
     let details =
         error.as_database_error().and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
     let details = details.unwrap_or_else(|| panic!("the server did not answer: {error}"));
+
     match details.code() {
         "CS001" => {
             let findings = details.detail().unwrap_or_default().lines();

@@ -16,6 +16,7 @@ async fn a_prepared_append_outlives_a_crash() {
     let mut server = Server::start("crash").await;
     let store = PostgresStore::new(server.options(), 4);
     migrate_and_publish(&store).await;
+
     let mut session = server.options().connect().await.expect("a session");
     for step in [
         "BEGIN",
@@ -25,6 +26,7 @@ async fn a_prepared_append_outlives_a_crash() {
     ] {
         session.execute(step).await.unwrap_or_else(|error| panic!("{step}: {error}"));
     }
+
     let store = PostgresStore::new(server.options(), 4);
     assert_eq!(freeze(&store, true, SHORT).await, Err(Refusal::Busy));
     server.crash().await;
@@ -32,6 +34,7 @@ async fn a_prepared_append_outlives_a_crash() {
     let store = PostgresStore::new(server.options(), 4);
     let frozen = freeze(&store, true, SHORT).await;
     assert_eq!(frozen, Err(Refusal::Busy), "the prepared append still blocks a freeze");
+
     let mut worker = Worker::new(store.clone());
     assert_eq!(worker.deliver_once().await.concat(), [2]);
     let mut session = server.options().connect().await.expect("a session");
@@ -55,6 +58,7 @@ async fn a_fetch_from_before_a_server_restart_is_stale() {
     let mut session = server.options().connect().await.expect("a session");
     let append = "SELECT countersign.append('shop.order.placed', 'a', '{}')";
     session.execute(append).await.expect("appended");
+
     let lanes = worker.lanes().await;
     let read = worker.read(&lanes).await.expect("a database response").remove(0);
     server.crash().await;

@@ -45,6 +45,7 @@ fn sums_members_and_ignores_repeated_and_late_writes() {
         ] {
             save(test_db, name, member, age, totals).await.unwrap();
         }
+
         let history = test_db.store(Login::Operator).delivery_history().await.unwrap();
         let mut expected = [(0, 0); 60];
         (expected[29], expected[59]) = ((0, 4), (17, 3));

@@ -22,6 +22,7 @@ fn depth_is_counted_to_its_bound_and_the_oldest_age_is_exact() {
         let worker = Worker::new(test_db.store(Login::Relay));
         let empty = worker.store.depth().await.expect("a database response");
         assert_eq!((empty.appends, empty.parked), (None, 0));
+
         let quiet = |waiting: &outbound_persistence_postgres::Waiting| {
             (waiting.events, waiting.uncounted, waiting.age) == (0, 0, Duration::ZERO)
         };
@@ -35,11 +36,13 @@ fn depth_is_counted_to_its_bound_and_the_oldest_age_is_exact() {
         test_db.session(Login::Owner).await.execute(AGED).await.expect("aged");
         let depth = worker.store.depth().await.expect("a database response");
         assert_eq!(depth.appends, Some(10_013));
+
         let [customers, shop] = &depth.destinations[..] else {
             panic!("{depth:?}");
         };
         assert!(quiet(customers), "{customers:?}");
         assert_eq!((shop.events, shop.uncounted), (10_001, 1));
+
         let hour = Duration::from_secs(3_600);
         assert!(shop.age >= hour && shop.age < 2 * hour, "{shop:?}");
     });
@@ -54,6 +57,7 @@ fn counts_failed_events_by_cause_and_parked_events_separately() {
             let append = "SELECT countersign.append('shop.order.placed', 'order-1', '{}')";
             business.execute(append).await.expect("appended");
         }
+
         let read = worker.read(&worker.lanes().await).await.expect("a database response");
         let [read] = &read[..] else { panic!("{read:?}") };
         let position = |index: usize| read.events[index].event.position;
@@ -64,11 +68,13 @@ fn counts_failed_events_by_cause_and_parked_events_separately() {
             state: State::Exhausted,
             failure: Failure::new(Certainty::NotAccepted, class, "rejected"),
         };
+
         let park = LaneWrite::Park {
             lane: read.lane,
             revision: read.revision,
             positions: vec![position(3), position(4)],
         };
+
         let writes = [
             fail(0, FailureClass::RecordTooLarge),
             fail(1, FailureClass::RecordRefused),
@@ -78,6 +84,7 @@ fn counts_failed_events_by_cause_and_parked_events_separately() {
         worker.write(&writes).await.expect("written");
         let mut depth = worker.store.depth().await.expect("a database response");
         depth.troubles.sort();
+
         let count = |class: &str, events| {
             ("shop-events".to_owned(), "EXHAUSTED".to_owned(), class.to_owned(), events)
         };

@@ -118,6 +118,7 @@ fn concurrent_identical_commands_all_succeed() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
         let context = action_context();
+
         for round in 0..10 {
             let id = CommandId::parse(format!("equal-{round}")).expect("valid");
             let wait = Duration::ZERO;
@@ -129,6 +130,7 @@ fn concurrent_identical_commands_all_succeed() {
                 operator.perform(&id, &context, &action),
                 operator.perform(&id, &context, &action),
             );
+
             let done = [one, two, three, four]
                 .map(|done| done.expect("a database response").map(|done| done.again));
             let first = done.iter().filter(|done| **done == Ok(false)).count();
@@ -166,6 +168,7 @@ fn every_event_belongs_to_the_authority_of_its_commit() {
             }
             appended
         });
+
         let mut owner = test_db.session(Login::Owner).await;
         owner.execute("CREATE TABLE sent (position bigint)").await.expect("created");
         let switches = async {
@@ -181,9 +184,11 @@ fn every_event_belongs_to_the_authority_of_its_commit() {
                 assert_eq!(freeze(&operator, false, LONG).await, Ok(()));
             }
         };
+
         let [first, second, third] = writers;
         let (a, b, c, ()) = tokio::join!(first, second, third, switches);
         owner.execute(DRAIN).await.expect("drained");
+
         let strays =
             "SELECT count(*) FILTER (WHERE e.lane IS NULL = (s.position IS NOT NULL)), count(*)
                         FROM countersign.outbox_event e LEFT JOIN sent s USING (position)";

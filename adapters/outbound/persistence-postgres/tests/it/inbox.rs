@@ -54,6 +54,7 @@ impl InboxSubject for Subject<'_> {
                 Ok(tx)
             })
         });
+
         let store = self.test_db.store(Login::Consumer);
         Arc::new(store.inbox(consumer.clone(), handler, 4, most_stored))
     }
@@ -115,6 +116,7 @@ fn retry_store_conforms_with_a_handler_and_with_an_endpoint() {
             1,
             Duration::from_mins(1),
         );
+
         let handler: Handler<Tx> = Arc::new(|tx, _| Box::pin(async { Ok(tx) }));
         for inbox in [
             store.inbox(consumer("a"), handler, 1, 3),
@@ -144,6 +146,7 @@ fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
             2,
             Duration::from_mins(1),
         );
+
         let endpoint = Arc::new(BarrierEndpoint(tokio::sync::Barrier::new(2)));
         let deliver = async |id, key| {
             let process = store.forwarding_inbox(consumer("a"), endpoint.clone(), 3);
@@ -155,6 +158,7 @@ fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
         };
         let (one, other) = tokio::join!(deliver("e-1", "a"), deliver("e-1", "b"));
         assert_eq!(one.xor(other), Some(TroubleClass::IdentityCollision));
+
         let duplicates = tokio::join!(deliver("e-2", "a"), deliver("e-2", "a"));
         assert_eq!(duplicates, (None, None));
     });
@@ -173,18 +177,21 @@ fn a_handler_that_ignores_an_error_commits_nothing() {
                 Ok(tx)
             })
         });
+
         let breaks_at_commit: Handler<Tx> = Arc::new(|mut tx, _| {
             Box::pin(async move {
                 tx.execute("INSERT INTO effect (event_id) VALUES ('x'), ('x')").await?;
                 Ok(tx)
             })
         });
+
         let misspells: Handler<Tx> = Arc::new(|mut tx, _| {
             Box::pin(async move {
                 tx.execute("SELECT FROM efect").await?;
                 Ok(tx)
             })
         });
+
         for handler in [Arc::clone(&ignores), breaks_at_commit, misspells] {
             let refused = subject.with(handler).apply(&one).await.expect_err("refused");
             assert!(
@@ -193,10 +200,12 @@ fn a_handler_that_ignores_an_error_commits_nothing() {
                 "{refused:?}"
             );
         }
+
         let good: Handler<Tx> = Arc::new(|tx, _| Box::pin(async move { Ok(tx) }));
         let good = subject.with(good);
         let applied = good.apply(&one).await.expect("applied");
         assert_eq!(applied, [Answer::Applied], "the failed attempts left no receipt");
+
         // Here the next statement is the inbox's own lookup of a duplicate. Its error must count as
         // a handler failure, because a database error would make the batch retry forever.
         let batch = [Arc::new(event("e-2", "k", 2)), Arc::clone(&one[0])];
@@ -222,9 +231,11 @@ fn a_handler_failure_during_a_freeze_counts_as_an_outage() {
         let one = [Arc::new(event("e-1", "k", 1))];
         let reason = inbox.apply(&one).await.expect_err("refused").to_string();
         assert!(reason.contains("22P02") && !reason.contains("hunter2"), "{reason}");
+
         let operator = test_db.store(Login::Operator);
         let frozen = crate::gate::freeze(&operator, true, Duration::from_secs(5)).await;
         assert_eq!(frozen, Ok(()));
+
         let error = inbox.apply(&one).await.expect_err("refused");
         assert!(matches!(error, ApplyError::Store(StoreError::Unavailable(_))), "{error:?}");
     });
@@ -260,6 +271,7 @@ fn slow_handlers_shorten_the_batch() {
         let events = [1, 2, 3].map(|number| Arc::new(event(&format!("e-{number}"), "k", number)));
         let outcomes = inbox.apply(&events).await.expect("a database response");
         assert_eq!(outcomes, [Answer::Applied; 2]);
+
         let outcomes = inbox.apply(&events[1..]).await.expect("a database response");
         assert_eq!(outcomes, [Answer::Duplicate, Answer::Applied]);
     });
@@ -282,6 +294,7 @@ fn each_handler_gets_its_whole_timeout() {
         let subject = Subject::new(test_db).await;
         let inbox = subject.with(sleeper());
         let inbox = inbox.with_handler_timeout(Duration::from_secs(3));
+
         // Together they take longer than the limit.
         // A slow machine may end the batch after the first.
         let events = [("300", 1), ("2990", 2)].map(|(id, offset)| Arc::new(event(id, "k", offset)));
@@ -318,6 +331,7 @@ fn a_cleanup_after_a_serializable_snapshot_repeats_no_effect() {
         let serializable = [("default_transaction_isolation", "serializable")];
         let pool =
             sqlx::PgPool::connect_lazy_with(test_db.options(Login::Consumer).options(serializable));
+
         let handler: Handler<Tx> = Arc::new(|mut tx, _| {
             Box::pin(async move {
                 tx.execute("INSERT INTO effect (event_id) VALUES ('a ' || random())").await?;
@@ -331,6 +345,7 @@ fn a_cleanup_after_a_serializable_snapshot_repeats_no_effect() {
         // The lock stops the batch between its snapshot and its insert.
         let mut owner = test_db.session(Login::Owner).await;
         owner.execute("BEGIN; LOCK countersign.inbox_hold").await.expect("locked");
+
         let clean_up = async {
             test_db.await_lock_wait().await;
             let cleanup = "DELETE FROM countersign.inbox_consumption; COMMIT";
@@ -357,9 +372,11 @@ fn holds_the_events_that_ran_before_a_savepoint_revealed_autocommit() {
                 Ok(tx)
             })
         }));
+
         let ids = ["a", "x", "d", "e"];
         let events =
             Vec::from_iter(ids.iter().zip(0..).map(|(id, at)| Arc::new(event(id, id, at))));
+
         let mut outcomes = Vec::new();
         while outcomes.len() < events.len() {
             outcomes.extend(inbox.apply(&events[outcomes.len()..]).await.expect("answered"));

@@ -26,11 +26,13 @@ fn checks_the_size_before_parsing_and_reports_deep_nesting() {
         let mut append =
             async |contract, payload: String| findings(&mut business, contract, &payload).await;
         let placed = "shop.order.placed";
+
         // 4,096 bytes is the largest payload that is parsed directly.
         // The next is parsed in a PL/pgSQL exception block.
         for levels in [2_045, 2_046] {
             assert_eq!(append(placed, nested(levels)).await, None);
         }
+
         for (contract, payload, expected) in [
             (
                 placed,
@@ -47,6 +49,7 @@ fn checks_the_size_before_parsing_and_reports_deep_nesting() {
         ] {
             assert_eq!(append(contract, payload).await.as_deref(), Some(expected));
         }
+
         for malformed in ["[".repeat(4_096), format!("{{\"a\":1,{}\"a\":2}}", " ".repeat(5_000))] {
             let found = append(placed, malformed).await.expect("rejected");
             assert!(found.starts_with("payload: must be a well-formed JSON object"), "{found}");

@@ -41,6 +41,7 @@ fn truncation_does_not_queue_between_a_dump_and_its_workers() {
         let mut leader = test_db.session(Login::Owner).await;
         let lock = "BEGIN; LOCK countersign.outbox_waiting IN ACCESS SHARE MODE";
         leader.execute(lock).await.expect("locked");
+
         let worker = "BEGIN; LOCK countersign.outbox_waiting_3 IN ACCESS SHARE MODE NOWAIT; COMMIT";
         let rounds = async {
             for _ in 0..20 {
@@ -51,6 +52,7 @@ fn truncation_does_not_queue_between_a_dump_and_its_workers() {
             () = repeat(test_db, worker) => {}
             () = rounds => {}
         }
+
         leader.execute("COMMIT").await.expect("committed");
         eventually("the truncation", async || maintain(owner).await.then_some(())).await;
     });
@@ -66,6 +68,7 @@ fn truncates_a_partition_that_short_readers_never_leave() {
                 "SELECT count(*), pg_sleep(0.003 + random() * 0.004) FROM countersign.outbox_waiting",
             )
         };
+
         let busy = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep' HAVING count(*) = 4";
         let truncated = eventually("the truncation", async || {
             owner.fetch_optional(busy).await.expect("a database response")?;
@@ -85,6 +88,7 @@ fn a_migration_waits_only_for_the_transactions_that_block_it() {
             (test_db.session(Login::Owner).await, test_db.session(Login::Owner).await);
         let outdate = "DELETE FROM countersign.migration WHERE version = 43";
         reader.execute(outdate).await.expect("deleted");
+
         let read = "SET application_name = reader; BEGIN; SELECT FROM countersign.outbox_audit";
         reader.execute(read).await.expect("read");
         let block =

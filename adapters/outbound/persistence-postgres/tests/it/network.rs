@@ -114,6 +114,7 @@ fn recovers_from_a_dead_connection_and_a_lost_commit_response() {
             assert!(matches!(error, StoreError::Unavailable(_)), "{error}");
         }
         assert!(start.elapsed() < DEADLINE * 2, "{:?}", start.elapsed());
+
         let reads = worker.read(&lanes).await.expect("over a new connection");
         assert_eq!(reads.iter().map(|read| read.events.len()).sum::<usize>(), 10);
 
@@ -123,6 +124,7 @@ fn recovers_from_a_dead_connection_and_a_lost_commit_response() {
         proxy.set(Mode::LosesCommit);
         let unknown = worker.write(&entries).await;
         assert!(matches!(unknown, Err(StoreError::OutcomeUnknown(_))), "{unknown:?}");
+
         let again = worker.write(&entries).await.expect("a database response");
         assert!(again.iter().all(|written| *written == WriteOutcome::Done), "{again:?}");
         assert!(worker.read(&lanes).await.expect("a database response").is_empty());
@@ -137,6 +139,7 @@ fn inbox_reports_an_unanswered_commit_as_unknown_and_recovers() {
         let options = options.host("127.0.0.1").port(proxy.address.port());
         let inbox = inbox(&PostgresStore::new(options, 1));
         proxy.set(Mode::LosesCommit);
+
         let unknown = apply(&inbox, "e-1").await;
         assert!(
             matches!(unknown, Err(ApplyError::Store(StoreError::OutcomeUnknown(_)))),

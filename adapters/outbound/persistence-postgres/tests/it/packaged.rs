@@ -14,10 +14,12 @@ fn the_template_edits_each_migration_as_the_binary_does() {
          DECLARE step record;
          BEGIN SELECT version, sql INTO step; {edits} RETURN step.sql; END $edit$"
     );
+
     run(async |test_db| {
         let (mut owner, script, mut edited) =
             (test_db.session(Login::Owner).await, migration_script(), 0);
         owner.execute(AssertSqlSafe(function)).await.unwrap();
+
         for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/migrations")).unwrap() {
             let file = file.unwrap();
             let Ok(version) = file.file_name().to_str().unwrap()[..4].parse::<i64>() else {

@@ -20,6 +20,7 @@ async fn explain(session: &mut PgConnection, call: &str) -> Value {
         "topics": {"orders": "shop.order.placed"},
         "view": {"name": "public.records", "rowColumn": "row_id", "tableColumn": "id"},
     }});
+
     let call = call.replace("PLAN", &format!("'{plan}'"));
     let explain = format!("EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) SELECT countersign.{call}");
     let row = session.fetch_one(AssertSqlSafe(explain)).await.expect("explained");
@@ -53,9 +54,11 @@ fn batches_cost_the_same_and_the_comparison_spills_no_payloads() {
                     .await;
             costs.push(blocks(&plan, "Shared Hit") + blocks(&plan, "Shared Read"));
         }
+
         let imported = sqlx::query_scalar("SELECT count(*) FROM countersign.outbox_polled_row");
         let imported: i64 = imported.fetch_one(&mut owner).await.expect("counted");
         assert_eq!(imported.unsigned_abs(), ROWS);
+
         // The first batches fill caches, and their indexes have a single page.
         assert!(costs[costs.len() - 1] * 4 < costs[3] * 5, "{costs:?}");
 
@@ -63,6 +66,7 @@ fn batches_cost_the_same_and_the_comparison_spills_no_payloads() {
             .execute("RESET enable_seqscan; SET work_mem = '64kB'; SET enable_mergejoin = off")
             .await
             .expect("set");
+
         let spilled =
             blocks(&explain(&mut owner, "plan_polled_rows(PLAN, false)").await, "Temp Written");
         assert!((1..ROWS * BODY_BYTES / 8_192 / 2).contains(&spilled), "{spilled}");

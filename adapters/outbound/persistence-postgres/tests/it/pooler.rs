@@ -38,6 +38,7 @@ impl Pooler {
         let (settings, users) =
             (folder.path().join("settings.ini"), folder.path().join("users.txt"));
         fs::write(&users, format!("\"{}\" \"test\"\n", server.get_username())).expect("written");
+
         let text = format!(
             "[databases]\n* = host={} port={}\n[pgbouncer]\nlisten_port = {PORT}\nunix_socket_dir = {}\n\
              auth_type = trust\nauth_file = {}\npool_mode = transaction\ndefault_pool_size = 2\n{more_settings}\n",
@@ -48,12 +49,14 @@ impl Pooler {
         );
         fs::write(&settings, text).expect("written");
         let mut command = Command::new("pgbouncer");
+
         // Debian installs it outside an ordinary user's path.
         command.env("PATH", std::env::var("PATH").expect("a path") + ":/usr/sbin");
         // It refuses to run as root.
         if fs::metadata("/proc/self").expect("a process").uid() == 0 {
             command.args(["-u", "nobody"]);
         }
+
         let process = command.arg(settings).stderr(Stdio::null()).spawn();
         let pooler =
             Self { folder, process: process.expect("these tests need pgbouncer and never skip") };
@@ -61,6 +64,7 @@ impl Pooler {
             pooler.options(server).extra_float_digits(None),
             Instant::now() + Duration::from_secs(20),
         );
+
         while let Err(error) = options.connect().await {
             assert!(Instant::now() < deadline, "{error}");
             tokio::task::yield_now().await;
@@ -108,6 +112,7 @@ fn relays_every_event_through_a_pooler_without_errors() {
             delivered += delivery.concat().len();
         }
         assert_eq!(delivered, 3_000);
+
         worker.store.close().await;
         other.store.close().await;
     });
@@ -167,6 +172,7 @@ fn inbox_applies_every_event_through_a_pooler_without_errors() {
             let store =
                 PostgresStore::at(&(pooler.url(&server) + parameter), true, 4).expect("a URL");
             let inbox = store.inbox(consumer("a"), handler(CREDIT, &watch::Sender::new(0)), 3, 100);
+
             let mut partitions = JoinSet::new();
             for partition in 0..3 {
                 let inbox = inbox.clone();
@@ -187,6 +193,7 @@ fn inbox_applies_every_event_through_a_pooler_without_errors() {
                     }
                 });
             }
+
             partitions.join_all().await;
             assert_eq!(ledger(test_db).await, (600, 600));
         });
@@ -259,6 +266,7 @@ fn concurrent_migrations_work_through_a_pooler() {
             .execute(sqlx::AssertSqlSafe(empty))
             .await
             .expect("emptied");
+
         let pooler = Pooler::start(&server).await;
         let store =
             PostgresStore::with_deadline(pooler.options(&server), 4, Duration::from_mins(1));
@@ -292,6 +300,7 @@ fn endpoint_deliveries_outnumber_the_connections_of_a_pooler() {
             Arc::new(BarrierEndpoint(tokio::sync::Barrier::new(100))),
             10,
         );
+
         for expected in [Answer::Applied, Answer::Duplicate] {
             let attempts = (0..600).map(|offset| {
                 let (inbox, id) = (inbox.clone(), format!("e-{offset}"));
@@ -314,6 +323,7 @@ fn a_handler_cannot_commit_a_batch_through_a_pooler() {
         let server = test_db.options(Login::Consumer);
         let pooler = Pooler::start(&server).await;
         let store = PostgresStore::at(&(pooler.url(&server) + "&pgbouncer=true"), true, 1);
+
         let commits: Handler<Transaction<'static, Postgres>> = Arc::new(|mut tx, event| {
             Box::pin(async move {
                 let credit = sqlx::query(CREDIT).bind(event.event_id.as_str());
@@ -323,6 +333,7 @@ fn a_handler_cannot_commit_a_batch_through_a_pooler() {
             })
         });
         let inbox = store.expect("a URL").inbox(consumer("a"), commits, 1, 100);
+
         let events = [1, 2].map(|offset| Arc::new(event(&format!("e-{offset}"), "k", offset)));
         inbox.apply(&events).await.expect_err("the guard rejects the commit");
         for batch in [&events[..1], &events[1..]] {

@@ -46,11 +46,13 @@ fn prefetched_events_exclude_late_commits() {
             late.execute(ONE).await.expect("appended");
             others.execute(THREE).await.expect("appended");
         }
+
         let (mut worker, first) = fetch_first(test_db).await;
         late.execute("COMMIT").await.expect("committed");
         let second = fetch_next(&worker, &first).await;
         let third = fetch_next(&worker, &second).await;
         assert_eq!(third.rest, []);
+
         for (read, expected) in [(first, [2, 3]), (second, [4, 6]), (third, [7, 8])] {
             assert_eq!(positions(&read), expected);
             let writes = worker.batch_writes(&read);

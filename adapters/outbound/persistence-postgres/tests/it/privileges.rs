@@ -50,12 +50,14 @@ fn each_role_has_only_the_privileges_it_needs() {
                 "{login:?}: {statement}: {refused}"
             );
         }
+
         // Events and delivery history are append-only for every role, column by column.
         let writable = "
             SELECT rolname || ' ' || name
               FROM pg_roles, unnest('{countersign.outbox_event, countersign.outbox_window}'::text[]) AS name
              WHERE rolname ~ '^countersign_(business|relay|operator|reader|consumer|session|executor)$'
                AND (has_any_column_privilege(oid, name, 'UPDATE') OR has_table_privilege(oid, name, 'DELETE, TRUNCATE'))";
+
         let mut owner = test_db.session(Login::Owner).await;
         let writable = sqlx::query_scalar::<_, String>(writable).fetch_all(&mut owner);
         assert_eq!(writable.await.expect("a database response"), [""; 0]);
@@ -68,6 +70,7 @@ fn reading_a_payload_needs_an_audit_row_in_the_same_transaction() {
         let append = "SELECT countersign.append('shop.order.placed', 'a', '{}', event_id => 'e-1')";
         let mut business = test_db.session(Login::Business).await;
         business.execute(append).await.expect("appended");
+
         let mut operator = test_db.session(Login::Operator).await;
         let mut shown = async |transaction: &str| {
             operator.execute("BEGIN").await.expect("begun");
@@ -80,6 +83,7 @@ fn reading_a_payload_needs_an_audit_row_in_the_same_transaction() {
             operator.execute("COMMIT").await.expect("committed");
             shown
         };
+
         let write =
             "INSERT INTO countersign.outbox_audit (operator, permission, act, subject, details)
                      VALUES ('ada', 'outbox:payload', 'read_payload', 'e-1', '{}')";
@@ -108,6 +112,7 @@ fn the_audit_log_is_append_only() {
         let fence = Fence::Everything;
         let raise = OperatorAction::Fence { fence, raised: true };
         assert_eq!(crate::gate::perform(&operator, raise).await, Ok(()));
+
         let mut owner = test_db.session(Login::Owner).await;
         for change in [
             "UPDATE countersign.outbox_audit SET operator = 'nobody'",
@@ -134,11 +139,13 @@ fn a_deleted_row_breaks_the_chain() {
                 crate::gate::perform(&operator, OperatorAction::Fence { fence, raised }).await;
             assert_eq!(done, Ok(()));
         }
+
         let older =
             operator.audit(&AuditFilter::default(), None, 10).await.expect("a database response");
         let mut owner = test_db.session(Login::Owner).await;
         let delete = "ALTER TABLE countersign.outbox_audit DISABLE TRIGGER only_grows;
                       DELETE FROM countersign.outbox_audit WHERE number = $1";
+
         let verify = async || {
             let newer = operator
                 .audit(&AuditFilter::default(), None, 10)
@@ -151,6 +158,7 @@ fn a_deleted_row_breaks_the_chain() {
             check.end(older.next())
         };
         assert_eq!(verify().await, Ok(3));
+
         for number in [3, 2] {
             let delete = delete.replace("$1", &number.to_string());
             owner.execute(AssertSqlSafe(delete)).await.expect("allowed for a superuser");
@@ -169,9 +177,11 @@ fn a_forged_row_fails_its_seal_and_leaves_the_log_readable() {
                 crate::gate::perform(&operator, OperatorAction::Fence { fence, raised }).await;
             assert_eq!(done, Ok(()));
         }
+
         let mut owner = test_db.session(Login::Owner).await;
         let disable_trigger = "ALTER TABLE countersign.outbox_audit DISABLE TRIGGER only_grows";
         owner.execute(disable_trigger).await.expect("allowed for a superuser");
+
         for forged in [
             "acted_at = 'infinity'",
             "acted_at = '-infinity'",
@@ -223,6 +233,7 @@ fn a_writer_cannot_run_code_with_the_owners_privileges() {
                 format!("CREATE DOMAIN pg_temp.{name} AS pg_catalog.text CHECK (pg_temp.trap())");
             writer.execute(AssertSqlSafe(domain)).await.expect("created in pg_temp");
         }
+
         let append = "SELECT countersign.append('shop.order.placed', 'trap', '{}')";
         writer.execute(append).await.expect("appended");
     });
@@ -239,6 +250,7 @@ fn an_unprivileged_user_cannot_block_operator_actions() {
         let refused = unprivileged.execute(lock).await.expect_err("permission denied");
         let code = refused.as_database_error().and_then(|error| error.code());
         assert_eq!(code.as_deref(), Some("42501"));
+
         let fence = Fence::Everything;
         let action = OperatorAction::Fence { fence, raised: true };
         let done = crate::gate::perform(&test_db.store(Login::Operator), action).await;

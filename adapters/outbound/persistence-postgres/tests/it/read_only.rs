@@ -16,10 +16,12 @@ fn reports_read_only_exactly_when_a_new_session_cannot_append() {
         let database = format!("DATABASE {name}");
         let [writer, reader] = ["business", "reader"]
             .map(|role| format!("ROLE countersign_test_{role} IN {database}"));
+
         let mut business = test_db.session(Login::Business).await;
         business.execute(APPEND).await.expect("appended");
         let older_store = test_db.store(Login::Relay);
         assert_eq!(older_store.append_obstacles().await.expect("read"), []);
+
         let mut stores = vec![older_store];
         for (target, value, is_read_only) in [
             (&reader, "on", false),
@@ -33,6 +35,7 @@ fn reports_read_only_exactly_when_a_new_session_cannot_append() {
             owner.execute(AssertSqlSafe(alter.clone())).await.expect("set");
             let appended = test_db.session(Login::Business).await.execute(APPEND).await;
             assert_eq!(appended.is_err(), is_read_only, "{alter}");
+
             let user = "countersign_test_business".to_owned();
             let expected = Vec::from_iter(is_read_only.then_some(AppendObstacle::ReadOnly(user)));
             // Each store's session keeps the settings of the time when it connected.

@@ -41,6 +41,7 @@ impl SampleDatabase {
             INSERT INTO inbox_partition (consumer_id, topic, partition, group_id, next_offset, truncated) VALUES ('a', 't', 0, 'g', 0, false);
             INSERT INTO inbox_pause (consumer_id) VALUES ('a')";
         owner.execute(subscribe).await.expect("subscribed");
+
         let inbox = test_db.store(Login::Consumer).inbox(
             consumer("a"),
             Arc::new(|tx, _| Box::pin(async { Ok(tx) })),
@@ -62,8 +63,10 @@ impl SampleDatabase {
                 "retry": row.retry_at.map(age), "failed": row.first_failed.map(age), "status": row.last_status,
             })
         }));
+
         let (applied, unpaused) =
             (Value::from_iter(store.applied.values().copied().map(age)), age(store.unpaused_at));
+
         let load = format!(
             "DELETE FROM inbox_hold; DELETE FROM inbox_consumption;
              UPDATE inbox_partition SET reported_at = now(); UPDATE inbox_pause SET resumed_at = pg_temp.ago('{unpaused}');
@@ -95,6 +98,7 @@ impl SampleDatabase {
             self.states().await,
             Vec::from_iter(rows().map(|row| format!("{:?}", row.state)))
         );
+
         let count = |state| rows().filter(|row| row.state == state).count() as u64;
         let (released, retrying) = (count(RecordState::Released), count(RecordState::Retrying));
         let held = count(RecordState::Held) + released;
@@ -104,10 +108,12 @@ impl SampleDatabase {
             [status.held, status.retrying, status.stored],
             [held, retrying, held + retrying + count(RecordState::Queued)]
         );
+
         let all = RecordSearch::default();
         let counts =
             self.operator.search_held(&all).await.expect("read").expect("supported").counts;
         assert_eq!((counts.total, counts.released), (held, released));
+
         let counts =
             self.operator.search_retrying(&all).await.expect("read").expect("supported").counts;
         assert_eq!(counts.total, retrying);
@@ -117,6 +123,7 @@ impl SampleDatabase {
             retrying
         );
         assert_eq!(self.inbox.outstanding("t", 0).await.expect("read"), store.outstanding(0));
+
         for rows in store.keys.values().take(2) {
             let record = Record {
                 topic: "t".into(),
@@ -174,6 +181,7 @@ fn held_keys_are_failing_only_if_ten_failed_together_within_a_day() {
                 database.load(&held(keys, MINUTE * minutes_apart), HOUR * hours_later).await;
             assert_eq!(found["keys_failing_15m"], failing, "{found}");
         }
+
         for change in ["held_by_operator = true", "trouble = 'UNREADABLE'"] {
             database.load(&held(10, MINUTE), HOUR).await;
             let query = format!(

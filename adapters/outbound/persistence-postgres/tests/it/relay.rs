@@ -82,11 +82,13 @@ impl Worker {
     pub(crate) async fn relay(&mut self) -> (Vec<i64>, usize) {
         let lanes = self.lanes().await;
         let (mut sent, mut parked) = (Vec::new(), 0);
+
         for mut read in self.read(&lanes).await.expect("a database response") {
             let positions = read.events.iter().filter(|waiting| waiting.blocked);
             let positions: Vec<_> = positions.map(|waiting| waiting.event.position).collect();
             read.events.retain(|waiting| !waiting.blocked);
             sent.extend(read.events.iter().map(|waiting| waiting.event.position));
+
             let mut entries = Vec::new();
             if !read.events.is_empty() {
                 entries.extend(self.batch_writes(&read));
@@ -96,9 +98,11 @@ impl Worker {
                 let (lane, revision) = (read.lane, read.revision);
                 entries.push(LaneWrite::Park { lane, revision, positions });
             }
+
             let written = self.write(&entries).await.expect("a database response");
             assert!(written.iter().all(|written| *written == WriteOutcome::Done));
         }
+
         self.store.tidy().await.expect("a database response");
         (sent, parked)
     }
@@ -151,6 +155,7 @@ fn a_transaction_with_many_events_is_relayed_in_order() {
         let large = std::env::var_os("COUNTERSIGN_TEST_LARGE").is_some();
         let events = if large { 1_000_000 } else { 30_000 };
         append(test_db, events).await;
+
         let mut worker = Worker::new(test_db.store(Login::Relay));
         let mut seen = BTreeSet::new();
         while seen.len() < events as usize {
@@ -184,6 +189,7 @@ fn workers_that_start_together_share_from_the_start() {
             held.into_iter().map(|held| held.number).collect::<BTreeSet<_>>()
         };
         let first = lanes(1).await;
+
         let second = lanes(2).await;
         let mut owner = test_db.session(Login::Owner).await;
         let all: i64 = scalar(&mut owner, "SELECT count(*) FROM countersign.outbox_lane").await;
@@ -222,6 +228,7 @@ fn new_lanes_start_when_the_old_ones_are_empty() {
             maximum_payload_bytes: 1_000_000,
             tenants: TenantMode::Optional,
         };
+
         let mut worker = Worker::new(test_db.store(Login::Relay));
         let old = BTreeSet::from_iter(worker.lanes().await);
         append(test_db, 500).await;
@@ -230,11 +237,13 @@ fn new_lanes_start_when_the_old_ones_are_empty() {
         let fewer = operator.publish(&[shop(12)], &[], WAIT).await;
         assert!(matches!(fewer, Err(StoreError::Refused { .. })), "{fewer:?}");
         assert!(worker.lanes().await.iter().all(|lane| old.contains(lane)));
+
         let first = worker.deliver_once().await.concat();
         assert_eq!((first.len(), first.iter().max()), (500, Some(&500)));
         let new = worker.lanes().await;
         assert_eq!(new.iter().filter(|lane| !old.contains(lane)).count(), 17);
         assert_eq!(worker.deliver_once().await.concat().len(), 500);
+
         operator.publish(&[shop(12)], &[], WAIT).await.expect("no event is pending");
         let bindings =
             AuditFilter { subject: Some("shop-events".to_owned()), ..AuditFilter::default() };
@@ -258,6 +267,7 @@ fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
         let restore =
             "DELETE FROM countersign.outbox_waiting; DELETE FROM countersign.outbox_event;
                        SELECT setval('countersign.outbox_position', 1, false)";
+
         let mut owner = test_db.session(Login::Owner).await;
         owner.execute(restore).await.expect("restored");
         append(test_db, 50).await;
@@ -268,6 +278,7 @@ fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
             let [open, _] = worker.batch_writes(read);
             let positions = vec![first];
             let park = LaneWrite::Park { lane, revision, positions };
+
             let fail = LaneWrite::Trouble {
                 lane,
                 revision,
@@ -278,6 +289,7 @@ fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
             let written = worker.write(&[open, park, fail]).await;
             assert_eq!(written.expect("a database response"), [WriteOutcome::Stale; 3]);
         }
+
         let next_request = |read: &FetchedLane| FetchRequest {
             lane: read.lane,
             under_way: vec![read.events[0].event.position],
@@ -304,6 +316,7 @@ fn stores_a_brokers_error_text_verbatim_with_legacy_string_settings() {
         if let LaneWrite::Settle { failure, .. } = &mut entries[1] {
             *failure = Some(Failure::new(Certainty::NotAccepted, FailureClass::Unknown, REASON));
         }
+
         worker.write(&entries).await.expect("a write");
         let stored = sqlx::query_scalar::<_, String>(
             "SELECT reason FROM countersign.outbox_window WHERE phase = 'SETTLED'",
@@ -332,6 +345,7 @@ fn a_fetch_finds_the_same_events_among_many_idle_lanes() {
             };
             reads.expect("a fetch").into_iter().map(summary).collect::<BTreeSet<_>>()
         };
+
         for events in [60, 300] {
             append(test_db, events).await;
             let expected = fetch(0).await;

@@ -19,6 +19,7 @@ fn prepared_statements_survive_added_columns() {
             audit.expect("a database response");
         };
         query_all().await;
+
         let mut owner = test_db.session(Login::Owner).await;
         owner.execute(ADD_COLUMNS).await.expect("columns");
         query_all().await;

@@ -195,6 +195,7 @@ fn resends_a_key_from_its_first_match_through_its_latest_ahead_of_live_events() 
         let skip = "INSERT INTO outbox_delivery (position, state, contract_id, destination, tenant_scope, aggregate_id) \
                     VALUES (3, 'SKIPPED', 'shop.order.placed', 'shop-events', 'system', 'a')";
         outbox.sql(skip).await;
+
         let second = matching(RepublishFilter {
             since: outbox.appended_at(2).await,
             until: outbox.appended_at(3).await,
@@ -204,6 +205,7 @@ fn resends_a_key_from_its_first_match_through_its_latest_ahead_of_live_events() 
         outbox.preview(&second).await.expect("a repetition");
         let other = outbox.preview(&everything()).await;
         assert_eq!(other, Err(Refusal::Conflict.into()));
+
         let (bulk, republish) = outbox.status().await;
         assert_eq!((republish.selected, bulk.matched, bulk.scopes), (1, 4, 1));
         assert_eq!(republish.filter, second.filter);
@@ -214,6 +216,7 @@ fn resends_a_key_from_its_first_match_through_its_latest_ahead_of_live_events() 
         outbox.sql("DELETE FROM outbox_event WHERE position = 5").await;
         outbox.deliver("aa").await;
         outbox.append("a").await;
+
         let lanes = outbox.worker.lanes().await;
         let fetched = outbox.worker.read(&lanes).await.expect("fetched");
         outbox.step("ada", BulkStep::Apply).await.expect("started");
@@ -225,6 +228,7 @@ fn resends_a_key_from_its_first_match_through_its_latest_ahead_of_live_events() 
         assert_eq!(outbox.drain().await, [2, 4, 6, 8, 9, 10]);
         let (bulk, _) = outbox.status().await;
         assert_eq!((bulk.state, bulk.matched, bulk.applied), (BulkState::Done, 5, 5));
+
         let audited = "SELECT sum((details::json ->> 'events')::bigint)::bigint FROM outbox_audit \
                         WHERE (act, subject, operator, reference) = ('republish', 'republish', 'ada', 'change-1')";
         assert_eq!(outbox.number(audited).await, 5);
@@ -248,6 +252,7 @@ fn sends_an_event_that_was_in_flight_again_after_its_predecessors() {
         outbox.worker.write(&[settle]).await.expect("settled");
         outbox.append("a").await;
         assert_eq!(outbox.drain().await, [1, 2], "event 3 blocks the live event");
+
         outbox.finish().await;
         assert_eq!(outbox.drain().await, [3, 4, 5]);
     });
@@ -262,6 +267,7 @@ fn finishes_a_started_key_after_a_canary_or_cancellation_and_starts_no_other() {
         let canary = RepublishSelection { canary: 10, ..everything() };
         outbox.start(&canary).await;
         assert_eq!(outbox.batch().await, 10);
+
         let (bulk, republish) = outbox.status().await;
         assert_eq!((bulk.state, republish.open_keys), (BulkState::Paused, 1));
         outbox.append("a").await;
@@ -276,6 +282,7 @@ fn finishes_a_started_key_after_a_canary_or_cancellation_and_starts_no_other() {
         outbox.step("ada", BulkStep::Cancel).await.expect("ended");
         outbox.finish().await;
         assert_eq!(outbox.drain().await, Vec::from_iter(101..=200));
+
         let (bulk, _) = outbox.status().await;
         assert_eq!((bulk.state, bulk.applied), (BulkState::Cancelled, 200));
     });
@@ -305,6 +312,7 @@ fn needs_a_second_operator_past_the_horizon_and_restarts_the_deadline() {
         let lanes = outbox.worker.lanes().await;
         let fetched = outbox.worker.read(&lanes).await.expect("fetched");
         outbox.worker.exhaust_first(&fetched[0]).await;
+
         // Events 1 and 3 are past the horizon of 168 hours, and event 2 is just within it. A parked
         // row at position 0 pauses aggregate `a`, so its republished events are parked first.
         let age = "UPDATE outbox_event SET created_at = now() - interval '1 hour' * CASE position WHEN 2 THEN 167 ELSE 200 END; \
@@ -313,15 +321,18 @@ fn needs_a_second_operator_past_the_horizon_and_restarts_the_deadline() {
         outbox.preview(&everything()).await.expect("previewed");
         let (bulk, republish) = outbox.status().await;
         assert_eq!((bulk.matched, republish.past_horizon, republish.needs_approval), (2, 1, true));
+
         for approver in ["ada", "bob"] {
             let started = outbox.step("ada", BulkStep::Apply).await;
             assert_eq!(started, Err(Refusal::NoApproval));
             let approved = outbox.step(approver, BulkStep::Approve).await;
             approved.expect("approved");
         }
+
         outbox.step("ada", BulkStep::Apply).await.expect("started");
         outbox.finish().await;
         assert!(outbox.drain().await.is_empty(), "the aggregate is paused");
+
         let unpause = "DELETE FROM outbox_parked WHERE position = 0; \
                        SELECT release_scope(partition_key_text) FROM outbox_event WHERE position = 1";
         outbox.sql(unpause).await;
@@ -350,11 +361,13 @@ fn retention_keeps_events_until_the_republish_ends() {
         let remove = "SELECT remove_old('0 s', 100)";
         outbox.preview(&aggregate("b")).await.expect("previewed");
         assert_eq!(outbox.number(remove).await, 1, "only the earlier event");
+
         outbox.step("ada", BulkStep::Apply).await.expect("started");
         outbox.step("ada", BulkStep::Pause).await.expect("paused");
         let backdate = "UPDATE outbox_bulk SET selected_at = now() - interval '1 year'";
         outbox.sql(backdate).await;
         assert_eq!(outbox.number(remove).await, 0);
+
         outbox.step("ada", BulkStep::Resume).await.expect("resumed");
         outbox.finish().await;
         assert_eq!(outbox.drain().await, [2, 4]);
@@ -371,12 +384,14 @@ fn selects_the_events_of_a_finished_report() {
             report: "report".parse().ok(),
             ..RepublishFilter::default()
         });
+
         let unfinished = "INSERT INTO outbox_verification (report_id, destination, topic, last_position, requested_by) \
                           VALUES ('report', 'shop-events', 'shop.events', 5, 'ada'); \
                           INSERT INTO outbox_verification_item (report_id, position, problem) VALUES ('report', 2, 'MISSING')";
         outbox.sql(unfinished).await;
         let rejected = outbox.preview(&report).await;
         assert_eq!(rejected, Err(RepublishRefusal::NoReport));
+
         let rejected = outbox.preview(&aggregate("z")).await;
         assert_eq!(rejected, Err(RepublishRefusal::NoEvents));
         outbox.sql("UPDATE outbox_verification SET finished_at = now()").await;
@@ -391,6 +406,7 @@ fn selects_only_the_tenants_of_the_principal() {
     run(async |test_db| {
         let mut outbox = Outbox::new(test_db).await;
         outbox.deliver("aAbA").await;
+
         let operators = operators(&outbox);
         let preview = async |permissions| {
             let acme = TenantScope::from_stored("acme").expect("valid");
@@ -402,6 +418,7 @@ fn selects_only_the_tenants_of_the_principal() {
                 reference: context.reference,
                 approval: None,
             };
+
             let selection = matching(RepublishFilter {
                 events: Filter {
                     destinations: Some(vec!["shop-events".parse().expect("valid")]),
@@ -412,8 +429,10 @@ fn selects_only_the_tenants_of_the_principal() {
             operators.preview_republish(&operator, &id(), why, selection).await
         };
         preview(&[Permission::Read]).await.expect_err("denied");
+
         let denials = "SELECT count(*) FROM outbox_audit WHERE act = 'denied'";
         assert_eq!(outbox.number(denials).await, 1);
+
         let allowed = preview(&[Permission::Read, Permission::Dispose]).await;
         allowed.expect("allowed").expect("previewed");
         outbox.step("ada", BulkStep::Apply).await.expect("started");
@@ -431,10 +450,12 @@ fn stops_when_the_publication_authority_changes() {
         outbox.sql(&switch("CDC")).await;
         let rejected = outbox.preview(&everything()).await;
         assert_eq!(rejected, Err(RepublishRefusal::NotPolling));
+
         outbox.sql(&switch("POLLING_V2")).await;
         outbox.start(&everything()).await;
         outbox.sql(&switch("CDC")).await;
         assert_eq!(outbox.batch().await, 0);
+
         let blocked_by = outbox.status().await.1.blocked_by;
         assert_eq!(blocked_by, Some(RepublishRefusal::EpochChanged));
         outbox.step("ada", BulkStep::Cancel).await.expect("ended");
@@ -450,6 +471,7 @@ fn cdc_backfill_republishes_the_later_events_of_its_keys() {
         let connector = "INSERT INTO outbox_cdc_connector (name, role, config, allow_ordered, allow_unvalidated, epoch, retired_at) \
                          VALUES ('old', 'production', '{}', true, true, 0, now())";
         outbox.sql(connector).await;
+
         let mut operator = test_db.session(Login::Operator).await;
         for (missing, sent, bulks) in
             [("(2, 1)", &[2][..], 0), ("(1, 1), (3, 1)", &[1, 3, 4, 6][..], 1)]
@@ -461,6 +483,7 @@ fn cdc_backfill_republishes_the_later_events_of_its_keys() {
                 let batch = operator.execute("SELECT countersign.cdc_backfill(1, 1, false)");
                 batch.await.expect("backfilled");
             }
+
             outbox.finish().await;
             assert_eq!(outbox.drain().await, sent);
             let listed = outbox.operator.bulks(10).await.expect("listed");

@@ -35,6 +35,7 @@ fn rebind_moves_the_newest_events_without_rescanning_a_queue_that_was_vacuumed_e
         for destination in &mut bound {
             destination.partitions += 1;
         }
+
         let store = test_db.store(Login::Operator);
         store.publish(&bound, &[], Duration::from_secs(30)).await.expect("rebound");
 
@@ -45,6 +46,7 @@ fn rebind_moves_the_newest_events_without_rescanning_a_queue_that_was_vacuumed_e
         let read = "SELECT sum(idx_tup_fetch + seq_tup_read)::bigint FROM pg_stat_xact_user_tables WHERE relname LIKE 'outbox_waiting%'";
         let read: i64 = scalar(&mut owner, read).await;
         assert!((100..5_000).contains(&read), "{read} rows were read");
+
         let moved = "SELECT array_agg(l.binding_revision = d.binding_revision ORDER BY w.position) FROM countersign.outbox_waiting w
                        JOIN countersign.outbox_lane l USING (lane) JOIN countersign.outbox_destination d USING (destination)";
         let moved: Vec<bool> = scalar(&mut owner, moved).await;
@@ -59,6 +61,7 @@ fn resend_and_rebind_change_lanes_without_updating_events() {
         let forbid = "CREATE TRIGGER immutable BEFORE UPDATE ON countersign.outbox_event \
                       EXECUTE FUNCTION countersign.refuse_change()";
         test_db.session(Login::Owner).await.execute(forbid).await.expect("a trigger");
+
         let mut bound = destinations(TenantMode::Optional);
         let mut add_partition = async || {
             bound.iter_mut().for_each(|destination| destination.partitions += 1);
@@ -75,6 +78,7 @@ fn resend_and_rebind_change_lanes_without_updating_events() {
         add_partition().await;
         assert_eq!(count(RESEND_ALL).await, 20);
         assert_eq!(count(RESEND_ALL).await, 0, "they are pending already");
+
         add_partition().await;
         assert_eq!(count("SELECT sum(countersign.rebind(destination, 100))::bigint FROM countersign.outbox_destination").await, 20);
         assert_eq!(count("SELECT count(*) FROM countersign.outbox_status WHERE state = 'READY' AND delivery_generation = 2").await, 20);
@@ -113,9 +117,11 @@ fn retention_keeps_events_pending_in_any_lane_or_never_acknowledged() {
         let damage = "DELETE FROM countersign.outbox_waiting; \
                       INSERT INTO countersign.outbox_waiting \
                       SELECT 0, lane # 1, 1, position FROM countersign.outbox_event WHERE position = 2";
+
         let mut owner = test_db.session(Login::Owner).await;
         owner.execute(damage).await.expect("changed");
         assert_eq!(remove_resolved(test_db).await, 2);
+
         let left = owner.fetch_one(
             "SELECT array_agg(position ORDER BY position) FROM countersign.outbox_event",
         );

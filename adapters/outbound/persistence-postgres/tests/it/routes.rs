@@ -35,6 +35,7 @@ fn application_routes(payload: &str, options: &[(&str, &str)]) -> Vec<String> {
         options.iter().map(|(name, value)| format!(", '{name}', {value}")).collect();
     let (named, members) = (named.concat(), members.concat());
     let event = format!("'shop.order.placed', 'a', '{payload}'");
+
     vec![
         format!("SELECT append({event}{named})"),
         format!("SELECT append({event}::jsonb{named})"),
@@ -57,6 +58,7 @@ fn adoption_routes(body: &str) -> Vec<String> {
         "route": {"field": column("topic"), "pattern": "(.*)", "replacement": "\\1"},
         "topics": {"orders": "shop.order.placed"},
     });
+
     let row = json!({"id": "row-1", "key": "a", "body": body, "topic": "orders"});
     vec![
         format!("SELECT append_row('{mapping}', '{row}')"),
@@ -86,6 +88,7 @@ fn every_route_stores_the_same_rows() {
                 "(SELECT schema_sha256 FROM outbox_contract WHERE (contract_id, payload_version) = ('shop.order.placed', 1))",
             ),
         ];
+
         let record =
             |body: &str| format!(r#"{{"key": "a", "value": {}, "headers": []}}"#, json!(body));
         let publish = |limit, format| {
@@ -93,6 +96,7 @@ fn every_route_stores_the_same_rows() {
                 "SELECT publish_binding('shop-events', 't-{format}', 7, {limit}, 'optional', '{format}', NULL)"
             )
         };
+
         // Escaped, this body exceeds the destination's limit, and an adopted row then takes a path
         // of its own.
         let quotes = "\"".repeat(3000);
@@ -104,6 +108,7 @@ fn every_route_stores_the_same_rows() {
                 record(&quotes)
             )],
         ];
+
         let plain = [application_routes(&record("x"), &[]), adoption_routes("x")].concat();
         for (format, routes) in [
             ("envelope", application_routes(&record("x"), &options)),

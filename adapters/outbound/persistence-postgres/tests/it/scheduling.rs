@@ -72,6 +72,7 @@ fn a_key_has_one_pending_event_per_tenant_and_is_free_once_that_is_gone() {
         execute(&mut owner, "UPDATE countersign.outbox_scheduled SET failure = 'x', attempt_at = NULL WHERE tenant_scope = 'system'").await;
         let sent = text(&mut app, &by_key("'k'", "")).await;
         assert_ne!(replaced, sent);
+
         let fresh = format!(
             "{PENDING} WHERE failure IS NULL AND attempt_at = due_at AND created_by <> session_user"
         );
@@ -83,6 +84,7 @@ fn a_key_has_one_pending_event_per_tenant_and_is_free_once_that_is_gone() {
         assert_eq!(text(&mut owner, RELEASE).await, "1");
         assert_eq!(text(&mut owner, "SELECT event_id FROM countersign.outbox_event").await, sent);
         assert_eq!(text(&mut app, "SELECT countersign.cancel_by_key('k')").await, "f");
+
         let again = text(&mut app, &by_key("'k'", "")).await;
         assert_ne!(again, sent);
 
@@ -91,6 +93,7 @@ fn a_key_has_one_pending_event_per_tenant_and_is_free_once_that_is_gone() {
                 assert_fails(&mut app, &call, "CS001 key: must be 1 to 256 bytes").await;
             }
         }
+
         for arguments in
             ["NULL".to_owned(), "repeat('e', 99999)".to_owned(), format!("'{again}', 'acme'")]
         {
@@ -109,6 +112,7 @@ fn a_cancel_waits_for_a_concurrent_schedule_and_wins_or_can_be_retried() {
         let mut owner = test_db.session(Login::Owner).await;
         let cancel_id = "SELECT countersign.cancel_scheduled('e')";
         let cancel_key = "SELECT countersign.cancel_by_key('k')";
+
         let (keyed, rescheduled) = (by_key("'k'", ""), format!("{cancel_id}; {}", by_id("e")));
         for level in LEVELS {
             for (schedule, cancel) in [(&rescheduled, cancel_id), (&keyed, cancel_key)] {
@@ -116,6 +120,7 @@ fn a_cancel_waits_for_a_concurrent_schedule_and_wins_or_can_be_retried() {
                     if is_pending {
                         execute(&mut owner, schedule).await;
                     }
+
                     let mut result = race(test_db, schedule, level, cancel).await;
                     if level != LEVELS[0] {
                         assert!(
@@ -129,6 +134,7 @@ fn a_cancel_waits_for_a_concurrent_schedule_and_wins_or_can_be_retried() {
                 }
             }
         }
+
         for schedule in [&rescheduled, &keyed] {
             execute(&mut owner, schedule).await;
             let last = race(test_db, schedule, LEVELS[0], schedule).await;
@@ -154,6 +160,7 @@ fn an_id_cannot_be_both_scheduled_and_stored() {
             ] {
                 assert_fails(&mut app, &format!("{begin}; {append}"), "23505").await;
             }
+
             // The event is moved after the transaction has taken its snapshot.
             execute(&mut app, &format!("{begin}; SELECT 1")).await;
             assert_eq!(text(&mut owner, RELEASE).await, "1");
@@ -193,6 +200,7 @@ fn writers_of_different_events_neither_wait_for_nor_abort_each_other() {
                 );
                 execute(session, &work).await;
             }
+
             for session in &mut sessions {
                 execute(session, "COMMIT").await;
             }
@@ -214,6 +222,7 @@ fn retirement_sees_a_cancelled_schedule_and_a_deleted_append() {
              INSERT INTO countersign.outbox_delivery (position, state, contract_id, destination, tenant_scope, aggregate_id)
              SELECT position, 'SKIPPED', contract_id, 'shop-events', 'system', 'a' FROM countersign.outbox_event"
         );
+
         let cancelled =
             format!("{0}; {0}; SELECT countersign.cancel_by_key('k')", by_key("'k'", ""));
         for (work, removed) in [(cancelled, "0"), (skipped_append, "1")] {
@@ -241,8 +250,10 @@ fn publishing_refuses_a_rule_that_a_scheduled_event_breaks() {
                    FROM countersign.outbox_destination WHERE destination = 'shop-events'"
             )
         };
+
         let validate = "SELECT countersign.require_validation('shop-events', true)".to_owned();
         let schedule = r#"SELECT countersign.schedule_by_key('Ada', now(), 'shop.order.placed', 'a', '{"b":"12"}', tenant_id => "#;
+
         for (tenant, change, expected) in [
             ("NULL", publish(1000, "required"), "have no tenant"),
             ("'acme'", publish(1000, "forbidden"), "have a tenant"),
@@ -256,6 +267,7 @@ fn publishing_refuses_a_rule_that_a_scheduled_event_breaks() {
                 &format!("{}; {}", publish(1000, "optional"), publish(10, "optional")),
             )
             .await;
+
             let error = attempt(&mut operator, &change).await.expect_err(expected);
             assert!(
                 error.contains(expected) && error.contains(&id) && !error.contains("Ada"),
@@ -263,6 +275,7 @@ fn publishing_refuses_a_rule_that_a_scheduled_event_breaks() {
             );
             assert_eq!(text(&mut owner, RELEASE).await, "1");
             assert_eq!(text(&mut owner, PENDING).await, "");
+
             execute(&mut operator, &change).await;
         }
     });

@@ -33,6 +33,7 @@ fn reads_only_its_own_rows_of_a_queue_that_was_vacuumed_empty() {
                       FROM pg_stat_user_tables WHERE relname LIKE 'outbox_waiting%'";
         let read: i64 =
             eventually("30 rows are dequeued", async || scalar(&mut owner, read).await).await;
+
         // The fetch reads up to 1,000 of the 3,000 rows, to see whether the queue is short.
         assert!((30..1_500).contains(&read), "{read} rows were read");
     });

@@ -154,6 +154,7 @@ pub(crate) async fn migrate_and_publish(store: &PostgresStore) {
         sensitivity: SENSITIVITY.to_owned(),
         schema: contract.schema.to_owned(),
     });
+
     store
         .publish(&destinations(TenantMode::Optional), &contracts, Duration::from_secs(10))
         .await

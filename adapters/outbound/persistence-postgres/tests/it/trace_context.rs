@@ -10,6 +10,7 @@ fn stores_the_golden_trace_context() {
     let golden = include_str!("../../../../../shared-contract/golden/trace-context.json");
     let mut cases: Vec<Value> = serde_json::from_str(golden).expect("vectors");
     cases.retain(|case| !case["given"].to_string().contains("\\u0000"));
+
     let parent = cases[0]["given"][0].as_str().expect("a header").to_owned();
     for length in [32_768, 32_769] {
         let padded = |text: &str| text.to_owned() + &" ".repeat(length - text.len());
@@ -18,6 +19,7 @@ fn stores_the_golden_trace_context() {
             cases.push(json!({ "name": length, "given": [parent, state], "stored": stored }));
         }
     }
+
     run(async |test_db| {
         let mut session = test_db.session(Login::Owner).await;
         for case in &cases {

@@ -26,10 +26,12 @@ pub(crate) async fn set_aside(tx: &mut SqliteConnection) -> Result<bool> {
     if tx.fetch_optional(found).await?.is_none() {
         return Ok(false);
     }
+
     let complete = "SELECT 1 FROM sqlite_schema WHERE name = 'outbox_claim_fence'";
     if tx.fetch_optional(complete).await?.is_none() {
         return Err(refusal("its migrations are incomplete; open it once with the old release"));
     }
+
     let lease = "SELECT (max(claim_until) - now) / 1000000 + 1 FROM outbox_delivery, database_clock \
                   WHERE state = 'CLAIMED' AND claim_until > now";
     let lease: Option<i64> = tx.fetch_one(lease).await?.try_get(0)?;
@@ -38,6 +40,7 @@ pub(crate) async fn set_aside(tx: &mut SqliteConnection) -> Result<bool> {
             "the old relay has events in flight; stop it and try again in {seconds} s"
         )));
     }
+
     for table in SHARED_NAMES {
         let rename = format!("ALTER TABLE {table} RENAME TO layout1_{table}");
         tx.execute(AssertSqlSafe(rename)).await?;
@@ -53,6 +56,7 @@ pub(crate) async fn import(
     tx.execute(include_str!("plan.sql")).await?;
     let total = "SELECT count(*) FROM layout1_plan";
     let total: i64 = tx.fetch_one(total).await?.try_get(0)?;
+
     let mut checked = 0;
     while checked < total {
         let page = "SELECT * FROM layout1_plan JOIN layout1_outbox_event USING (event_id) \
@@ -64,6 +68,7 @@ pub(crate) async fn import(
             report(format!("checked {checked} of {total} layout 1 events"));
         }
     }
+
     tx.execute(include_str!("copy.sql")).await?;
     let mut audit_rows = 0_i64;
     while let Some(row) = sqlx::query("SELECT * FROM layout1_audit WHERE rowid = $1")
@@ -74,6 +79,7 @@ pub(crate) async fn import(
         audit::write(tx, audit_entry(&row)?).await?;
         audit_rows += 1;
     }
+
     let summary = AuditEntry {
         operator: "local:migration".to_owned(),
         act: "import_layout1".to_owned(),
@@ -95,6 +101,7 @@ fn check(row: &SqliteRow) -> Result<()> {
         text("aggregate_type")?,
         text("aggregate_id")?,
     );
+
     let problem = match row.try_get::<Option<&str>, _>("state")? {
         None => "has no current delivery",
         // The relay validates these again before any send.

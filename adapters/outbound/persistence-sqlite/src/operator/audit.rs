@@ -21,6 +21,7 @@ pub(crate) async fn write(tx: &mut SqliteConnection, entry: AuditEntry) -> Resul
     let before = before.as_ref().map(read_row).transpose()?;
     let row = AuditRow::after(before.as_ref(), now, entry);
     let entry = row.entry;
+
     let write =
         "INSERT INTO outbox_audit VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)";
     let write = sqlx::query(write)
@@ -52,6 +53,7 @@ pub(super) async fn read(
     } else {
         (" > ", " ORDER BY number LIMIT ", 0)
     };
+
     let mut rows = QueryBuilder::new("SELECT * FROM outbox_audit WHERE number");
     rows.push(beyond).push_bind(from.unwrap_or(end));
     if let Some(subject) = &filter.subject {
@@ -60,6 +62,7 @@ pub(super) async fn read(
     if let Some(operator) = &filter.operator {
         rows.push(" AND operator = ").push_bind(operator);
     }
+
     rows.push(order).push_bind(limit);
     let rows = rows.build().fetch_all(store.reads()).await?;
     rows.iter().map(read_row).collect()

@@ -27,6 +27,7 @@ impl BulkTransaction for Tx<'_> {
             .bind(selection.canary)
             .bind(selection.rate);
         self.change(create).await?;
+
         let items = sqlx::query(include_str!("../sql/select_bulk.sql"));
         let items = view::bind(items, &selection.filter)
             .bind(id.as_str())

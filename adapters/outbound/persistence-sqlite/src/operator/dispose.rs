@@ -45,6 +45,7 @@ impl EventTransaction for Tx<'_> {
             .bind(details.tenant.as_str())
             .bind(&event.aggregate_id);
         self.change(write).await?;
+
         let release = sqlx::query(include_str!("../sql/release_scope.sql"));
         self.change(release.bind(&details.key)).await?;
         Ok(())
@@ -67,6 +68,7 @@ impl EventTransaction for Tx<'_> {
         let Some(event) = find.bind(id.as_str()).fetch_optional(&mut *self.0).await? else {
             return Ok(None);
         };
+
         let change = sqlx::query(if held {
             "INSERT INTO outbox_legal_hold (position) VALUES ($1) ON CONFLICT DO NOTHING"
         } else {

@@ -32,6 +32,7 @@ impl ControlTransaction for Tx<'_> {
         } else {
             "DELETE FROM outbox_fence WHERE kind = $1 AND name = $2"
         });
+
         let changed = self.change(change.bind(kind).bind(name)).await? > 0;
         if changed && let Fence::Scope(key) = fence {
             // A marker at position 0 parks all events of the aggregate.

@@ -50,9 +50,11 @@ impl InboxTransaction for Tx<'_> {
         if let Err(refusal) = request.judge(approved, version.transpose()?) {
             return Ok(Err(refusal));
         }
+
         let held = held.ok_or(sqlx::Error::RowNotFound)?;
         let value: &[u8] = held.try_get("record_value")?;
         let sha256 = application_core::inbox::ports::Record::sha256_of(value);
+
         let change = match request.how {
             Resume::Retry => {
                 let release = "UPDATE inbox_hold SET released = true, row_version = row_version + 1 \
@@ -71,6 +73,7 @@ impl InboxTransaction for Tx<'_> {
                     .bind(held.try_get::<Option<&str>, _>("event_id")?)
                     .bind(&sha256.as_bytes()[..]);
                 self.change(mark_applied).await?;
+
                 // Duplicates of the record are skipped too.
                 let skip = "DELETE FROM inbox_hold WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 \
                                AND partition = $4 AND scope = $5 AND record_value = $6";
@@ -79,6 +82,7 @@ impl InboxTransaction for Tx<'_> {
             }
         };
         self.change(change).await?;
+
         let class = Columns(&held).variant("trouble", TroubleClass::from_name)?;
         Ok(Ok(Some(request.outcome(held.try_get("event_id")?, class, sha256))))
     }

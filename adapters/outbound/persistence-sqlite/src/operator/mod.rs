@@ -83,6 +83,7 @@ async fn perform(
         OperatorAction::Admission { wait, .. } | OperatorAction::Epoch { wait, .. } => *wait,
         _ => LOCK_TIMEOUT,
     };
+
     let mut connection = store.connect(wait).await?;
     let mut tx = match connection.begin_with("BEGIN IMMEDIATE").await {
         Err(error) if is_busy(&error) => return Ok(Err(Refusal::Busy)),

@@ -11,6 +11,7 @@ pub(super) async fn remove_old(store: &SqliteStore, retention: &Retention) -> Re
     let remove =
         sqlx::query(include_str!("../sql/remove_old.sql")).bind(older_than).bind(retention.limit);
     let removed = remove.execute(&mut *tx).await?.rows_affected();
+
     for cleanup in [
         "DELETE FROM outbox_window \
           WHERE written_at < (SELECT now - 2 * $1 FROM outbox_clock) \
@@ -25,6 +26,7 @@ pub(super) async fn remove_old(store: &SqliteStore, retention: &Retention) -> Re
     ] {
         sqlx::query(cleanup).bind(older_than).execute(&mut *tx).await?;
     }
+
     commit(tx).await?;
     Ok(removed)
 }

@@ -38,6 +38,7 @@ impl OperatorView for SqliteStore {
         let Some(position): Option<i64> = found.first(|row| row.get("position"))? else {
             return Ok(EventHistory::default());
         };
+
         let attempts = sqlx::query(include_str!("../sql/attempts.sql")).bind(position);
         let attempts = fetch(self.reads(), attempts.bind(EventHistory::MOST)).await?;
         let waits_for = sqlx::query(include_str!("../sql/waits_for.sql")).bind(position);
@@ -46,6 +47,7 @@ impl OperatorView for SqliteStore {
         let paused_by = fetch(self.reads(), paused_by).await?;
         let filter = AuditFilter::for_event(id);
         let decisions = audit::read(self, &filter, None, EventHistory::MOST).await?;
+
         Ok(EventHistory {
             attempts: rows::attempts(attempts.iter())?,
             decisions: decisions.into_iter().rev().collect(),

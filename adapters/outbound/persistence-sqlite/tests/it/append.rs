@@ -89,6 +89,7 @@ fn cancelled_append_never_commits_a_row_without_its_event() {
             let mut tx = pool.begin().await.expect("begun");
             let order = format!("order-{steps}");
             insert(&mut tx, &order).await;
+
             {
                 let mut append = std::pin::pin!(outbox.append(&mut tx, &*order, 1, &GOOD));
                 for _ in 0..steps {
@@ -99,6 +100,7 @@ fn cancelled_append_never_commits_a_row_without_its_event() {
                     committed_rows(pool).await;
                 }
             }
+
             appended += usize::from(tx.commit().await.is_ok());
             let (orders, events) = committed_rows(pool).await;
             assert_eq!((orders.len(), events as usize), (appended, appended));
@@ -113,6 +115,7 @@ fn savepoint_rollback_undoes_a_failed_append_with_its_row() {
         let (outbox, pool) = (Outbox::new(), &database.business);
         let mut tx = pool.begin().await.expect("begun");
         insert(&mut tx, "before").await;
+
         let mut inner = tx.begin().await.expect("a savepoint");
         insert(&mut inner, "inside").await;
         outbox.append(&mut inner, "inside", 1, &BAD).await.expect_err("refused");
@@ -142,6 +145,7 @@ fn append_waits_for_the_write_lock() {
         let mut tx = hasty.begin().await.expect("begun");
         let mut other = database.business.begin().await.expect("begun");
         insert(&mut other, "other").await;
+
         let append = Outbox::new();
         let append = append.append(&mut tx, "a", 1, &GOOD);
         let release = async {
@@ -153,6 +157,7 @@ fn append_waits_for_the_write_lock() {
         };
         let (appended, ()) = futures_util::future::join(append, release).await;
         appended.expect("appended");
+
         insert(&mut tx, "mine").await;
         tx.commit().await.expect("committed");
         let both = ["mine", "other"].map(str::to_owned).to_vec();

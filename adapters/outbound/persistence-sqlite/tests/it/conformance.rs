@@ -88,6 +88,7 @@ impl Writer for Business {
             let drawn = drawn();
             Sha256Digest::of(drawn.as_bytes()).to_hex()
         });
+
         let schema = fixture::contract(&append.contract, append.version).filter(|_| append.vouched);
         let schema = schema.map(|contract| Sha256Digest::of(contract.schema.as_bytes()).to_hex());
         let event = countersign::Append {
@@ -100,6 +101,7 @@ impl Writer for Business {
             tenant_id: append.tenant_id.as_deref(),
             ..database::append(&append.contract, append.version.cast_signed(), &append.payload)
         };
+
         match self.0.append(&event).await {
             Ok(()) => Ok(event_id),
             Err(Error::Refused(findings)) => {

@@ -39,6 +39,7 @@ async fn append(pool: &SqlitePool, given: &Value) -> Result<(String, String, Str
         |name: &str| given[name].as_i64().map(|number| i32::try_from(number).expect("32 bits"));
     let occurred_at =
         text("occurred_at").map(|at| OffsetDateTime::parse(at, &Rfc3339).expect("an instant"));
+
     let contract = text("contract").expect("a contract");
     let event = Append {
         aggregate_id: text("aggregate_id").expect("an aggregate"),
@@ -58,6 +59,7 @@ async fn append(pool: &SqlitePool, given: &Value) -> Result<(String, String, Str
             text("payload").expect("a payload"),
         )
     };
+
     let mut tx = pool.begin().await.expect("begun");
     tx.append(&event).await?;
     let stored = "SELECT CAST(envelope_bytes AS TEXT), lower(hex(envelope_sha256)), partition_key_text FROM outbox_event";
@@ -86,12 +88,14 @@ fn invalid_vectors_name_the_invalid_argument() {
     database::run(&contracts(), async |database| {
         let golden = golden("invalid.json");
         let cases = golden["refused"].as_array().expect("cases");
+
         for case in cases {
             let name = &case["name"];
             let refused = append(&database.business, &case["append"]).await;
             let Err(Error::Refused(findings)) = refused else {
                 panic!("{name}: {refused:?}");
             };
+
             let mut fields: Vec<_> =
                 findings.0.iter().filter_map(|finding| finding.split(':').next()).collect();
             let mut expected: Vec<_> = case["fields"]
@@ -117,6 +121,7 @@ fn stores_the_golden_trace_context() {
                 tracestate: case["given"][1].as_str(),
                 ..database::append("shop.order.placed", 1, "{}")
             };
+
             let mut tx = database.business.begin().await.expect("begun");
             tx.append(&event).await.expect("appended");
             let stored = "SELECT traceparent, tracestate FROM outbox_event";

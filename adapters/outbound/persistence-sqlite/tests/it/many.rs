@@ -13,6 +13,7 @@ fn reports_when_failure_groups_are_truncated() {
         // Delivery rows without events are enough here.
         let free = business.execute("PRAGMA foreign_keys = OFF").await;
         free.expect("allowed");
+
         for (first, last, more) in [(1, 9_999, false), (10_000, 10_001, true)] {
             let trouble = format!(
                 "WITH RECURSIVE number (n) AS (SELECT {first} UNION ALL SELECT n + 1 FROM number WHERE n < {last})
@@ -22,6 +23,7 @@ fn reports_when_failure_groups_are_truncated() {
             );
             let done = business.execute(AssertSqlSafe(trouble)).await;
             done.expect("written");
+
             let groups = database.store.groups(None, None).await.expect("an answer");
             assert_eq!(groups.groups[0].count, last.min(10_000));
             assert_eq!(groups.more, more);

@@ -22,6 +22,7 @@ async fn every_event_is_applied_once_or_not_acknowledged() {
         let store = SqliteStore::open(&file).await.expect("opened");
         let pool = SqlitePool::connect_lazy_with(SqliteConnectOptions::new().filename(&file));
         pool.execute("CREATE TABLE effect (event_id TEXT)").await.expect("a table");
+
         let other = pool.clone();
         let handler: Handler<Transaction<'static, Sqlite>> = Arc::new(move |mut tx, event| {
             let (pool, id) = (other.clone(), event.event_id.clone());
@@ -37,6 +38,7 @@ async fn every_event_is_applied_once_or_not_acknowledged() {
         let ids = ["a", "b", "c", "x", "d", "e", "f"];
         let events =
             Vec::from_iter(ids.iter().zip(0..).map(|(id, at)| Arc::new(event(id, id, at))));
+
         let (mut answers, mut size) = (Vec::new(), usize::MAX);
         while answers.len() < ids.len() {
             let batch = &events[answers.len()..];
@@ -51,6 +53,7 @@ async fn every_event_is_applied_once_or_not_acknowledged() {
         // SQLite continues a transaction after a failed statement.
         let is_applied = misbehaviour.commits()
             || matches!(misbehaviour, Nothing | UsesSavepoint | SwallowsError | BlocksThread);
+
         for (id, answer) in ids.into_iter().zip(answers) {
             let effects = sqlx::query_scalar("SELECT count(*) FROM effect WHERE event_id = $1");
             let effects: i64 = effects.bind(id).fetch_one(&pool).await.expect("counted");

@@ -45,6 +45,7 @@ impl Schema {
         if let Some(logical) = own.logical {
             return logical.json_schema(&own.kind);
         }
+
         match &own.kind {
             Kind::Null | Kind::Boolean | Kind::Double | Kind::String => {
                 json!({ "type": own.json_type() })
@@ -79,6 +80,7 @@ impl Schema {
             }
             _ => self.use_of(*index),
         };
+
         match *branches {
             [null, other] | [other, null] if self.types[null].is_null() => {
                 nullable(self.use_of(other))

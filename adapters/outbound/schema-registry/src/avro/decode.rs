@@ -25,6 +25,7 @@ impl Schema {
             root if matches!(root.kind, Kind::Bytes) => reader.binary(body.len(), root.logical)?,
             _ => reader.value(0, 0)?,
         }
+
         match reader.rest.len() {
             0 => Ok(reader.output.finish()),
             extra => Err(BodyError::TrailingBytes(extra)),
@@ -44,6 +45,7 @@ impl<'a> Reader<'a> {
         if depth > MAXIMUM_DEPTH {
             return Err(BodyError::TooDeep);
         }
+
         let Type { kind, logical, .. } = &self.types[index];
         match kind {
             Kind::Null => self.output.raw("null"),
@@ -114,10 +116,12 @@ impl<'a> Reader<'a> {
             if count == 0 {
                 return self.output.raw(close);
             }
+
             // A negative count is followed by the block's size.
             if count < 0 {
                 self.length()?;
             }
+
             for _ in 0..count.unsigned_abs() {
                 self.output.raw(std::mem::replace(&mut separator, ","))?;
                 item(self)?;

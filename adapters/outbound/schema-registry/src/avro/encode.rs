@@ -77,8 +77,10 @@ impl Writer<'_> {
         if self.depth > 2 * MAXIMUM_DEPTH || self.default_values > MAX_DEFAULT_VALUES {
             return Err(mismatch("is nested too deeply, or needs too many defaults"));
         }
+
         let expected = &self.types[index];
         self.depth += 1;
+
         let written = match (&expected.kind, value) {
             (Kind::Record(fields), Value::Object(members)) => self.record(fields, members),
             (Kind::Array(items), Value::Array(values)) => {
@@ -104,6 +106,7 @@ impl Writer<'_> {
                 None => mismatch(format!("does not fit the Avro type {}", expected.name)),
             }),
         };
+
         self.depth -= 1;
         written
     }
@@ -122,6 +125,7 @@ impl Writer<'_> {
             self.in_default = in_default;
             written.map_err(|error| within(&field.name, error))?;
         }
+
         if known < members.len() {
             Err(mismatch("has a field that the Avro record lacks"))
         } else {
@@ -155,10 +159,12 @@ impl Writer<'_> {
             Value::Array(_) => ("array", value),
             Value::Object(_) => ("object", value),
         };
+
         let labels = branches
             .iter()
             .map(|index| &self.types[*index])
             .map(|branch| if is_tagged { &branch.name } else { branch.json_type() });
+
         let place = labels.clone().position(|other| other == label).ok_or_else(|| {
             let form = if is_tagged {
                 "an object whose only key is one of"
@@ -196,6 +202,7 @@ impl Writer<'_> {
                     .map(|number| number as i64)
             }),
         };
+
         let binary = |size| match (logical, value.as_str()?) {
             (Some(Logical::Decimal(decimal)), text) => decimal.parse(text, size),
             (_, text) if in_default => {
@@ -203,6 +210,7 @@ impl Writer<'_> {
             }
             (_, text) => STANDARD.decode(text).ok(),
         };
+
         match &expected.kind {
             Kind::Null => value.as_null()?,
             Kind::Boolean => self.body.push(value.as_bool()?.into()),

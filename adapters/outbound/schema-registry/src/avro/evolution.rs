@@ -44,6 +44,7 @@ impl Comparison<'_> {
         let reader = self.reader;
         let from = &writer.types[written];
         let to = &reader.types[read];
+
         let mut report = |reason: String| self.reasons.push(format!("{place}: {reason}"));
         match (&from.kind, &to.kind) {
             (Kind::Union { branches, .. }, _) => {
@@ -95,6 +96,7 @@ impl Comparison<'_> {
             let aliased = written
                 .iter()
                 .find(|other| other.name != field.name && field.aliases.contains(&other.name));
+
             if let Some(source) = aliased
                 && (named.is_some() || read.iter().any(|other| other.name == source.name))
             {

@@ -163,6 +163,7 @@ impl Logical {
             .map_or("", |(_, rest)| rest)
             .bytes()
             .take_while(u8::is_ascii_digit);
+
         let nanos = OffsetDateTime::parse(&[prefix, text, suffix].concat(), &Rfc3339)
             .ok()?
             .unix_timestamp_nanos();
@@ -204,11 +205,13 @@ impl Decimal {
         if let Kind::Fixed(size) = kind {
             precision = precision.min((size * 8).saturating_sub(1) * 3_010_299 / 10_000_000);
         }
+
         let whole = match (precision.saturating_sub(scale), zeros) {
             (0, _) => "0".to_owned(),
             (digits, 0) => format!("[0-9]{{1,{digits}}}"),
             (digits, _) => format!("(?:0|[0-9]{{1,{digits}}}0{{{zeros}}})"),
         };
+
         let (fraction, example) = match scale {
             0 => ("0".to_owned(), format!("1{}", "0".repeat(zeros))),
             _ if scale <= precision => (format!("[0-9]{{1,{scale}}}"), "0.5".to_owned()),
@@ -234,6 +237,7 @@ impl Decimal {
             "" => "",
             _ => short_whole.strip_suffix(&"0".repeat(self.zeros))?,
         };
+
         if !is_number(whole)
             || !is_number(fraction)
             || short_fraction.len() > scale
@@ -241,6 +245,7 @@ impl Decimal {
         {
             return None;
         }
+
         let unscaled: BigInt =
             format!("{sign}0{short_whole}{short_fraction:0<scale$}").parse().ok()?;
         let bytes = unscaled.to_signed_bytes_be();

@@ -94,13 +94,17 @@ impl Schema {
         if let Some(index) = self.named.get(keyword).filter(|_| is_reference) {
             return Ok(*index);
         }
+
         let index = self.types.len();
         let own_name = full_name(definition, "");
         self.named.extend(own_name.clone().map(|name| (name, index)));
+
         // A record is an object also while its fields refer back to it.
         self.types.push(Type { kind: Kind::Record(Vec::new()), ..Type::default() });
+
         let name = own_name.unwrap_or_else(|| keyword.to_owned());
         let invalid = |part: &str| SchemaError(format!("Avro type {name} has no valid {part}"));
+
         let kind = match keyword {
             "null" => Kind::Null,
             "boolean" => Kind::Boolean,
@@ -146,9 +150,11 @@ impl Schema {
             )?,
         };
         let logical = Logical::of(definition, &kind);
+
         if let (None, Some(ignored)) = (logical, definition["logicalType"].as_str()) {
             self.ignored.push((field.to_owned(), ignored.to_owned()));
         }
+
         self.types[index] = Type {
             logical,
             aliases: names::aliases(definition, names::split(&name).0),

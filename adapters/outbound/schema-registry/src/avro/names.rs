@@ -32,13 +32,16 @@ pub(crate) fn inline(root: &Value, documents: &[Value]) -> Result<Value, SchemaE
     for (document, outline) in documents.iter().zip(&mut outlines) {
         names.collect(document, "", outline);
     }
+
     // The root is parsed after the documents that it refers to.
     let last = documents.iter().position(|document| document == root);
+
     for outline in &outlines {
         for name in &outline.used_early {
             let is_in = |outline: &Outline| outline.defined.contains(name);
             let short = split(name).1;
             let comes_later = is_in(outline) || last.is_some_and(|last| is_in(&outlines[last]));
+
             // Avro's Java parser takes the type without a namespace, and its specification the
             // other.
             if comes_later && names.definitions.contains_key(short) {
@@ -85,11 +88,13 @@ impl<'a> Names<'a> {
                 outline.used_early.push(qualified);
             }
         }
+
         let name = full_name(schema, namespace);
         let namespace = name.as_deref().map_or(namespace, |name| split(name).0);
         if let Some(name) = &name {
             self.definitions.entry(name.clone()).or_insert(schema);
         }
+
         let fields = schema["fields"].as_array().into_iter().flatten().map(|field| &field["type"]);
         let members = ["type", "items", "values"]
             .into_iter()
@@ -114,6 +119,7 @@ impl<'a> Names<'a> {
                 "the Avro schema nests more than {MAXIMUM_DEPTH} levels of types; flatten it"
             )));
         }
+
         let mut copy = schema.clone();
         match (schema, schema["type"].as_str()) {
             (Value::String(name), _) if PRIMITIVES.contains(&name.as_str()) => {}
@@ -167,6 +173,7 @@ impl<'a> Names<'a> {
         if !self.written.insert(name.to_owned()) {
             return Ok(name.into());
         }
+
         let mut copy = definition.clone();
         let (namespace, short) = split(name);
         copy["name"] = short.into();

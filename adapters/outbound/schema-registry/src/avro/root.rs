@@ -20,6 +20,7 @@ impl Schema {
             Kind::Union { branches, .. } => &branches[..],
             _ => &[],
         };
+
         let records = || {
             (0..).zip(branches).filter_map(|(branch, &index)| {
                 Some((self.record_name(index)?, EventRecord { index, branch: Some(branch) }))
@@ -28,9 +29,11 @@ impl Schema {
         if let Some((_, event)) = records().find(|(name, _)| *name == self.message) {
             return Ok(event);
         }
+
         let mut candidates =
             records().filter(|(name, _)| self.message.is_empty() || split(name).1 == self.message);
         let names = Vec::from_iter(records().map(|(name, _)| name));
+
         match (candidates.next(), candidates.next()) {
             (Some((_, event)), None) => Ok(event),
             _ if names.is_empty() => Err(SchemaError(format!(

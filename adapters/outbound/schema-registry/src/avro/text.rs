@@ -13,6 +13,7 @@ pub(crate) fn read(text: &str) -> Result<Value, SchemaError> {
     };
     let schema = serde_json::from_str(&without_comments(text))
         .map_err(|error| invalid(error.to_string()))?;
+
     if depth(&schema) > MAXIMUM_DEPTH {
         Err(invalid("nesting is too deep".to_owned()))
     } else {
@@ -24,6 +25,7 @@ pub(crate) fn read(text: &str) -> Result<Value, SchemaError> {
 pub(crate) fn without_comments(text: &str) -> String {
     let mut json = String::new();
     let mut rest = text;
+
     let mut in_string = false;
     while let Some(next) = rest.chars().next() {
         let comment = match rest.as_bytes() {
@@ -37,6 +39,7 @@ pub(crate) fn without_comments(text: &str) -> String {
             }
             _ => None,
         };
+
         let is_escape = in_string && (rest.starts_with(r#"\""#) || rest.starts_with(r"\\"));
         let length = comment.unwrap_or(if is_escape { 2 } else { next.len_utf8() });
         let token;

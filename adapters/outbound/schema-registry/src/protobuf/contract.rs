@@ -32,6 +32,7 @@ fn definition(message: &MessageDescriptor) -> Value {
         .map(FieldDescriptor::json_name);
     let properties = fields.iter().map(|field| (field.json_name().to_owned(), property(field)));
     let mut schema = object(properties.collect(), &Vec::from_iter(required));
+
     // Each field of a oneof excludes the earlier ones.
     for oneof in message.oneofs() {
         let mut earlier = Vec::new();
@@ -77,6 +78,7 @@ fn value(kind: &Kind) -> Value {
         schema["pattern"] = pattern.into();
         schema
     };
+
     match kind {
         Kind::Double => json!({ "type": "number" }),
         // The library rejects a value above `f32::MAX`, even if it would round to that.

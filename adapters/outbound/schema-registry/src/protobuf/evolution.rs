@@ -19,6 +19,7 @@ pub(crate) fn incompatibilities(
         if !compared.insert((written.full_name().to_owned(), read.full_name().to_owned())) {
             continue;
         }
+
         for field in read.fields() {
             if let Some(reason) = conflict(&written, &field) {
                 reasons.push(format!("{}: {reason}", field.full_name()));
@@ -45,12 +46,15 @@ fn conflict(written: &MessageDescriptor, field: &FieldDescriptor) -> Option<Stri
             moved.number()
         ));
     }
+
     if is_required(field) && !source.as_ref().is_some_and(is_required) {
         return Some("it is required, but the writer may omit it".to_owned());
     }
+
     let source = source?;
     let from = source.kind();
     let to = field.kind();
+
     if source.json_name() != field.json_name() {
         Some(format!("its number {number} is written for the field {}", source.json_name()))
     } else if (source.is_list(), source.is_map()) != (field.is_list(), field.is_map()) {

@@ -36,10 +36,12 @@ pub(super) fn decode(descriptor: MessageDescriptor, body: &[u8]) -> Result<Strin
         if !may_have_any || !has_any(&message) {
             return writer.serialize(&message);
         }
+
         check_depth(&message, 0)?;
         writer.message(message, 0)?;
         Ok(writer.output.finish())
     };
+
     // Filled-in defaults can be many times larger than the record, and the standard mapping lets us
     // omit them.
     write(false).or_else(|_| write(true))
@@ -87,6 +89,7 @@ impl Writer<'_> {
         if url.is_empty() && bytes.is_empty() {
             return Ok(());
         }
+
         self.output.member("@type")?;
         self.output.value(url)?;
         let name = url.rsplit('/').next().unwrap_or_default();
@@ -94,6 +97,7 @@ impl Writer<'_> {
             self.output.member("value")?;
             return self.output.value(STANDARD.encode(bytes));
         };
+
         let has_own_form = descriptor.full_name() == ANY || well_known(&descriptor).is_some();
         let packed = DynamicMessage::decode(descriptor, bytes)?;
         check_depth(&packed, depth)?;
@@ -113,13 +117,16 @@ impl Writer<'_> {
         let extensions = Vec::from_iter(
             message.extensions().filter_map(|(field, value)| holds_any(value).then_some(field)),
         );
+
         let mut taken = BTreeMap::new();
         for field in &fields {
             taken.extend(message.take_field(field).map(|value| (field.json_name(), value)));
         }
+
         for field in &extensions {
             taken.extend(message.take_extension(field).map(|value| (field.json_name(), value)));
         }
+
         let rest: BTreeMap<String, Box<RawValue>> =
             serde_json::from_str(&self.serialize(&message)?)
                 .map_err(|_| BodyError::Invalid("it has a message that is not a JSON object"))?;
@@ -129,6 +136,7 @@ impl Writer<'_> {
                 self.output.raw(json.get())?;
             }
         }
+
         for (name, value) in taken {
             self.output.member(name)?;
             self.value(value, depth)?;

@@ -39,6 +39,7 @@ impl Schema {
         let (file, implied) = source::compile(schema)?;
         let wanted = schema.message.as_str();
         let is_only = wanted.is_empty() && file.messages().len() == 1;
+
         let event = file.messages().enumerate().find(|(_, message)| {
             is_only || [message.name(), message.full_name()].contains(&wanted)
         });
@@ -69,10 +70,12 @@ impl Schema {
             column: error.column(),
             message: event.full_name().to_owned(),
         })?;
+
         // The path [0] is abbreviated to an empty one.
         if *index > 0 {
             write_long(body, 1);
         }
+
         write_long(body, *index as i64);
         let mut bytes = message.encode_to_vec();
         sort_maps(event, &mut bytes).ok_or(EncodeError::Unreadable)?;
@@ -126,6 +129,7 @@ fn sort_maps(descriptor: &MessageDescriptor, bytes: &mut [u8]) -> Option<()> {
         let field = descriptor.get_field(number)?;
         let mut content = rest;
         skip_field(wire_type, number, &mut rest, DecodeContext::default()).ok()?;
+
         let end = bytes.len() - rest.len();
         if let Kind::Message(inner) = field.kind() {
             let length = usize::try_from(decode_varint(&mut content).ok()?).ok()?;
@@ -136,6 +140,7 @@ fn sort_maps(descriptor: &MessageDescriptor, bytes: &mut [u8]) -> Option<()> {
         }
         start = end;
     }
+
     for (start, mut entries) in maps.into_values() {
         entries.sort_unstable();
         let sorted = entries.concat();

@@ -37,10 +37,12 @@ pub(super) fn compile(
         .collect::<Result<_, SchemaError>>()?;
     let root = files[ROOT].file_descriptor_proto();
     let mut implied = BTreeSet::new();
+
     // A registry prints the entry types of a descriptor as declared messages.
     if files[ROOT].source().is_some() {
         implied_entries(root.package(), &root.message_type, &mut implied);
     }
+
     let mut compiler = protox::Compiler::with_file_resolver(Sources(files));
     // The debug form has the line and column.
     compiler.open_file(ROOT).map_err(|error| SchemaError(format!("{error:?}")))?;
@@ -77,12 +79,14 @@ fn parse(name: &str, text: &str) -> Result<File, SchemaError> {
         descriptor.name = Some(name.to_owned());
         return Ok(File::from_file_descriptor_proto(descriptor));
     }
+
     // The parser is recursive.
     if nesting(text) > MAXIMUM_DEPTH {
         return Err(SchemaError(format!(
             "{name} nests more than {MAXIMUM_DEPTH} levels; flatten it"
         )));
     }
+
     File::from_source(name, text).map_err(|error| {
         let is_edition = |line: &str| line.trim_start().starts_with("edition");
         SchemaError(if text.lines().any(is_edition) {
@@ -100,6 +104,7 @@ fn nesting(text: &str) -> usize {
     let mut rest = text.as_bytes();
     let mut depth = 0_usize;
     let mut deepest = 0;
+
     // The end of the current comment or string.
     let mut until: &[u8] = b"";
     while !rest.is_empty() {
@@ -115,6 +120,7 @@ fn nesting(text: &str) -> usize {
             ([], [b'}' | b']' | b'>', ..]) => depth = depth.saturating_sub(1),
             _ => {}
         }
+
         deepest = deepest.max(depth);
         rest = &rest[length..];
     }

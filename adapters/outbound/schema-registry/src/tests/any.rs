@@ -41,6 +41,7 @@ fn a_known_type_has_the_standard_mapping_in_every_position() {
         "map": {"-1": {"list": [], "map": {}, "weight": 0.0}, "2": {"list": [duration], "map": {}, "weight": 0.0}},
         "weight": 0.0,
     });
+
     let mut body = Vec::new();
     codec().encode(&payload.to_string(), &mut body).unwrap();
     assert_eq!(decode(&body[1..]), Ok(payload));

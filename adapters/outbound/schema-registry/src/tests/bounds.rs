@@ -60,6 +60,7 @@ fn avro_encodes_what_its_contract_accepts() {
         let is_int = matches!(name, "date" | "time-millis");
         json!({"type": if is_int { "int" } else { "long" }, "logicalType": name})
     });
+
     let decimals = [(1, 4, 2), (1, 4, 4), (2, 4, 2), (2, 3, -2), (8, 19, 0)];
     let decimals = decimals.map(|(size, precision, scale)| {
         json!({"type": "fixed", "name": "D", "size": size, "logicalType": "decimal", "precision": precision, "scale": scale})
@@ -93,6 +94,7 @@ fn a_large_integer_with_a_fraction_or_exponent_is_not_rounded() {
     let fields = json!([{"name": "s", "type": "string"}, {"name": "v", "type": "long"}]);
     let avro = json!({"type": "record", "name": "R", "fields": fields}).to_string();
     let protobuf = "syntax = 'proto3'; message R { string s = 1; int64 v = 2; }".to_owned();
+
     for (kind, text) in [(SchemaType::Avro, avro), (SchemaType::Protobuf, protobuf)] {
         let case = Case::of(RegistrySchema::new(kind, text));
         for (written, exact) in [

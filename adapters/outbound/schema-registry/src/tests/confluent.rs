@@ -88,6 +88,7 @@ fn a_contract_rejects_what_the_encoder_cannot_write() {
     ] {
         assert_eq!(nanos.encode(&json!({"v": time})).is_ok(), fits, "{time}");
     }
+
     let fixed =
         json!({"type": "fixed", "name": "F", "size": 2, "logicalType": "decimal", "precision": 9});
     let fixed = avro(&record(&json!({"type": fixed})));
@@ -97,6 +98,7 @@ fn a_contract_rejects_what_the_encoder_cannot_write() {
     let case = protobuf(
         "message A { float f = 1; map<uint32, bool> u = 2; map<int32, bool> i = 3; int64 n = 4; }",
     );
+
     for (payload, fits) in [
         (json!({"f": 3.402_823_5e38}), false),
         (json!({"f": 3.402_823_4e38}), true),
@@ -137,6 +139,7 @@ fn the_imports_that_a_registry_has_built_in_need_no_reference() {
         )
         .map(|name| format!("import '{name}.proto';"))
         .collect();
+
     let text = format!(
         "{imports} message Paid {{ google.type.Money total = 1; confluent.type.Decimal tax = 2 \
          [(confluent.field_meta) = {{ params: [{{ key: 'scale', value: '2' }}] }}]; }}"
@@ -148,6 +151,7 @@ fn the_imports_that_a_registry_has_built_in_need_no_reference() {
             "tax": {"value": "ew==", "precision": 0, "scale": 2},
         }))
     );
+
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("paid.proto");
     std::fs::write(&file, format!("syntax = 'proto3'; {text}")).unwrap();

@@ -56,6 +56,7 @@ fn compare(oracle: &str, schemas: u32) {
     let mut answers = child.stdin.take().unwrap();
     let (mut current, mut compiled) = (None, 0);
     let (mut passed, mut refused) = (0, 0);
+
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
         let answer = match serde_json::from_str(&line.unwrap()).unwrap() {
             Request::Compile(text) => compile(&text).map(|case| {
@@ -81,8 +82,10 @@ fn compare(oracle: &str, schemas: u32) {
         let line = serde_json::to_string(&answer).unwrap() + "\n";
         answers.write_all(line.as_bytes()).unwrap();
     }
+
     assert!(child.wait().unwrap().success(), "{oracle} disagrees");
     assert_eq!(compiled, schemas);
+
     println!("{passed} schema changes passed, and {refused} were refused");
     assert!(passed.min(refused) >= schemas / 2, "the changes do not exercise both results");
 }

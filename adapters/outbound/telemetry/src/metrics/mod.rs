@@ -76,12 +76,14 @@ impl Metrics {
         let lease_expiries = Counter::default();
         let [consumed, retries, rebalances] = <[Counters; 3]>::default();
         registry.register(SENT.0, SENT.1, sent.clone());
+
         registry.register(DURATION.0, DURATION.1, durations.clone());
         registry.register(FAILURES.0, FAILURES.1, failures.clone());
         registry.register(LEASE_EXPIRIES.0, LEASE_EXPIRIES.1, lease_expiries.clone());
         registry.register(CONSUMED.0, CONSUMED.1, consumed.clone());
         registry.register(RETRIES.0, RETRIES.1, retries.clone());
         registry.register(REBALANCES.0, REBALANCES.1, rebalances.clone());
+
         let process_gauges = [LANES, STALLED_LANES, READY, REASON, LAG, HELD];
         let gauges = process_gauges
             .into_iter()
@@ -95,6 +97,7 @@ impl Metrics {
             registry.register(name, help, gauge.clone());
             (name, gauge)
         });
+
         Self {
             health,
             destinations: Mutex::default(),
@@ -126,10 +129,12 @@ impl Metrics {
         if let Some(blocked) = blocked {
             self.set(BLOCKED, [], blocked);
         }
+
         let Some(depth) = depth else { return };
         if let Some(appends) = depth.appends {
             self.set(APPENDS, [], appends);
         }
+
         self.set(PARKED, [], depth.parked);
         self.set(REQUEUED, [], depth.requeued);
         for waiting in &depth.destinations {
@@ -138,6 +143,7 @@ impl Metrics {
             self.set(UNCOUNTED, to, waiting.uncounted);
             self.gauge(OLDEST, to).set(waiting.age.as_secs_f64());
         }
+
         for (destination, state, class, events) in &depth.troubles {
             let labels = [(DESTINATION, destination.as_str()), (STATE, state), (ERROR, class)];
             self.set(FAILED, labels, *events);
@@ -150,11 +156,13 @@ impl Metrics {
         for (role, ready) in report.roles {
             self.set(READY, [(ROLE, role.as_str())], u64::from(ready));
         }
+
         for reason in report.reasons {
             let since = self.gauge(REASON, [(CODE, reason.finding.code)]);
             // Several destinations can have the same code.
             since.set(since.get().max(reason.seconds as f64));
         }
+
         for lane in report.lanes {
             let to = [(DESTINATION, lane.destination.as_str())];
             self.gauge(LANES, to).inc();
@@ -210,6 +218,7 @@ impl Observer for Metrics {
                     ("acknowledge", times.acknowledge),
                     ("record", times.record),
                 ];
+
                 for (step, time) in steps {
                     let labels = owned_labels([(DESTINATION, &*destination), (STEP, step)]);
                     self.durations.get_or_create(&labels).observe(time.as_secs_f64());

@@ -25,6 +25,7 @@ impl Metrics {
         let _registry = lock(&self.registry);
         self.set(GENERATION, [], usage.generation);
         self.set(IN_FLIGHT, [], usage.in_flight);
+
         for (metric, value) in [
             (BUFFER, usage.buffer_available.map(|bytes| bytes as f64)),
             (THROTTLE, usage.throttle.map(|delay| delay.as_secs_f64())),

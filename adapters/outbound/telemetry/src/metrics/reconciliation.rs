@@ -17,6 +17,7 @@ impl Metrics {
             let (Some(destination), None) = (&account.destination, account.not_checked) else {
                 continue;
             };
+
             let destination = (DESTINATION, destination.as_str());
             let labels =
                 [destination, (CONSUMER, account.subscription.as_deref().unwrap_or_default())];

@@ -36,6 +36,7 @@ fn populated_metrics() -> Arc<Metrics> {
         destination: LogicalDestinationId::parse("shop-events").unwrap(),
         partition: 3,
     };
+
     let failure = || {
         Failure::new(
             Certainty::Indeterminate,
@@ -43,12 +44,14 @@ fn populated_metrics() -> Arc<Metrics> {
             "no answer about event-17 of customer Ada",
         )
     };
+
     let times = Times {
         wait: Duration::from_millis(40),
         send: Duration::from_millis(2),
         acknowledge: Duration::from_millis(7),
         record: Duration::from_millis(3),
     };
+
     for observation in [
         Observation::Lanes(vec![lane.clone()]),
         Observation::Recorded { lane: 3, events: 12, times },
@@ -65,6 +68,7 @@ fn populated_metrics() -> Arc<Metrics> {
         health.observe(observation.clone());
         metrics.observe(observation);
     }
+
     let depth = Depth {
         destinations: vec![Waiting {
             destination: "shop-events".to_owned(),
@@ -83,12 +87,14 @@ fn populated_metrics() -> Arc<Metrics> {
         appends: Some(123_456),
     };
     metrics.set_backlog(Some(&depth), Some(2));
+
     metrics.set_producer(ProducerUsage {
         generation: 3,
         in_flight: 11,
         buffer_available: Some(60_000_000),
         throttle: Some(Duration::from_millis(250)),
     });
+
     let consuming =
         ConsumerMetrics { metrics: Arc::clone(&metrics), consumer: "billing".to_owned() };
     let trouble = Trouble::new(TroubleClass::HandlerFailed, "no answer about event-17");
@@ -99,6 +105,7 @@ fn populated_metrics() -> Arc<Metrics> {
     for observation in observations {
         consume::Observer::observe(&consuming, observation);
     }
+
     consume::Observer::rebalanced(&consuming);
     metrics.set_certificates([("kafka.certificate", 100..400)]);
     metrics.set_cdc(domain_core::cdc::ConnectorRole::Production, Some(Default::default()));
@@ -107,6 +114,7 @@ fn populated_metrics() -> Arc<Metrics> {
         ..Account::default()
     }]);
     metrics.set_consumer("billing", 17, Some(2));
+
     let nats = NatsMetrics::default();
     metrics.include_nats(&nats);
     for event in [
@@ -161,6 +169,7 @@ fn exports_observed_values_and_no_event_data() {
     for secret in ["event-17", "Ada", "no answer"] {
         assert!(!page.contains(secret), "{page}");
     }
+
     let sent = "messaging_client_sent_messages_total{messaging_destination_name=\"shop-events\"";
     for line in [
         &format!("{sent},outcome=\"ACCEPTED\",error_type=\"\"}} 12"),

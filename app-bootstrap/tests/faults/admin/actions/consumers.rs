@@ -31,6 +31,7 @@ pub(super) async fn rename_subscription(system: &mut SystemUnderTest, _: usize) 
     for successor in system.former_names.values_mut().flatten() {
         successor.clone_from(&name);
     }
+
     system.former_names.insert(old.clone(), Some(name.clone()));
     system.while_stopped(async |_| {}).await;
     if system.oracle_state.topic_has_changed {
@@ -40,6 +41,7 @@ pub(super) async fn rename_subscription(system: &mut SystemUnderTest, _: usize) 
         let unreceived = &system.writers.submitted() - &received;
         system.webhooks[0].late.extend(unreceived);
     }
+
     let has_applied =
         format!("EXISTS (SELECT FROM countersign.inbox_consumption WHERE consumer_id = '{name}')");
     system.sql.wait_until(&has_applied).await;
@@ -82,12 +84,14 @@ pub(super) async fn remove_contract(system: &mut SystemUnderTest, _: usize) {
     // A stored record of a removed contract is held for an operator, and a restore could bring one
     // back.
     system.backup = None;
+
     let own_rows = format!("WHERE consumer_id = '{}'", system.webhooks[2].name);
     let is_drained = format!("NOT EXISTS (SELECT FROM countersign.inbox_hold {own_rows})");
     system.sql.wait_until(&is_drained).await;
     start_replica(system, &[PAID]).await;
     stop_old_replicas(system).await;
     system.webhooks[2].before_removal = system.writers.submitted();
+
     let is_closed = format!("NOT {}", has_open_filter(system, 2));
     system.sql.wait_until(&is_closed).await;
     system.await_delivery().await;
@@ -147,6 +151,7 @@ pub(super) async fn reject_aggregate(system: &mut SystemUnderTest, pick: usize) 
         held_record(system).await;
         return;
     };
+
     let before = system.kafka.written(&topic).await;
     system.webhooks[index].behave(poison);
     eventually("a dead letter", async || {

@@ -23,11 +23,13 @@ pub(super) async fn pause_subscription(system: &mut SystemUnderTest, pick: usize
         None => system.effects().await.len(),
     };
     system.run_audited(&format!("subscriptions pause {name}"));
+
     let unread = wait_until_paused(system, &name, 0).await;
     let before = delivered(system).await;
     if pick % 2 == 1 {
         kill_process(system, pick / 2).await;
     }
+
     wait_until_paused(system, &name, unread + 20).await;
     assert_eq!(delivered(system).await, before, "{name} delivered while paused");
     system.run_audited(&format!("subscriptions unpause {name}"));
@@ -64,9 +66,11 @@ async fn resolve_retrying(system: &mut SystemUnderTest, pick: usize, command: &[
         "SELECT concat_ws(':', consumer_id, topic, partition, record_offset), event_id FROM countersign.inbox_hold
           WHERE consumer_id = '{name}' AND retry_at IS NOT NULL AND failures -> -1 ->> 'status' = '500'"
     );
+
     let holds = format!(
         "EXISTS (SELECT FROM countersign.inbox_hold WHERE consumer_id = '{name}' AND trouble IS NOT NULL AND NOT released)"
     );
+
     let run = |words: &[&str]| system.app.output(&[words, &REASON].concat()).status.success();
     let event = eventually("a retrying record is resolved", async || {
         // The aggregate may be held already, and its retries can end before the command runs.
@@ -77,6 +81,7 @@ async fn resolve_retrying(system: &mut SystemUnderTest, pick: usize, command: &[
         run(&[command, &[&record]].concat()).then_some(event)
     })
     .await;
+
     system.webhooks[0].behave(Behaviour::Accept);
     event
 }

@@ -27,6 +27,7 @@ pub(super) async fn dump_in_parallel(system: &mut SystemUnderTest, _: usize) {
     let mut reader = system.sql.0.begin().await.unwrap();
     let pin = sqlx::raw_sql("LOCK countersign.outbox_waiting IN ACCESS SHARE MODE");
     pin.execute(&mut *reader).await.unwrap();
+
     // Uses up positions, so that the queue moves on to its next partition.
     let next_partition =
         "SELECT count(nextval('countersign.outbox_position')) FROM generate_series(1, 65536)";
@@ -76,6 +77,7 @@ pub(super) async fn promote_standby(system: &mut SystemUnderTest, _: usize) {
         ids.find(|id| !replicated.contains(id))
     })
     .await;
+
     // Clients find a read-only server at first, as in a real failover.
     system.database.fail_over_to(standby).await;
     assert!(system.sql.is_true("pg_promote()").await);

@@ -24,6 +24,7 @@ pub(super) async fn bad_deploy(system: &mut SystemUnderTest, _: usize) {
              FROM generate_series(1, 24) AS sequence, LATERAL (SELECT (ARRAY['{PLACED}', '{NOTED}'])[1 + sequence % 2]) AS one (contract)"#
     );
     system.sql.execute(&deploy).await;
+
     for process in &system.processes {
         system.await_finding(process, "CONTRACT_FAILING").await;
     }
@@ -31,6 +32,7 @@ pub(super) async fn bad_deploy(system: &mut SystemUnderTest, _: usize) {
     system.run_audited(&format!("bulk compensate {NOTED} --to-version 2 --key {name}"));
     approve_bulk(&system.app, &name).await;
     system.run_audited(&format!("bulk apply {name}"));
+
     // From now on the test expects each compensating event instead of the invalid one that it
     // replaced.
     let replace = format!(
@@ -38,6 +40,7 @@ pub(super) async fn bad_deploy(system: &mut SystemUnderTest, _: usize) {
           WHERE written.aggregate = '{name}' AND s.head::json ->> 'causationId' = written.event_id"
     );
     system.sql.execute(&replace).await;
+
     let expected =
         format!("SELECT event_id FROM written WHERE aggregate = '{name}' ORDER BY sequence");
     let expected: Vec<String> = system.sql.texts(&expected).await;

@@ -20,9 +20,11 @@ pub(super) async fn erase(system: &mut SystemUnderTest, pick: usize) {
     system.run_audited(&format!("events erase --aggregate {aggregate} --key {id}"));
     approve_erasure(&system.app, &id).await;
     system.run_audited(&format!("erasures apply {id}"));
+
     let stored = "SELECT event_id FROM countersign.outbox_event
                   UNION SELECT event_id FROM countersign.inbox_hold WHERE event_id IS NOT NULL";
     assert_eq!(&before & &system.sql.texts(stored).await, Ids::new());
+
     // Events that were appended until the erasure started are erased too.
     let erased: Ids = system.sql.texts(&events).await;
     system.oracle_state.erased.extend(erased);
@@ -41,6 +43,7 @@ pub(super) async fn erase_dead_letter(system: &mut SystemUnderTest, pick: usize)
     let dead = &Ids::from_iter(system.kafka.event_ids(&topic).await) - &earlier;
     let erased = &dead & &system.oracle_state.erased;
     assert!(!erased.is_empty(), "no dead letter was erased");
+
     // A rebalance can deliver it again from the topic, which an erasure does not prevent.
     let erased = &erased - &received(system);
     replay_dead_letters(system).await;
@@ -54,6 +57,7 @@ pub(super) async fn republish(system: &mut SystemUnderTest, pick: usize) {
         "SELECT event_id FROM written JOIN countersign.outbox_status USING (event_id)
           WHERE written.aggregate = '{aggregate}' AND state = 'DELIVERY_RECORDED' LIMIT 1"
     );
+
     let (event,): (String,) =
         eventually("a delivered event", async || system.sql.rows(&delivered).await.pop()).await;
     let copies = async || {

@@ -69,6 +69,7 @@ pub(super) async fn detach_clone(system: &mut SystemUnderTest, _: usize) {
     let mut staging = Staging::start(system).await;
     staging.await_refusal(system).await;
     assert_eq!(staging.process.stop().await, Some(0));
+
     let topic = system.create_topic(system.partitions).await;
     let site = Site {
         database: &staging.url,
@@ -76,11 +77,13 @@ pub(super) async fn detach_clone(system: &mut SystemUnderTest, _: usize) {
         topic: &topic,
         ..system.site()
     };
+
     system.write_profile(STAGING, &site);
     system.run_audited(&format!("--profile {STAGING} outbox detach --approval CHG-1"));
     system.publish_move(STAGING).await;
     staging.process = system.serve(STAGING);
     staging.append().await;
+
     eventually("the copy delivers its own event", async || {
         let requests = staging.receiver.requests();
         let mut aggregates = requests.iter().map(|request| &request.aggregate);
@@ -101,6 +104,7 @@ pub(super) async fn start_stray_relay(system: &mut SystemUnderTest) -> (Serving,
     system.write_profile("stray.toml", &site);
     std::mem::swap(&mut system.app.brokers, &mut brokers);
     let app = &system.app;
+
     // `grow_topic` stops at this number.
     app.create_topic(&app.topic, 6).await;
     std::mem::swap(&mut system.app.brokers, &mut brokers);
@@ -116,6 +120,7 @@ pub(super) async fn serve_on_other_cluster(system: &mut SystemUnderTest, _: usiz
         reasons.contains("CLUSTER_CHANGED").then_some(())
     })
     .await;
+
     system.writers.commit(10).await;
     assert_unused().await;
     assert_eq!(stray.stop().await, Some(0));
@@ -133,6 +138,7 @@ pub(super) async fn serve_other_destination(system: &mut SystemUnderTest, _: usi
         let text = text.unwrap().replace("shop-events", &name);
         std::fs::write(theirs.join(format!("{contract}.{suffix}")), text).unwrap();
     }
+
     let profile = std::fs::read_to_string(ours.join(PROFILE)).unwrap();
     let (common, _) = profile.split_once("[destinations").unwrap();
     let profile =
@@ -144,6 +150,7 @@ pub(super) async fn serve_other_destination(system: &mut SystemUnderTest, _: usi
     eventually("the other service starts", async || system.readiness(&neighbour)).await;
     // Lanes are shared out within a lease period.
     system.writers.commit(30).await;
+
     let append = format!(
         "SELECT countersign.append('{contract}', 'item-' || n, '{PAYLOAD}') FROM generate_series(1, 20) AS n"
     );

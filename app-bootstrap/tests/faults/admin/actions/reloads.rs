@@ -42,6 +42,7 @@ pub(super) async fn replace_receiver(system: &mut SystemUnderTest, pick: usize) 
     let receiver = system.webhooks[pick % system.webhooks.len()].receiver.address;
     let old = Receiver::start(Duration::ZERO);
     old.answer(|_, _| "503 Service Unavailable");
+
     let mut proxy = TcpProxy::to(old.address).await;
     let (original, moved) = (format!("//{receiver}/"), format!("//{}/", proxy.address));
     system.await_startup().await;
@@ -50,6 +51,7 @@ pub(super) async fn replace_receiver(system: &mut SystemUnderTest, pick: usize) 
         (!old.requests().is_empty()).then_some(())
     })
     .await;
+
     proxy.redirect(receiver);
     system.await_delivery().await;
     proxy.cut().await;

@@ -71,6 +71,7 @@ pub(super) async fn delete_inbox_row(system: &mut SystemUnderTest, _: usize) {
     );
     system.sql.execute(&trigger).await;
     append(system, &event, "").await;
+
     // An aggregate's events are applied in order.
     let next = system.unique_name("unlucky");
     append(system, &next, "").await;

@@ -30,18 +30,21 @@ pub(super) async fn shorten_retention(system: &mut SystemUnderTest, _: usize) {
     settle(system).await;
     await_checkpoints(system, &logs).await;
     let consumed = positions(&system.app.topic, logs.iter().map(|log| log.end));
+
     // After the database's clock was set back, earlier events look too young to have expired.
     let can_expire = "(SELECT max(written_at) FROM countersign.outbox_window) <= clock_timestamp()";
     let can_expire = system.sql.is_true(can_expire).await;
     let short = if can_expire { "60000" } else { "7200000" };
     let topic = system.app.kafka();
     system.await_startup().await;
+
     for (millis, is_reported) in [(short, true), ("604800000", false)] {
         topic.configure(&[("retention.ms", millis)]).await;
         // A reload checks the topics at once, instead of within a minute.
         for process in &system.processes {
             process.signal("-HUP");
         }
+
         await_reports(system, "TOPIC_NOT_DURABLE", is_reported).await;
         if is_reported && can_expire {
             // Kafka itself looks for expired records only every five minutes.
@@ -51,9 +54,11 @@ pub(super) async fn shorten_retention(system: &mut SystemUnderTest, _: usize) {
         }
         assert_no_page(system);
     }
+
     let report = system.query("outbox verify --destination shop-events").pop().unwrap();
     assert!(report["missing"] == 0 && (report["expired"] != 0 || !can_expire), "{report}");
     assert_no_page(system);
+
     system.oracle_state.topic_has_changed = true;
     // Consumers that a restore rewinds would find their records gone.
     system.backup = None;

@@ -46,6 +46,7 @@ pub(super) async fn move_topic(system: &mut SystemUnderTest, _: usize) {
     system.run_audited("outbox freeze");
     let is_drained = "NOT EXISTS (SELECT FROM countersign.outbox_waiting)";
     system.sql.wait_until(is_drained).await;
+
     system
         .while_stopped(async |system| {
             system.app.topic = topic;
@@ -54,9 +55,11 @@ pub(super) async fn move_topic(system: &mut SystemUnderTest, _: usize) {
         })
         .await;
     system.run_audited("outbox unfreeze");
+
     // The relay may wait for the consumers to finish the old topic.
     system.is_handing_over = true;
     system.oracle_state.topic_has_changed = true;
+
     // A backup from before the move names the old topic, and cannot be served with this profile.
     system.backup = None;
     if system.is_publishing() {

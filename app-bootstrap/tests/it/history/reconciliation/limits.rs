@@ -38,11 +38,13 @@ async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
     let app = app().await;
     configure(&app, "compaction = \"allowed\"");
     let _billing = fall_behind(&app).await;
+
     // Compaction may delete e-3, which e-11 supersedes.
     sql(&app, &append_events_sql(11, 11).replace("'order-' || n", "'order-3'")).await;
     let relay = app.serve_profile(RELAY_ONLY);
     await_row_count(&app, "outbox_waiting", 0).await;
     assert_eq!(relay.stop().await, Some(0));
+
     // Make e-4 look like a row of an adopted Debezium table.
     // Its record may lack the event id, so it is undecidable.
     let adopted =
@@ -67,6 +69,7 @@ async fn waits_for_a_connector_and_never_reports_its_events_as_missing() {
     let serving = app.serve_fast();
     await_reconciled(&app, 2).await;
     assert_eq!(serving.stop().await, Some(0));
+
     // Simulates `cdc_activate`.
     let activate = "SET search_path = countersign; \
                     UPDATE outbox_gate SET authority = 'CDC'; \
@@ -118,12 +121,14 @@ async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
     let restart = "UPDATE countersign.outbox_account SET server = 'another'";
     sql(&app, restart).await;
     reconcile(&app).await;
+
     let verifier = Verifier {
         queue: Arc::new(PostgresStore::new(app.url.parse().unwrap(), 1)),
         topics: Arc::new(Denied),
     };
     verifier.attempt(None).await.unwrap();
     reconcile(&app).await;
+
     let (exit, shown) = status(&app);
     let account = &shown["accounts"][0];
     assert_eq!((exit, account["state"].as_str()), (Some(0), Some("NOT_CHECKED")));
@@ -142,6 +147,7 @@ async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
     let killed = "UPDATE countersign.outbox_verification \
                      SET state = 'RUNNING', run = 1, worker = -1, lease_until = clock_timestamp() + interval '90 seconds'";
     sql(&app, killed).await;
+
     let _serving = app.serve_fast();
     let verified = await_row_count(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1);
     tokio::time::timeout(Duration::from_secs(80), verified).await.unwrap();
@@ -174,6 +180,7 @@ async fn attempts_forty_verifications_without_a_pause() {
         () = verifier.run(&timer, &()) => {}
         () = timer.0.notified() => {}
     }
+
     let attempted = "SELECT count(*)::text FROM countersign.outbox_verification WHERE attempts = 1";
     assert_eq!(query_column(&app, attempted).await, ["40"]);
 }

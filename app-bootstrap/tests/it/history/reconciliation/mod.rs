@@ -125,12 +125,14 @@ async fn reports_and_repairs_a_deleted_queue_row() {
     let billing = Billing::subscribe(&app, "").await;
     sql(&app, &append_events_sql(1, 2)).await;
     append_and_dequeue(&app, 3).await;
+
     let metrics = crate::health::enable_metrics(&app);
     let serving = app.serve_fast();
     await_discrepancies(&app, "NOT_PUBLISHED", &ids([3])).await;
     await_finding(&app, Some("EVENTS_MISSING")).await;
     assert_eq!(status(&app).0, Some(EXIT_UNHEALTHY));
     assert_eq!(discrepancies(&app, &[]).len(), 1);
+
     let gauge = "countersign_reconciliation_missing_events{messaging_destination_name=\"shop-events\",messaging_consumer_group_name=\"\"} 1.0";
     eventually(gauge, async || get(&metrics, "/metrics")?.contains(gauge).then_some(())).await;
     let page = http_get(&operator_api(&serving).await, "/console/recovery");
@@ -141,10 +143,12 @@ async fn reports_and_repairs_a_deleted_queue_row() {
     let mut repair = app.command(&["--json", "reconciliation", "repair"]);
     let repaired = repair.args(REASON).envs(operator_api(&serving).await).output().unwrap();
     assert!(repaired.status.success(), "{repaired:?}");
+
     billing.receives(3).await;
     await_reconciled(&app, 2).await;
     await_finding(&app, None).await;
     assert_eq!(audit_details(&app, "repair_missing_events").await[0]["resent"], 1);
+
     let again = app.output(&[&["reconciliation", "repair"][..], &REASON].concat());
     assert_eq!(again.status.code(), Some(EXIT_REJECTED));
 }
@@ -182,12 +186,14 @@ async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
                UPDATE countersign.outbox_event SET created_at = created_at - interval '11 minutes'";
     let stalls = "SELECT stall FROM countersign.reconciliation_status() WHERE stall IS NOT NULL";
     sql(&app, &append_events_sql(1, 1)).await;
+
     // An account is FULL when it waits for 10,000 events, and its next event is more than ten
     // minutes old.
     let fill = "INSERT INTO countersign.outbox_account (destination, consumer_id, checked_below, in_transit) \
                 VALUES ('shop-events', '', 0, ARRAY(SELECT generate_series(-10000::bigint, -1)))";
     sql(&app, fill).await;
     assert!(query_column(&app, stalls).await.is_empty());
+
     sql(&app, age).await;
     assert_eq!(query_column(&app, stalls).await, ["FULL"]);
     sql(&app, "DELETE FROM countersign.outbox_account").await;
@@ -197,6 +203,7 @@ async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
     billing.receives(1).await;
     await_reconciled(&app, 2).await;
     assert_eq!(serving.stop().await, Some(0));
+
     let topic = format!("{}.new", app.topic);
     app.create_topic(&topic, 1).await;
     let setting = |topic: &str| format!("topic = \"{topic}\"");
@@ -204,6 +211,7 @@ async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
     app.run(&["contracts", "publish"]);
     sql(&app, &append_events_sql(2, 2)).await;
     sql(&app, age).await;
+
     // Remove `billing` from the profile. No process then serves it, so it stays on the old topic.
     app.edit("[subscriptions.billing]", "[subscriptions.other]");
     let serving = app.serve_fast();
@@ -237,6 +245,7 @@ mod soak {
         sql(&app, "DELETE FROM countersign.inbox_consumption WHERE event_id = 'e-3'").await;
         super::append_and_dequeue(&app, 5).await;
         writer.execute("COMMIT").await.unwrap();
+
         let reported = async {
             await_discrepancies(&app, "NOT_CONSUMED", &ids([3])).await;
             await_discrepancies(&app, "NOT_PUBLISHED", &ids([5])).await;

@@ -33,6 +33,7 @@ async fn accounts_for_dead_letters_tenants_and_open_transactions_in_two_processe
     app.create_topic(&letters, 1).await;
     let billing = Billing::subscribe(&app, &format!("dead-letter-topic = \"{letters}\"")).await;
     billing.respond(|event| if event["eventId"] == "e-2" { 422 } else { 200 });
+
     let mut writer = open_writer(&app, 1).await;
     let _serving = [app.serve_fast(), app.serve_fast()];
     sql(&app, &append_events_sql(2, 3)).await;
@@ -40,6 +41,7 @@ async fn accounts_for_dead_letters_tenants_and_open_transactions_in_two_processe
         .await;
     billing.receives(3).await;
     await_row_count(&app, "inbox_dead_letter", 1).await;
+
     // Wait until reconciliation has noticed the open transaction.
     wait_for(&app, "EXISTS (SELECT FROM countersign.outbox_account WHERE writers <> '{}')").await;
     assert_eq!(status(&app).1["accounts"][0]["state"], "CHECKING");
@@ -60,6 +62,7 @@ async fn accounts_for_a_late_start_and_a_widened_filter() {
     add_contract(&app, "shop.order.paid", "");
     app.run(&["contracts", "publish"]);
     let billing = Billing::subscribe(&app, "").await;
+
     // An open transaction keeps reconciliation from examining any event until the contract filter
     // has changed.
     let mut writer = open_writer(&app, 99).await;
@@ -74,10 +77,12 @@ async fn accounts_for_a_late_start_and_a_widened_filter() {
     let serving = app.serve_fast();
     await_row_count(&app, "inbox_partition WHERE next_offset = 5", 1).await;
     assert_eq!(serving.stop().await, Some(0));
+
     app.edit(
         "contracts = [\"shop.order.placed\"]",
         "contracts = [\"shop.order.placed\", \"shop.order.paid\"]",
     );
+
     let _serving = app.serve_fast();
     append(&app, "shop.order.paid", "accepted", "a", "{}").await;
     billing.receives(2).await;
@@ -85,6 +90,7 @@ async fn accounts_for_a_late_start_and_a_widened_filter() {
     writer.execute("ROLLBACK").await.unwrap();
     await_reconciled(&app, 2).await;
     assert_no_alarm(&app).await;
+
     await_row_count(&app, "inbox_filter", 2).await;
 }
 
@@ -98,6 +104,7 @@ async fn accounts_for_an_erasure_and_a_restore_of_the_watermark() {
     await_reconciled(&app, 2).await;
     erase(&app, "--aggregate order-2").await;
     assert_eq!(serving.stop().await, Some(0));
+
     sql(&app, &append_events_sql(4, 5)).await;
     let backup = Snapshot::take(&app.topic).await;
     let serving = app.serve_fast();
@@ -108,6 +115,7 @@ async fn accounts_for_an_erasure_and_a_restore_of_the_watermark() {
     // again.
     backup.restore().await;
     let _serving = app.serve_fast();
+
     // Wait until the topic has been verified.
     await_row_count(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1).await;
     await_reconciled(&app, 2).await;
@@ -120,6 +128,7 @@ async fn accounts_for_a_topic_move_with_unread_events_after_the_clock_was_set_ba
     let app = app().await;
     log_alarms(&app).await;
     let billing = fall_behind(&app).await;
+
     // Moving the stored times forward has the same effect as setting the clock back.
     let ahead = "SET search_path = countersign; \
                  UPDATE outbox_event SET created_at = created_at + interval '10 minutes'; \
@@ -129,6 +138,7 @@ async fn accounts_for_a_topic_move_with_unread_events_after_the_clock_was_set_ba
     sql(&app, ahead).await;
     move_topic(&app).await;
     sql(&app, &append_events_sql(11, 12)).await;
+
     let _serving = app.serve_fast();
     billing.receives(12).await;
     await_row_count(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1).await;
@@ -146,11 +156,13 @@ async fn owes_a_new_subscription_nothing_from_before_a_move() {
     let serving = app.serve_fast();
     await_reconciled(&app, 1).await;
     assert_eq!(serving.stop().await, Some(0));
+
     // Pretend that the relay last observed the old topic before it sent the events, so they could
     // be in either topic.
     let unseen = "UPDATE countersign.outbox_topic SET last_seen_tick = first_seen_tick";
     sql(&app, unseen).await;
     move_topic(&app).await;
+
     let billing = Billing::subscribe(&app, "").await;
     sql(&app, &append_events_sql(4, 8)).await;
     let _serving = app.serve_fast();
@@ -170,11 +182,13 @@ async fn shows_subscriptions_that_cannot_be_checked() {
     );
     sql(&app, &attach).await;
     sql(&app, &append_events_sql(1, 1)).await;
+
     let _serving = app.serve_fast();
     eventually("the publication is checked", async || {
         (status(&app).1["accounts"][0]["state"] == "CHECKED").then_some(())
     })
     .await;
+
     let text = app.run(&["reconciliation", "status"]);
     for line in [
         "NOT_CHECKED    shop-events -> released\n  not checked: its consumer has not recorded its contracts",
@@ -193,6 +207,7 @@ async fn a_removed_contract_is_not_owed_after_the_topic_is_recreated() {
     await_row_count(&app, "outbox_waiting", 0).await;
     await_row_count(&app, "outbox_topic", 1).await;
     serving.stop().await;
+
     // Simulate a recreated topic. The event got offset 0 after the relay last observed the old
     // topic, so it could be in either one. `inbox_filter` is the history of the subscription's
     // contracts: it read the event's contract only up to offset 9 of the old topic (row 1), and
@@ -208,6 +223,7 @@ async fn a_removed_contract_is_not_owed_after_the_topic_is_recreated() {
           FROM inbox_subscription, (VALUES (1, 'old', 'shop.order.placed', 0, '{9,9,9,9,9,9}'), (2, 'old', 'other', 9, NULL),
                                            (3, 'new', 'other', 0, NULL)) AS f (number, id, contract, first, until)";
     sql(&app, history).await;
+
     let verdicts = "SELECT verdict FROM countersign.judge_consumption('shop-events', 'billing', false,
                                                                      ARRAY(SELECT position FROM countersign.outbox_event))";
     assert_eq!(query_column(&app, verdicts).await, [""; 0]);

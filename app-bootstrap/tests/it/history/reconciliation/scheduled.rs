@@ -20,6 +20,7 @@ async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
     let topic = format!("topic = \"{}\"", app.topic);
     app.edit(&topic, &format!("{topic}\nformat = \"{format}\""));
     app.run(&["contracts", "publish"]);
+
     // The aggregate id `a","time":"` imitates a structured CloudEvent's `time` member, which the
     // comparison finds by text search. It must not be mistaken for the real one.
     let event = format!(r#"'shop.order.placed', 'a","time":"', '{PAYLOAD}'"#);
@@ -29,6 +30,7 @@ async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
                     countersign.schedule_by_key('key', {time}, {event})"
         )
     };
+
     // Reconcile once to save the server's start time and a table's file path.
     // A change in them reveals the restore.
     sql(&app, "SELECT countersign.reconcile('shop-events', false, 10)").await;
@@ -41,6 +43,7 @@ async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
     await_row_count(&app, "outbox_event", 3).await;
     await_row_count(&app, "outbox_waiting", 0).await;
     assert_eq!(serving.stop().await, Some(0));
+
     let lost = "SELECT event_id FROM countersign.outbox_event WHERE event_id <> 'same'";
     let lost = BTreeSet::from_iter(query_column(&app, lost).await);
 

@@ -31,10 +31,12 @@ async fn a_longer_retention_applies_only_to_later_deletions() {
     let app = app().await;
     deliver(&app, &append_events_sql(1, 30)).await;
     backdate_deliveries(&app, "8 days").await;
+
     // No check runs between the deletion and the change.
     delete_before(&app, 25).await;
     alter_topic(&app, &MONTH).await;
     assert_verifies(&app, &[" 5  found", " 25  deleted by the topic's retention"]);
+
     sql(&app, "DELETE FROM countersign.outbox_verification").await;
     deliver(&app, &append_events_sql(31, 32)).await;
     assert_no_verification(&app).await;
@@ -58,6 +60,7 @@ async fn a_declared_retention_explains_expired_records_and_no_others() {
             replace(response, b"retention.ms", b"retention.xx");
         }
     });
+
     app.edit(&app.brokers, &gateway.address.to_string());
     configure(&app, "declared.retention.ms = 604800000");
     deliver(&app, &append_events_sql(1, 10)).await;
@@ -81,11 +84,13 @@ async fn an_empty_cleanup_policy_is_accepted_and_explains_no_deletion() {
     alter_topic(&app, &[("cleanup.policy", ""), ("retention.ms", "1000")]).await;
     let preflight = app.run(&["preflight"]);
     assert!(!preflight.contains("retention.ms"), "{preflight}");
+
     sql(&app, &append_events_sql(1, 5)).await;
     let serving = app.serve_fast();
     super::await_reconciled(&app, 1).await;
     drop(serving);
     backdate_deliveries(&app, "8 days").await;
+
     // Kafka deletes records on request only under a policy with `delete`.
     alter_topic(&app, &[]).await;
     delete_before(&app, 2).await;
@@ -99,14 +104,17 @@ async fn a_removed_size_limit_and_former_compaction_explain_their_deletions() {
     configure(&app, "compaction = \"allowed\"");
     let policy = ("cleanup.policy", "compact,delete");
     alter_topic(&app, &[policy, ("retention.bytes", "2147483648")]).await;
+
     // e-9 and e-10 share a key.
     deliver(&app, &append_events_sql(1, 10).replace("'order-' || n", "'order-' || least(n, 9)"))
         .await;
     delete_before(&app, 4).await;
+
     // Like compaction, this leaves an event without a record in the middle of the log.
     let compact = "UPDATE countersign.outbox_event SET event_id = 'x', envelope_sha256 = sha256('') WHERE event_id = 'e-9'";
     sql(&app, compact).await;
     alter_topic(&app, &[("cleanup.policy", "delete"), ("retention.bytes", "-1")]).await;
+
     deliver(&app, &append_events_sql(11, 12)).await;
     assert_no_verification(&app).await;
     assert_verifies(
@@ -132,6 +140,7 @@ async fn a_streams_former_limits_explain_their_deletions_but_no_purge() {
     shop.stream().call("PURGE", json!({}));
     shop.stream().update(json!({ "max_age": 30 * day, "max_msgs": 10 }));
     assert_verifies(app, &[" 5  deleted by the topic's retention"]);
+
     deliver(app, &append_events_sql(6, 20)).await;
     shop.stream().update(json!({ "max_msgs": 20 }));
     deliver(app, &append_events_sql(21, 22)).await;
@@ -147,12 +156,14 @@ async fn a_deletion_from_before_the_upgrade_is_unknown() {
     let app = app().await;
     deliver(&app, &append_events_sql(1, 10)).await;
     delete_before(&app, 4).await;
+
     // Simulate a release that kept no history of the topic's settings.
     let downgrade = "DROP TABLE IF EXISTS countersign.outbox_cleanup_rule; \
                      DELETE FROM countersign.migration WHERE description LIKE 'cleanup_rules'";
     sql(&app, downgrade).await;
     app.run(&["migrate", "--database", "secret://env/DATABASE_URL"]);
     assert_verifies(&app, &[" 6  found", " 4  unknown"]);
+
     delete_before(&app, 6).await;
     assert_verifies(&app, &[" 2  missing", " 4  unknown"]);
 }

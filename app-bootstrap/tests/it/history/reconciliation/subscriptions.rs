@@ -36,10 +36,12 @@ pub(super) async fn fall_behind(app: &TestApp) -> Billing {
     await_row_count(app, "inbox_partition WHERE next_offset = 2", 1).await;
     await_row_count(app, "outbox_account WHERE incarnation = 1", 1).await;
     assert_eq!(serving.stop().await, Some(0));
+
     sql(app, &append_events_sql(3, 10)).await;
     let relay = app.serve_profile(RELAY_ONLY);
     await_row_count(app, "outbox_waiting", 0).await;
     assert_eq!(relay.stop().await, Some(0));
+
     billing
 }
 
@@ -48,6 +50,7 @@ async fn lists_and_resends_records_that_were_deleted_unread() {
     let app = app().await;
     let billing = fall_behind(&app).await;
     app.kafka().delete_before(0, 8).await;
+
     let _serving = app.serve_fast();
     await_subscription(&app, json!({"state": "LOG_TRUNCATED"})).await;
     run_audited(&app, "subscriptions reset billing");
@@ -72,6 +75,7 @@ async fn lists_records_that_were_deleted_before_the_subscription_followed_a_move
     let profile = profile.replace(&setting(&app.topic), &setting(&topic));
     std::fs::write(relay_only, profile).unwrap();
     sql(&app, &append_events_sql(11, 13)).await;
+
     let relay = app.serve_profile(RELAY_ONLY);
     await_row_count(&app, "outbox_waiting", 0).await;
     assert_eq!(relay.stop().await, Some(0));
@@ -88,6 +92,7 @@ async fn reports_a_moved_offset_until_the_events_arrive_late() {
     let group =
         query_column(&app, "SELECT group_id FROM countersign.inbox_subscription").await.remove(0);
     move_offset(&app, &group, 7).await;
+
     let serving = app.serve_fast();
     await_discrepancies(&app, "NOT_CONSUMED", &ids(3..=7)).await;
     await_finding(&app, Some("EVENTS_MISSING")).await;
@@ -106,10 +111,12 @@ async fn missed_events_cost_the_same_with_a_larger_inbox() {
     let of_tenant =
         append_events_sql(11, 20).replace("event_id =>", "tenant_id => 'acme', event_id =>");
     sql(&app, &format!("{}; {of_tenant}", append_events_sql(1, 10))).await;
+
     let serving = app.serve_fast();
     await_row_count(&app, "inbox_consumption", 20).await;
     await_row_count(&app, "outbox_acknowledgement", 20).await;
     assert_eq!(serving.stop().await, Some(0));
+
     // Simulate a replaced topic with two unapplied events, which `inbox_missed_event` must list.
     let replace = "INSERT INTO countersign.outbox_topic (destination, incarnation, topic) VALUES ('shop-events', 2, 'other'); \
                    DELETE FROM countersign.inbox_consumption WHERE event_id IN ('e-1', 'e-11')";

@@ -35,10 +35,12 @@ async fn lists_records_whose_commits_a_promoted_standby_lacks() {
     let mut standby = Server::start_on(folder, "postgres", &[]);
     sql(&app, &append_events_sql(11, 210)).await;
     await_row_count(&app, "outbox_waiting", 0).await;
+
     // The primary's restart starts a verification too, which finds nothing.
     await_row_count(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1).await;
     assert_eq!(status(&app).0, Some(0));
     assert_eq!(serving.stop().await, Some(0));
+
     primary.kill().await;
     standby.url().await;
     app.url = app.url.replace(&primary.address().to_string(), &standby.address().to_string());
@@ -73,6 +75,7 @@ async fn lists_lost_transactions_in_the_old_topic_after_a_move_and_a_restore() {
     publish(1, 2).await;
     let backup = Snapshot::take(&app.topic).await;
     publish(3, 5).await;
+
     let topic = format!("{}.new", app.topic);
     app.create_topic(&topic, 1).await;
     let setting = |topic: &str| format!("topic = \"{topic}\"");
@@ -87,6 +90,7 @@ async fn lists_lost_transactions_in_the_old_topic_after_a_move_and_a_restore() {
     await_finding(&app, Some("UNEXPLAINED_RECORDS")).await;
     let topics: Vec<_> = discrepancies(&app, &[]).iter().map(|one| one["topic"] == topic).collect();
     assert_eq!(topics, [false, false, false, true]);
+
     run_audited(&app, "reconciliation acknowledge");
     await_reconciled(&app, 1).await;
 }
@@ -98,6 +102,7 @@ async fn reports_and_restores_the_events_of_a_recreated_topic() {
     sql(&app, &append_events_sql(1, 1_100)).await;
     let _serving = app.serve_fast();
     await_reconciled(&app, 1).await;
+
     // Wait until reconciliation knows the original topic, so that it notices the new one.
     await_row_count(&app, "outbox_account WHERE incarnation = 1", 1).await;
     recreate(&app, 1).await;
@@ -127,6 +132,7 @@ async fn verification_waits_for_another_producers_transaction() {
     let app = app().await;
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", &app.brokers).set("transactional.id", &app.topic);
+
     let producer: BaseProducer = config.create().unwrap();
     producer.init_transactions(LIMIT).unwrap();
     producer.begin_transaction().unwrap();
@@ -155,6 +161,7 @@ mod soak {
         let app = TestApp::on(testkit::postgres::server(), broker.url().await).await;
         recreate(&app, 1).await;
         app.prepare();
+
         let _serving = app.serve_fast();
         await_row_count(&app, "outbox_topic", 1).await;
         sql(&app, &append_events_sql(1, 10)).await;

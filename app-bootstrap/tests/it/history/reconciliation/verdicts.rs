@@ -81,13 +81,16 @@ async fn an_operators_verification_counts_unless_it_was_acknowledged() {
         "UPDATE countersign.outbox_event SET envelope_sha256 = sha256('') WHERE event_id = 'e-3'",
     )
     .await;
+
     let _serving = app.serve_fast();
     await_status_problems(&app, &[]).await;
     assert_eq!(app.output(&VERIFY).status.code(), Some(EXIT_UNHEALTHY));
     assert_eq!(crate::status::status(&app)["healthy"], false);
+
     await_discrepancies(&app, "NOT_IN_TOPIC", &ids([3])).await;
     run_audited(&app, "reconciliation acknowledge");
     assert_eq!(app.output(&VERIFY).status.code(), Some(EXIT_UNHEALTHY));
+
     await_status_problems(&app, &[]).await;
 }
 
@@ -137,6 +140,7 @@ async fn age_and_compaction_explain_records_missing_from_a_mirror() {
     deliver(&app, &append_events_sql(1, 20)).await;
     backdate_deliveries(&app, "8 days").await;
     deliver(&app, &append_events_sql(21, 121).replace("'order-' || n", "'hot-' || n % 10")).await;
+
     // Copy one record for each of the ten keys. e-121 is newer than its key's copy, so compaction
     // cannot explain it.
     move_to_mirror(&mut app, 121, |number| (111..=120).contains(&number)).await;
@@ -145,6 +149,7 @@ async fn age_and_compaction_explain_records_missing_from_a_mirror() {
     await_row_count(&app, VERIFIED, 1).await;
     let counts = "SELECT concat_ws(' ', found, expired, compacted, missing) FROM countersign.outbox_verification";
     assert_eq!(query_column(&app, counts).await, ["10 20 90 1"]);
+
     await_discrepancies(&app, "NOT_IN_TOPIC", &ids([121])).await;
 }
 
@@ -158,6 +163,7 @@ async fn a_new_cluster_owes_earlier_events_only_if_it_has_some() {
     sql(&app, "UPDATE countersign.outbox_topic SET cluster_id = 'former', topic_id = 'former'")
         .await;
     delete_before(&app, 4).await;
+
     let _serving = app.serve_fast();
     await_discrepancies(&app, "NOT_IN_TOPIC", &ids(1..=4)).await;
     delete_before(&app, 10).await;
@@ -174,6 +180,7 @@ async fn a_shard_can_declare_its_topic_as_shared() {
     other.prepare();
     deliver(&other, &append_events_sql(1, 3)).await;
     deliver(&app, &append_events_sql(4, 5)).await;
+
     // Simulate a database restart, which starts a verification.
     let restart = "UPDATE countersign.outbox_account SET server = 'before', topic_checked_at = NULL; \
                    DELETE FROM countersign.outbox_discrepancy";
@@ -198,10 +205,12 @@ async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
     let app = app().await;
     configure(&app, "compaction = \"allowed\"");
     alter_topic(&app, &[("cleanup.policy", "compact,delete")]).await;
+
     // e-3 and e-4 share a key.
     deliver(&app, &append_events_sql(1, 4).replace("'order-' || n", "'order-' || least(n, 3)"))
         .await;
     delete_before(&app, 2).await;
+
     // No record matches e-5 or supersedes it, but its key has records.
     let lose = "UPDATE countersign.outbox_event SET event_id = 'e-5', envelope_sha256 = sha256('') WHERE event_id = 'e-4'";
     sql(&app, lose).await;
@@ -250,6 +259,7 @@ async fn verifies_a_topic_after_a_period_with_wrong_settings() {
     deliver(&app, &append_events_sql(1, 5)).await;
     backdate_deliveries(&app, "30 minutes").await;
     alter_topic(&app, &[("cleanup.policy", "compact")]).await;
+
     // Like compaction, this changes neither end of the log.
     let lose =
         "UPDATE countersign.outbox_event SET envelope_sha256 = sha256('') WHERE event_id = 'e-3'";

@@ -14,12 +14,14 @@ async fn a_change_of_letter_case_replaces_no_client() {
     app.edit(&app.brokers, &gateway.address.to_string());
     receiver.subscribe(&app, "billing", "");
     app.append(0..3).await;
+
     let name = |host: &'static [u8]| {
         gateway.edit(move |_, response| replace(response, b"127.0.0.1", host))
     };
     name(b"localhost");
     let serving = app.serve();
     receiver.accepts(3).await;
+
     // Each client checks the brokers' addresses every five seconds.
     testkit::wait::pass(Duration::from_secs(6)).await;
     let before = serving.log().len();
@@ -40,6 +42,7 @@ async fn new_subscriptions_start_although_three_logins_exceed_the_timeout() {
     let advertised = Gateway::to(&app.brokers).await;
     let listed = advertised.sibling(&app.brokers).await;
     app.edit(&app.brokers, &listed.address.to_string());
+
     // A client closes its first connection once it has the metadata.
     // Whether this response arrives before that is a race.
     listed.edit(|key, response| {
@@ -47,6 +50,7 @@ async fn new_subscriptions_start_although_three_logins_exceed_the_timeout() {
             response.clear();
         }
     });
+
     // Because `audit` starts at a time, it must also look up the offsets for that time.
     let receivers =
         [("billing", ""), ("audit", "start = '2020-01-01T00:00:00Z'")].map(|(name, settings)| {
@@ -58,10 +62,12 @@ async fn new_subscriptions_start_although_three_logins_exceed_the_timeout() {
     for gateway in [&listed, &advertised] {
         gateway.delay_logins(Duration::from_millis(3_500));
     }
+
     let serving = app.serve();
     for receiver in receivers {
         receiver.accepts(3).await;
     }
+
     let log = serving.log();
     assert!(!log.contains("cannot read the offsets"), "{log}");
 }
@@ -78,6 +84,7 @@ async fn a_failed_offset_request_is_not_blamed_on_the_database() {
             response.clear();
         }
     });
+
     let serving = app.serve();
     serving.logged("cannot read the offsets of topic").await;
     let log = serving.log();

@@ -30,9 +30,11 @@ async fn preflight(prepare: &str, server: &str, files: &[(&str, &str)]) -> (bool
         .output()
         .unwrap();
     assert!(made.status.success(), "{made:?}");
+
     let arguments = format!("s_server -www -accept 127.0.0.1:{port} -key key.pem {server}");
     let mut openssl = Command::new("openssl");
     openssl.args(arguments.split(' ')).current_dir(app.path()).stdout(Stdio::null());
+
     let _server = Program::listening(&mut openssl, port);
     let setting = |(key, file): &(&str, &str)| {
         format!("{key} = 'secret://file{}/{file}'\n", app.path().display())

@@ -44,6 +44,7 @@ async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
     append(&app, "order", 36, 36).await;
     let _serving = app.serve_fast();
     await_subscription(&app, json!({"retrying": 12, "unread": 0})).await;
+
     // The thresholds count from a record's failure, so a record that was only stored long ago
     // raises nothing.
     sql(&app, "UPDATE countersign.inbox_hold SET stored_at = stored_at - interval '2 hours';
@@ -54,6 +55,7 @@ async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
     let status = await_findings(&app, &["DELIVERY_RETRIED"]).await;
     assert_eq!(status["problems"][0]["severity"], "ticket");
     assert!(status["subscriptions"][0]["oldestFailureSeconds"].as_u64() >= Some(660));
+
     // A 429 is throttling, and counts only after an hour.
     set_failure_age_and_status(&app, 16, 429).await;
     await_findings(&app, &[]).await;
@@ -73,6 +75,7 @@ async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
     run_audited(&app, "subscriptions pause billing");
     await_subscription(&app, json!({"state": "PAUSED"})).await;
     await_findings(&app, &["SUBSCRIPTION_PAUSED"]).await;
+
     // After an unpause, the thresholds count from zero again, although the 12 records are still
     // stored.
     receiver.stalled.send_replace(true);
@@ -94,6 +97,7 @@ async fn reports_failed_cleanup_dead_letters_and_refused_secrets() {
     app.create_topic(&dead_letters, 1).await;
     receiver.subscribe(&app, "billing", &format!("dead-letter-topic = '{dead_letters}'"));
     sql(&app, "REVOKE DELETE ON countersign.inbox_consumption FROM countersign_consumer").await;
+
     let serving = app.serve_fast();
     await_findings(&app, &["INBOX_KEEPS_ALL"]).await;
     sql(&app, "GRANT DELETE ON countersign.inbox_consumption TO countersign_consumer").await;
@@ -101,6 +105,7 @@ async fn reports_failed_cleanup_dead_letters_and_refused_secrets() {
     receiver.answer(|_, _| "422 Unprocessable Content");
     append(&app, "order", 1, 1).await;
     await_findings(&app, &["DEAD_LETTER"]).await;
+
     // Age the dead letter's finding, so that it ends.
     sql(&app, "UPDATE countersign.inbox_incident SET noted_at = now() - interval '61 minutes'")
         .await;
@@ -108,6 +113,7 @@ async fn reports_failed_cleanup_dead_letters_and_refused_secrets() {
     app.edit("MfKQ9r8G", "not-base64!");
     let status = await_findings(&app, &["SECRETS_REFUSED"]).await;
     assert!(!status.to_string().contains("not-base64"));
+
     app.edit("not-base64!", "MfKQ9r8G");
     await_findings(&app, &[]).await;
 
@@ -130,9 +136,11 @@ async fn reports_a_missing_socket_and_missing_token_keys() {
     app.edit("[kafka]", &operators);
     let _serving = app.serve_fast();
     await_status_problems(&app, &["NO_SOCKET"]).await;
+
     // Its header is {"alg":"ES256","kid":"a"}.
     let token = "eyJhbGciOiJFUzI1NiIsImtpZCI6ImEifQ.e30.AA";
     let mut request = app.command(&["status", "--server", &format!("http://127.0.0.1:{port}")]);
     assert!(!request.env("COUNTERSIGN_TOKEN", token).output().unwrap().status.success());
+
     await_status_problems(&app, &["NO_SOCKET", "TOKEN_KEYS_AWAY"]).await;
 }

@@ -21,11 +21,13 @@ async fn preflight_tries_the_handshake_and_a_reload_applies_the_certificates() {
     let plain = Receiver::start(Duration::ZERO);
     plain.subscribe(&app, "billing", &format!("retry-schedule = {:?}", ["2s"; 60]));
     app.edit(&format!("http://{}", plain.address), &mutual_tls::start(&ca));
+
     let set = |key: &str, pem: &str| {
         let (file, table) = (app.path().join(key), "[subscriptions.billing]");
         std::fs::write(&file, pem).unwrap();
         app.edit(table, &format!("{table}\n{key} = 'secret://file{}'", file.display()));
     };
+
     let assert_rejected = |cause: &str| {
         let output = app.output(&["preflight"]);
         let printed = String::from_utf8(output.stdout).unwrap();
@@ -38,6 +40,7 @@ async fn preflight_tries_the_handshake_and_a_reload_applies_the_certificates() {
     };
     assert_rejected("UnknownIssuer");
     assert!(app.run(&["prepare"]).contains("? subscription billing"));
+
     let _serving = app.serve_fast();
     app.append(0..1).await;
     let status = await_status_problems(&app, &["CONSUMER_WAITS"]).await.to_string();
@@ -48,6 +51,7 @@ async fn preflight_tries_the_handshake_and_a_reload_applies_the_certificates() {
     let (certificate, key) = ca.issue("relay", ClientAuth);
     set("certificate", &certificate);
     assert_fails(&app, &["preflight"], "must be set together");
+
     set("key", &key);
     app.run(&["preflight"]);
     await_row_count(&app, "inbox_consumption", 1).await;
@@ -68,15 +72,18 @@ async fn a_new_group_prefix_waits_for_the_former_group_and_keeps_the_position() 
     new.logged("`group-prefix` has changed").await;
     await_subscription(&app, json!({"group": former})).await;
     old.stop().await;
+
     // Without its inbox rows, a record that is read again would be recorded again.
     crate::wire::sql(&app, "DELETE FROM countersign.inbox_consumption").await;
     append(&app, "order", 1, 1).await;
     billing.receives(21).await;
+
     let (_, id) = former.as_str().unwrap().rsplit_once('.').unwrap();
     let group = format!("team.a.billing.{id}");
     await_subscription(&app, json!({"group": group, "lag": 0})).await;
     await_row_count(&app, "inbox_consumption", 1).await;
     assert_eq!(audit_details(&app, "group_changed").await, [json!({"from": former, "to": group})]);
+
     // A handover needs the new group's offsets, also in the partitions that have been idle.
     grow(&app, 7).await;
     await_row_count(&app, "outbox_handover", 0).await;
@@ -87,5 +94,6 @@ async fn a_new_group_prefix_waits_for_the_former_group_and_keeps_the_position() 
     append(&app, "order", 1, 1).await;
     billing.receives(22).await;
     assert_eq!(audit_details(&app, "group_changed").await[1]["to"], former);
+
     billing.assert_order();
 }

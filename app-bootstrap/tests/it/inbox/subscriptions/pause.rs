@@ -29,11 +29,13 @@ async fn finishes_its_requests_and_stays_paused_across_a_restart() {
     await_subscription(&app, json!({"state": "ACTIVE"})).await;
     assert_rejected(&app, "subscriptions pause biling", "No subscription");
     assert_rejected(&app, "subscriptions unpause billing", "is not paused");
+
     receiver.stalled.send_replace(true);
     append(&app, "order", 1, 1).await;
     receiver.accepts(1).await;
     run_audited(&app, "subscriptions pause billing");
     assert_rejected(&app, "subscriptions pause billing", "paused already");
+
     // Wait until every partition has reported since the pause. The request is still in flight.
     wait_for(&app, "(SELECT min(reported_at) FROM countersign.inbox_partition) > (SELECT paused_at FROM countersign.inbox_pause)").await;
     await_subscription(&app, json!({"state": "PAUSE_PENDING"})).await;
@@ -43,6 +45,7 @@ async fn finishes_its_requests_and_stays_paused_across_a_restart() {
     assert_eq!(serving.stop().await, Some(0));
     app.edit("'60s'", "'1s'");
     append(&app, "order", 12, 3).await;
+
     let _serving = app.serve_with(
         "countersign.toml",
         &[TestApp::SHORT_INTERVALS, ("COUNTERSIGN_TEST_STALL_LIMIT_MS", "3000")],
@@ -51,11 +54,13 @@ async fn finishes_its_requests_and_stays_paused_across_a_restart() {
     run_audited(&app, &format!("replay count billing --topic {} --key again", app.topic));
     await_row_count(&app, "inbox_replay WHERE matched = 13", 1).await;
     run_audited(&app, "replay begin again");
+
     // Longer than a partition may go without progress.
     testkit::wait::pass(Duration::from_secs(6)).await;
     await_findings(&app, &["SUBSCRIPTION_PAUSED"]).await;
     app.kafka().grow(7).await;
     assert_fails(&app, &["contracts", "publish"], "are paused: billing");
+
     await_row_count(&app, "outbox_destination WHERE partitions = 6", 1).await;
     assert_eq!(receiver.requests().len(), 1);
     run_audited(&app, "replay cancel again");
@@ -81,6 +86,7 @@ async fn pauses_a_rust_consumer_and_warns_of_retention() {
     await_subscription(&app, json!({"state": "PAUSED", "lag": 5})).await;
     revenue.await_all_partitions().await;
     assert_eq!(revenue.status.progress().applied, 0);
+
     await_findings(&app, &["SUBSCRIPTION_PAUSED"]).await;
     revenue.stop().await;
 
@@ -92,6 +98,7 @@ async fn pauses_a_rust_consumer_and_warns_of_retention() {
     revenue.await_applied(5).await;
     revenue.stop().await;
     run_audited(&app, "subscriptions pause revenue");
+
     let read =
         "SELECT partition, next_offset FROM countersign.inbox_partition WHERE next_offset > 0";
     let (partition, next): (i32, i64) =
@@ -99,6 +106,7 @@ async fn pauses_a_rust_consumer_and_warns_of_retention() {
     app.append((0..5).chain(0..5)).await;
     app.records(15).await;
     app.kafka().delete_before(partition, next).await;
+
     let revenue = Revenue::start(&app, configuration(&app));
     await_row_count(&app, "inbox_incident WHERE code = 'PAUSE_NEARS_RETENTION'", 1).await;
     revenue.stop().await;
@@ -109,6 +117,7 @@ async fn warns_when_unread_records_are_half_as_old_as_the_retention() {
     use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
     let app = TestApp::ready().await;
     app.kafka().configure(&[("retention.ms", "604800000")]).await;
+
     let revenue = Revenue::start(&app, configuration(&app));
     await_subscription(&app, json!({"state": "ACTIVE"})).await;
     await_row_count(&app, "inbox_partition WHERE next_offset = 0", 6).await;
@@ -116,6 +125,7 @@ async fn warns_when_unread_records_are_half_as_old_as_the_retention() {
     run_audited(&app, "subscriptions pause revenue");
     let producer: BaseProducer =
         rdkafka::ClientConfig::new().set("bootstrap.servers", &app.brokers).create().unwrap();
+
     // Only partition 2's record is older than half of the seven days.
     for (partition, days) in [(1, 3), (2, 4)] {
         let at = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs().cast_signed() - days * 86_400;
@@ -125,12 +135,14 @@ async fn warns_when_unread_records_are_half_as_old_as_the_retention() {
             .timestamp(at * 1_000);
         producer.send(record).unwrap();
     }
+
     producer.flush(Duration::from_secs(30)).unwrap();
     let revenue = Revenue::start(&app, configuration(&app));
     let status =
         await_status_problems(&app, &["DOWN", "PAUSE_NEARS_RETENTION", "SUBSCRIPTION_PAUSED"])
             .await;
     assert!(status.to_string().contains("in partition 2 and 0 others"), "{status}");
+
     revenue.stop().await;
 }
 
@@ -148,6 +160,7 @@ async fn warns_of_a_handover_and_explains_a_full_account() {
     serving.stop().await;
     sql(&app, "UPDATE countersign.outbox_event SET created_at = now() - interval '1 hour';
                  UPDATE countersign.outbox_account SET checked_below = 0, in_transit = array_fill(1, '{10000}') WHERE consumer_id = 'billing'").await;
+
     let stalls = async || {
         query_column(
             &app,
@@ -161,6 +174,7 @@ async fn warns_of_a_handover_and_explains_a_full_account() {
     let printed = run_audited(&app, "subscriptions pause billing");
     assert!(printed.contains("shop-events may publish nothing"), "{printed}");
     assert!(stalls().await.is_empty());
+
     sql(&app, "UPDATE countersign.inbox_pause SET paused_at = now() - interval '2 hours', resumed_at = now() - interval '20 minutes'").await;
     assert!(stalls().await.is_empty(), "it is catching up");
     sql(&app, "UPDATE countersign.outbox_account SET advanced_at = now() - interval '11 minutes'")

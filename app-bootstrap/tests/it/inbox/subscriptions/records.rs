@@ -31,11 +31,13 @@ async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight() {
     receiver.subscribe(&app, "billing", "timeout = '60s'\nretry-schedule = ['10h']");
     receiver.answer(|_, earlier| if earlier < 4 { "500 Broken" } else { "200 OK" });
     append(&app, "order", 4, 2).await;
+
     let _serving = app.serve();
     await_row_count(&app, "inbox_hold", 4).await;
     let retrying = list(&app, "--retrying");
     let [held, skipped] = [0, 1].map(|index| retrying[index]["record"].as_str().unwrap());
     assert!(app.run(&["inbox", "show", held]).contains("countersign inbox hold"));
+
     receiver.stalled.send_replace(true);
     run_audited(&app, "subscriptions retry billing");
     eventually("both are in flight", async || (receiver.requests().len() == 4).then_some(())).await;
@@ -43,21 +45,25 @@ async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight() {
     run_audited(&app, &format!("inbox hold {held}"));
     assert_rejected(&app, &format!("inbox hold {held}"), "No such record");
     assert_rejected(&app, &format!("inbox skip {skipped}"), "approval");
+
     run_audited(&app, &format!("inbox skip {skipped} --approval CHG-1"));
     receiver.stalled.send_replace(false);
     receiver.accepts(1).await;
     await_row_count(&app, "inbox_hold WHERE jsonb_array_length(failures) = 2", 1).await;
+
     // When a circuit breaker opens, it releases held records like this.
     // An operator's hold must survive that.
     sql(&app, "UPDATE countersign.inbox_hold SET trouble = NULL, reason = NULL WHERE trouble = 'HANDLER_FAILED'").await;
     await_subscription(&app, json!({"held": 1, "retrying": 0, "stored": 2})).await;
     assert_eq!(audit_details(&app, "hold_record").await[0]["record"], held);
+
     let timeline = app.run(&["events", "show", retrying[1]["eventId"].as_str().unwrap()]);
     assert!(timeline.contains("skipped by an operator"), "{timeline}");
 
     run_audited(&app, &format!("inbox retry {held}"));
     await_row_count(&app, "inbox_hold", 0).await;
     assert_eq!(receiver.requests().len(), 7);
+
     receiver.assert_each_once_in_order();
 }
 
@@ -65,6 +71,7 @@ async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight() {
 async fn filters_and_counts_beyond_the_first_thousand() {
     let app = TestApp::ready().await;
     use_least_privilege(&app).await;
+
     // Store 1,100 held and 1,100 retrying records for `billing`, and one of each for `shipping`.
     let store = r#"
         INSERT INTO countersign.inbox_hold (consumer_id, effect_generation, topic, partition, record_offset, scope, record_value,
@@ -75,6 +82,7 @@ async fn filters_and_counts_beyond_the_first_thousand() {
                AS given (name, records, contract, class, status), generate_series(1, records) AS n, unnest('{t,f}'::boolean[]) AS held
          ORDER BY name"#;
     sql(&app, store).await;
+
     for (kind, cause) in [("", "UNREADABLE"), ("--retrying", "HTTP_429")] {
         for filter in
             ["--subscription shipping", "--contract shop.order.paid", &format!("--failure {cause}")]
@@ -83,14 +91,17 @@ async fn filters_and_counts_beyond_the_first_thousand() {
             assert_eq!(found.len(), 1, "{kind} {filter}");
             assert!(found[0]["record"].as_str().unwrap().starts_with("shipping:"));
         }
+
         let all = list(&app, &format!("{kind} --limit 5000"));
         let distinct = BTreeSet::from_iter(all.iter().map(|one| one["record"].as_str()));
         assert_eq!((all.len(), distinct.len()), (1_101, 1_101));
+
         let counts = &list(&app, &format!("{kind} --counts"))[0];
         assert_eq!(counts["subscriptions"], json!({"billing": 1_100, "shipping": 1}));
         assert_eq!([&counts["contracts"]["shop.order.paid"], &counts["failures"][cause]], [1, 1]);
     }
     assert_fails(&app, &["inbox", "list", "--failure", "BROKEN"], "must be one of");
+
     let serving = app.serve();
     let page = http_get(&operator_api(&serving).await, "/console/inbox?subscription=shipping");
     assert!(
@@ -99,6 +110,7 @@ async fn filters_and_counts_beyond_the_first_thousand() {
             && !page.contains("billing:t"),
         "{page}"
     );
+
     let status = crate::status::status(&app).to_string();
     assert!(status.contains("Held records of subscription shipping"), "{status}");
 }
@@ -117,6 +129,7 @@ async fn a_republish_warns_a_subscription_that_has_only_later_events() {
     await_row_count(&app, "inbox_consumption", 4).await;
     serving.stop().await;
     Billing::subscribe(&app, "start = 'latest'").await;
+
     let serving = app.serve();
     await_row_count(&app, "inbox_subscription", 2).await;
     append(&app, "order", 3, 3).await;
@@ -133,6 +146,7 @@ async fn a_republish_warns_a_subscription_that_has_only_later_events() {
             "{text}"
         );
     }
+
     let preview = run_audited(&app, "events republish --aggregate order-3 --dry-run");
     assert!(!preview.contains("out of order"), "{preview}");
 }

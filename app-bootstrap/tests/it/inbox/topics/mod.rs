@@ -25,12 +25,14 @@ async fn app(partitions: i32) -> TestApp {
     let app = TestApp::migrated().await;
     recreate(&app, partitions).await;
     app.prepare();
+
     let name = &app.topic;
     let users = format!(
         "CREATE ROLE {name}_relay LOGIN PASSWORD 'test' IN ROLE countersign_relay, countersign_consumer;
          CREATE ROLE {name}_operator LOGIN PASSWORD 'test' IN ROLE countersign_operator"
     );
     sqlx::raw_sql(sqlx::AssertSqlSafe(users)).execute(&mut app.connect().await).await.unwrap();
+
     let (_, server) = app.url.split_once('@').unwrap();
     app.edit("secret://env/DATABASE_URL", &format!("postgres://{name}_relay:test@{server}"));
     app.edit(
@@ -87,6 +89,7 @@ async fn reads_a_recreated_topic_from_its_start() {
         app.append(repeat_n(1, events)).await;
         billing.receives(total).await;
     }
+
     billing.assert_order();
     let new = await_subscription(&app, json!({"state": "ACTIVE", "lag": 0})).await;
     let audit = audit_details(&app, "topic_recreated").await;
@@ -94,6 +97,7 @@ async fn reads_a_recreated_topic_from_its_start() {
     assert_eq!(audit[0]["oldTopicId"], old["topicId"]);
     assert_eq!(audit[1]["topicId"], new["topicId"]);
     assert_ne!(old["topicId"], new["topicId"]);
+
     serving.logged("code=\"TOPIC_RECREATED\" subscription=\"billing\"").await;
 }
 
@@ -119,6 +123,7 @@ async fn keeps_held_records_when_a_recreated_topic_reuses_their_offsets() {
     let (record, _) = held.split_once(' ').unwrap();
     let attempts = run_audited(&app, &format!("inbox attempts {record}"));
     assert!(attempts.contains("  422  ") && attempts.contains("billing body"), "{attempts}");
+
     run_audited(&app, &format!("inbox retry {record}"));
     billing.receives(13).await;
     billing.assert_order();
@@ -155,6 +160,7 @@ async fn recreation_cancels_replays_and_changes_dead_letter_ids() {
     let letters = format!("{}.dead", app.topic);
     app.create_topic(&letters, 1).await;
     Billing::subscribe(&app, &format!("dead-letter-topic = \"{letters}\"")).await;
+
     let _serving = app.serve();
     let reader = crate::app::consumer(&app.brokers, &letters, 1);
     let dead_letter_id = async || {
@@ -187,6 +193,7 @@ async fn stops_at_a_truncated_log_until_reset_even_if_the_commit_expired() {
     let (_relay, group) = fall_behind(&app, &billing).await;
     let reset = [&["subscriptions", "reset", "billing"][..], &REASON].concat();
     assert_eq!(app.output(&reset).status.code(), Some(EXIT_REJECTED), "nothing is stopped yet");
+
     app.kafka().delete_before(0, 12).await;
     let (admin, options) = (app.admin(), AdminOptions::new());
     eventually("the group is deleted", async || {
@@ -198,6 +205,7 @@ async fn stops_at_a_truncated_log_until_reset_even_if_the_commit_expired() {
     await_subscription(&app, json!({"state": "LOG_TRUNCATED", "lag": 10})).await;
     serving.logged("LOG_TRUNCATED").await;
     assert_eq!(billing.ids().len(), 5);
+
     app.run(&reset);
     billing.receives(8).await;
     await_subscription(&app, json!({"state": "ACTIVE", "lag": 0})).await;
@@ -266,6 +274,7 @@ async fn waits_for_a_declared_group_until_it_commits_or_the_handover_is_forced()
         "[destinations.shop-events]",
         &format!("[destinations.shop-events]\nconsumer-groups = [\"{}\"]", app.topic),
     );
+
     let _relay = app.serve();
     let waits_for = async |text: &str| {
         eventually(text, async || {
@@ -274,6 +283,7 @@ async fn waits_for_a_declared_group_until_it_commits_or_the_handover_is_forced()
         .await;
     };
     app.append(0..4).await;
+
     // If nothing had been sent yet, publishing would move these events to the new partitions.
     await_row_count(&app, "outbox_waiting", 0).await;
     grow(&app, 2).await;

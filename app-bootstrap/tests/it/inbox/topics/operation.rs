@@ -43,6 +43,7 @@ fn operators(app: &TestApp) -> (Operators, Principal, Justification) {
         reference: "INC-1".parse().unwrap(),
         approval: None,
     };
+
     (
         Operators { store: store.clone(), view: store },
         Principal::owner("grace".parse().unwrap()),
@@ -86,6 +87,7 @@ async fn lag_counts_stored_records_but_no_markers_or_other_contracts() {
     producer.begin_transaction().unwrap();
     produce(&producer, &app, "a", "not an event");
     produce(&producer, &app, "a", &envelope("behind", "shop.order.placed", 1));
+
     produce(&producer, &app, "b", &envelope("healthy", "shop.order.placed", 1));
     produce(&producer, &app, "c", &envelope("other", "shop.order.paid", 1));
     producer.commit_transaction(LIMIT).unwrap();
@@ -101,6 +103,7 @@ async fn lag_counts_stored_records_but_no_markers_or_other_contracts() {
         json!({"state": "ACTIVE", "unread": 0, "stored": 2, "held": 1, "lag": 2}),
     )
     .await;
+
     let metric = "countersign_consumer_lag_records{messaging_consumer_group_name=\"billing\"} 2.0";
     eventually(metric, async || get(&address, "/metrics")?.contains(metric).then_some(())).await;
     billing.receives(1).await;
@@ -146,8 +149,10 @@ async fn replays_one_contract_version() {
     for (id, version) in [("a", 2), ("b", 1), ("c", 2)] {
         produce(&producer, &app, id, &envelope(id, "shop.order.placed", version));
     }
+
     let _serving = app.serve();
     await_row_count(&app, "inbox_partition WHERE next_offset = 3", 1).await;
+
     for (key, filter, matched) in
         [("none", "paid", 0), ("all", "placed", 3), ("v2", "placed --payload-version 2", 2)]
     {
@@ -158,6 +163,7 @@ async fn replays_one_contract_version() {
                 app.topic
             ),
         );
+
         await_row_count(
             &app,
             &format!("inbox_replay WHERE replay_id = '{key}' AND matched = {matched}"),
@@ -165,6 +171,7 @@ async fn replays_one_contract_version() {
         )
         .await;
     }
+
     query_column(&app, "DELETE FROM countersign.inbox_consumption").await;
     run_audited(&app, "replay begin v2");
     await_row_count(&app, "inbox_replay WHERE state = 'DONE'", 1).await;
@@ -184,10 +191,12 @@ async fn retries_and_skips_held_records_in_bulk() {
         hold(&billing, offset, "a", TroubleClass::HandlerFailed).await;
         hold(&mail, offset, "a", TroubleClass::HandlerFailed).await;
     }
+
     hold(&billing, 3, "a", TroubleClass::Unreadable).await;
     let exit = |command: &str| {
         app.output(&command.split(' ').chain(REASON).collect::<Vec<_>>()).status.code()
     };
+
     for filter in [
         "topic other",
         "contract shop.order.paid",
@@ -213,11 +222,13 @@ async fn retries_and_skips_held_records_in_bulk() {
         ),
         "{preview}"
     );
+
     await_row_count(&app, "inbox_hold WHERE released", 0).await;
     // One record fails again after the preview, and another arrives.
     hold(&billing, 2, "a", TroubleClass::HandlerFailed).await;
     hold(&billing, 4, "a", TroubleClass::HandlerFailed).await;
     assert_eq!(exit("bulk apply r"), Some(EXIT_PARTIAL));
+
     await_row_count(&app, "inbox_hold WHERE released", 2).await;
     assert_eq!(audit_details(&app, "retry_held_record").await.len(), 2);
 
@@ -227,6 +238,7 @@ async fn retries_and_skips_held_records_in_bulk() {
         ),
         Some(EXIT_REJECTED)
     );
+
     run_audited(&app, "bulk approve s");
     assert_eq!(exit("bulk apply s"), Some(EXIT_REJECTED), "the approver must be another person");
     let (operators, grace, why) = operators(&app);
@@ -237,11 +249,13 @@ async fn retries_and_skips_held_records_in_bulk() {
         ..grace.clone()
     };
     assert!(operators.bulks(&limited).await.unwrap().is_empty());
+
     let action = OperatorAction::Bulk { bulk: "s".parse().unwrap(), step: BulkStep::Approve };
     operators
         .act(&grace, ActionRequest { id: "approve".parse().unwrap(), why, deed: action })
         .await
         .unwrap();
+
     run_audited(&app, "bulk apply s");
     assert_eq!(
         query_column(&app, "SELECT consumer_id FROM countersign.inbox_hold").await,
@@ -258,10 +272,12 @@ async fn failed_attempts_need_the_payload_permission_and_are_audited() {
     let attempt = json!({"at": "2026-01-31T03:00:00Z", "status": 503, "reason": "unavailable", "excerpt": "Ada\u{1b}[2J"});
     query_column(&app, &format!("UPDATE countersign.inbox_hold SET trouble = NULL, attempts = 1, retry_at = now(), failures = '[{attempt}]'")).await;
     assert!(app.run(&["inbox", "list", "--retrying"]).starts_with("billing:t:1:0  1 failed"));
+
     let shown = run_audited(&app, "--json inbox attempts billing:t:1:0");
     assert_eq!(serde_json::from_str::<Value>(&shown).unwrap(), attempt);
     assert!(run_audited(&app, "inbox attempts billing:t:1:0").contains(r"Ada\u{1b}[2J"));
     assert_eq!(audit_details(&app, "read_failed_attempts").await.len(), 2);
+
     await_row_count(
         &app,
         "failed_attempts('billing', 0, 't', 1, 0) AS unaudited WHERE unaudited IS NULL",
@@ -277,6 +293,7 @@ async fn failed_attempts_need_the_payload_permission_and_are_audited() {
         async |principal| operators.failed_attempts(principal, &record, &id, why.clone()).await;
     assert!(matches!(read(&reader).await, Err(Denial::Missing(Permission::Payload))));
     assert!(matches!(read(&limited).await, Err(Denial::Beyond)));
+
     for action in [
         SubscriptionAction::Reset("billing".parse().unwrap()),
         SubscriptionAction::ForceHandover("shop-events".parse().unwrap()),
@@ -309,9 +326,11 @@ async fn stored_records_survive_missing_ids_stale_metadata_and_fewer_partitions(
             other => Err(other),
         }
     };
+
     for value in ["first", "second", "second"] {
         hold(&inbox, 0, value, TroubleClass::Unreadable).await;
     }
+
     for topic_id in [None, Some("old"), None, Some("old")] {
         assert_eq!(revision(topic_id, 2).await, Ok(0));
     }
@@ -323,6 +342,7 @@ async fn stored_records_survive_missing_ids_stale_metadata_and_fewer_partitions(
     let released = inbox.released("t", 0).await.unwrap();
     let values: Vec<_> = released.iter().map(|record| &record.value[..]).collect();
     assert_eq!(values, [&b"first"[..], b"second"]);
+
     let scopes: Vec<_> =
         released.iter().map(|record| String::from_utf8(record.scope()).unwrap()).collect();
     assert_eq!(

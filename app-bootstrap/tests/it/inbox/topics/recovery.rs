@@ -92,6 +92,7 @@ async fn posts_lost_retries_before_later_events_after_a_failover_under_a_running
         producer.send(record).unwrap();
         producer.flush(LIMIT).unwrap();
     };
+
     let _serving = app.serve();
     produce(1);
     await_row_count(&app, "inbox_partition WHERE next_offset = 1", 1).await;
@@ -118,6 +119,7 @@ async fn ignores_the_previous_topic_when_the_rule_is_disabled_in_sql() {
     await_row_count(&app, "inbox_partition", 1).await;
     serving.stop().await;
     publish_only(&app, 0..3).await;
+
     let topic = move_destination(&app, 1).await;
     let disable = "CREATE OR REPLACE FUNCTION countersign.previous_topics(
                        consumer text, topic_name text, declared text[], single_topic boolean
@@ -148,6 +150,7 @@ async fn posts_unread_and_stored_events_in_order_after_a_topic_move() {
     let topic = move_destination(&app, 1).await;
     billing.respond(|_| 200);
     app.append(1..=3).await;
+
     let _serving = app.serve();
     billing.receives(3).await;
     await_subscription(&app, json!({"topic": topic, "state": "ACTIVE", "stored": 6, "unread": 0}))
@@ -176,6 +179,7 @@ async fn stops_until_reset_when_the_previous_topic_was_deleted() {
     await_subscription(&app, json!({"topic": app.topic, "state": "LOG_TRUNCATED"})).await;
     serving.logged("LOG_TRUNCATED").await;
     assert_eq!(billing.ids().len(), 1);
+
     run_audited(&app, "subscriptions reset billing");
     billing.receives(2).await;
     await_subscription(&app, json!({"topic": topic, "state": "ACTIVE"})).await;
@@ -196,10 +200,12 @@ async fn a_rust_consumer_in_the_outboxs_database_follows_a_topic_move() {
             })
             .subscribe(Configuration::new(Connection::plaintext(&brokers), topic))
             .unwrap();
+
         let done = async { drop(seen.wait_for(|ids| ids.len() >= events).await) };
         let run = tokio::time::timeout(LIMIT, consumer.run(done));
         run.await.unwrap().unwrap();
     };
+
     let serving = app.serve();
     app.append(1..=1).await;
     consume(&app.topic, 1).await;

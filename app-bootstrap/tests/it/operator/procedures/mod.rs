@@ -52,6 +52,7 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
     append_orders(&app, &["a-skipped", "a-pending", "gone-erased"]).await;
     terminal.set("SERVER_URL", &testkit::postgres::server());
     terminal.set("ROOT", testkit::root().to_str().unwrap());
+
     let tools = r#"source "$ROOT/xtask/services/fetch.sh"; PATH=$(postgres_home)/bin:$PATH;"#;
     terminal
         .assert_exit(0, &format!(r#"{tools} pg_dump --clean --create "$OWNER_URL" -f backup.sql"#));
@@ -63,6 +64,7 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
     approve_erasure(&app, "original").await;
     run_audited(&app, "erasures apply original");
     append_orders(&app, &["b-lost"]).await;
+
     let relay = app.serve_fast();
     await_row_count(&app, "inbox_consumption", 3).await;
     relay.stop().await;
@@ -73,6 +75,7 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
 
     let mut relay = None;
     terminal.set("AGGREGATE", "gone");
+
     for step in steps("database.md", "After a restore or failover") {
         if step.text.contains("Start `serve`") {
             let holds = query_column(&app, "SELECT '' FROM countersign.outbox_legal_hold").await;
@@ -84,6 +87,7 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
             assert_eq!(holds.len(), 1);
             await_finding(&app, "UNEXPLAINED_RECORDS").await;
         }
+
         let is_hold = step.block.contains("legal-hold");
         terminal.set("EVENT", if is_hold { "a-evidence" } else { "a-skipped" });
         let printed = terminal.assert_exit(0, &step.block);
@@ -93,9 +97,11 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
         }
     }
     assert!(relay.is_some());
+
     terminal.verify_recovery("database.md").await;
     billing.receives(4).await;
     assert_eq!(Vec::from_iter(billing.ids()), ["a-evidence", "a-later", "a-pending", "b-lost"]);
+
     billing.assert_order();
 }
 
@@ -108,6 +114,7 @@ async fn a_renamed_subscription_delivers_each_event_once() {
         "order-0" => "422 Unprocessable",
         _ => "200 OK",
     });
+
     let mut relay = Some(app.serve_fast());
     receiver::append(&app, "order", 12, 4).await;
     await_subscription(&app, json!({"held": 1, "stored": 3})).await;
@@ -116,12 +123,14 @@ async fn a_renamed_subscription_delivers_each_event_once() {
 
     let (mut table, mut printed) = ("[subscriptions.invoicing]".to_owned(), String::new());
     let steps = steps("consumers.md", "SUBSCRIPTION_UNSERVED");
+
     for step in steps.iter().take_while(|it| !it.text.contains("If it was removed")) {
         let starts = step.text.contains("under the new name");
         if let Some(old) = relay.take_if(|_| starts || step.text.contains("Stop it")) {
             old.stop().await;
             receiver::append(&app, "order", 4, 4).await;
         }
+
         if starts {
             app.edit("[subscriptions.billing]", &table);
             let age =
@@ -130,21 +139,25 @@ async fn a_renamed_subscription_delivers_each_event_once() {
             relay = Some(app.serve_fast());
             receiver.accepts(16).await;
         }
+
         if step.block.starts_with('[') {
             let line: Value = serde_json::from_str(&printed).unwrap();
             table = step.block.replace("GROUP", line["group"].as_str().unwrap());
         } else {
             printed = terminal.assert_exit(0, &step.block);
         }
+
         if step.text.contains("until it has no stored records") {
             await_subscription(&app, json!({"stored": 0})).await;
         }
     }
+
     receiver::append(&app, "order", 4, 4).await;
     receiver.accepts(20).await;
     terminal.verify_recovery("consumers.md").await;
     receiver.assert_each_once_in_order();
     assert_eq!(accepted(&receiver), 20);
+
     await_subscription(&app, json!({"name": "invoicing"})).await;
 }
 
@@ -158,6 +171,7 @@ async fn restore_deleted_topic(is_old: bool) {
     append_orders(&app, &["a-1", "a-2", "b-1"]).await;
     wait_until_delivered(&app).await;
     app.await_topic_check("shop-events").await;
+
     if is_old {
         sql(&app, "UPDATE countersign.outbox_event SET created_at = now() - interval '8 days'")
             .await;
@@ -179,6 +193,7 @@ async fn restore_deleted_topic(is_old: bool) {
             terminal.assert_exit(0, &step.block);
         }
     }
+
     let _subscription = app.serve_fast();
     billing.receives(5).await;
     billing.assert_order();
@@ -202,6 +217,7 @@ async fn refused_production_is_claimed_and_its_copy_is_detached() {
     let mut production = TestApp::new().await;
     let staging = TestApp::on(server.url().await, production.brokers.clone()).await;
     staging.prepare();
+
     let mut clone = Server::start_on(server.copy().await, "postgres", &[]);
     production.url = testkit::postgres::url(&clone.url().await, &staging.topic);
     server.url().await;
@@ -209,6 +225,7 @@ async fn refused_production_is_claimed_and_its_copy_is_detached() {
     let staged = Billing::subscribe(&staging, "").await;
     let staging_relay = staging.serve_fast();
     await_subscription(&staging, json!({"state": "ACTIVE"})).await;
+
     let terminal = Terminal::open(&production).await;
     let topic = |app: &TestApp| format!("\"{}\"", app.topic);
     production.edit(&topic(&production), &topic(&staging));
@@ -229,12 +246,14 @@ async fn refused_production_is_claimed_and_its_copy_is_detached() {
     staging_relay.stop().await;
     staging.edit(&topic(&staging), &topic(&production));
     staging_terminal.assert_exit(0, block("To detach a staging"));
+
     let _staging_relay = staging.serve_fast();
     append_orders(&staging, &["a-test"]).await;
     eventually("staging gets its own event", async || {
         staged.ids().contains("a-test").then_some(())
     })
     .await;
+
     staging_terminal.verify_recovery("database.md").await;
     terminal.verify_recovery("database.md").await;
     billing.receives(3).await;
@@ -257,6 +276,7 @@ async fn a_recreated_schema_delivers_nothing_again() {
         format!("[subscriptions.billing]\nstart = 'group:{}'", line["group"].as_str().unwrap());
     app.edit("[subscriptions.billing]", &table);
     terminal.assert_exit(0, &steps("database.md", "SCHEMA_MISSING")[0].block);
+
     let _relay = app.serve_fast();
     receiver::append(&app, "new", 12, 12).await;
     receiver.accepts(24).await;

@@ -61,12 +61,14 @@ impl<'s> Terminal<'s> {
             .replace("shop.events", &self.app.topic)
             .replace("--replication-factor 3", "--replication-factor 1")
             .replace("min.insync.replicas=2", "min.insync.replicas=1");
+
         let mut shell = Command::new("bash");
         shell
             .args(["-c", &format!("{PRELUDE}{block}")])
             .arg(testkit::built("countersign"))
             .current_dir(self.app.path())
             .envs(&self.variables);
+
         let output = testkit::wait::output(LIMIT, &mut shell);
         println!("$ {block}\n{output:?}");
         output

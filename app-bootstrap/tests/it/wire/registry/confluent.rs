@@ -50,11 +50,13 @@ async fn matches_a_reference_by_its_text_in_another_registry() {
         json!({"type": "enum", "name": "Currency", "symbols": symbols}).to_string()
     };
     let (old, new) = (currency(&["EUR", "USD"]), currency(&["EUR", "GBP", "USD"]));
+
     // The mock gives the `Order` schema an id equal to the version of `Currency` that it refers to.
     let order = |version: &Value| {
         let link = json!({"name": "Currency", "subject": "currency", "version": version});
         json!({"id": version, "schema": record("currency", "Currency"), "references": [link]})
     };
+
     let _registry = use_mock_with(&app, move |target, body| {
         let versions = if is_production() { vec![&old, &new] } else { vec![&new] };
         let path: Vec<_> = target.split('?').next()?.split('/').skip(2).collect();
@@ -73,6 +75,7 @@ async fn matches_a_reference_by_its_text_in_another_registry() {
         })
     })
     .await;
+
     run(&app, COPY);
     set_production(true);
     app.run(&PUBLISH);
@@ -99,10 +102,12 @@ async fn refuses_a_new_pin_with_a_rule_and_names_the_rule_of_an_old_one() {
     .await;
     set_rule(true);
     assert_fails(&app, &Vec::from_iter(COPY.split(' ')), "rule conceal (ENCRYPT)");
+
     set_rule(false);
     run(&app, COPY);
     set_rule(true);
     assert_fails(&app, &PUBLISH, "rule conceal (ENCRYPT)");
+
     set_rule(false);
     app.run(&PUBLISH);
     set_rule(true);
@@ -122,6 +127,7 @@ async fn registering_fails_if_the_pinned_id_names_another_schema() {
         }
     })
     .await;
+
     add_version(&app, "avro", 1);
     app.run(&REGISTER);
     set_replaced(true);
@@ -150,11 +156,13 @@ async fn reads_contexts_guids_and_late_schemas_and_holds_encrypted_records() {
         Some(json!({"schema": record(field, "int"), "ruleSet": rules}))
     })
     .await;
+
     // A value is byte 0 and a 4-byte schema id, or byte 1 and a GUID. The last byte is the Avro
     // integer 1.
     for id in 1..=4 {
         reader.send(&[b'0' + id], Some(&[0, 0, 0, 0, id, 2]), &[]).await;
     }
+
     reader.send(b"g", Some(&[&[1][..], &[7; 16], &[2]].concat()), &[]).await;
     let _serving = app.serve();
     wait_for_offset(app, 5).await;
@@ -162,6 +170,7 @@ async fn reads_contexts_guids_and_late_schemas_and_holds_encrypted_records() {
         Vec::from_iter(bodies.lock().unwrap().iter().map(|body| body["payload"].clone()));
     payloads.sort_by_key(Value::to_string);
     assert_eq!(payloads, ["checked", "context", "guid", "late"].map(|name| json!({name: 1})));
+
     await_row_count(app, "inbox_hold WHERE reason LIKE '%rule conceal (ENCRYPT)%'", 1).await;
 }
 
@@ -171,6 +180,7 @@ async fn a_pin_that_does_not_compile_holds_only_its_own_events() {
     let (_registry, _) = (use_mock(&app).await, add_destination(&app, "avro").await);
     add_version(&app, "avro", 1);
     app.run(&PUBLISH);
+
     let damage = "ALTER TABLE countersign.outbox_schema_pin DISABLE TRIGGER only_grows; \
                   UPDATE countersign.outbox_schema_pin SET definition = replace(definition, 'string', 'text')";
     sql(&app, damage).await;
@@ -187,6 +197,7 @@ async fn warns_of_a_logical_type_that_it_ignores() {
     let decimal = json!({"type": "bytes", "logicalType": "decimal", "precision": "9"});
     let schema = json!({"type": "record", "name": "Row", "fields": [{"name": "total", "type": ["null", decimal]}]});
     std::fs::write(app.path().join("row.avsc"), schema.to_string()).unwrap();
+
     let add = "contracts add --name shop.row --to shop-events --aggregate order --avro row.avsc";
     let output = app.output(&Vec::from_iter(add.split(' ')));
     let warnings = String::from_utf8_lossy(&output.stderr);
@@ -212,6 +223,7 @@ async fn pins_a_registered_schema_that_the_replicas_do_not_have_yet() {
     add_version(&app, "avro", 1);
     set_rule(true);
     assert_fails(&app, &REGISTER, "rule conceal (ENCRYPT)");
+
     set_rule(false);
     app.run(&REGISTER);
     let id = "SELECT schema_id::text FROM countersign.outbox_schema_pin";

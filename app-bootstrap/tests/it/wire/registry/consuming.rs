@@ -23,6 +23,7 @@ async fn waits_out_an_outage_and_holds_only_the_keys_of_bad_records() {
     let mut registry = use_mock(app).await;
     registry.cut().await;
     let deep = [&b"\0\0\0\0\x02"[..], &vec![2; 100_000]].concat();
+
     // Truncated, an unknown schema id, an impossible string length, nested too deeply, and valid.
     let records = [
         &TEA[..8],
@@ -34,6 +35,7 @@ async fn waits_out_an_outage_and_holds_only_the_keys_of_bad_records() {
     for (value, key) in records.into_iter().zip(b'a'..) {
         reader.send(&[key], Some(value), &[]).await;
     }
+
     let _serving = app.serve_fast();
     let status = await_status_problems(app, &["CONSUMER_WAITS"]).await.to_string();
     assert!(status.contains("the schema registry is unavailable"), "{status}");
@@ -44,6 +46,7 @@ async fn waits_out_an_outage_and_holds_only_the_keys_of_bad_records() {
     await_row_count(app, "inbox_hold WHERE trouble = 'UNREADABLE' AND reason LIKE '%schema %'", 4)
         .await;
     assert_eq!(bodies.lock().unwrap()[0]["payload"], json!({"item": "tea"}));
+
     await_status_problems(app, &["RECORDS_HELD"]).await;
 }
 
@@ -60,6 +63,7 @@ async fn a_dead_letter_keeps_its_bytes_and_can_be_replayed() {
     reader.send(b"k", Some(TEA), &[]).await;
     let _serving = app.serve();
     assert_eq!(values(app, &dead, 1), [TEA]);
+
     await_row_count(app, "inbox_hold", 0).await;
     let bodies = accept_and_record_bodies(&reader.billing);
     replay(app, &dead, 1).await;
@@ -72,11 +76,13 @@ async fn stored_records_of_own_events_can_be_erased_and_retried_after_a_restart(
     let (_registry, _) = (use_mock(&app).await, add_destination(&app, "avro").await);
     add_version(&app, "avro", 1);
     app.run(&PUBLISH);
+
     let billing = Billing::subscribe(&app, "retry-schedule = ['10ms']").await;
     app.edit(
         "\"shop-events\"\ncontracts = [\"shop.order.placed\"]",
         "'avro'\ncontracts = ['shop.avro']",
     );
+
     billing.respond(|_| 422);
     append(&app, "shop.avro", "erased", "a", r#"{"item": "a private matter"}"#).await;
     append(&app, "shop.avro", "kept", "b", r#"{"item": "tea"}"#).await;
@@ -90,6 +96,7 @@ async fn stored_records_of_own_events_can_be_erased_and_retried_after_a_restart(
     resolve_held_record(&app, "retry", "HANDLER_FAILED").await;
     let _serving = app.serve();
     await_row_count(&app, "inbox_hold", 0).await;
+
     let stored = query_column(
         &app,
         "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event",
@@ -111,6 +118,7 @@ mod release_tier {
         let (app, bodies, url) =
             (&reader.app, accept_and_record_bodies(&reader.billing), registry.url().await);
         super::super::use_registry(app, &url);
+
         let mut requests = Vec::new();
         for format in FORMATS {
             requests.push(request(
@@ -124,11 +132,13 @@ mod release_tier {
                 &json!({ "item": format!("{format} é"), "count": 2 }),
             ));
         }
+
         for value in convert(app, &url, &requests).iter().cycle().take(12) {
             reader
                 .send(b"k", Some(&serde_json::from_value::<Vec<u8>>(value.clone()).unwrap()), &[])
                 .await;
         }
+
         let _serving = app.serve();
         sql(app, "CREATE TABLE seen (payload json, place serial)").await;
         let consumer = Consumer::new("revenue", &sqlx::PgPool::connect_lazy(&app.url).unwrap())
@@ -143,6 +153,7 @@ mod release_tier {
             .registry(Registry::new(&url, None).unwrap())
             .subscribe(crate::inbox::rust_consumer::configuration(app))
             .unwrap();
+
         // Two consumers each read six records that were sent twice.
         consumer.run(wait_for_offset(app, 24)).await.unwrap();
 
@@ -151,6 +162,7 @@ mod release_tier {
                 .await,
             [""; 0]
         );
+
         let payloads =
             |all: &[Value]| Value::from_iter(all.iter().map(|one| one["payload"].clone()));
         let seen =

@@ -22,6 +22,7 @@ async fn check_changes(option: &str, template: &str, first: &str, cases: &[(&str
         );
     };
     add(1, first);
+
     for (fields, reason) in cases {
         add(2, fields);
         match reason {
@@ -47,6 +48,7 @@ async fn checks_protobufs_numbers_and_types() {
         ),
         ("string payee = 2; string payer = 1; int64 n = 3; bool late = 4;", None),
     ];
+
     let first = "string payer = 1; string payee = 2; int32 n = 3;";
     check_changes("--proto", "syntax = 'proto3'; message Paid { FIELDS }", first, &cases).await;
 }
@@ -66,6 +68,7 @@ async fn checks_avros_types() {
             None,
         ),
     ];
+
     check_changes(
         "--avro",
         template,
@@ -86,16 +89,19 @@ async fn a_refused_locked_version_can_be_withdrawn_as_advised() {
         })
     })
     .await;
+
     add_destination(&app, "avro").await;
     add_version(&app, "avro", 1);
     add_version(&app, "avro", 2);
     run(&app, "contracts lock");
     let advice = "shop.avro.v2.*, leave contracts.lock as it is, and add the corrected schema with --version 3";
     assert_fails(&app, &REGISTER, advice);
+
     for ending in ["toml", "schema.json", "registry.json"] {
         fs::remove_file(app.path().join(format!("messaging/contracts/shop.avro.v2.{ending}")))
             .unwrap();
     }
+
     run(&app, "contracts add --name shop.avro --version 3 --avro order1.avsc");
     assert!(app.run(&REGISTER).contains("published contract shop.avro.v3"));
 }

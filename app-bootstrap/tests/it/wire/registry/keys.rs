@@ -66,17 +66,20 @@ async fn a_tombstone_names_its_entity_only_after_opting_in() {
     ] {
         reader.send(key, None, &[]).await;
     }
+
     let in_header = [("__key_schema_id", "\0\0\0\0\x02")];
     reader.send(b"\x06c-8", Some(b"{}"), &in_header).await;
     reader.send(b"\0\0\0\0\x01\x80", None, &[]).await;
     let _serving = app.serve();
     wait_for_offset(app, 8).await;
+
     let hash = domain_core::hashing::Sha256Digest::of(ROW_KEY).to_hex();
     let (row, product) = (r#"{"id":1001}"#, r#"{"sku":"tea"}"#);
     assert_eq!(
         aggregate_ids(&bodies.lock().unwrap()),
         [&hash, row, "c-7", "cmF3", product, "plain", "c-8"]
     );
+
     let held = "inbox_hold WHERE reason LIKE 'cannot decode the key: %schema 1%'";
     await_row_count(app, held, 1).await;
 }
@@ -88,15 +91,18 @@ async fn erases_stored_records_by_their_decoded_key() {
     let reader = Reader::new(DECODING).await;
     let app = &reader.app;
     assert_fails(app, &["config", "check"], "needs registry.url");
+
     let _registry = use_key_schemas(&reader).await;
     for key in [&b"\0\0\0\0\x02\x06c-7"[..], b"\0\0\0\0\x02\x08ac-7"] {
         reader.send(key, Some(b"not JSON"), &[]).await;
         reader.send(key, Some(b"{}"), &[]).await;
     }
+
     let _serving = app.serve();
     await_row_count(app, "inbox_hold", 4).await;
     let erased = erase(app, "--aggregate c-7").await;
     assert_eq!(erased["erased"]["heldRecords"], 2);
+
     await_row_count(app, "inbox_hold WHERE record_offset >= 2", 2).await;
 }
 

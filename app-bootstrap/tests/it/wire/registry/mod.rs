@@ -42,6 +42,7 @@ fn add_version(app: &TestApp, format: &str, version: u32) -> String {
         "protobuf" => "--message Order --proto",
         _ => "--schema",
     };
+
     let (name, file) = (contract(format), write_schema(app, format, version));
     run(
         app,

@@ -22,6 +22,7 @@ pub(crate) fn start(ca: &Authority) -> String {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();
     roots.add(der(&ca.pem)).unwrap();
+
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
     let (certificate, key) = ca.issue("registry", ServerAuth);
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
@@ -33,6 +34,7 @@ pub(crate) fn start(ca: &Authority) -> String {
     let config = Arc::new(config.unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
+
     std::thread::spawn(move || {
         for socket in listener.incoming().flatten() {
             let tls = ServerConnection::new(Arc::clone(&config)).unwrap();
@@ -60,6 +62,7 @@ async fn presents_a_client_certificate_and_explains_an_unusable_one() {
     let (app, ca) = (TestApp::migrated().await, Authority::create("registry CA"));
     add_destination(&app, "avro").await;
     use_registry(&app, &start(&ca));
+
     let set = |key: &str, pem: &str| {
         let file = app.path().join(format!("registry-{key}.pem"));
         if !file.exists() {
@@ -68,6 +71,7 @@ async fn presents_a_client_certificate_and_explains_an_unusable_one() {
         }
         std::fs::write(file, pem).unwrap();
     };
+
     let copy = "contracts add --name shop.avro --to avro --aggregate order --subject orders";
     let copy = Vec::from_iter(copy.split(' '));
     let (certificate, key) = ca.issue("relay", ClientAuth);
@@ -76,10 +80,12 @@ async fn presents_a_client_certificate_and_explains_an_unusable_one() {
     assert_fails(&app, &copy, "the schema registry is unavailable");
     set("certificate", &certificate);
     assert_fails(&app, &copy, "registry.certificate needs it");
+
     set("key", "sesame");
     assert_fails(&app, &copy, "must be an unencrypted PEM private key");
     set("key", &ca.issue("other", ClientAuth).1);
     assert_fails(&app, &copy, "cannot use the client certificate");
+
     set("key", &key);
     app.run(&copy);
 }

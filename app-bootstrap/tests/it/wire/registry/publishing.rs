@@ -19,14 +19,17 @@ async fn a_confluent_consumer_of_version_1_reads_two_versions_of_each_format() {
     for format in FORMATS {
         topics.push(add_destination(&app, format).await);
     }
+
     let url = registry.url().await;
     use_registry(&app, &url);
+
     let (old, new) = (json!({"item": "café"}), json!({"item": "café", "count": 2}));
     let mut relay = None;
     for (version, payload) in [(1, &old), (2, &new)] {
         for format in FORMATS {
             add_version(&app, format, version);
         }
+
         app.run(&REGISTER);
         relay.get_or_insert_with(|| app.serve());
         for name in FORMATS.map(contract) {
@@ -39,6 +42,7 @@ async fn a_confluent_consumer_of_version_1_reads_two_versions_of_each_format() {
             .await;
         }
     }
+
     app.run(&["preflight"]);
     let mut requests = Vec::new();
     for (format, topic) in FORMATS.iter().zip(&topics) {
@@ -47,10 +51,12 @@ async fn a_confluent_consumer_of_version_1_reads_two_versions_of_each_format() {
             values(&app, topic, 2).iter().map(|value| request(topic, &schema, &json!(value))),
         );
     }
+
     requests.push(request("official", "order2.proto", &new));
     let results = convert(&app, &url, &requests);
     // Avro and Protobuf readers drop version 2's new field. The JSON Schema reader keeps it.
     assert_eq!(json!(results[..6]), json!([old, old, old, new, old, old]));
+
     // After the five-byte prefix with the schema id, the relay's Protobuf bytes equal those of
     // Confluent's serializer.
     assert_eq!(results[6].as_array().unwrap()[5..], requests[5]["value"].as_array().unwrap()[5..]);
@@ -66,11 +72,13 @@ async fn delivers_verifies_and_resends_without_the_registry() {
             "contracts add --name shop.avro --to avro --aggregate order --subject {topic}-value"
         ),
     );
+
     app.run(&PUBLISH);
     registry.cut().await;
     append(&app, "shop.avro", "e-1", "a", r#"{"item": "tea"}"#).await;
     append(&app, "shop.avro", "example", "a", added.split_once("Example payload:").unwrap().1)
         .await;
+
     // A client's claim that it has validated the payload does not bypass the encoder.
     sql(&app, r#"SELECT countersign.append(contract_id, 'b', '{"item": 7}', event_id => 'unfit', schema_sha256 => schema_sha256)
                      FROM countersign.outbox_contract WHERE contract_id = 'shop.avro'"#).await;
@@ -87,6 +95,7 @@ async fn delivers_verifies_and_resends_without_the_registry() {
     .await;
     wait_until_delivered(&app).await;
     assert!(run(&app, "outbox verify --destination avro").contains(" 2  found"));
+
     resend(&app, "e-1").await;
     let sent = values(&app, &topic, 3);
     assert_eq!([&sent[0], &sent[2]], [b"\0\0\0\0\x01\x06tea"; 2]);
@@ -97,6 +106,7 @@ async fn names_a_wrong_login_an_unregistered_schema_and_a_shared_subject() {
     let app = TestApp::migrated().await;
     let (_registry, _) = (use_mock(&app).await, add_destination(&app, "avro").await);
     add_version(&app, "avro", 1);
+
     for (right, wrong, expected) in [
         ("ada:sesame", "ada:barley", "refused the login with status 401"),
         (
@@ -157,6 +167,7 @@ mod release_tier {
         use_registry(&app, &url);
         add_version(&app, "avro", 1);
         assert_fails(&app, &PUBLISH, "Pass --register");
+
         app.run(&REGISTER);
         call("PUT", &format!("{url}/config"), r#"{"compatibility": "BACKWARD"}"#);
         let file = app.path().join("order1.avsc");
@@ -174,9 +185,11 @@ mod release_tier {
             &["contracts", "add", "--name", "shop.copy", "--subject", &format!("{topic}-value")],
             "was deleted",
         );
+
         // This registry keeps nothing across a restart.
         registry.kill().await;
         registry.start_again().await;
+
         let preflight = app.output(&["preflight"]);
         assert!(
             String::from_utf8_lossy(&preflight.stdout)

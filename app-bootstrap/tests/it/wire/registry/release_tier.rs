@@ -25,15 +25,19 @@ async fn each_event_takes_effect_once_and_in_order() {
     for app in [&shop, &reader.app] {
         use_registry(app, &url);
     }
+
     add_version(&shop, "avro", 1);
     shop.run(&REGISTER);
+
     let (_subscriber, mut relays) =
         (reader.app.serve_fast(), [shop.serve_fast(), shop.serve_fast()]);
+
     for round in 0..4 {
         // Append 150 events to ten aggregates, and schedule 150 more over the next 1.5 seconds.
         sql(&shop, r#"SELECT countersign.append('shop.avro', 'a' || n % 10, '{"item": "tea"}'),
                              countersign.schedule(now() + n * interval '10 ms', 'shop.avro', 'a' || n % 10, '{"item": "tea"}')
                         FROM generate_series(1, 150) AS n"#).await;
+
         // Kill a relay once this round's scheduled events have begun to move to the outbox. Here,
         // only they have an event index above zero.
         wait_for(
@@ -44,27 +48,33 @@ async fn each_event_takes_effect_once_and_in_order() {
         .await;
         relays[round % 2].kill();
         relays[round % 2] = shop.serve_fast();
+
         // Let them all move before the next round, because an append during a move has no defined
         // order.
         await_row_count(&shop, "outbox_scheduled", 0).await;
     }
+
     wait_until_delivered(&shop).await;
     // Four rounds of 300 events.
     reader.billing.receives(1_200).await;
     let verified = run(&shop, "outbox verify --destination avro");
     assert!(verified.replace(',', "").contains("1200  found"), "{verified}");
+
     for app in [&shop, &reader.app] {
         await_status_problems(app, &[]).await;
     }
+
     // Group both sides by aggregate.
     // The stable sort keeps the arrival order, which must be the outbox's.
     let mut bodies = bodies.lock().unwrap().clone();
     bodies.sort_by_key(|body| body["aggregate"]["id"].to_string());
+
     let stored = "SELECT event_id FROM countersign.outbox_event ORDER BY countersign.envelope_term(envelope_bytes), position";
     assert_eq!(
         Vec::from_iter(bodies.iter().map(|body| body["eventId"].as_str().unwrap())),
         query_column(&shop, stored).await
     );
+
     let consumer = consumer(&shop.brokers, topic, PARTITIONS);
     let record = consumer.poll(LIMIT).unwrap().unwrap();
     assert!(

@@ -22,6 +22,7 @@ async fn use_bank_schemas(app: &TestApp) -> TcpProxy {
         let names = ["bank.Deposited", "bank.Withdrawn"];
         let record = |branch: usize| json!({"id": branch + 2, "version": 1, "schema": bank_union()[branch].to_string()});
         let path = Vec::from_iter(target.split('?').next()?.split('/').skip(2));
+
         Some(match path[..] {
             ["ids", "1"] | ["bank", ..] => {
                 let references = names.map(|name| json!({"name": name, "subject": name, "version": 1}));
@@ -136,22 +137,26 @@ async fn publishes_two_contracts_under_one_union() {
     let add = "contracts add --to avro --aggregate account --subject bank --name";
     run(&app, &format!("{add} bank.in --message Deposited"));
     run(&app, &format!("{add} bank.out --message bank.Withdrawn"));
+
     let unknown = format!("{add} bank.lent --message Lent");
     assert_fails(
         &app,
         &Vec::from_iter(unknown.split(' ')),
         "--message: bank.Deposited, bank.Withdrawn",
     );
+
     app.run(&PUBLISH);
     let billing = Billing::subscribe(&app, "").await;
     app.edit(
         "\"shop-events\"\ncontracts = [\"shop.order.placed\"]",
         "'avro'\ncontracts = ['bank.in', 'bank.out']",
     );
+
     let (requests, payload) = (record_requests(&billing), json!({"id": "a", "n": 1}));
     for contract in ["bank.in", "bank.out"] {
         append(&app, contract, contract, "a", &payload.to_string()).await;
     }
+
     let _serving = app.serve();
     billing.receives(2).await;
     assert_eq!(values(&app, &topic, 2), [0, 1].map(|branch| bank_value(branch, "a", 1)));
@@ -175,11 +180,13 @@ async fn a_hold_names_apicurios_framing() {
     reader.send(b"b", Some(long_id), &[]).await;
     reader.send(long_id, Some(b"{}"), &[]).await;
     reader.send(b"c", Some(b"{}"), &header).await;
+
     let _serving = app.serve();
     wait_for_offset(app, 4).await;
     let reasons =
         query_column(app, "SELECT reason FROM countersign.inbox_hold ORDER BY record_offset").await;
     assert_eq!(reasons.len(), 3);
+
     for (reason, expected) in
         reasons.iter().zip(["apicurio.value.globalId", "eight bytes", "key has Apicurio's"])
     {

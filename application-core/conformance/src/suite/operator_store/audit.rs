@@ -53,6 +53,7 @@ pub async fn audit_log_is_an_unbroken_chain(subject: &dyn StoreSubject) {
         let rows = subject.view().audit(filter, from, 15).await;
         rows.expect("store call")
     };
+
     let read = async || {
         let mut rows = find(&all, None).await;
         if let Some(last) = rows.last().map(|last| last.number) {
@@ -60,6 +61,7 @@ pub async fn audit_log_is_an_unbroken_chain(subject: &dyn StoreSubject) {
         }
         rows
     };
+
     dispose(subject, &event, Disposition::Skip).await.expect("the event has failed");
     let older = read().await;
     let denied = AuditEntry {
@@ -73,11 +75,13 @@ pub async fn audit_log_is_an_unbroken_chain(subject: &dyn StoreSubject) {
     for noted in futures_util::future::join_all(notes).await {
         noted.expect("store call");
     }
+
     let newer = read().await;
     assert_eq!((older.len(), newer.len()), (1, 21));
     let latest = AuditFilter { newest_first: true, ..all.clone() };
     let backwards = find(&latest, Some(20)).await;
     assert!(backwards.iter().eq(newer[4..19].iter().rev()));
+
     let by_ada = AuditFilter {
         subject: Some(event.id.to_string()),
         operator: Some("ada".to_owned()),
@@ -85,6 +89,7 @@ pub async fn audit_log_is_an_unbroken_chain(subject: &dyn StoreSubject) {
     };
     assert_eq!(find(&by_ada, None).await, newer[..1]);
     assert_eq!(newer[20].entry, denied);
+
     let skipped = &newer[0].entry;
     assert_eq!(
         (skipped.act.as_str(), skipped.subject.as_str()),
@@ -108,12 +113,14 @@ pub async fn audits_every_payload_read(subject: &dyn StoreSubject) {
     let event = commit_one(subject, append.clone()).await;
     let mut by = action_context();
     by.permission = Permission::Payload.as_str();
+
     let acts = subject.acts().await;
     let read = async |event: &EventId| {
         let entry = by.entry("read_payload", event.as_str(), &json!({}));
         let document = subject.operator().document(event, &entry).await;
         document.expect("store call")
     };
+
     for times in 1..3 {
         let document = read(&event.id).await.expect("it is there");
         let document = std::str::from_utf8(&document).expect("UTF-8");
@@ -121,9 +128,11 @@ pub async fn audits_every_payload_read(subject: &dyn StoreSubject) {
         assert_eq!(envelope.payload, append.payload);
         assert_eq!(subject.acts().await, acts + times);
     }
+
     let unknown = EventId::parse("nobody").expect("valid");
     assert_eq!(read(&unknown).await, None);
     assert_eq!(subject.acts().await, acts + 2);
+
     let history = subject.view().history(&event.id).await;
     let decisions = history.expect("store call").decisions;
     assert_eq!(decisions.len(), 2);

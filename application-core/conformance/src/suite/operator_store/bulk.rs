@@ -23,6 +23,7 @@ pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubj
     for event in &events[..6] {
         worker.mark_exhausted(event.lane, event.position).await;
     }
+
     let behind = worker.read(events[6].lane).await;
     worker.write_one(park(&behind, &[events[6].position])).await;
 
@@ -37,6 +38,7 @@ pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubj
         assert_eq!(counts, [Some(6), Some(6), Some(1)]);
         id
     };
+
     let step = async |bulk: &CommandId, step, operator: &str| {
         let mut context = action_context();
         context.operator = OperatorId::parse(operator).expect("valid");
@@ -45,6 +47,7 @@ pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubj
         let done = subject.operator().perform(&id, &context, &action);
         done.await.expect("store call").map(|_| ())
     };
+
     let advance = async |most| {
         let done = subject.operator().advance(most).await;
         done.expect("store call")
@@ -60,6 +63,7 @@ pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubj
     assert_eq!(step(&skip, BulkStep::Approve, "Ada").await, Ok(()));
     assert_eq!(step(&skip, BulkStep::Apply, "ada").await, Err(Refusal::NoApproval));
     assert_eq!(step(&skip, BulkStep::Cancel, "ada").await, Ok(()));
+
     let late = step(&skip, BulkStep::Apply, "grace").await;
     assert_eq!(late, Err(Refusal::Bulk(Some(BulkState::Cancelled))));
     let nothing = step(&command(), BulkStep::Apply, "ada").await;
@@ -73,6 +77,7 @@ pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubj
     assert_eq!(status(&requeue).await.state, BulkState::Paused);
     assert_eq!(step(&requeue, BulkStep::Resume, "ada").await, Ok(()));
     assert_eq!((advance(3).await, advance(3).await, advance(3).await), (3, 1, 0));
+
     let done = status(&requeue).await;
     assert_eq!(
         (done.state, done.applied, done.conflicted, done.failed),
@@ -92,9 +97,11 @@ pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubj
     let scope: Vec<_> = read.events.iter().filter(|event| event.event.key == details.key).collect();
     let scope: Vec<_> = scope.iter().map(|event| event.event.position).collect();
     assert_eq!(scope, [events[0].position, events[6].position], "first and in order");
+
     let groups = subject.view().groups(None, None).await.expect("store call").groups;
     assert_eq!(groups.len(), 1);
     assert_eq!((groups[0].class, groups[0].count), (Some(FailureClass::RecordRefused), 1));
+
     let none = subject.view().groups(None, Some(&[])).await;
     assert_eq!(none.expect("store call"), Groups::default());
 }
@@ -107,22 +114,26 @@ pub async fn bulk_rate_limit_holds_after_idle_time(subject: &dyn StoreSubject) {
     for event in &events {
         worker.mark_exhausted(event.lane, event.position).await;
     }
+
     let selection = Selection {
         filter: Filter::default(),
         disposition: Disposition::Requeue,
         canary: 0,
         rate: 3,
     };
+
     let bulk = command();
     let apply = OperatorAction::Bulk { bulk: bulk.clone(), step: BulkStep::Apply };
     for (id, action) in [(bulk, OperatorAction::Select(selection)), (command(), apply)] {
         let done = subject.operator().perform(&id, &action_context(), &action).await;
         done.expect("store call").expect("it is allowed");
     }
+
     subject.pass(Duration::from_mins(10)).await;
     let begun = Instant::now();
     let first = subject.operator().advance(100).await;
     assert_eq!(first.expect("store call"), 6, "two seconds' worth");
+
     let next = subject.operator().advance(100).await;
     let allowed = 3.0 * begun.elapsed().as_secs_f64();
     assert!(f64::from(next.expect("store call")) <= allowed);

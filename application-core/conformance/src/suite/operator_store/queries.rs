@@ -21,22 +21,26 @@ pub async fn backlog_counts_unresolved_events(subject: &dyn StoreSubject) {
         (backlog.unresolved, status.in_trouble(), backlog.oldest)
     };
     assert_eq!(backlog(10).await, (0, 0, None));
+
     let events = commit(subject, &["a"; 4].map(Append::order)).await;
     let oldest = event_details(subject, &events[0].id).await.created_at;
     assert_eq!(backlog(10).await, (4, 0, Some(oldest)));
     assert_eq!(backlog(2).await.0, 2);
+
     let worker = Worker::alone(subject).await;
     let read = worker.read(events[0].lane).await;
     worker.deliver(1, &read, &[events[0].position]).await;
     let read = worker.read(events[0].lane).await;
     worker.write_one(exhaust(&read, events[1].position)).await;
     worker.write_one(park(&read, &[events[2].position])).await;
+
     let (unresolved, failed, _) = backlog(10).await;
     assert_eq!(
         (unresolved, failed),
         (3, 1),
         "one event is pending, one is parked and one has failed"
     );
+
     let status = subject.view().outbox(10).await.expect("store call");
     assert_eq!((status.held, status.scopes), (0, 1));
 }
@@ -48,11 +52,13 @@ pub async fn filters_and_pages_failed_events(subject: &dyn StoreSubject) {
     appends.push(Append::tag("d"));
     appends.push(Append::order("a"));
     appends[2].tenant_id = Some(tenant.to_string());
+
     let events = commit(subject, &appends).await;
     let worker = Worker::alone(subject).await;
     for event in &events[..4] {
         worker.mark_exhausted(event.lane, event.position).await;
     }
+
     let behind = worker.read(events[4].lane).await;
     worker.write_one(park(&behind, &[events[4].position])).await;
     dispose(subject, &events[1], Disposition::Hold).await.expect("the event has failed");
@@ -68,6 +74,7 @@ pub async fn filters_and_pages_failed_events(subject: &dyn StoreSubject) {
         }
         found
     };
+
     let which = async |filter| {
         let found = find(&filter).await;
         let number = |one: &EventSummary| events.iter().position(|event| event.id == one.event_id);
@@ -75,6 +82,7 @@ pub async fn filters_and_pages_failed_events(subject: &dyn StoreSubject) {
     };
     let all = Filter::default();
     assert_eq!(which(all.clone()).await, [0, 1, 2, 3]);
+
     let first = find(&all).await.remove(0);
     let details = event_details(subject, &events[0].id).await;
     assert_eq!((first.blocks, first.standing), (1, details.standing));
@@ -84,10 +92,12 @@ pub async fn filters_and_pages_failed_events(subject: &dyn StoreSubject) {
     );
     assert_eq!(first.aggregate, details.aggregate);
     assert_eq!(first.failure, Some(refused()));
+
     let groups = subject.view().groups(None, None).await;
     let groups = groups.expect("store call").groups.into_iter();
     let groups: Vec<_> = groups.map(|one| (one.count, one.blocks)).collect();
     assert_eq!(groups, [(3, 1), (1, 0)], "one cause at each contract");
+
     let destination = |name| Some(vec![LogicalDestinationId::parse(name).expect("valid")]);
     for (filter, expected) in [
         (Filter { state: Some(State::Hold), ..all.clone() }, vec![1]),
@@ -131,6 +141,7 @@ pub async fn lists_blocked_keys_by_their_first_event(subject: &dyn StoreSubject)
     let key = PartitionKey::derive("system", "shop-events", "order", "b");
     let scope = Fence::Scope(key.clone());
     assert_eq!(fence(subject, &scope, true).await, Ok(()));
+
     worker.mark_exhausted(events[0].lane, events[0].position).await;
     worker.mark_exhausted(unordered.lane, unordered.position).await;
     for event in [&events[1], &events[2]] {
@@ -141,6 +152,7 @@ pub async fn lists_blocked_keys_by_their_first_event(subject: &dyn StoreSubject)
             assert_eq!(worker.write_one(park(&read, &parked)).await, WriteOutcome::Done);
         }
     }
+
     let scopes = async |destination: Option<&str>, after, limit| {
         let only = destination.map(|name| [LogicalDestinationId::parse(name).expect("valid")]);
         let only = only.as_ref().map(<[_; 1]>::as_slice);
@@ -152,12 +164,14 @@ pub async fn lists_blocked_keys_by_their_first_event(subject: &dyn StoreSubject)
         });
         (listed.collect::<Vec<_>>(), page.next)
     };
+
     let a = ("order a".to_owned(), State::Exhausted, 2);
     let b = ("order b".to_owned(), State::Ready, 1);
     let both = vec![a.clone(), b.clone()];
     assert_eq!(scopes(None, 0, 10).await, (both.clone(), None));
     assert_eq!(scopes(Some("shop-events"), 0, 10).await, (both, None));
     assert_eq!(scopes(Some("customer-events"), 0, 10).await, (vec![], None));
+
     let (first, next) = scopes(None, 0, 1).await;
     assert_eq!((first, next), (vec![a], Some(events[0].position)));
     let (second, _) = scopes(None, events[0].position, 1).await;

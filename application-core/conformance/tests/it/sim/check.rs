@@ -29,6 +29,7 @@ pub(crate) fn everything(history: &History) -> Result<(), String> {
     let keys: Vec<_> = scopes().iter().map(|scope| order_key(scope)).collect();
     let mut seen = HashSet::new();
     let mut newest = BTreeMap::new();
+
     // The fixture's two destinations have 7 and 12 lanes.
     for lane in 0..19 {
         for record in history.cluster.log(lane) {
@@ -38,6 +39,7 @@ pub(crate) fn everything(history: &History) -> Result<(), String> {
             if record.key != keys[event.scope].as_str() {
                 return Err(format!("{} has another key", record.event_id));
             }
+
             let again = !seen.insert(record.event_id.clone());
             if again {
                 history.env.count("repeated record");
@@ -45,12 +47,14 @@ pub(crate) fn everything(history: &History) -> Result<(), String> {
             if again || business.disposed.contains(&record.event_id) {
                 continue;
             }
+
             let before = newest.insert(event.scope, event.sequence).unwrap_or(0);
             if event.sequence < before {
                 return Err(format!("{} comes after sequence {before}", event.event_id));
             }
         }
     }
+
     for event in &business.committed {
         let state = state(&history.store, event).now_or_never().expect("the fake never waits");
         if !is_resolved(state) {
@@ -60,6 +64,7 @@ pub(crate) fn everything(history: &History) -> Result<(), String> {
             return Err(format!("{} is recorded and was never sent", event.event_id));
         }
     }
+
     match history.store.under_way() {
         0 => Ok(()),
         windows => Err(format!("{windows} batches were opened and never settled")),

@@ -115,6 +115,7 @@ impl Timer for SimEnv {
             if state.now >= key.0 {
                 return Poll::Ready(());
             }
+
             state.timers.insert(key, context.waker().clone());
             Poll::Pending
         })
@@ -197,22 +198,26 @@ impl Executor {
                 Err("deadlock: no task is runnable and no timer is pending".to_owned())
             };
         }
+
         self.idle_turns += 1;
         if self.idle_turns > SPINNING {
             return Err("a task is spinning without advancing the clock".to_owned());
         }
+
         let chosen = self.env.draw(ready as u64) as usize;
         let number = self.env.state().ready.swap_remove(chosen);
         let waker = Waker::from(Arc::new(Ready { env: Arc::clone(&self.env), task: number }));
         let Some(task) = &mut self.tasks[number] else {
             return Ok(None);
         };
+
         let now = self.env.micros();
         if task.stopped_until > now {
             let key = (task.stopped_until, u64::MAX - number as u64);
             self.env.state().timers.insert(key, waker);
             return Ok(None);
         }
+
         if task.future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
             self.tasks[number] = None;
         }

@@ -129,6 +129,7 @@ pub(crate) fn play(plan: Plan) -> Report {
         Some(Bug::Store(bug)) => Some(bug),
         _ => None,
     };
+
     let history = Arc::new(History {
         store: FakeStore::new(env.clone(), store_bug),
         cluster: Cluster::new(env.clone(), plan.seed),
@@ -153,12 +154,15 @@ impl History {
         for writer in 0..WRITERS {
             executor.spawn(Box::pin(self.clone().write(writer == 0)));
         }
+
         if self.has_faults() {
             executor.spawn(Box::pin(self.clone().inject_broker_faults()));
             executor.spawn(Box::pin(self.clone().operate()));
         }
+
         let is_finished = Arc::new(AtomicBool::new(false));
         executor.spawn(Box::pin(self.clone().settle(is_finished.clone())));
+
         while !is_finished.load(Ordering::Relaxed) {
             let stepped = executor.step()?;
             if let Some(finding) = self.findings.first() {
@@ -167,6 +171,7 @@ impl History {
             let Some(number) = relays.iter().position(|task| Some(*task) == stepped) else {
                 continue;
             };
+
             let task = relays[number];
             if self.has_faults() && self.env.chance(250) {
                 self.env.count("crash");
@@ -177,6 +182,7 @@ impl History {
                 self.env.note(|| format!("relay {number} is stopped"));
                 executor.stop(task, Duration::from_millis(self.env.draw(3_000)));
             }
+
             if !executor.lives(task) {
                 relays[number] = executor.spawn(Box::pin(self.clone().relay(number)));
             }
@@ -193,6 +199,7 @@ impl History {
         self.env.random_delay(Duration::from_millis(500)).await;
         let mut token = [0; 16];
         token[..8].copy_from_slice(&self.env.draw(u64::MAX).to_le_bytes());
+
         let token = ClaimToken::from_random(token);
         let name = format!("relay {number}");
         let (env, store, findings) = (&self.env, &self.store, &self.findings);
@@ -200,6 +207,7 @@ impl History {
             Some(Bug::Broker(bug)) => Some(bug),
             _ => None,
         };
+
         let relay = Relay {
             store: Arc::new(StoreLink {
                 env: env.clone(),
@@ -241,6 +249,7 @@ impl History {
                 lease: LEASE,
             },
         };
+
         let life = if self.has_faults() {
             Duration::from_millis(1_000 + env.draw(8_000))
         } else {
@@ -258,17 +267,20 @@ impl History {
         while env.micros() < FAULT_PERIOD {
             let mut transaction = self.store.begin();
             let (mut appended, mut locked) = (Vec::new(), BTreeSet::new());
+
             let mut failed = false;
             for _ in 0..[1, 1, 1, 3, 10][env.draw(5) as usize] {
                 let scope = env.draw(SCOPES as u64) as usize;
                 if !locked.contains(&scope) && !self.lock(scope) {
                     continue;
                 }
+
                 locked.insert(scope);
                 let event = self.next_event(scope, &appended);
                 let mut append = Append::order(&scopes()[scope]);
                 append.sequence = Some(event.sequence);
                 append.event_id = Some(event.event_id.clone());
+
                 if event.invalid {
                     append.payload = format!(r#"{{"{INVALID}":1}}"#);
                     append.vouched = false;
@@ -276,17 +288,20 @@ impl History {
                 if event.unacceptable {
                     append.payload = format!(r#"{{"{UNACCEPTABLE}":1}}"#);
                 }
+
                 failed |= transaction.append(&append).is_err();
                 appended.push(event);
                 let pause = if slow { 600 } else { 5 };
                 env.random_delay(Duration::from_millis(pause)).await;
             }
+
             if env.chance(8) {
                 env.count("rollback");
                 drop(transaction);
             } else if !failed && transaction.commit().is_ok() {
                 self.committed(appended);
             }
+
             self.unlock(&locked);
             env.random_delay(Duration::from_millis(200)).await;
         }
@@ -331,10 +346,12 @@ impl History {
         let env = &self.env;
         let background_faults =
             Faults { lost_one_in: 30, late_one_in: 60, full_one_in: 40, ..Faults::default() };
+
         while env.micros() < FAULT_PERIOD {
             self.cluster.set_faults(background_faults.clone());
             env.sleep(Duration::from_millis(300)).await;
             env.random_delay(Duration::from_millis(700)).await;
+
             let mut faults = background_faults.clone();
             let lane = self.lane(env.draw(SCOPES as u64) as usize);
             match env.draw(4) {
@@ -343,10 +360,12 @@ impl History {
                 2 => drop(faults.changed.insert(lane)),
                 _ => faults.lost_one_in = 2,
             }
+
             env.note(|| format!("the broker: {faults:?}"));
             self.cluster.set_faults(faults);
             env.random_delay(Duration::from_millis(2_500)).await;
         }
+
         self.cluster.set_faults(Faults::default());
         self.active.fetch_sub(1, Ordering::Relaxed);
     }
@@ -398,6 +417,7 @@ impl History {
             1 => Fence::Destination(destination),
             _ => Fence::Scope(scope),
         };
+
         for raised in [true, false] {
             self.env.count("fence");
             self.env.note(|| format!("{fence:?} raised: {raised}"));
@@ -428,6 +448,7 @@ impl History {
             disposition,
             compensating_event: EventId::parse(other).ok(),
         };
+
         if let Ok(done) = self.perform(OperatorAction::Dispose(request)).await {
             self.env.count("disposition");
             self.env.note(|| done.outcome);
@@ -444,8 +465,10 @@ impl History {
         while self.active.load(Ordering::Relaxed) > 0 {
             env.sleep(Duration::from_millis(200)).await;
         }
+
         self.faults_enabled.store(false, Ordering::Relaxed);
         env.note(|| "faults have ended".to_owned());
+
         let mut unresolved = self.business.lock().expect("one thread").committed.clone();
         while env.micros() < RECOVERY_DEADLINE {
             env.sleep(Duration::from_millis(200)).await;
@@ -460,10 +483,12 @@ impl History {
                     let act = if skip { Disposition::Skip } else { Disposition::Requeue };
                     self.dispose(&event, act).await;
                 }
+
                 if !check::is_resolved(state) {
                     left.push(event);
                 }
             }
+
             if left.is_empty() {
                 // Batches still in flight are duplicates. Wait for them to be settled.
                 let end = env.micros() + 3_000_000;

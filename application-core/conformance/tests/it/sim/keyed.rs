@@ -89,12 +89,14 @@ pub(crate) fn play(seed: u64, plan: Plan) -> History {
         plan,
         history: Mutex::default(),
     });
+
     let mut executor = Executor::new(env.clone());
     for faults_left in (0..=simulation.plan.faults).rev() {
         let lifetime = match faults_left {
             0 => simulation.plan.duration,
             _ => Duration::from_millis(env.draw(4_000)),
         };
+
         let (end, killed) = (simulation.now() + lifetime, faults_left > 0 && env.chance(2));
         let tasks = simulation.start(&mut executor, lifetime);
         while tasks.iter().any(|task| executor.lives(*task)) && !(killed && simulation.now() >= end)
@@ -104,6 +106,7 @@ pub(crate) fn play(seed: u64, plan: Plan) -> History {
                 database.go_away(3);
             }
         }
+
         tasks.into_iter().for_each(|task| executor.kill(task));
         let mut history = simulation.history();
         if !std::mem::take(&mut history.in_flight).is_empty() && !killed {
@@ -145,6 +148,7 @@ impl Simulation {
             timer: self.env.clone(),
             observer: self.clone(),
         });
+
         let keyed = Arc::new(Keyed::new(
             consume,
             self.clone(),
@@ -152,6 +156,7 @@ impl Simulation {
             self.plan.policy.clone(),
             self.env.draw(u64::MAX),
         ));
+
         std::array::from_fn(|number| {
             let (keyed, feed) = (
                 keyed.clone(),
@@ -179,6 +184,7 @@ impl Simulation {
                 history.violations.push(format!("event {index} exceeded a concurrency limit"));
             }
         }
+
         let extra = Duration::from_secs((self.plan.slow_key == Some(key)).into());
         self.env.sleep(self.plan.latency + extra).await;
         let (failure, mut history) =
@@ -202,9 +208,11 @@ impl Feed for Partition {
         let Some(&(_, (_, arrival))) = events.first() else {
             return std::future::pending().await;
         };
+
         simulation.env.sleep(arrival.saturating_sub(simulation.now())).await;
         events.retain(|(_, (_, arrival))| *arrival <= simulation.now());
         simulation.history().fetched += events.len();
+
         let record = |(index, (key, _)): (usize, (usize, Duration))| {
             next.store(index + 1, Ordering::Relaxed);
             let key = if simulation.has(Bug::IgnoresKeys) { index } else { key };
@@ -223,6 +231,7 @@ impl Feed for Partition {
         } else {
             offset as usize
         };
+
         let mut history = simulation.history();
         for index in std::mem::replace(&mut history.committed[*number], offset)..offset {
             let safe = history.accepted.contains_key(&index) || history.stored.contains(&index);
@@ -242,6 +251,7 @@ impl Inbox for Simulation {
         if phase < self.plan.stall {
             self.env.sleep(self.plan.stall - phase).await;
         }
+
         let deliverable = self.inbox.would_apply(event) || self.has(Bug::SuccessorsOvertakeBackoff);
         if deliverable && let Some(kind) = self.post(index).await {
             let response =
@@ -251,10 +261,12 @@ impl Inbox for Simulation {
                 response,
             });
         }
+
         let answer = self.inbox.attempt(event).await?;
         if answer == Answer::Stored {
             self.history().stored.insert(index);
         }
+
         self.env.random_delay(DATABASE_LATENCY).await;
         Ok(answer)
     }

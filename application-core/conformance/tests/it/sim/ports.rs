@@ -117,6 +117,7 @@ impl RelayStore for StoreLink {
                 self.env.count("rest of a reading");
             }
         }
+
         let reads = self.store.read(&asks).await?;
         for read in &reads {
             self.env.note(|| {
@@ -133,6 +134,7 @@ impl RelayStore for StoreLink {
                 format!("{} reads lane {}: {events:?}", self.name, read.lane)
             });
         }
+
         self.network_delay().await?;
         Ok(reads)
     }
@@ -146,6 +148,7 @@ impl RelayStore for StoreLink {
         if self.fault(60) {
             return Err(StoreError::OutcomeUnknown("cut before the commit".into()));
         }
+
         let stale = entries.iter().all(|entry| !self.store.owns(entry.lane(), token));
         let before = stale.then(|| self.store.waiting());
         let written = if self.bug == Some(Bug::SendsBeforeOpened) {
@@ -157,6 +160,7 @@ impl RelayStore for StoreLink {
         if before.is_some_and(|before| before != self.store.waiting()) {
             self.findings.add(format!("{} wrote without a lease", self.name));
         }
+
         for entry in entries {
             if let LaneWrite::Trouble { failure, .. } = entry
                 && failure.class != FailureClass::InvalidPayload
@@ -165,6 +169,7 @@ impl RelayStore for StoreLink {
                 self.findings.add(format!("an innocent event is blamed: {failure}"));
             }
         }
+
         for (entry, written) in entries.iter().zip(&written) {
             self.env.count(match (entry, written) {
                 (_, WriteOutcome::Stale) => "stale write",
@@ -181,10 +186,12 @@ impl RelayStore for StoreLink {
             });
             self.env.note(|| format!("{} writes {}: {written:?}", self.name, describe(entry)));
         }
+
         if self.fault(60) {
             self.env.count("commit without an answer");
             return Err(StoreError::OutcomeUnknown("cut after the commit".into()));
         }
+
         self.env.random_delay(Duration::from_millis(4)).await;
         Ok(written)
     }
@@ -224,14 +231,17 @@ impl Broker for WatchedBroker {
             let name = &self.name;
             self.findings.add(format!("{name} sends a blocked event"));
         }
+
         if self.store.window(&batch.window) != Some(positions) {
             let name = &self.name;
             self.findings.add(format!("{name} sends a batch that was not opened"));
         }
+
         let (env, window, name) = (Arc::clone(&self.env), batch.window, self.name.clone());
         let follows = batch.follows.map(|follows| follows[15]);
         let alone = if batch.alone { ", alone" } else { "" };
         env.note(|| format!("{name} sends {}, after {follows:?}{alone}", window[15]));
+
         let published = self.broker.publish(batch);
         let result = published.inspect(move |published| {
             env.count(match &published.end {
@@ -241,6 +251,7 @@ impl Broker for WatchedBroker {
                 BatchOutcome::Failed(fault) if fault.lane_only => "failed lane",
                 BatchOutcome::Failed(_) => "failed producer",
             });
+
             env.note(|| {
                 let (count, end) = (published.offsets.len(), &published.end);
                 format!("{name}: window {} ends, {count} acknowledged, {end:?}", window[15])

@@ -54,6 +54,7 @@ fn makes_progress_and_pages_only_while_stuck() {
         met.extend(history.met);
     }
     assert!(violations.is_empty(), "{violations:#?}");
+
     let missing =
         Vec::from_iter(REQUIRED_COVERAGE.iter().filter(|situation| !met.contains(*situation)));
     assert!(count < SEEDS_FOR_A_BUG || missing.is_empty(), "never met: {missing:?}");
@@ -144,6 +145,7 @@ fn keeps_probing_while_earlier_probes_time_out() {
         (MINUTE, Incident::Outage(Some(Failure::Hang))),
         (MINUTE * 8, Incident::Outage(None)),
     ];
+
     let history = run_without_violation(Plan {
         incidents,
         timeout: MINUTE * 5,
@@ -151,6 +153,7 @@ fn keeps_probing_while_earlier_probes_time_out() {
     });
     let resumed_at = history.accepted.into_values().min().unwrap();
     assert!(resumed_at < MINUTE * 8 + SECOND * 20, "{resumed_at:?}");
+
     let probes = history.requests.iter().filter(|(_, at)| (MINUTE * 2..MINUTE * 8).contains(at));
     // At most one probe every ten seconds, for six minutes.
     assert!(probes.count() <= 37);

@@ -33,10 +33,12 @@ impl Switch {
             principal.is_some_and(|principal| principal.contains(':')),
             "the connector's principal must have the form TYPE:NAME, such as User:connect",
         )?;
+
         let topics = self.store.outbox_facts().await?.topics;
         let connector = self.access.writable(principal, &topics).await?;
         let mut both = self.access.writable(None, &topics).await?;
         both.retain(|topic| connector.contains(topic));
+
         require(
             both.is_empty(),
             format!(

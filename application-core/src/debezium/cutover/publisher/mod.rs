@@ -82,6 +82,7 @@ impl Switch {
             authority == from,
             format!("the publisher is {authority}, but this cutover starts from {from}"),
         )?;
+
         let readable = self.cdc.topics.end_offsets(sentinel_topic(&facts)?).await;
         readable.map_err(CdcError::from)?;
         require(facts.relay_running, "no relay is running; start `countersign serve`")?;
@@ -151,6 +152,7 @@ impl Switch {
                 return Ok(Outcome::Done);
             }
         }
+
         let text = format!("waiting for the sentinel {id} in topic {topic}");
         Ok(Outcome::Waiting(text))
     }
@@ -175,6 +177,7 @@ impl Switch {
         if status.is_streaming() {
             return Ok(Outcome::Done);
         }
+
         self.cdc.start(PRODUCTION).await?;
         if status.failure().is_some() {
             let name = &status.connector.name;
@@ -217,6 +220,7 @@ impl Switch {
             );
             return Ok(waiting(&what, &status));
         }
+
         self.cdc.confirm(PRODUCTION).await?;
         let state = self.sentinel(sentinel).await?.state;
         let confirmed = state == State::DeliveryRecorded.as_str();

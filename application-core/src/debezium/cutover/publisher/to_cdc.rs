@@ -37,12 +37,14 @@ impl Procedure for ToCdc {
         if connector.is_some() {
             steps.push(Step::new("hold-connector", "stop the connector until it may write"));
         }
+
         steps.extend([
             slow("catch-up", "send a sentinel through the relay, and wait for its backlog"),
             self.0.freeze_step(),
             Step::new("drain", "wait until the relay has delivered every event"),
             Step::new("switch", "start the CDC epoch with a sentinel").point_of_no_return(),
         ]);
+
         let confirm = Step::new("confirm", "find the connector's sentinel in its topic");
         let unfreeze = Step::new("unfreeze", "accept appends again");
         if connector.is_some() {
@@ -53,6 +55,7 @@ impl Procedure for ToCdc {
         } else {
             steps.extend([confirm, unfreeze]);
         }
+
         steps.push(slow(
             "reconcile",
             "check that Connect's offset and the slot are past the sentinel",
@@ -75,6 +78,7 @@ impl Procedure for ToCdc {
     async fn run(&self, step: &str, cx: &Context<'_>) -> StepResult {
         let switch = &self.0;
         let connector = switch.options.connector_principal.as_deref();
+
         match step {
             "check" => {
                 self.check().await?;
@@ -128,6 +132,7 @@ impl ToCdc {
         if facts.pending {
             return Ok(wait_for(false, "the relay to drain"));
         }
+
         // Check the connector again while an abort is still possible: a resumed run may come long
         // after its start.
         let status = self.0.intact_connector().await?;

@@ -42,6 +42,7 @@ impl Procedure for ToPolling {
         let switch =
             Step::new("switch", "start the relay's epoch with a sentinel").point_of_no_return();
         let retire = slow("retire", "remove the connector, its slot and its publication");
+
         let mut steps = vec![Step::new("check", "check the preconditions")];
         let mut last = None;
         if recover {
@@ -66,6 +67,7 @@ impl Procedure for ToPolling {
             ]);
             last = Some(retire);
         }
+
         let confirm = Step::new("confirm", "find the relay's sentinel in its topic");
         let unfreeze = Step::new("unfreeze", "accept appends again");
         match self.0.options.connector_principal.as_deref() {
@@ -76,6 +78,7 @@ impl Procedure for ToPolling {
                 steps.push(confirm.timeout(CATCH_UP));
             }
         }
+
         steps.extend(last);
         steps
     }
@@ -83,8 +86,10 @@ impl Procedure for ToPolling {
     async fn check(&self) -> Result<(), StepError> {
         let switch = &self.0;
         switch.check(Authority::Cdc).await?;
+
         let status = switch.cdc.status(PRODUCTION).await?;
         let status = status.filter(|status| status.connector.epoch.is_some());
+
         let unmanaged = "the CDC epoch was not started by `countersign cutover`; leave it with `countersign outbox epoch`, \
                          as in runbooks/cut-over.md";
         let status = status.ok_or_else(|| StepError::Failed(unmanaged.to_owned()))?;
@@ -101,9 +106,11 @@ impl Procedure for ToPolling {
                 StepError::Unavailable(text.to_owned())
             });
         }
+
         if switch.options.connector_principal.is_some() {
             return switch.check_exclusive(None).await;
         }
+
         let unwritable = switch.unwritable(None).await?;
         require(
             unwritable.is_empty(),
@@ -117,6 +124,7 @@ impl Procedure for ToPolling {
     async fn run(&self, step: &str, cx: &Context<'_>) -> StepResult {
         let switch = &self.0;
         let connector = switch.options.connector_principal.as_deref();
+
         match step {
             "check" => self.check().await.map(|()| Outcome::Done),
             "catch-up" => {
@@ -185,9 +193,11 @@ impl ToPolling {
         let Some(status) = self.0.cdc.status(PRODUCTION).await? else {
             return Ok(Outcome::Done);
         };
+
         if status.is_streaming() {
             cx.set("wasStreaming", &true).await?;
         }
+
         let in_use = status.connector.slot.is_some_and(|slot| slot.active);
         match status.task {
             _ if status.is_stopped() => Ok(Outcome::Done),
@@ -221,6 +231,7 @@ impl ToPolling {
             cx.set("deleteAttempts", &attempts).await?;
             return Err(StepError::Unavailable(error.to_string()));
         }
+
         self.0.cdc.abandon(PRODUCTION).await?;
         let left =
             format!("the slot is dropped, but you must delete the connector yourself: {error}");
@@ -234,12 +245,14 @@ impl ToPolling {
         let mut action = cx.action().clone();
         let approval = || ActReference::parse(format!("cutover-{}", cx.id())).ok();
         action.approval = action.approval.or_else(approval);
+
         let Backfill { resent, lost, .. } = match self.0.cdc.backfill(&action).await {
             // A retired connector is listed only until its gap is resolved.
             Err(CdcError::NoConnector(_)) => return Ok(Outcome::Done),
             result => result?,
         };
         cx.set("backfill", &json!({ "resent": resent, "lost": lost })).await?;
+
         let mut text = format!("queued {resent} missing events");
         if lost > 0 {
             text += &format!("; {lost} others had been deleted from the outbox");

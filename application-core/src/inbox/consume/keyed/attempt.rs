@@ -41,6 +41,7 @@ impl Keyed {
                     }
                     Answer::Duplicate | Answer::Stored => self.shared().scheduler.not_attempted(),
                 }
+
                 self.consume.observer.observe(Observation::Applied(record.partition, &[answer]));
                 return Ok((
                     if answer == Answer::Stored { Outcome::Stored } else { Outcome::Done },
@@ -49,6 +50,7 @@ impl Keyed {
             }
             Err(error) => error,
         };
+
         let (failure, kind) = match error {
             ApplyError::Store(error) => return Err(error),
             ApplyError::Full => {
@@ -60,6 +62,7 @@ impl Keyed {
             }
             ApplyError::Failed(failure) => (failure, FailureKind::Rejected),
         };
+
         self.consume.observer.attempt_failed();
         // Other classes describe the record itself: the receiver was not asked, and a retry cannot
         // help.
@@ -70,12 +73,14 @@ impl Keyed {
                 let mut shared = self.shared();
                 let verdict = shared.scheduler.failed(task, kind, &failure, self.now());
                 let is_current = !shared.scheduler.is_leftover(task);
+
                 // A leftover started before the last outage ended, so its failure is reported only
                 // if it throttles.
                 if is_current || matches!(kind, FailureKind::Throttled(_)) {
                     shared.last_failure.clone_from(&failure.reason);
                     shared.is_rejecting = kind == FailureKind::Rejected;
                 }
+
                 if is_current && response.is_none() && verdict.retry.is_some() {
                     shared.unanswered.insert(task.assignment());
                 } else if is_current {
@@ -83,15 +88,18 @@ impl Keyed {
                 }
                 verdict
             };
+
             if let Some(outage) = verdict.outage {
                 self.persist(record.partition, || self.retries.reopen(&record.topic, outage))
                     .await?;
             }
             retry = verdict.retry;
         }
+
         if self.dead_letter(task, &failure, response.as_ref(), retry).await? {
             return Ok((Outcome::Done, None));
         }
+
         let outcome = self.store(record, &failure, response.as_ref(), retry).await?;
         Ok((outcome, retry))
     }
@@ -134,6 +142,7 @@ impl Keyed {
         if retry.is_some() && !self.gives_up_probe(task, response).await? {
             return Ok(false);
         }
+
         let (earlier, read_at) = item.failing_for;
         let failing_for = task
             .entry
@@ -160,6 +169,7 @@ impl Keyed {
         if !is_poison || !self.shared().scheduler.may_give_up(task) {
             return Ok(false);
         }
+
         let record = task.entry.item.reading.record();
         let is_buffered = self.shared().scheduler.has_successor(task);
         let has_successor = is_buffered
@@ -179,6 +189,7 @@ impl Keyed {
         if self.persist(record.partition, store).await? == HoldOutcome::Full {
             return Ok(Outcome::Full { attempted: true });
         }
+
         match retry {
             Some(_) => {
                 (self.consume.observer).observe(Observation::Retried(record.partition, failure))

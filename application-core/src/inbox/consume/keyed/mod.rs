@@ -202,6 +202,7 @@ impl Run<'_> {
             .or_insert_with(|| (Vec::new(), context.waker().clone()))
             .1
             .clone_from(context.waker());
+
         while let Poll::Ready(Some(ended)) = self.tasks.poll_next_unpin(context) {
             let ended = ended?;
             self.next_load = self.next_load.min(keyed.now() + ended.next_due);
@@ -211,6 +212,7 @@ impl Run<'_> {
             // The last task may have reported a stall of its own, so make `report_stall` clear it.
             self.stall.is_reported |= self.tasks.is_empty();
         }
+
         let bytes = |origin| keyed.shared().scheduler.bytes(self.assignment, origin);
         let is_crowded = self.feed.holds(bytes(Origin::Fetched), bytes(Origin::Stored));
         let mut progressed =
@@ -225,10 +227,12 @@ impl Run<'_> {
                 waker.wake_by_ref();
             }
         }
+
         if let Some((mailbox, _)) = shared.mailboxes.get_mut(&self.assignment) {
             progressed |= !mailbox.is_empty();
             self.tasks.extend(mailbox.drain(..).map(|task| keyed.execute(task).boxed()));
         }
+
         let offset = shared.scheduler.offset(self.assignment);
         let reads_ahead = !self.draining && shared.scheduler.should_read_ahead(self.assignment);
         let load = (!self.draining && self.load.is_none()).then_some(self.next_load);
@@ -238,16 +242,19 @@ impl Run<'_> {
         if let Some(offset) = offset {
             self.feed.finished(offset);
         }
+
         progressed |= reads_ahead && self.read_ahead();
         let store_check = self.report_stall(context, now);
         if self.draining && self.tasks.is_empty() {
             return Poll::Ready(Ok(()));
         }
+
         if let Some(deadline) = [dispatch, load, store_check].into_iter().flatten().min()
             && self.alarm.as_ref().is_none_or(|(at, _)| deadline < *at)
         {
             self.alarm = Some((deadline, keyed.consume.timer.sleep(deadline.saturating_sub(now))));
         }
+
         progressed |=
             self.alarm.take_if(|(_, sleep)| sleep.poll_unpin(context).is_ready()).is_some();
         if progressed {
@@ -304,10 +311,12 @@ impl Run<'_> {
                 async move { keyed.retries.due(topic, partition, &except, room).await }.boxed()
             });
         }
+
         let Some(Poll::Ready(loaded)) = self.load.as_mut().map(|load| load.poll_unpin(context))
         else {
             return Ok(false);
         };
+
         self.load = None;
         match loaded {
             Ok(records) => {
@@ -338,6 +347,7 @@ impl Run<'_> {
         if origin == Origin::Fetched && matches!(reading, Reading::NotSubscribed(_)) {
             return scheduler.skip(self.assignment, offset);
         }
+
         let item = Item { reading, failing_for: (failing_for, self.keyed.now()), released };
         scheduler.push(self.assignment, key, Entry { origin, offset, bytes, attempts, item });
     }

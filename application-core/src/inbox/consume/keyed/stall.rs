@@ -50,6 +50,7 @@ impl Run<'_> {
         let is_buffered = |origin| shared.scheduler.bytes(self.assignment, origin) > 0;
         let has_records =
             pause.is_some() && (is_buffered(Origin::Fetched) || is_buffered(Origin::Stored));
+
         let outstanding = self.stall.outstanding.unwrap_or(Outstanding::Unanswered);
         let reason = match pause {
             Some(pause) => (has_records || outstanding != Outstanding::Nothing)
@@ -70,6 +71,7 @@ impl Run<'_> {
             self.stall.query = Some(keyed.retries.outstanding(self.topic, self.partition));
             context.waker().wake_by_ref();
         }
+
         let observer = &keyed.consume.observer;
         match &reason {
             Some(reason) => observer.observe(Observation::Waits(self.partition, reason)),
@@ -78,6 +80,7 @@ impl Run<'_> {
             }
             None => {}
         }
+
         self.stall.is_reported = reason.is_some();
         store_check.filter(|_| self.stall.query.is_none()).map(|at| at.max(self.stall.next_query))
     }
@@ -93,6 +96,7 @@ impl Run<'_> {
         let keyed = self.keyed;
         let failed_at = keyed.shared().store_failed_at.get(&self.partition).copied();
         let mut store_check = failed_at.map(|at| at + STORE_FAILS_WITHIN);
+
         // A query is finished even if its stall has ended, because it may hold a connection.
         if let Some(query) = &mut self.stall.query
             && let Poll::Ready(answer) = query.poll_unpin(context)

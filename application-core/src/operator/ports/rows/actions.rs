@@ -82,6 +82,7 @@ pub fn bulk_status<'r, R: Row<'r>>(
     let refusals = refusals.into_iter().map(|row| Ok((row.id("event_id")?, row.get("refusal")?)));
     let bulk = bulk(row)?;
     let filter = row.text("filter")?;
+
     Ok(BulkStatus {
         id: row.id("bulk_id")?,
         state: bulk.state,

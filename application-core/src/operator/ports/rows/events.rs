@@ -18,6 +18,7 @@ pub fn event<'r>(row: impl Row<'r>, id: &EventId) -> Decoded<StoredEvent> {
     let head = Envelope::read(row.text("head")?)
         .map_err(|error| InvalidData(format!("event {id} has an invalid envelope: {error}")))?;
     let lane: Option<i32> = row.get("lane")?;
+
     Ok(StoredEvent {
         details: EventDetails {
             position: row.get("position")?,
@@ -56,6 +57,7 @@ pub fn page<'r>(rows: impl Iterator<Item = impl Row<'r>>, limit: u32) -> Decoded
             events.push(summary(row)?);
         }
     }
+
     let next = match events.last() {
         Some(last) if events.len() == limit as usize => Some(last.position),
         _ => further,
@@ -95,6 +97,7 @@ pub fn attempts<'r>(rows: impl DoubleEndedIterator<Item = impl Row<'r>>) -> Deco
                 AttemptEnd::NotAcknowledged { failure: failure(row)?, others: row.count("others")? }
             }
         };
+
         let sent_at = row.instant("sent_at")?;
         Ok(Attempt { sent_at, end })
     });

@@ -104,6 +104,7 @@ async fn an_acknowledged_event_is_a_valid_envelope_and_a_rejected_one_is_not_rep
     let destination = destination();
     let publisher = start(&destination).await;
     assert_eq!(publisher.check().await.unwrap_err().code(), "DESTINATION_MISSING");
+
     let early = publisher.publish("v-1", &viewed("/early")).await.unwrap();
     assert!(matches!(early, Outcome::Rejected(_)), "{early:?}");
 
@@ -111,6 +112,7 @@ async fn an_acknowledged_event_is_a_valid_envelope_and_a_rejected_one_is_not_rep
     let huge = viewed(&"/".repeat(2 << 20));
     let huge = publisher.publish("v-1", &huge).await.unwrap();
     assert_eq!((huge.name(), huge.failure().unwrap().code()), ("REJECTED", "RECORD_TOO_LARGE"));
+
     let metadata = Metadata {
         event_id: Some("e-1".into()),
         tenant_id: Some("acme".into()),
@@ -127,14 +129,17 @@ async fn an_acknowledged_event_is_a_valid_envelope_and_a_rejected_one_is_not_rep
     let envelope: serde_json::Value = serde_json::from_slice(record.payload().unwrap()).unwrap();
     assert_eq!(envelope["payload"], serde_json::json!({"path": "/"}));
     assert_eq!(envelope["aggregate"]["id"], "v \"1\"");
+
     let key =
         domain_core::hashing::PartitionKey::derive("acme", "site-events", "visitor", "v \"1\"");
     assert_eq!(record.key(), Some(key.as_str().as_bytes()));
+
     let headers =
         record.headers().unwrap().iter().map(|header| (header.key, header.value.unwrap()));
     let expected: [(_, &[u8]); 3] =
         [("id", b"e-1"), ("contract-id", b"site.page.viewed"), ("payload-version", b"1")];
     assert_eq!(headers.collect::<Vec<_>>(), expected);
+
     // One acknowledged and two rejected.
     assert_eq!(Outcome::NAMES.map(|name| outcome_count(&publisher, name)), [1, 0, 2, 0]);
 }
@@ -145,6 +150,7 @@ async fn the_destination_sets_the_format_and_an_abandoned_call_is_indeterminate(
     (destination.format, destination.key) = (Format::Payload, KeySource::AggregateId);
     let publisher = start(&destination).await;
     create_topic(&destination, &publisher).await;
+
     // Polled once, which hands the record to the client, and then dropped.
     let event = viewed("/a");
     let outcome = tokio::select! {
@@ -153,6 +159,7 @@ async fn the_destination_sets_the_format_and_an_abandoned_call_is_indeterminate(
         () = std::future::ready(()) => "INDETERMINATE",
     };
     assert_eq!(outcome_count(&publisher, outcome), 1);
+
     let record = first_record(&destination.topic);
     assert_eq!(record.key(), Some(&b"v-1"[..]));
     assert_eq!(record.payload(), Some(&br#"{"path":"/a"}"#[..]));
@@ -165,11 +172,13 @@ async fn misuse_is_an_error_and_sends_nothing() {
 
     let mut destination = destination();
     destination.tenants = TenantMode::Forbidden;
+
     let publisher = start(&destination).await;
     let path = "/".to_owned();
     let secret = Some("secret value".to_owned());
     let bad =
         Metadata { tenant_id: Some("acme".into()), causation_id: secret, ..Metadata::default() };
+
     for (result, expected) in [
         (
             publisher.publish("v-1", &Ordered { path: path.clone() }).await,
@@ -193,6 +202,7 @@ async fn normalizes_request_ids_as_an_append_does() {
     destination.normalize_request_ids = true;
     let publisher = start(&destination).await;
     create_topic(&destination, &publisher).await;
+
     let mut records = records(&destination.topic);
     let cases = include_str!("../../../../golden/request-ids.json");
     for case in serde_json::from_str::<Vec<serde_json::Value>>(cases).unwrap() {
@@ -214,6 +224,7 @@ async fn follows_the_partitioner() {
     let publisher = start(&destination).await;
     create_topic_with(&destination, &publisher, 7).await;
     let mut first_partition = records(&destination.topic);
+
     // Each key's CRC-32 is a multiple of 7.
     for key in ["v-0", "v-15", "v-17", "v-27"] {
         publisher.publish(key, &viewed("/")).await.unwrap();

@@ -130,6 +130,7 @@ impl<E: Serialize> ReceivedBuilder<E> {
         if self.envelope["correlationId"].is_null() {
             self.envelope["correlationId"] = self.envelope["eventId"].clone();
         }
+
         let record =
             self.record().map_err(|error| format!("cannot serialize the payload: {error}"))?;
         let mut subscription = Subscription::new(usize::MAX);
@@ -146,6 +147,7 @@ impl<E: Serialize> ReceivedBuilder<E> {
             envelope: &self.envelope,
             payload: &to_raw_value(&self.payload)?,
         })?;
+
         let captured = Captured {
             sha256: envelope_sha256(&document),
             offset: 0,
@@ -159,6 +161,7 @@ impl<E: Serialize> ReceivedBuilder<E> {
             content: Content::Envelope(&document),
         };
         let text = |name| Some(String::from_utf8_lossy(captured.header(name)?).into_owned());
+
         Ok(Record {
             topic: "test".into(),
             partition: 0,

@@ -16,6 +16,7 @@ async fn applies_once_in_order_before_committing_offsets() {
             fixture.order(aggregate, sequence);
         }
     }
+
     fixture.flush();
     let mut single = fixture.configuration();
     single.window_records = 1;
@@ -24,6 +25,7 @@ async fn applies_once_in_order_before_committing_offsets() {
         (fixture.count().await > 250).then_some(())
     })
     .await;
+
     first.stop().await;
     let before = fixture.count().await;
     let transactions = sqlx::query_scalar("SELECT count(DISTINCT xmin::text) FROM effect");
@@ -36,6 +38,7 @@ async fn applies_once_in_order_before_committing_offsets() {
     let progress = second.status.progress();
     assert_eq!((progress.applied + before.unsigned_abs(), progress.duplicates), (500, 0));
     assert!(second.status.reasons().is_empty());
+
     second.stop().await;
     fixture.assert_order().await;
 }
@@ -48,11 +51,13 @@ async fn duplicates_have_no_effect() {
     for sequence in [1, 2, 1, 2, 3] {
         fixture.order("a", sequence);
     }
+
     fixture.flush();
     let first = fixture.consume(fixture.configuration());
     fixture.await_applied(3).await;
     fixture.await_caught_up().await;
     first.stop().await;
+
     // A renamed group starts from the beginning, but the inbox is keyed by the consumer's name.
     let mut renamed = fixture.configuration();
     renamed.group = Some(format!("{}-renamed", fixture.topic));
@@ -73,6 +78,7 @@ async fn inbox_rows_outlive_the_requeue_horizon_and_the_topic_retention() {
                 SELECT 'notes', 0, 'system', id, '', now() - interval '1 hour' * (37 * 24 + hours)
                   FROM (VALUES ('kept', -1), ('expired', 1)) AS ages (id, hours)";
     fixture.pool.execute(rows).await.unwrap();
+
     let consumer = fixture.consume(fixture.configuration());
     let left = eventually("inbox cleanup runs", async || {
         let left = sqlx::query_scalar("SELECT event_id FROM countersign.inbox_consumption");
@@ -80,6 +86,7 @@ async fn inbox_rows_outlive_the_requeue_horizon_and_the_topic_retention() {
         (left.len() < 2).then_some(left)
     });
     assert_eq!(left.await, ["kept"]);
+
     consumer.stop().await;
 }
 
@@ -90,6 +97,7 @@ async fn waits_for_an_unavailable_database() {
     let consumer = fixture.consume(fixture.configuration());
     fixture.order("a", 1);
     fixture.await_applied(1).await;
+
     let name = &fixture.topic;
     let outside = ConsumerFixture::new().await;
     let refuse = |allow| format!("ALTER DATABASE {name} ALLOW_CONNECTIONS {allow}");
@@ -98,6 +106,7 @@ async fn waits_for_an_unavailable_database() {
     for statement in [refuse(false), end] {
         outside.pool.execute(sqlx::AssertSqlSafe(statement)).await.unwrap();
     }
+
     fixture.order("a", 2);
     fixture.flush();
     consumer.await_problem("stands still").await;
@@ -106,10 +115,12 @@ async fn waits_for_an_unavailable_database() {
         offsets.values().any(|(committed, end)| committed < end),
         "the offset passed an unprocessed record: {offsets:?}"
     );
+
     let allow = sqlx::AssertSqlSafe(refuse(true));
     outside.pool.execute(allow).await.unwrap();
     fixture.await_applied(2).await;
     assert!(fixture.holds().await.is_empty());
+
     eventually("the consumer is healthy", async || {
         consumer.status.reasons().is_empty().then_some(())
     })
@@ -134,15 +145,18 @@ async fn slow_handler_does_not_block_other_partitions() {
             record_effect(tx, order).await
         }
     });
+
     fixture.order("slow", 1);
     for aggregate in 0..40 {
         fixture.order(&format!("a{aggregate}"), 1);
     }
+
     fixture.flush();
     // The key `slow` blocks one of four partitions, and most other keys are in the rest.
     eventually("others", async || (fixture.count().await >= 20).then_some(())).await;
     consumer.stop().await;
     assert!(!fixture.effects().await.contains(&"slow-1".to_owned()));
+
     stuck.store(false, Ordering::Relaxed);
     let again = fixture.consume(fixture.configuration());
     fixture.await_applied(41).await;
@@ -170,12 +184,14 @@ async fn a_blocked_handler_holds_its_offset_but_not_a_rebalance() {
     const EVENTS: u32 = 100;
     let fixture = ConsumerFixture::new().await;
     let (release, released) = tokio::sync::watch::channel(false);
+
     let entered = Arc::new(AtomicBool::new(false));
     let member = || {
         let (released, entered) = (released.clone(), Arc::clone(&entered));
         let mut configuration = fixture.configuration();
         // An eager rebalance revokes every partition, including the blocked one.
         configuration.eager = true;
+
         fixture.consume_with(configuration, move |tx, order| {
             let (mut released, entered) = (released.clone(), Arc::clone(&entered));
             async move {
@@ -188,6 +204,7 @@ async fn a_blocked_handler_holds_its_offset_but_not_a_rebalance() {
         })
     };
     let first = member();
+
     fixture.order("a", 1);
     fixture.await_applied(1).await;
     fixture.await_caught_up().await;
@@ -196,6 +213,7 @@ async fn a_blocked_handler_holds_its_offset_but_not_a_rebalance() {
         fixture.order("a", sequence);
         (0..100).for_each(|_| fixture.send("a", unsubscribed.as_bytes()));
     }
+
     fixture.flush();
     eventually("the handler is blocked", async || entered.load(Ordering::Relaxed).then_some(()))
         .await;
@@ -212,6 +230,7 @@ async fn a_blocked_handler_holds_its_offset_but_not_a_rebalance() {
     fixture.await_caught_up().await;
     fixture.assert_order().await;
     assert!(fixture.holds().await.is_empty());
+
     first.stop().await;
     second.stop().await;
 }

@@ -12,9 +12,11 @@ async fn a_key_in_backoff_delays_neither_other_keys_nor_the_offset() {
     for sequence in 1..=5 {
         (0..20).for_each(|number| fixture.order(&format!("a{number}"), sequence));
     }
+
     fixture.flush();
     let mut policy = Policy::default();
     policy.retry_schedule = vec![Duration::from_millis(200); 1_000];
+
     let consumer = Consumer::new("notes", &fixture.pool)
         .on(|tx, order| async move {
             record_effect(tx, order).await.map_err(|error| Later(error.to_string()).into())
@@ -22,6 +24,7 @@ async fn a_key_in_backoff_delays_neither_other_keys_nor_the_offset() {
         .by_key(policy)
         .subscribe(fixture.configuration())
         .unwrap();
+
     let checks = async {
         // All 100 events except `a0-2` and the three behind it.
         fixture.await_applied(96).await;

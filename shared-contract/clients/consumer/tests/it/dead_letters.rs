@@ -20,6 +20,7 @@ async fn forwards_the_trace_context_but_no_unknown_header() {
     fixture.create_topic(&dead_letters, 1).await;
     let mut client = ClientConfig::new();
     client.set("bootstrap.servers", &fixture.brokers);
+
     let headers = [(header::TRACEPARENT, TRACEPARENT), ("x-unknown", "1")];
     let headers = headers.iter().fold(OwnedHeaders::new(), |all, &(key, value)| {
         let value = Some(value);
@@ -38,6 +39,7 @@ async fn forwards_the_trace_context_but_no_unknown_header() {
         traceparent.get_or_init(|| order.event.record.headers.traceparent.clone());
         async { Err("rejected".into()) }
     });
+
     eventually("a dead letter", async || {
         (consumer.status.progress().dead_letters == 1).then_some(())
     })
@@ -49,6 +51,7 @@ async fn forwards_the_trace_context_but_no_unknown_header() {
     let mut start = TopicPartitionList::new();
     start.add_partition_offset(&dead_letters, 0, Offset::Beginning).unwrap();
     reader.assign(&start).unwrap();
+
     let letter = reader.poll(LIMIT).unwrap().unwrap();
     let value_of = |name| {
         let mut headers = letter.headers().unwrap().iter();
@@ -67,6 +70,7 @@ async fn holds_a_record_that_the_dead_letter_topic_rejects() {
     let admin = fixture.admin();
     let created = admin.create_topics([&topic], &AdminOptions::new()).await;
     assert_eq!(created.unwrap(), [Ok(dead_letters.clone())]);
+
     fixture.send("a", b"malformed");
     fixture.flush();
 
@@ -77,5 +81,6 @@ async fn holds_a_record_that_the_dead_letter_topic_rejects() {
     fixture.await_holds(1).await;
     fixture.await_caught_up().await;
     assert_eq!(consumer.status.progress().dead_letters, 0);
+
     consumer.stop().await;
 }

@@ -32,6 +32,7 @@ async fn fail(tx: &mut Transaction, key: &str, calls: &AtomicU32) -> anyhow::Res
         "trigger" => "INSERT INTO bad VALUES ('x') RETURNING 1 AS totl",
         _ => "INSERT INTO effect DEFAULT VALUES RETURNING 1 AS totl",
     };
+
     let row = match key {
         "context" => tx.fetch_one(statement).await.context("add the total")?,
         _ => tx.fetch_one(statement).await?,
@@ -46,6 +47,7 @@ async fn each_error_has_its_own_cause_with_and_without_anyhow() {
     // succeeds.
     let groups = [(&CAUSES[..3], "later"), (&CAUSES[3..], "wrapped")];
     let cases = groups.map(|group| [(group, true), (group, false)]);
+
     for ((causes, postponed), through_anyhow) in cases.concat() {
         let fixture = ConsumerFixture::new().await;
         let trigger = "CREATE FUNCTION reject() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'rejected'; END $$;
@@ -54,10 +56,12 @@ async fn each_error_has_its_own_cause_with_and_without_anyhow() {
         for key in causes.iter().map(|(key, _)| *key).chain([postponed]) {
             fixture.order(key, 1);
         }
+
         fixture.flush();
         let calls = Arc::new(AtomicU32::new(0));
         let mut policy = Policy::default();
         policy.retry_schedule = vec![Duration::from_millis(10)];
+
         let consumer = Consumer::with_pool("notes", &fixture.pool)
             .handle(async move |tx, order: Received<OrderPlaced>| {
                 let key = order.event.aggregate.id().as_str();
@@ -73,6 +77,7 @@ async fn each_error_has_its_own_cause_with_and_without_anyhow() {
             .by_key(policy)
             .subscribe(fixture.configuration())
             .unwrap();
+
         let finished = async {
             fixture.await_holds(causes.len()).await;
             let count = "SELECT count(*) FROM countersign.inbox_consumption";
@@ -89,9 +94,11 @@ async fn each_error_has_its_own_cause_with_and_without_anyhow() {
         let reasons =
             Vec::from_iter(fixture.holds().await.into_iter().map(|hold| hold.trouble.reason));
         assert_eq!(fixture.count().await, 1, "{reasons:#?}");
+
         for (key, cause) in causes {
             assert!(reasons.iter().any(|reason| reason.contains(cause)), "{key}: {reasons:#?}");
         }
+
         for wrong in ["hunter2", "countersign migrate", "server log"] {
             assert!(!reasons.concat().contains(wrong), "{reasons:#?}");
         }

@@ -85,6 +85,7 @@ impl ConsumerFixture {
             producer: config.create().unwrap(),
         };
         fixture.create_topic(&fixture.topic, partitions).await;
+
         // A leader appears in the metadata before it accepts records.
         // The retry of a first batch would follow the second.
         eventually("every leader answers", async || {
@@ -266,12 +267,14 @@ impl ConsumerFixture {
     pub(crate) async fn committed_and_end_offsets(&self) -> BTreeMap<i32, (i64, i64)> {
         let (brokers, topic) = (self.brokers.clone(), self.topic.clone());
         let partitions = self.partitions;
+
         let fetch_offsets = move || {
             let mut config = ClientConfig::new();
             config.set("bootstrap.servers", &brokers).set("group.id", &topic);
             let consumer: BaseConsumer = config.create().unwrap();
             let mut all = TopicPartitionList::new();
             all.add_partition_range(&topic, 0, partitions - 1);
+
             let committed = consumer.committed_offsets(all, LIMIT).unwrap();
             let lag = committed.elements().into_iter().map(|found| {
                 let (_, end) = consumer.fetch_watermarks(&topic, found.partition(), LIMIT).unwrap();

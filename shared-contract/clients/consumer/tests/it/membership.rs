@@ -11,6 +11,7 @@ async fn members_come_and_go(eager: bool) {
     let mut configuration = fixture.configuration();
     configuration.eager = eager;
     configuration.window_records = 20;
+
     let mut members: Vec<RunningConsumer> = vec![fixture.consume(configuration.clone())];
     let mut sequence = 0;
     let mut write = |rounds| {
@@ -22,6 +23,7 @@ async fn members_come_and_go(eager: bool) {
         }
         i64::from(sequence) * 20
     };
+
     for round in 0..6 {
         let written = write(20);
         if round % 2 == 0 {
@@ -32,6 +34,7 @@ async fn members_come_and_go(eager: bool) {
         eventually("some effects", async || (fixture.count().await >= written / 2).then_some(()))
             .await;
     }
+
     let written = write(1);
     fixture.flush();
     fixture.await_applied(written).await;
@@ -39,6 +42,7 @@ async fn members_come_and_go(eager: bool) {
     for member in members {
         member.stop().await;
     }
+
     fixture.assert_order().await;
     assert!(fixture.holds().await.is_empty());
 }
@@ -64,10 +68,12 @@ async fn stopped_member_releases_its_partitions() {
     second.await_partitions(2).await;
     first.await_partitions(2).await;
     first.stop().await;
+
     let admin = fixture.admin();
     let groups = admin.inner().fetch_group_list(Some(&fixture.topic), LIMIT);
     let members = groups.unwrap().groups()[0].members().len();
     assert_eq!(members, 1, "the stopped member has left the group");
+
     second.await_partitions(4).await;
     second.stop().await;
 }
@@ -97,6 +103,7 @@ async fn stops_without_committing_when_a_hold_cannot_be_stored() {
         .execute(&fixture.pool)
         .await
         .unwrap();
+
     let ended =
         tokio::time::timeout(LIMIT, fixture.consume(fixture.configuration()).await_failure());
     let error = ended.await.expect("the consumer stops");
@@ -113,9 +120,11 @@ async fn the_client_is_closed_by_its_own_thread() {
     let mut configuration = fixture.configuration();
     configuration.topic = format!("{}.seven", fixture.topic);
     fixture.create_topic(&configuration.topic, 7).await;
+
     let consumer = fixture.consume(configuration);
     consumer.await_partitions(7).await;
     consumer.stop().await;
+
     let logged = log::captured();
     let mut revoked = logged.lines().filter(|line| {
         line.contains("partitions revoked") && line.contains("[0, 1, 2, 3, 4, 5, 6]")
@@ -131,6 +140,7 @@ async fn inbox_purge_does_not_delay_shutdown() {
     let mut slow = fixture.pool.begin().await.unwrap();
     let lock = "LOCK TABLE countersign.inbox_consumption IN EXCLUSIVE MODE";
     sqlx::query(lock).execute(&mut *slow).await.unwrap();
+
     let consumer = fixture.consume(fixture.configuration());
     eventually("the purge is blocked", async || {
         let waits = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
@@ -140,6 +150,7 @@ async fn inbox_purge_does_not_delay_shutdown() {
         (waits > 0).then_some(())
     })
     .await;
+
     // Wait for the group join, so that it does not count towards the stop.
     consumer.await_partitions(4).await;
     // The blocked statement would take nine seconds to time out.

@@ -39,6 +39,7 @@ async fn find_violations(mode: HandlerMode) -> Vec<String> {
             .await;
     let repeatable = "ALTER TABLE effect DROP CONSTRAINT effect_event_id_key";
     fixture.pool.execute(repeatable).await.unwrap();
+
     for (partition, misbehaviour) in (0..).zip(Misbehaviour::ALL) {
         for letter in BATCH {
             let (key, contract) =
@@ -59,11 +60,13 @@ async fn find_violations(mode: HandlerMode) -> Vec<String> {
             async move { handle(&mut tx, event, &pool).await.map(|()| tx) }
         })
     };
+
     if mode.by_key {
         let mut policy = Policy::default();
         policy.retry_schedule = vec![Duration::from_millis(10)];
         consumer = consumer.by_key(policy);
     }
+
     let consumer = consumer.connections(4).handler_timeout(Duration::from_secs(3));
     let consumer = consumer.subscribe(fixture.configuration()).unwrap();
     let settled = async {
@@ -81,6 +84,7 @@ async fn find_violations(mode: HandlerMode) -> Vec<String> {
     let holds = fixture.holds().await.into_iter();
     let holds: BTreeMap<_, _> =
         holds.map(|hold| (hold.record.to_string(), hold.trouble.reason)).collect();
+
     let mut wrong = Vec::new();
     for (partition, misbehaviour) in Misbehaviour::ALL.into_iter().enumerate() {
         for (offset, letter) in BATCH.into_iter().enumerate() {

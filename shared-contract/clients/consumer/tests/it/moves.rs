@@ -14,6 +14,7 @@ async fn two_members_finish_a_declared_previous_topic_and_take_its_held_records_
     };
     fixture.mark_bad("a0-1").await;
     send(&fixture, 1);
+
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_applied(7).await;
     fixture.await_holds(1).await;
@@ -25,10 +26,12 @@ async fn two_members_finish_a_declared_previous_topic_and_take_its_held_records_
     configuration.topic.clone_from(&fixture.topic);
     fixture.create_topic(&fixture.topic, 2).await;
     send(&fixture, 3);
+
     let [first, second] = [(); 2].map(|()| {
         let consumer = Consumer::new("notes", &fixture.pool).on(record_effect);
         consumer.subscribe(configuration.clone()).unwrap().moved_from(&old)
     });
+
     let checks = async {
         // Three events for each of the seven keys that are not held.
         fixture.await_applied(21).await;
@@ -38,10 +41,12 @@ async fn two_members_finish_a_declared_previous_topic_and_take_its_held_records_
         fixture.resume(&holds[0], Resume::Retry).await;
         fixture.await_applied(24).await;
     };
+
     tokio::select! {
         ended = first.run(checks) => ended.unwrap(),
         ended = second.run(std::future::pending()) => panic!("{ended:?}"),
     }
+
     fixture.assert_order().await;
     let moves = sqlx::query_scalar(
         "SELECT count(*) FROM countersign.outbox_audit WHERE act = 'topic_moved'",

@@ -21,14 +21,17 @@ async fn holds_a_poisoned_key_until_an_operator_acts() {
             fixture.order(aggregate, sequence);
         }
     }
+
     fixture.flush();
     let first = fixture.consume(fixture.configuration());
     fixture.await_applied(9).await;
     fixture.await_caught_up().await;
     first.stop().await;
+
     // The hold survives a restart, and new records are stored behind it.
     let restarted = fixture.consume(fixture.configuration());
     restarted.await_partitions(4).await;
+
     // Two rebalances move every partition to another member.
     let second = fixture.consume(fixture.configuration());
     second.await_partitions(2).await;
@@ -38,9 +41,11 @@ async fn holds_a_poisoned_key_until_an_operator_acts() {
     fixture.flush();
     fixture.await_applied(10).await;
     fixture.await_caught_up().await;
+
     let holds = fixture.holds().await;
     assert_eq!(holds.len(), 1);
     assert_eq!((holds[0].trouble.class, holds[0].behind), (TroubleClass::HandlerFailed, 3));
+
     // Retried before the fix, the record is held again.
     fixture.resume(&holds[0], Resume::Retry).await;
     let again = eventually("held again", async || {
@@ -48,6 +53,7 @@ async fn holds_a_poisoned_key_until_an_operator_acts() {
         fixture.holds().await.into_iter().find(newer)
     })
     .await;
+
     let stale = OperatorAction::Resume(ResumeRequest {
         record: again.record.clone(),
         row_version: holds[0].row_version,
@@ -55,6 +61,7 @@ async fn holds_a_poisoned_key_until_an_operator_acts() {
     });
     let skipped = fixture.perform("ada", "stale", &stale).await;
     assert_eq!(skipped, Err(Refusal::HeldAnew(again.row_version)));
+
     fixture.clear_bad().await;
     fixture.resume(&again, Resume::Retry).await;
     fixture.await_applied(14).await;
@@ -71,6 +78,7 @@ async fn classifies_each_kind_of_poison_record() {
     fixture.flush();
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_applied(1).await;
+
     let poison = [
         ("torn", b"\xff{".to_vec(), TroubleClass::Unreadable),
         ("later", document("later", 1, 9, good).into(), TroubleClass::UnknownContract),
@@ -85,18 +93,22 @@ async fn classifies_each_kind_of_poison_record() {
             TroubleClass::IdentityCollision,
         ),
     ];
+
     for (key, value, _) in &poison {
         fixture.send(key, value);
         fixture.order(key, 2);
     }
+
     fixture.flush();
     fixture.await_holds(poison.len()).await;
     fixture.await_caught_up().await;
     let found: BTreeSet<_> = fixture.holds().await.iter().map(|hold| hold.trouble.class).collect();
     assert_eq!(found, poison.iter().map(|(_, _, class)| *class).collect());
+
     for hold in fixture.holds().await {
         fixture.resume(&hold, Resume::Skip).await;
     }
+
     fixture.await_applied(5).await;
     consumer.stop().await;
     assert!(fixture.holds().await.is_empty());
@@ -114,10 +126,12 @@ async fn holds_records_with_binary_headers_or_huge_keys() {
     fixture.send_malformed(b"k", "id", &key);
     fixture.order("a", 1);
     fixture.flush();
+
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_applied(1).await;
     fixture.await_caught_up().await;
     assert_eq!(fixture.holds().await.len(), 3);
+
     // Skipping a record also skips its duplicates.
     while let Some(hold) = fixture.holds().await.first() {
         fixture.resume(hold, Resume::Skip).await;
@@ -135,12 +149,14 @@ async fn dead_letter_id_is_stable() {
     fixture.order("a", 1);
     fixture.order("a", 2);
     fixture.flush();
+
     let mut configuration = fixture.configuration();
     configuration.dead_letter_topic = Some(letters.clone());
     let first = fixture.consume(configuration.clone());
     fixture.await_applied(1).await;
     fixture.await_caught_up().await;
     first.stop().await;
+
     // Simulates a crash between the acknowledgement and the offset commit.
     configuration.group = Some(format!("{}-again", fixture.topic));
     let second = fixture.consume(configuration);
@@ -150,6 +166,7 @@ async fn dead_letter_id_is_stable() {
     .await;
     second.stop().await;
     assert!(fixture.holds().await.is_empty());
+
     let [first, second] = two_letters(&fixture, &letters).await;
     assert_eq!(first, second, "one identity, and the same bytes");
     assert_eq!(first.1, document("a", 1, 2, r#"{"total":1.5}"#).as_bytes());
@@ -165,6 +182,7 @@ async fn holds_a_record_if_the_dead_letter_topic_is_missing() {
     let mut configuration = fixture.configuration();
     configuration.dead_letter_topic = Some(format!("{}.missing", fixture.topic));
     configuration.connection.timeout = std::time::Duration::from_secs(1);
+
     let consumer = fixture.consume(configuration);
     consumer.await_problem("dead-letter topic").await;
     fixture.await_holds(1).await;
@@ -178,6 +196,7 @@ async fn deleted_offsets_stall_the_partition_and_raise_an_incident() {
     let fixture = ConsumerFixture::new().await;
     fixture.order("a", 1);
     fixture.flush();
+
     let first = fixture.consume(fixture.configuration());
     fixture.await_applied(1).await;
     fixture.await_caught_up().await;
@@ -185,6 +204,7 @@ async fn deleted_offsets_stall_the_partition_and_raise_an_incident() {
     for sequence in 2..=9 {
         fixture.order("a", sequence);
     }
+
     fixture.flush();
     let lag = fixture.committed_and_end_offsets().await;
     let (partition, (_, end)) = lag.into_iter().find(|(_, (next, end))| next < end).unwrap();
@@ -193,10 +213,12 @@ async fn deleted_offsets_stall_the_partition_and_raise_an_incident() {
     second.await_problem("stands still").await;
     let reason = second.status.stall_reasons().remove(0);
     assert!(reason.starts_with("consumption is stalled"), "{reason}");
+
     let incidents = second.status.topic_incidents();
     let codes: Vec<_> = incidents.iter().map(|incident| incident.code).collect();
     assert_eq!(codes, ["LOG_TRUNCATED"]);
     assert_eq!(fixture.count().await, 1);
+
     second.stop().await;
 }
 
@@ -208,6 +230,7 @@ async fn two_letters(fixture: &ConsumerFixture, topic: &str) -> [(Vec<u8>, Vec<u
     let mut all = TopicPartitionList::new();
     all.add_partition_offset(topic, 0, Offset::Beginning).unwrap();
     consumer.assign(&all).unwrap();
+
     let read = move || {
         [(); 2].map(|()| {
             let letter = consumer.poll(LIMIT).unwrap().unwrap();

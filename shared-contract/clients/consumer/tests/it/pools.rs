@@ -23,6 +23,7 @@ async fn tenant_pool(fixture: &ConsumerFixture) -> PgPool {
            GRANT ALL ON tenant.seen, tenant.secret, effect, bad TO "{name}-tenant""#
     );
     fixture.pool.execute(AssertSqlSafe(setup)).await.unwrap();
+
     let session = format!(
         r#"SET ROLE "{name}-tenant"; SET search_path = tenant; SET default_transaction_isolation = serializable"#
     );
@@ -52,11 +53,13 @@ async fn handlers_run_in_the_pools_sessions_and_follow_its_password() {
         })
         .subscribe(fixture.configuration())
         .unwrap();
+
     let apply = async |sequence| {
         fixture.order("a", sequence);
         fixture.flush();
         fixture.await_caught_up().await;
     };
+
     let rotate = async {
         apply(1).await;
         let rotate = format!(r#"ALTER ROLE "{name}" PASSWORD 'second'"#);
@@ -66,6 +69,7 @@ async fn handlers_run_in_the_pools_sessions_and_follow_its_password() {
             "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = $1";
         sqlx::query(disconnect).bind(name).execute(&fixture.pool).await.unwrap();
         apply(2).await;
+
         // Only the consumer's own connections hold a record.
         fixture.send("b", b"not an event");
         fixture.flush();
@@ -87,6 +91,7 @@ async fn separate_connections_warn_about_each_setting_that_differs() {
     let consumer = consumer.subscribe(fixture.configuration()).unwrap();
     fixture.order("a", 1);
     fixture.flush();
+
     let warned = async {
         fixture.await_applied(1).await;
         for setting in ["role", "search path", "isolation level"] {

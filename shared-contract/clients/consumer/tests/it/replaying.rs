@@ -43,6 +43,7 @@ impl<'s> TestReplay<'s> {
         };
         let done = fixture.perform("ada", id, &OperatorAction::Replay(request)).await;
         assert!(done.is_ok(), "{done:?}");
+
         let id = CommandId::parse(id).unwrap();
         Self { fixture, id }
     }
@@ -87,6 +88,7 @@ async fn replay_applies_only_missing_events() {
             fixture.order(aggregate, sequence);
         }
     }
+
     fixture.flush();
     let [first, second] = [(); 2].map(|()| fixture.consume(fixture.configuration()));
     let holds = fixture.await_holds(1).await;
@@ -100,10 +102,12 @@ async fn replay_applies_only_missing_events() {
     let counted = all.await_count().await;
     assert_eq!(counted.0, 30);
     assert_eq!(fixture.count().await, 29, "counting has no effect");
+
     let same =
         TestReplay::new(&fixture, "r-2", &fixture.topic, ReplayScope::default(), false).await;
     assert_eq!(same.await_count().await, counted);
     assert_eq!(same.step("ada", BulkStep::Cancel).await, Ok(()));
+
     let one =
         ReplayScope { events: vec![EventId::parse("a-2").unwrap()], ..ReplayScope::default() };
     let one = TestReplay::new(&fixture, "r-3", &fixture.topic, one, false).await;
@@ -114,6 +118,7 @@ async fn replay_applies_only_missing_events() {
     assert_eq!((done.left, done.trouble), (Some(0), None));
     assert_eq!(fixture.count().await, 30);
     assert_eq!(fixture.committed_and_end_offsets().await, lag);
+
     first.stop().await;
     second.stop().await;
 }
@@ -126,6 +131,7 @@ async fn reprocessing_needs_a_second_approver() {
     for sequence in 1..=20 {
         fixture.order("a", sequence);
     }
+
     fixture.flush();
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_applied(20).await;
@@ -133,6 +139,7 @@ async fn reprocessing_needs_a_second_approver() {
     let again =
         TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), true).await;
     assert_eq!(again.await_count().await.0, 20);
+
     for (operator, step, answer) in [
         ("ada", BulkStep::Apply, Err(Refusal::NoApproval)),
         ("ada", BulkStep::Approve, Err(Refusal::NoApproval)),
@@ -142,6 +149,7 @@ async fn reprocessing_needs_a_second_approver() {
     ] {
         assert_eq!(again.step(operator, step).await, answer);
     }
+
     again.wait_for_state(BulkState::Done).await;
     fixture.await_applied(20).await;
     fixture.assert_order().await;
@@ -155,6 +163,7 @@ async fn repeats_the_part_of_a_replay_that_a_restore_lost() {
     fixture.flush();
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_applied(10).await;
+
     let replay =
         TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), false).await;
     replay.await_count().await;
@@ -173,6 +182,7 @@ async fn repeats_the_part_of_a_replay_that_a_restore_lost() {
     let consumer = fixture.consume(fixture.configuration());
     replay.wait_for_state(BulkState::Done).await;
     assert_eq!(fixture.count().await, 10);
+
     fixture.assert_order().await;
     consumer.stop().await;
 }
@@ -189,6 +199,7 @@ async fn replays_dead_letters() {
     fixture.flush();
     let mut configuration = fixture.configuration();
     configuration.dead_letter_topic = Some(letters.clone());
+
     let consumer = fixture.consume(configuration);
     fixture.await_applied(1).await;
     fixture.await_caught_up().await;
@@ -196,6 +207,7 @@ async fn replays_dead_letters() {
     let replay = TestReplay::new(&fixture, "r-1", &letters, ReplayScope::default(), false).await;
     assert_eq!(replay.await_count().await.0, 1);
     assert_eq!(replay.step("ada", BulkStep::Apply).await, Ok(()));
+
     replay.wait_for_state(BulkState::Done).await;
     assert_eq!(fixture.effects().await, ["a-2", "a-1"]);
     consumer.stop().await;
@@ -227,11 +239,13 @@ async fn reprocessing_needs_the_destroy_permission() {
     let operators = Operators { store, view };
     let replay =
         TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), true).await;
+
     let plain = Role {
         permissions: [Permission::Read, Permission::Dispose].into(),
         destinations: Reach::All,
         tenants: Reach::All,
     };
+
     let oscar = Principal::with_roles(OperatorId::parse("oscar").unwrap(), [&plain]);
     let grace = Principal::owner(OperatorId::parse("grace").unwrap());
     let step = async |principal: &Principal, step: BulkStep| {
@@ -247,10 +261,12 @@ async fn reprocessing_needs_the_destroy_permission() {
         };
         operators.act(principal, order).await
     };
+
     for one in BulkStep::ALL {
         let denied = step(&oscar, *one).await;
         assert!(matches!(denied, Err(Denial::Missing(Permission::Destroy))), "{one}: {denied:?}");
     }
+
     let early = step(&grace, BulkStep::Approve).await;
     assert!(matches!(early, Err(Denial::Refused(Refusal::Uncounted))), "{early:?}");
     let waits_for = replay.status().await.waits_for().unwrap();
@@ -267,12 +283,14 @@ async fn failed_count_blocks_neither_replays_nor_consumption() {
     let missing = format!("{}.missing", fixture.topic);
     let impossible =
         TestReplay::new(&fixture, "r-1", &missing, ReplayScope::default(), false).await;
+
     let mut configuration = fixture.configuration();
     configuration.dead_letter_topic = Some(missing.clone());
     let consumer = fixture.consume(configuration);
     fixture.await_applied(1).await;
     let reason = eventually("it fails", async || impossible.status().await.trouble).await;
     assert!(reason.contains("could not be counted"), "{reason}");
+
     let ever = ReplayScope {
         since: Some(DatabaseInstant::from_epoch_micros(-62_135_596_800_000_000)),
         ..ReplayScope::default()
@@ -280,6 +298,7 @@ async fn failed_count_blocks_neither_replays_nor_consumption() {
     let ever = TestReplay::new(&fixture, "r-2", &fixture.topic, ever, false).await;
     assert_eq!(ever.await_count().await.0, 1);
     assert_eq!(ever.step("ada", BulkStep::Apply).await, Ok(()));
+
     ever.wait_for_state(BulkState::Done).await;
     fixture.order("a", 2);
     fixture.flush();
@@ -298,6 +317,7 @@ async fn held_record_does_not_block_other_replays() {
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_holds(1).await;
     fixture.await_applied(1).await;
+
     let all = TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), false).await;
     assert_eq!(all.await_count().await.0, 2);
     assert_eq!(all.step("ada", BulkStep::Apply).await, Ok(()));
@@ -314,10 +334,12 @@ async fn held_record_does_not_block_other_replays() {
     let status = all.status().await;
     assert_eq!(status.state, BulkState::Running);
     assert!(status.waits_for().unwrap().contains("what it holds"));
+
     fixture.clear_bad().await;
     fixture.resume(&fixture.holds().await[0], Resume::Retry).await;
     all.wait_for_state(BulkState::Done).await;
     assert_eq!(fixture.count().await, 2);
+
     consumer.stop().await;
 }
 
@@ -332,14 +354,17 @@ async fn cancelling_a_replay_discards_its_holds() {
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_applied(2).await;
     fixture.mark_bad("a-1").await;
+
     let again =
         TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), true).await;
     again.await_count().await;
     assert_eq!(again.step("grace", BulkStep::Approve).await, Ok(()));
     assert_eq!(again.step("ada", BulkStep::Apply).await, Ok(()));
+
     let hold = fixture.await_holds(1).await.remove(0);
     assert_eq!(hold.record.consumer.effect_generation, 1);
     assert_eq!(again.step("ada", BulkStep::Cancel).await, Ok(()));
+
     eventually("nothing is held", async || fixture.holds().await.is_empty().then_some(())).await;
     let retry = OperatorAction::Resume(ResumeRequest {
         record: hold.record,
@@ -348,6 +373,7 @@ async fn cancelling_a_replay_discards_its_holds() {
     });
     let retried = fixture.perform("ada", "late", &retry).await;
     assert_eq!(retried, Err(Refusal::NotHeld));
+
     consumer.stop().await;
 }
 
@@ -358,9 +384,11 @@ async fn deleted_offsets_cancel_a_replay() {
     for sequence in 1..=5 {
         fixture.order("a", sequence);
     }
+
     fixture.flush();
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_applied(5).await;
+
     let (partition, (_, end)) = fixture
         .committed_and_end_offsets()
         .await
@@ -370,6 +398,7 @@ async fn deleted_offsets_cancel_a_replay() {
     let counted =
         TestReplay::new(&fixture, "r-0", &fixture.topic, ReplayScope::default(), false).await;
     assert_eq!(counted.await_count().await.0, 5);
+
     fixture.kafka().delete_before(partition, end - 2).await;
     let part = OffsetRange { partition, begin: 0, end };
     let scope = ReplayScope { part: Some(part), ..ReplayScope::default() };
@@ -377,6 +406,7 @@ async fn deleted_offsets_cancel_a_replay() {
     let ended = replay.wait_for_state(BulkState::Cancelled).await;
     assert!(ended.trouble.unwrap().contains("lost"));
     assert_eq!(counted.step("ada", BulkStep::Apply).await, Ok(()));
+
     let ended = counted.wait_for_state(BulkState::Cancelled).await;
     assert!(ended.trouble.unwrap().contains("lost"));
 
@@ -386,6 +416,7 @@ async fn deleted_offsets_cancel_a_replay() {
     };
     let since = TestReplay::new(&fixture, "r-2", &fixture.topic, since, false).await;
     assert_eq!(since.await_count().await.0, 2);
+
     let reason = since.status().await.trouble.unwrap();
     assert!(reason.contains("has lost the first records"), "{reason}");
     consumer.stop().await;

@@ -136,6 +136,7 @@ async fn keeps_order_and_holds_through_a_failover_under_a_running_consumer() {
     let fixture = ConsumerFixture::new().await;
     fixture.mark_bad("b-1").await;
     send(&fixture, 1..=3);
+
     let consumer = consume(&fixture, 3).await;
     let standby = Snapshot::take(&fixture.topic).await;
     fixture.order("b", 1);
@@ -149,6 +150,7 @@ async fn keeps_order_and_holds_through_a_failover_under_a_running_consumer() {
     fixture.order("b", 2);
     send(&fixture, 7..=9);
     fixture.await_applied(9).await;
+
     let holds = fixture.await_holds(1).await;
     fixture.clear_bad().await;
     fixture.resume(&holds[0], Resume::Retry).await;
@@ -156,6 +158,7 @@ async fn keeps_order_and_holds_through_a_failover_under_a_running_consumer() {
     fixture.assert_order().await;
     let rewound = audited_offsets(&fixture, "offset_rewound").await;
     assert!(!rewound.as_array().unwrap().is_empty());
+
     consumer.stop().await;
 }
 
@@ -167,6 +170,7 @@ async fn notices_a_failover_that_loses_only_work_beyond_the_checkpoint() {
     let database = fixture.topic.clone();
     fixture.topic = format!("{database}.single");
     fixture.create_topic(&fixture.topic, 1).await;
+
     let (open, gate) = watch::channel(false);
     let consumer = Consumer::new("notes", &fixture.pool)
         .on(move |tx, order: Received<OrderPlaced>| {
@@ -182,6 +186,7 @@ async fn notices_a_failover_that_loses_only_work_beyond_the_checkpoint() {
         .subscribe(fixture.configuration())
         .unwrap();
     let status = consumer.status();
+
     let checks = async {
         eventually("the assignment", async || status.partitions().pop()).await;
         let standby = Snapshot::take(&database).await;

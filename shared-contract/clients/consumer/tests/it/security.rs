@@ -45,6 +45,7 @@ async fn reports_authentication_and_acl_failures_and_recovers() {
     let consumer = fixture.consume(secure(&fixture, brokers, user, password));
     consumer.await_problem("uthoriz").await;
     assert_eq!(fixture.count().await, 0);
+
     let (server, topic) = (brokers.controller().to_string(), fixture.topic.clone());
     let principal = format!("User:{user}");
     let change = async |how: &[&str]| {
@@ -62,8 +63,10 @@ async fn reports_authentication_and_acl_failures_and_recovers() {
         tokio::task::spawn_blocking(change).await.unwrap();
     };
     change(&["--add", "--consumer", "--group", &topic]).await;
+
     fixture.await_applied(1).await;
     consumer.await_partitions(usize::try_from(PARTITIONS).unwrap()).await;
+
     // Another database sees this member with the group's ACLs alone.
     // Without them, it does not take the group for empty.
     let copy = ConsumerFixture::at(fixture.brokers.clone()).await;
@@ -75,6 +78,7 @@ async fn reports_authentication_and_acl_failures_and_recovers() {
         assert_eq!(copy.store.refusal().await.unwrap().is_some(), is_refused);
         assert_eq!(copy.store.unchecked_groups(&group).await.unwrap(), group);
     }
+
     // It reports both the loss of read access and its return, even on an idle topic.
     consumer.await_healthy().await;
     change(&["--remove", "--force", "--operation", "Read"]).await;

@@ -12,6 +12,7 @@ async fn every_finished_call_commits_with_its_offset() {
     let fixture = ConsumerFixture::new().await;
     (1..=400).for_each(|sequence| fixture.order("a", sequence));
     fixture.flush();
+
     let (calls, mut finished) = watch::channel(0);
     let consumer = Consumer::with_pool("notes", &fixture.pool)
         .handle(async move |tx, _: Received<OrderPlaced>| {
@@ -21,6 +22,7 @@ async fn every_finished_call_commits_with_its_offset() {
         })
         .subscribe(fixture.configuration())
         .unwrap();
+
     let third_call = async { drop(finished.wait_for(|calls| *calls >= 3).await) };
     consumer.run(third_call).await.unwrap();
 
@@ -36,6 +38,7 @@ async fn a_longer_drain_timeout_lets_a_slow_call_commit() {
     let fixture = ConsumerFixture::new().await;
     fixture.order("a", 1);
     fixture.flush();
+
     let (start, mut started) = watch::channel(());
     let consumer = Consumer::with_pool("notes", &fixture.pool)
         .handle(async move |tx, _: Received<OrderPlaced>| {
@@ -70,6 +73,7 @@ async fn the_stop_future_keeps_running_during_a_drain_that_it_did_not_cause() {
     let fixture = ConsumerFixture::new().await;
     fixture.order("a", 1);
     fixture.flush();
+
     let (start, mut started) = watch::channel(());
     let (release, released) = watch::channel(());
     let consumer = Consumer::with_pool("notes", &fixture.pool)

@@ -21,6 +21,7 @@ fn the_builder_sets_the_metadata_and_names_what_is_invalid() {
     assert_eq!((event.correlation_id.as_str(), event.tenant_scope()), ("e-1", "acme"));
     assert_eq!((event.occurred_at.epoch_millis(), event.payload()), (1_500, r#"{"total":1}"#));
     assert_eq!(event.header("X-Region"), Some(&b"eu"[..]));
+
     let error = builder().event_id("").build().unwrap_err();
     assert!(error.to_string().contains("eventId"), "{error}");
 }
@@ -41,6 +42,7 @@ async fn delivers_through_the_inbox_and_calls_the_handler_in_a_span() {
         },
     );
     let inbox = TestInbox::new(consumer).unwrap();
+
     // `None` expects an error: a reused id with another payload, an invalid payload, and a failing
     // handler.
     for (id, contract, total, expected) in [
@@ -55,9 +57,11 @@ async fn delivers_through_the_inbox_and_calls_the_handler_in_a_span() {
         let result = inbox.deliver(&event.build().unwrap()).await;
         assert_eq!(result.as_ref().ok(), expected.as_ref(), "{id} {total}: {result:?}");
     }
+
     let effects: Vec<String> =
         sqlx::query_scalar("SELECT event_id FROM effect").fetch_all(&fixture.pool).await.unwrap();
     assert_eq!(effects, ["e-1"]);
+
     let span =
         r#"handle_event{consumer="revenue" contract="shop.order.placed" version=2 event_id="e-1""#;
     assert!(

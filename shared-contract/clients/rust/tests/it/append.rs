@@ -48,9 +48,11 @@ fn a_batch_is_stored_as_single_appends_are() {
         let mut tx = pool.begin().await.expect("begun");
         let none = outbox.append_many(&mut tx, &[]).await;
         assert!(none.expect("appended").is_empty());
+
         let events = [first.event("a\"é", 2, &GOOD), second.event("b", 1, &GOOD)];
         let ids = outbox.append_many(&mut tx, &events).await;
         assert_eq!(ids.expect("appended"), ["e-2", "e-1"]);
+
         let batch = sqlx::query_scalar::<_, String>(stored).fetch_all(&mut *tx);
         assert_eq!(batch.await.expect("read"), singles);
     });
@@ -91,10 +93,12 @@ fn a_row_and_its_event_commit_together() {
         role.await.expect("a role");
         insert_order(&mut tx, "a").await;
         let id = outbox.append(&mut tx, "a", 1, &GOOD).await.expect("appended");
+
         // A second event of the same change.
         let caused = outbox.index(1).causation_id(&id);
         caused.append(&mut tx, "a", 1_u64, &GOOD).await.expect("appended");
         assert_eq!(orders_and_events(&pool).await, (vec![], 0));
+
         tx.commit().await.expect("committed");
         assert_eq!(orders_and_events(&pool).await, (vec!["a".to_owned()], 2));
         assert_eq!(uuid::Uuid::parse_str(&id).expect("a UUID").get_version_num(), 7);
@@ -116,23 +120,27 @@ fn ignoring_a_rejected_append_commits_nothing() {
         // The client rejects this one before it reaches the database.
         let mut tx = pool.begin().await.expect("begun");
         insert_order(&mut tx, "a").await;
+
         let refused = outbox.append(&mut tx, "a", 1, &BAD).await.expect_err("refused");
         assert_eq!(
             refused.to_string(),
             "the event is refused: /total: value is not of type \"number\""
         );
+
         let _ignored = tx.commit().await;
         assert_eq!(orders_and_events(&pool).await, (vec![], 0));
 
         // The database rejects this one, and lists every invalid field.
         let mut tx = pool.begin().await.expect("begun");
         insert_order(&mut tx, "a").await;
+
         let refused = outbox.tenant_id("system").append(&mut tx, " hunter2", -1, &GOOD).await;
         let Err(Error::Refused(findings)) = refused else {
             panic!("{refused:?}");
         };
         assert_eq!(findings.0.len(), 3, "{findings:?}");
         assert!(!findings.to_string().contains("hunter2"));
+
         let _ignored = tx.commit().await;
         assert_eq!(orders_and_events(&pool).await, (vec![], 0));
     });
@@ -149,6 +157,7 @@ fn a_rejected_append_rolls_back_its_savepoint() {
         insert_order(&mut inner, "inside").await;
         assert!(outbox.append(&mut inner, "inside", 1, &BAD).await.is_err());
         assert!(inner.commit().await.is_err(), "a savepoint after a refusal cannot be released");
+
         insert_order(&mut tx, "after").await;
         outbox.append(&mut tx, "after", 1, &GOOD).await.expect("appended");
         tx.commit().await.expect("committed");
@@ -163,6 +172,7 @@ fn a_rejected_append_rolls_back_its_savepoint() {
         insert_order(&mut inner, "released").await;
         inner.commit().await.expect("released");
         assert!(outbox.append(&mut tx, "released", 1, &BAD).await.is_err());
+
         let _ignored = tx.commit().await;
         assert_eq!(orders_and_events(&pool).await.0.len(), 2);
     });
@@ -176,6 +186,7 @@ fn a_freeze_and_a_duplicate_have_different_errors() {
         let id = outbox.append(&mut connection, "a", 1, &GOOD).await.expect("appended");
         let again = outbox.event_id(id).append(&mut connection, "a", 2, &GOOD).await;
         assert!(matches!(again, Err(Error::Exists(_))), "{again:?}");
+
         let again = outbox.append(&mut connection, "a", 1, &GOOD).await;
         assert!(matches!(again, Err(Error::Exists(_))), "{again:?}");
         let frozen =

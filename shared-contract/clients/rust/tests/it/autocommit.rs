@@ -43,6 +43,7 @@ fn refuses_a_transaction_that_a_cancelled_begin_has_rolled_back() {
                 .map(drop),
             outbox.cancel_by_key(&mut tx, "k").await.map(drop),
         ];
+
         for result in results {
             let error = result.expect_err("refused").to_string();
             assert!(
@@ -50,6 +51,7 @@ fn refuses_a_transaction_that_a_cancelled_begin_has_rolled_back() {
                 "{error}"
             );
         }
+
         let stored = sqlx::query_scalar::<_, i64>("SELECT count(*) FROM countersign.outbox_event");
         assert_eq!(stored.fetch_one(&pool).await.expect("counted"), 0);
     });
@@ -64,6 +66,7 @@ fn warns_once_in_autocommit_and_never_in_a_transaction() {
         let log = std::fs::read_to_string(log.path()).expect("the log");
         log.matches("autocommit mode").count()
     };
+
     with_outbox("autocommit", |pool| async move {
         let publish = "SELECT countersign.publish_contract('shop.visit.ended', 1, 'shop-events', 'visit', true, \
                        '7 days', 'internal', $1)";
@@ -77,6 +80,7 @@ fn warns_once_in_autocommit_and_never_in_a_transaction() {
         appended.expect("appended");
         tx.commit().await.expect("committed");
         connection.execute("BEGIN").await.expect("begun");
+
         let appended = outbox.append(&mut connection, "b", None, &event).await;
         appended.expect("appended");
         connection.execute("COMMIT").await.expect("committed");
@@ -86,9 +90,11 @@ fn warns_once_in_autocommit_and_never_in_a_transaction() {
         let appended = outbox.append_many(&mut connection, &batch).await;
         appended.expect("appended");
         assert_eq!(warnings(), 1);
+
         let appended = outbox.append(&mut connection, "d", None, &event).await;
         appended.expect("appended");
         assert_eq!(warnings(), 1);
+
         let stored = sqlx::query_scalar::<_, i64>("SELECT count(*) FROM countersign.outbox_event");
         assert_eq!(stored.fetch_one(&pool).await.expect("counted"), 4);
     });

@@ -36,6 +36,7 @@ async fn findings(pool: &PgPool, contracts: &[&Contract]) -> Vec<String> {
     tx.execute("SET TRANSACTION READ ONLY; SET LOCAL ROLE countersign_business")
         .await
         .expect("set");
+
     match Outbox::new().check_contracts(&mut *tx, contracts).await {
         Ok(()) => Vec::new(),
         Err(CheckError::Mismatch(findings)) => {
@@ -57,6 +58,7 @@ fn reports_unpublished_edited_and_retired_versions() {
                 "shop.order.placed.v9: not published in this database"
             ]
         );
+
         pool.execute("SELECT countersign.set_retirement('shop.order.placed', 1, 'replaced', true)")
             .await
             .expect("retired");

@@ -21,9 +21,11 @@ pub(crate) fn golden(name: &str) -> Value {
 pub(crate) fn with_outbox<F: Future<Output = ()>>(test: &str, run: impl FnOnce(PgPool) -> F) {
     let url = testkit::postgres::server();
     let server: PgConnectOptions = url.parse().expect("a URL");
+
     // Two clones of the repository may share a server.
     let mut checkout = DefaultHasher::new();
     env!("CARGO_MANIFEST_DIR").hash(&mut checkout);
+
     let name = format!("client_{test}_{:x}", checkout.finish());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(async {
@@ -32,6 +34,7 @@ pub(crate) fn with_outbox<F: Future<Output = ()>>(test: &str, run: impl FnOnce(P
         execute(&mut admin, drop.clone()).await;
         let create = format!("CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8'");
         execute(&mut admin, create).await;
+
         let pool = PgPoolOptions::new().max_connections(3);
         let pool = pool.connect_with(server.clone().database(&name)).await;
         let pool = pool.expect("connected");
@@ -67,6 +70,7 @@ async fn publish(pool: &PgPool) {
         let query = sqlx::query(sql).bind(destination).bind(partitions.as_i64());
         query.execute(pool).await.expect("published");
     }
+
     for contract in golden["contracts"].as_array().expect("contracts") {
         let text = |name: &str| contract[name].as_str().expect("a text").to_owned();
         let sql =
@@ -82,6 +86,7 @@ async fn publish(pool: &PgPool) {
             .bind(text("schema"));
         assert_eq!(query.fetch_one(pool).await.expect("published"), text("schema_sha256"));
     }
+
     let table =
         "CREATE TABLE orders (id text PRIMARY KEY); GRANT ALL ON orders TO countersign_business";
     sqlx::raw_sql(table).execute(pool).await.expect("a business table");

@@ -138,6 +138,7 @@ pub(crate) fn samples() -> [Everything; 4] {
         street_name: "High Street".to_owned(),
         further: BTreeMap::from([("floor".to_owned(), "2".to_owned())]),
     };
+
     let part = Line { article: Article("leaf".to_owned()), quantity: 0, parts: Vec::new() };
     let line = Line { article: Article("tea".to_owned()), quantity: u32::MAX, parts: vec![part] };
     let payments = [
@@ -146,10 +147,12 @@ pub(crate) fn samples() -> [Everything; 4] {
         Payment::Voucher(Uuid::nil()),
         Payment::Split(1, 2),
     ];
+
     let mut number = 0;
     payments.map(|payment| {
         number += 1;
         let some = number % 2 == 0;
+
         Everything {
             some_id: Uuid::nil(),
             total: Decimal::new(-4250, 2),

@@ -15,9 +15,11 @@ async fn append(pool: &PgPool, given: &Value) -> Result<(String, String, String,
     let text = |name: &str| given[name].as_str();
     let number =
         |name: &str| given[name].as_i64().map(|number| i32::try_from(number).expect("32 bits"));
+
     let contract: &str = Box::leak(text("contract").expect("a contract").into());
     let occurred_at =
         text("occurred_at").map(|at| OffsetDateTime::parse(at, &Rfc3339).expect("an instant"));
+
     let event = Append {
         contract: Box::leak(Box::new(Contract::new(contract, number("version").unwrap_or(1), ""))),
         aggregate_id: text("aggregate_id").expect("an aggregate"),
@@ -33,6 +35,7 @@ async fn append(pool: &PgPool, given: &Value) -> Result<(String, String, String,
         tracestate: text("tracestate"),
         tenant_id: text("tenant_id"),
     };
+
     let mut tx = pool.begin().await.expect("begun");
     tx.append(&event).await?;
     let stored = "SELECT convert_from(envelope_bytes, 'UTF8'), encode(envelope_sha256, 'hex'), partition_key_text, \
@@ -100,6 +103,7 @@ fn stores_the_golden_trace_context() {
                 tracestate: case["given"][1].as_str(),
                 tenant_id: None,
             };
+
             let mut tx = pool.begin().await.expect("begun");
             tx.append(&event("single")).await.expect("appended");
             tx.append_many(&[event("batch")]).await.expect("appended");
@@ -125,10 +129,12 @@ fn rejects_a_schema_violation_on_the_client() {
     with_outbox("schema", |pool| async move {
         let golden = golden("invalid.json");
         let cases = golden["refused_by_schema"].as_array().expect("cases");
+
         for case in cases {
             let name = &case["name"];
             let payload = case["append"]["payload"].as_str().expect("a payload");
             let payload: Value = serde_json::from_str(payload).expect("JSON");
+
             let mut tx = pool.begin().await.expect("begun");
             let outbox = Outbox::new();
             let refused = if case["append"]["contract"] == "shop.order.placed" {

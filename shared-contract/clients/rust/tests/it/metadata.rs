@@ -35,11 +35,13 @@ fn trace_context_defaults_to_the_active_span() {
     const ACTIVE: &str = "00-11111111111111111111111111111111-2222222222222222-01";
     const EXPLICIT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     const TRACE: &str = "concat_ws(' ', traceparent, tracestate)";
+
     with_outbox("active_span", |pool| async move {
         let headers = [("traceparent", ACTIVE), ("tracestate", "a=1")];
         let headers =
             HashMap::from(headers.map(|(name, value)| (name.to_owned(), value.to_owned())));
         let request = TraceContextPropagator::new().extract(&headers);
+
         let traced =
             Outbox::new().trace_context(|headers| TraceContextPropagator::new().inject(headers));
         for (outbox, expected) in [

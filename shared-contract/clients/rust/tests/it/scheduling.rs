@@ -58,6 +58,7 @@ async fn replace_and_cancel(writer: &mut impl ScheduleWriter) -> String {
     assert_ne!(ids[1], ids[2]);
     assert!(acme.cancel_by_key(writer, "k").await.expect("an answer"));
     assert!(!acme.cancel_by_key(writer, "k").await.expect("an answer"));
+
     ids.remove(2)
 }
 
@@ -87,6 +88,7 @@ fn replaces_and_cancels_by_key_with_and_without_a_database() {
                 "the transaction is aborted"
             );
         }
+
         let pending = sqlx::query_as(
             "SELECT event_id, extract(epoch FROM due_at)::bigint FROM countersign.outbox_scheduled",
         );

@@ -23,6 +23,7 @@ fn a_statement_stores_what_append_does_and_a_rejected_one_aborts() {
             .causation_id("c-0")
             .tenant_id("acme")
             .trace("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", "a=b");
+
         let event = Placed(json!({"customer": "Zoë \"'\\\n", "total": 1.5}));
         let read = "SELECT concat_ws(' ', envelope_bytes, traceparent, tracestate, vouched) FROM countersign.outbox_event";
         let mut tx = pool.begin().await.expect("begun");
@@ -37,17 +38,21 @@ fn a_statement_stores_what_append_does_and_a_rejected_one_aborts() {
                 .execute(&mut *tx)
                 .await
                 .expect("a role");
+
             sqlx::query("INSERT INTO orders VALUES ($1)")
                 .bind(order)
                 .execute(&mut *tx)
                 .await
                 .expect("a row");
+
             let append = outbox.statement(order, 7, &event);
             let result = sqlx::query(append.sql()).bind(append.parameter()).execute(&mut *tx).await;
             assert_eq!(result.is_ok(), append.event_id().is_ok(), "{result:?}");
             assert!(!format!("{append:?} {result:?}").contains("secret"));
+
             tx.commit().await.expect("an aborted transaction rolls back silently");
         }
+
         let all = async |sql: &'static str| {
             sqlx::query_scalar::<_, String>(sql).fetch_all(&pool).await.expect("rows")
         };

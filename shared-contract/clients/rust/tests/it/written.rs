@@ -15,10 +15,12 @@ fn a_drafted_schema_holds_for_every_value_of_its_type() {
     let output = add_type(folder.path(), &here.join("tests/it/everything.rs"), "Everything")
         .expect("drafted");
     assert!(!output.contains("Review"), "{output}");
+
     let name = "test.everything.written.v1.schema.json";
     let drafted = fs::read_to_string(folder.path().join(name)).expect("read");
     let committed = fs::read_to_string(here.join("messaging/contracts").join(name)).expect("read");
     assert_eq!(drafted, committed, "run `countersign contracts add` again");
+
     let schema = Schema::compile(&drafted).expect("compiles");
     for sample in samples() {
         let value = serde_json::to_value(&sample).expect("written");
@@ -38,6 +40,7 @@ fn warns_about_capped_integers_and_unevaluated_attributes() {
         #[cfg_attr(feature = "serde", serde(rename_all = "camelCase"))]
         struct More { #[cfg(test)] unit_price: u32 }
         enum Kind { New(#[cfg_attr(all(), serde_as(as = "Hex"))] Vec<u8>) }"#;
+
     let file = folder.path().join("events.rs");
     fs::write(&file, source).expect("written");
     let report = add_type(&folder.path().join("contracts"), &file, "Sold").expect("drafted");

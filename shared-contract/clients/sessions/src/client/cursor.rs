@@ -104,9 +104,11 @@ impl Cursor {
         if event["type"] != "dasp.v1.update" || event["subject"] != data["session_id"] {
             return Err(Violation::Malformed);
         }
+
         let source: String = decode(&event["source"])?;
         let session: String = decode(&data["session_id"])?;
         self.require_session(&source, &session)?;
+
         let sequence: u64 = decode(&data["sequence"])?;
         let hash = json_sha256(&json!([event["id"], event["time"], data]));
         if let Some(age) = self.sequence.checked_sub(sequence) {
@@ -116,18 +118,21 @@ impl Cursor {
                 None => Err(Violation::UnverifiableDuplicate(sequence)),
             };
         }
+
         if event["id"] != format!("{session}:{sequence}") {
             return Err(Violation::Malformed);
         }
         if sequence > self.sequence + 1 {
             return Ok(Verdict::Gap);
         }
+
         let change = match decode(data)? {
             Change::Application { name, .. } if !profile.updates.contains(&name) => {
                 return Err(Violation::UnknownUpdate(sequence, name));
             }
             change => change,
         };
+
         let mut cursor = Self { sequence, ..self.clone() };
         cursor.hashes.push_front(hash);
         cursor.hashes.truncate(REMEMBERED);

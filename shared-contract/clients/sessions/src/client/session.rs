@@ -144,6 +144,7 @@ impl Session {
                     );
                 }
             }
+
             TokioTimer.sleep(backoff).await;
             backoff = MAX_BACKOFF.min(2 * backoff);
         }

@@ -76,6 +76,7 @@ impl Client {
             "type": format!("dasp.v1.{kind}"), "datacontenttype": "application/json", "data": data,
         });
         let mut reply = self.post(&request).await?;
+
         // The cursor validates each update, so that those before a malformed one can be applied.
         let events =
             reply.pointer_mut("/data/events").and_then(Value::as_array_mut).map(std::mem::take);
@@ -83,6 +84,7 @@ impl Client {
         if reply["requestid"] != id {
             return Err(Violation::Malformed.into());
         }
+
         let mut answer = reply["data"].take();
         match decode::<Option<HostError>>(&answer["error"])? {
             // `source` identifies the host's database, so a host that cannot read it may not know
@@ -92,12 +94,14 @@ impl Client {
             Some(error) => return Err(error.into()),
             None => {}
         }
+
         let mut repeated = ["session_id", "command_id", "actor_id", "profile", "after"].into_iter();
         if reply["type"] != format!("dasp.v1.{reply_kind}")
             || repeated.any(|field| answer[field] != data[field])
         {
             return Err(Violation::Malformed.into());
         }
+
         answer["events"] = events.into();
         Ok(answer)
     }
@@ -109,12 +113,14 @@ impl Client {
             .extension(library_http::Idempotent)
             .body(message.to_string())
             .map_err(misconfigured)?;
+
         let response = match self.http.fetch(request, REPLY_BYTES, REQUEST_TIMEOUT).await {
             Ok(response) => response,
             Err(library_http::Error::TooLarge(_)) => return Err(Violation::Malformed.into()),
             Err(error) if error.is_tls() => return Err(misconfigured(error).into()),
             Err(error) => return Err(RequestError::Temporary(error.into())),
         };
+
         match response.status().as_u16() {
             200 => Ok(read(response.body(), MAXIMUM_DEPTH).map_err(|_| Violation::Malformed)?),
             status => Err(ClientError::Status(status).into()),

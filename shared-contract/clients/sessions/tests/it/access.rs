@@ -15,6 +15,7 @@ async fn only_the_creator_has_access_by_default() {
     let shop = Shop::idle(&database.name, |actor| actor).await;
     let mut ada = Client::connect(shop.server.address()).await;
     ada.start("c1", "place", "").await;
+
     for (opening, code) in [
         (open_request("c1", "orders", "2"), "conflict"),
         (open_request("c1", "carts", "1"), "conflict"),
@@ -56,6 +57,7 @@ async fn an_authorizer_shares_and_protects_sessions() {
         })
     };
     let shop = Shop::idle(&database.name, shared).await.with_worker();
+
     let mut ada = Client::connect(shop.server.address()).await;
     assert_eq!(ada.open("other").await["error"]["code"], "not_found");
     assert_eq!(ada.open("broken").await["error"]["retryable"], true);
@@ -66,6 +68,7 @@ async fn an_authorizer_shares_and_protects_sessions() {
     assert_eq!(ada.outcome("order-1").await["status"], "completed");
     assert_eq!(database.count("orders WHERE customer = 'grace'").await, 1);
     assert_eq!(database.count("countersign.command_session WHERE creator IS NOT NULL").await, 1);
+
     database.remove().await;
 }
 
@@ -87,6 +90,7 @@ async fn a_connection_follows_a_bounded_number_of_sessions() {
 async fn the_session_role_has_no_operator_privileges() {
     let database = SessionDatabase::create().await;
     let user = service_pool(&database.name);
+
     for statement in [
         "SELECT FROM countersign.outbox_event",
         "SELECT FROM countersign.outbox_audit",
@@ -112,6 +116,7 @@ async fn migrate_restores_the_privileges_of_the_role() {
     database
         .execute("REVOKE ALL ON ALL TABLES IN SCHEMA countersign FROM countersign_session")
         .await;
+
     let error = shop.service.source().await.unwrap_err().to_string();
     assert!(error.contains("countersign_session"), "{error}");
     database.migrate().await;
@@ -119,5 +124,6 @@ async fn migrate_restores_the_privileges_of_the_role() {
     let mut client = Client::connect(shop.server.address()).await;
     client.start("c1", "place", "").await;
     assert_eq!(client.outcome("c1").await["status"], "completed");
+
     database.remove().await;
 }

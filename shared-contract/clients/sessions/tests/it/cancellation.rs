@@ -31,6 +31,7 @@ async fn cancels_queued_and_running_commands_without_effect() {
     assert_eq!(foreign.await, "not_found");
     assert_eq!(cancel(&mut client, "s", "x1", "queued").await, "cancelled");
     assert_eq!(cancel(&mut client, "s", "x2", "s").await, "requested");
+
     for id in ["queued", "s"] {
         assert_eq!(client.outcome(id).await["status"], "cancelled");
     }
@@ -38,6 +39,7 @@ async fn cancels_queued_and_running_commands_without_effect() {
     assert_eq!(cancel(&mut client, "s", "x3", "last").await, "already_settled");
     assert_eq!(database.orders_and_events().await, (1, 1));
     assert_eq!(database.count("external WHERE kind = 'charged'").await, 0);
+
     database.remove().await;
 }
 
@@ -51,6 +53,7 @@ async fn only_the_first_command_is_due_and_cancelling_it_starts_the_next() {
     let due = "countersign.command_pending WHERE isfinite(due_at)";
     assert_eq!(database.count(due).await, 1);
     assert_eq!(cancel(&mut client, "s", "x", "s").await, "cancelled");
+
     let _shop = shop.with_worker();
     assert_eq!(client.outcome("next").await["output"]["total"], 7);
     database.remove().await;
@@ -63,15 +66,18 @@ async fn a_transactional_command_never_commits_after_a_request() {
     let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
+
     // The `wait` fault blocks the handler on this lock.
     let mut lock = database.owner.begin().await.unwrap();
     sqlx::query("SELECT pg_advisory_xact_lock(1)").execute(&mut *lock).await.unwrap();
     client.start("s", "place", "wait").await;
     database.wait_for("external WHERE kind = 'waiting'").await;
     assert_eq!(cancel(&mut client, "s", "x", "s").await, "requested");
+
     lock.commit().await.unwrap();
     assert_eq!(client.outcome("s").await["status"], "cancelled");
     assert_eq!(database.orders_and_events().await, (0, 0));
+
     database.remove().await;
 }
 
@@ -88,5 +94,6 @@ async fn an_external_handler_decides_whether_it_can_stop() {
     }
     assert_eq!(database.count("external WHERE kind = 'refunded'").await, 1);
     assert_eq!(database.orders_and_events().await, (1, 1));
+
     database.remove().await;
 }

@@ -33,6 +33,7 @@ impl Client {
         let mut request = format!("ws://{address}{PATH}").into_client_request().unwrap();
         let token = format!("Bearer {TOKEN}").parse().unwrap();
         request.headers_mut().insert("authorization", token);
+
         let stream = TcpStream::connect(address).await.unwrap();
         Self {
             socket: client_async(request, stream).await.unwrap().0,
@@ -52,6 +53,7 @@ impl Client {
             "datacontenttype": "application/json", "requestid": id, "data": data,
         });
         self.socket.send(Message::text(request.to_string())).await.unwrap();
+
         loop {
             let mut message = self.receive().await;
             if message["requestid"] == *id {
@@ -115,11 +117,13 @@ impl Client {
         let message: Value =
             serde_json::from_str(frame.unwrap().unwrap().to_text().unwrap()).unwrap();
         REPLY.check(&message).unwrap();
+
         let source = self.source.get_or_insert_with(|| message["source"].clone());
         let data = &message["data"];
         for event in data["events"].as_array().into_iter().flatten().chain([&message]) {
             assert_eq!(event["source"], *source);
         }
+
         let session = data["session_id"].as_str().unwrap_or_default().to_owned();
         if message["type"] == "dasp.v1.session.opened" {
             self.cursors.entry(session).or_insert(data["cursor"].as_u64().unwrap());

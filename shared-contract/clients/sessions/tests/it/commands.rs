@@ -15,6 +15,7 @@ async fn commits_the_write_the_event_and_the_outcome_together() {
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
     assert_eq!(client.open("order-17").await["cursor"], 0);
+
     for disposition in ["accepted", "duplicate"] {
         assert_eq!(client.submit("order-17", "c1", "place", order(250, "")).await, disposition);
     }
@@ -27,14 +28,17 @@ async fn commits_the_write_the_event_and_the_outcome_together() {
         history[1]["data"]["payload"],
         json!({ "name": "order.added", "data": { "cents": 250 } })
     );
+
     let view = client.view("order-17").await;
     assert_eq!((&view["cursor"], &view["state"]), (&json!(3), &json!({ "cents": 250 })));
     assert_eq!(client.source, Some(json!(shop.service.source().await.unwrap())));
+
     // Rows with the same `xmin` were written by one transaction.
     let one_transaction = "orders o, countersign.outbox_event e, countersign.command_update u \
         WHERE o.customer = 'ada' AND u.kind = 'COMPLETED' AND o.xmin = e.xmin AND o.xmin = u.xmin";
     assert_eq!(database.count(one_transaction).await, 1);
     assert_eq!(database.orders_and_events().await, (1, 1));
+
     database.remove().await;
 }
 
@@ -53,6 +57,7 @@ async fn a_failed_command_leaves_only_its_outcome() {
     for (fault, _) in cases {
         client.start(fault, "place", fault).await;
     }
+
     for (fault, code) in cases {
         let outcome = client.outcome(fault).await;
         assert_eq!(
@@ -63,6 +68,7 @@ async fn a_failed_command_leaves_only_its_outcome() {
         assert_eq!((&view["cursor"], &view["state"]), (&json!(2), &json!({})), "{fault}");
     }
     assert_eq!(database.orders_and_events().await, (0, 0));
+
     database.remove().await;
 }
 
@@ -97,6 +103,7 @@ async fn retries_a_handler_that_timed_out() {
 async fn two_hosts_run_each_session_in_order_with_coherent_views() {
     let database = SessionDatabase::create().await;
     let shops = [Shop::start(&database).await, Shop::start(&database).await];
+
     let customer = async |number: usize| {
         let session = format!("order-{number}");
         let mut client = Client::connect(shops[number % 2].server.address()).await;
@@ -106,10 +113,12 @@ async fn two_hosts_run_each_session_in_order_with_coherent_views() {
             client.submit(&session, &format!("{session}.{cents}"), "place", order(cents, "")).await;
             views.push(client.view(&session).await);
         }
+
         for cents in 1..=10 {
             let outcome = client.outcome(&format!("{session}.{cents}")).await;
             assert_eq!(outcome["output"]["total"], cents * (cents + 1) / 2);
         }
+
         for view in views {
             let included = client.pushed.iter().take(view["cursor"].as_u64().unwrap() as usize);
             let added =
@@ -119,6 +128,7 @@ async fn two_hosts_run_each_session_in_order_with_coherent_views() {
     };
     futures_util::future::join_all((0..4).map(customer)).await;
     assert_eq!(database.orders_and_events().await, (40, 40));
+
     database.remove().await;
 }
 
@@ -134,6 +144,7 @@ async fn rejected_commands_keep_their_id_free() {
     let shop = Shop::idle(&database.name, limited).await.with_worker();
     let mut client = Client::connect(shop.server.address()).await;
     assert_eq!(client.submit("s", "c1", "place", order(1, "")).await, "not_found");
+
     client.open("s").await;
     for (name, input, answer) in [
         ("steal", order(1, ""), "unsupported_command"),
@@ -146,11 +157,13 @@ async fn rejected_commands_keep_their_id_free() {
     ] {
         assert_eq!(client.submit("s", "c1", name, input).await, answer);
     }
+
     // The session has room for the outcome, but not for the application update.
     assert_eq!(client.outcome("c1").await["error"]["code"], "limit_exceeded");
     assert_eq!(client.submit("s", "c2", "place", order(1, "")).await, "limit_exceeded");
     assert_eq!(client.submit("s", "c1", "place", order(1, "")).await, "duplicate");
     assert_eq!(database.orders_and_events().await, (0, 0));
+
     database.remove().await;
 }
 
@@ -163,9 +176,11 @@ async fn reports_every_configuration_error() {
         .on("add", nothing)
         .on("add", nothing)
         .reconcile("add", |_, _: Command<Value>| async { Ok(Evidence::<Value>::Unknown) });
+
     let builder = Service::builder(&service_pool("unused")).concurrency(0).actor(actor);
     let twice = || Actor::new("carts", PROFILE, "1");
     let error = builder.actor(twice()).actor(twice()).build().err().unwrap().to_string();
+
     for part in [
         "concurrency",
         "absolute URI",

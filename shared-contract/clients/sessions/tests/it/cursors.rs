@@ -32,6 +32,7 @@ async fn history() -> Vec<Value> {
 fn damage(event: &mut Value, way: usize, applied: u64) -> Option<Violation> {
     let sequence = event["data"]["sequence"].as_u64().unwrap();
     let is_remembered = sequence <= applied && applied - sequence < REMEMBERED as u64;
+
     let is_next_application = sequence == applied + 1 && event["data"]["kind"] == "application";
     let (pointers, violation): (&[&str], _) = match way {
         0 if is_remembered => (&["/data/command_id"], Violation::ChangedDuplicate(sequence)),
@@ -60,6 +61,7 @@ async fn applies_each_update_once_in_order_and_stops_at_every_damaged_one() {
     let (history, profile) = (history().await, profile());
     let commands =
         Vec::from_iter(history.iter().map(|event| event["data"]["command_id"].as_str().unwrap()));
+
     let mut met = BTreeSet::new();
     for seed in 0..60 {
         let mut state = DefaultHasher::new();
@@ -69,6 +71,7 @@ async fn applies_each_update_once_in_order_and_stops_at_every_damaged_one() {
         };
         let mut cursor = Cursor::start(history[0]["source"].as_str().unwrap(), "s");
         let (mut applied, mut sent) = (Vec::new(), 0);
+
         while applied.len() < history.len() {
             let index = match random(6) {
                 0 => random(history.len()),
@@ -76,8 +79,10 @@ async fn applies_each_update_once_in_order_and_stops_at_every_damaged_one() {
                 _ => sent,
             }
             .min(history.len() - 1);
+
             let (mut event, way) = (history[index].clone(), random(32));
             let damaged = damage(&mut event, way, cursor.sequence());
+
             let is_forgotten = index + REMEMBERED < applied.len();
             let situation = match (cursor.check(&profile, &event), damaged) {
                 (Err(found), Some(expected)) if found == expected => way.to_string(),
@@ -95,12 +100,14 @@ async fn applies_each_update_once_in_order_and_stops_at_every_damaged_one() {
                 }
                 wrong => panic!("seed {seed}, update {}: {wrong:?}", index + 1),
             };
+
             // The channel continues from this update, unless the client asks for a replay.
             sent = if situation == "repeated" { index + 1 } else { applied.len() };
             met.insert(situation);
         }
         assert_eq!(applied, commands, "seed {seed}");
     }
+
     // The eight kinds of damage, and the four other situations.
     assert_eq!(met.len(), 12, "{met:?}");
 }

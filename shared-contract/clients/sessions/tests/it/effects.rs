@@ -62,6 +62,7 @@ async fn admit(
                 _ => Effect::Completed(json!({})),
             })
         });
+
     let service = configure(Service::with_pool(&service_pool(&database.name)));
     let shop = Shop::of(service.actor(actor).build().unwrap()).await;
     let mut client = Client::connect(shop.server.address()).await;
@@ -109,6 +110,7 @@ async fn a_process_that_claims_its_own_expired_lease_waits_for_the_first_call() 
     provider.release();
     assert_eq!(client.outcome("c1").await["status"], "completed");
     assert_eq!(provider.calls_and_lookups(), [1, 1]);
+
     database.remove().await;
 }
 
@@ -130,6 +132,7 @@ async fn no_effect_counts_only_if_the_hooks_transaction_is_intact() {
         paid.fetch_add(1, SeqCst);
         Err::<Value, Error>("the response was lost".into())
     };
+
     let check = async |tx: &mut Transaction, command: Command<Value>| {
         if command.attempt() > 2 {
             return Ok(Effect::Completed(json!({})));
@@ -143,6 +146,7 @@ async fn no_effect_counts_only_if_the_hooks_transaction_is_intact() {
         .check_effect("charge", check);
     let service = Service::with_pool(&service_pool(&database.name)).actor(actor);
     let shop = Shop::of(service.build().unwrap()).await.with_worker();
+
     let mut client = Client::connect(shop.server.address()).await;
     for (id, statement, status) in [
         ("aborted", "SELECT 1 / 0", "completed"),

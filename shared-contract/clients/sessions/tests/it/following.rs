@@ -55,6 +55,7 @@ async fn run_client(mut session: Session, database: &str) {
     // The lock waits for the last statement of a client that was killed.
     let mut connection = pool.acquire().await.unwrap();
     sqlx::query("SELECT pg_advisory_lock(2)").execute(&mut *connection).await.unwrap();
+
     let saved = sqlx::query_scalar("SELECT cursor FROM applied ORDER BY number DESC LIMIT 1");
     let saved: Option<String> = saved.fetch_optional(&mut *connection).await.unwrap();
     let mut cursor = saved.map_or(session.start(), |text| serde_json::from_str(&text).unwrap());
@@ -85,15 +86,18 @@ async fn survives_kills_of_both_sides() {
         let _server = shop.service.listen(address, authenticator("ada")).await.unwrap();
         return testkit::wait::pass(DEADLINE).await;
     }
+
     let (database, [port]) = (SessionDatabase::create().await, testkit::ports::reserve());
     let table = "CREATE TABLE applied (number bigint, command_id text, cents bigint, cursor text); \
                  GRANT ALL ON applied TO countersign_business";
     database.execute(table).await;
+
     let source = Shop::idle(&database.name, |actor| actor).await.service.source().await.unwrap();
     let start = |role| {
         let role = format!("{role} {} 127.0.0.1:{port} {source}", database.name);
         Process::start("following::survives_kills_of_both_sides", ROLE, &role)
     };
+
     let (mut host, mut follower) = (start("host"), start("client"));
     for number in [1, 10, 19] {
         database.wait_for(&format!("applied WHERE number >= {number}")).await;
@@ -104,6 +108,7 @@ async fn survives_kills_of_both_sides() {
         drop(follower);
         follower = start("client");
     }
+
     database.wait_for(&format!("applied WHERE number = 3 * {COMMANDS}")).await;
     let matching = "applied a JOIN countersign.command_update u ON (u.sequence, u.command_id) = (a.number, a.command_id)";
     assert_eq!(database.count(matching).await, 3 * COMMANDS);
@@ -119,6 +124,7 @@ async fn retries_a_lost_receipt_and_replays_a_gap() {
     let shop = Shop::start(&database).await;
     let faults = Arc::new(AtomicU32::new(0));
     let injected = faults.clone();
+
     let proxy = axum::middleware::map_response(move |response: Response| {
         let faults = faults.clone();
         async move {
@@ -135,16 +141,19 @@ async fn retries_a_lost_receipt_and_replays_a_gap() {
     });
     let routes = shop.service.router(authenticator("ada")).layer(proxy);
     let server = Server::start(([127, 0, 0, 1], 0).into(), routes).await.unwrap();
+
     let mut session =
         client(server.address(), &shop.service.source().await.unwrap()).session("s", profile());
     let receipt = session.submit("c1", "place", order(5, "")).await.unwrap();
     assert_eq!((receipt.sequence, receipt.is_duplicate), (1, true));
     assert_eq!(session.outcome("c1").await.unwrap().status, Status::Completed);
+
     read_to(&mut session, 3).await;
     assert_eq!(injected.load(SeqCst), 2);
     // An application that failed to save an update gets it again.
     assert_eq!(read_to(&mut session, 1).await, read_to(&mut session, 1).await);
     assert_eq!(database.orders_and_events().await, (1, 1));
+
     database.remove().await;
 }
 
@@ -158,6 +167,7 @@ async fn stops_at_a_rejection_an_unknown_update_and_a_changed_history() {
     session.submit("c1", "place", order(5, "")).await.unwrap();
     let conflict = session.submit("c1", "place", order(6, "")).await;
     assert!(matches!(conflict, Err(ClientError::Rejected(error)) if error.code == "conflict"));
+
     let stranger = Client::new(&format!("http://{address}"), &source, || "wrong".into()).unwrap();
     assert!(matches!(
         stranger.session("s", profile()).outcome("c1").await,
@@ -172,6 +182,7 @@ async fn stops_at_a_rejection_an_unknown_update_and_a_changed_history() {
             Violation::UnknownUpdate(2, "order.added".into())
         );
     }
+
     assert_eq!(
         violation(&mut client.session("t", profile()), &first).await,
         Violation::OtherSession

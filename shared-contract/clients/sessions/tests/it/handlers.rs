@@ -47,6 +47,7 @@ async fn errors_keep_their_meanings_through_anyhow() {
     };
     let actor = actor().handle("place", handler).handle_external("charge", handler);
     let (shop, mut client) = start(Service::with_pool(&service_pool(&database.name)), actor).await;
+
     let cases = [
         ("charge", "later", "completed", Value::Null),
         ("charge", "declined", "failed", json!("out_of_stock")),
@@ -54,11 +55,13 @@ async fn errors_keep_their_meanings_through_anyhow() {
         ("place", "fraction", "failed", json!("invalid_output")),
         ("place", "frozen", "completed", Value::Null),
     ];
+
     for form in ["plain", "context"] {
         for (name, fault, ..) in &cases {
             client.start(&format!("{fault}-{form}"), name, fault).await;
         }
     }
+
     for form in ["plain", "context"] {
         for (_, fault, status, code) in &cases {
             let outcome = client.outcome(&format!("{fault}-{form}")).await;
@@ -79,6 +82,7 @@ async fn a_slow_command_completes_in_the_pools_serializable_session() {
             Box::pin(async move { connection.execute(isolation).await.map(drop) })
         })
         .connect_lazy_with((*service_pool(&database.name).connect_options()).clone());
+
     let handler = async |tx: &mut countersign_sessions::Transaction, command: Command<Value>| {
         let work = match command.input["fault"].as_str() {
             Some("slow") => "SELECT pg_sleep(3)",
@@ -93,6 +97,7 @@ async fn a_slow_command_completes_in_the_pools_serializable_session() {
     let (shop, mut client) =
         start(Service::with_pool(&pool), actor().handle("place", handler)).await;
     client.start("slow", "place", "slow").await;
+
     let output = client.outcome("slow").await["output"].take();
     assert_eq!(output, json!({ "isolation": "serializable", "attempt": 1 }));
 
@@ -101,6 +106,7 @@ async fn a_slow_command_completes_in_the_pools_serializable_session() {
     let mut lock = database.owner.begin().await.unwrap();
     lock.execute("SELECT pg_advisory_xact_lock(1)").await.unwrap();
     client.start("first", "place", "").await;
+
     let waiting = "pg_locks JOIN pg_database ON oid = database WHERE locktype = 'advisory' AND NOT granted AND datname = current_database()";
     database.wait_for(waiting).await;
     client.submit("first", "second", "place", order(1, "")).await;
@@ -124,9 +130,11 @@ async fn the_lease_is_renewed_while_a_handler_blocks_its_thread() {
     let (shop, mut client) = start(Service::with_pool(&service_pool(&database.name)), actor).await;
     client.start("a", "place", "").await;
     barrier.wait();
+
     let shorten =
         "UPDATE countersign.command_pending SET owned_until = now() + interval '15 seconds'";
     database.execute(shorten).await;
+
     let renewed = database
         .wait_for("countersign.command_pending WHERE owned_until > now() + interval '16 seconds'");
     let renewed = tokio::time::timeout(Duration::from_secs(15), renewed).await;
@@ -168,11 +176,13 @@ async fn a_faulty_authorizer_or_validator_fails_only_its_request() {
             assert_ne!(input["fault"], "panics");
             Ok(())
         });
+
     let builder = Service::with_pool(&service_pool(&database.name)).timeout(Duration::from_secs(2));
     let (shop, mut client) = start(builder, actor).await;
     for session in ["hangs", "panics"] {
         assert_eq!(client.open(session).await["error"]["code"], "unavailable");
     }
+
     client.start("a", "place", "").await;
     assert_eq!(client.submit("a", "b", "place", order(1, "panics")).await, "unavailable");
     assert_eq!(client.outcome("a").await["status"], "completed");

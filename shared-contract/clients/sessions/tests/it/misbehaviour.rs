@@ -37,9 +37,11 @@ fn actor(pool: PgPool) -> Actor {
         let pool = a.clone();
         async move { perform(&mut tx, command, &pool).await.map(|output| (tx, output)) }
     };
+
     let borrowing = async move |tx: &mut Transaction, command| perform(tx, command, &b).await;
     let interrupted =
         async |_: &mut Transaction, _: Command<Value>| Err::<Value, Error>("interrupted".into());
+
     Actor::new("orders", PROFILE, "1")
         .on("on", owning.clone())
         .on_external("on_external", owning)
@@ -80,6 +82,7 @@ async fn every_outcome_is_true() {
         || PgPool::connect_lazy_with((*service_pool(&database.name).connect_options()).clone());
     let service = Service::with_pool(&pool()).timeout(Duration::from_secs(5));
     let shop = Shop::of(service.actor(actor(pool())).build().unwrap()).await.with_worker();
+
     let mut wrong = Vec::new();
     let mut clients = Vec::new();
     for place in PLACES {
@@ -89,6 +92,7 @@ async fn every_outcome_is_true() {
         }
         clients.push(client);
     }
+
     for (place, mut client) in PLACES.into_iter().zip(clients) {
         for misbehaviour in Misbehaviour::ALL {
             let id = format!("{place}-{}", misbehaviour.name());
@@ -104,6 +108,7 @@ async fn every_outcome_is_true() {
             }
         }
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     drop(shop);
     database.remove().await;

@@ -51,11 +51,13 @@ async fn run_restart() {
         println!("listening on {}", shop.server.address());
         return drop(tokio::time::timeout(DEADLINE * 3, std::future::pending::<()>()).await);
     }
+
     let database = SessionDatabase::create().await;
     let (host, address) = start_host(&database);
     let mut before = Client::connect(address).await;
     before.start("done", "place", "").await;
     before.outcome("done").await;
+
     // The command's id, name and fault, and then its expected status and number of charges.
     let cases = [
         ("rolled-back", "place", "hang", "completed", 0),
@@ -64,16 +66,19 @@ async fn run_restart() {
         ("no-evidence", "charge", "unknown", "uncertain", 1),
         ("no-hook", "ship", "hang", "uncertain", 1),
     ];
+
     for (id, name, fault, ..) in cases {
         before.start(id, name, fault).await;
         database.wait_for(&format!("external WHERE kind = 'hanging' AND command = '{id}'")).await;
     }
+
     before.submit("rolled-back", "queued", "place", order(5, "")).await;
     before.start("cancelled-late", "charge", "hang").await;
     database.wait_for("external WHERE kind = 'hanging' AND command = 'cancelled-late'").await;
     before
         .submit("cancelled-late", "stop", "cancel", json!({ "command_id": "cancelled-late" }))
         .await;
+
     let saved = before.updates("done", 0).await;
     drop(host);
     assert_eq!(database.orders_and_events().await, (1, 1));
@@ -83,10 +88,12 @@ async fn run_restart() {
     after.source = before.source;
     assert_eq!(after.open("done").await["cursor"], 3);
     assert_eq!(after.updates("done", 0).await, saved);
+
     for (id, name, fault, ..) in cases {
         after.open(id).await;
         assert_eq!(after.submit(id, id, name, order(100, fault)).await, "duplicate");
     }
+
     after.open("cancelled-late").await;
     database.expire_leases().await;
     for (id, _, _, status, charges) in cases {
@@ -95,6 +102,7 @@ async fn run_restart() {
         assert_eq!(database.count(&charged).await, charges, "{id}");
     }
     assert_eq!(after.outcome("queued").await["output"]["total"], 105);
+
     // Its charge went through, so it must not be reported as cancelled.
     assert_eq!(after.outcome("cancelled-late").await["status"], "completed");
     assert_eq!(database.orders_and_events().await, (6, 6));
@@ -118,6 +126,7 @@ async fn run_uncertain() {
     }
     assert_eq!(database.count("external WHERE kind = 'charged'").await, 3);
     assert_eq!(database.orders_and_events().await, (2, 2));
+
     database.remove().await;
 }
 
@@ -131,12 +140,14 @@ async fn run_outcome() {
     sqlx::query("SELECT pg_advisory_xact_lock(1)").execute(&mut *lock).await.unwrap();
     client.start("c1", "place", "wait").await;
     database.wait_for("external WHERE kind = 'waiting'").await;
+
     database
         .execute(
             "UPDATE countersign.command_pending SET owner = 'another', owned_until = 'infinity'",
         )
         .await;
     lock.commit().await.unwrap();
+
     // This insert waits until the stale worker's transaction has ended, and fails if that
     // committed.
     database.execute("BEGIN; INSERT INTO orders (command) VALUES ('c1'); ROLLBACK").await;
@@ -145,6 +156,7 @@ async fn run_outcome() {
     assert_eq!(client.outcome("c1").await["status"], "completed");
     assert_eq!(client.updates("c1", 0).await.len(), 3);
     assert_eq!(database.orders_and_events().await, (1, 1));
+
     database.remove().await;
 }
 
@@ -159,10 +171,12 @@ async fn stops_a_handler_whose_lease_was_taken() {
             "UPDATE countersign.command_pending SET owner = 'another', owned_until = 'infinity'",
         )
         .await;
+
     // This insert waits for the transaction of the handler, which never returns by itself.
     let insert = database.execute("BEGIN; INSERT INTO orders (command) VALUES ('c1'); ROLLBACK");
     tokio::time::timeout(DEADLINE, insert).await.unwrap();
     assert_eq!(database.count("countersign.command_pending WHERE owner = 'another'").await, 1);
+
     database.remove().await;
 }
 
@@ -174,12 +188,14 @@ async fn resumes_after_losing_its_connections() {
     sqlx::query("SELECT pg_advisory_xact_lock(1)").execute(&mut *lock).await.unwrap();
     Client::connect(shop.server.address()).await.start("c1", "place", "wait").await;
     database.wait_for("external WHERE kind = 'waiting'").await;
+
     let terminate =
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = current_database()";
     database.execute(terminate).await;
     lock.commit().await.unwrap();
     database.wait_for("countersign.command_update WHERE kind = 'COMPLETED'").await;
     assert_eq!(database.orders_and_events().await, (1, 1));
+
     database.remove().await;
 }
 
@@ -194,10 +210,12 @@ async fn a_recreated_database_is_another_host() {
     testkit::postgres::drop_database(&database.name).await;
     let mut client = Client::connect(shop.server.address()).await;
     assert_eq!(client.open("s").await["error"]["code"], "unavailable");
+
     testkit::postgres::create_empty(&database.name).await;
     database.migrate().await;
     let mut client = Client::connect(shop.server.address()).await;
     assert_eq!(client.open("s").await["cursor"], 0);
+
     let recreated = client.source.unwrap();
     assert_ne!(recreated, source);
 
@@ -205,6 +223,7 @@ async fn a_recreated_database_is_another_host() {
     database.execute("DELETE FROM countersign.command_host").await;
     let error = shop.service.source().await.unwrap_err().to_string();
     assert!(error.contains("countersign migrate"), "{error}");
+
     database.migrate().await;
     assert_ne!(recreated, shop.service.source().await.unwrap());
     database.remove().await;

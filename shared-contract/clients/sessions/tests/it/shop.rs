@@ -61,6 +61,7 @@ async fn record(tx: &mut Transaction, command: &Command<Order>) -> Result<Value,
         .bind(cents)
         .execute(&mut **tx)
         .await?;
+
     Outbox::new().append(tx, command.session_id(), None, &OrderPlaced { cents }).await?;
     let mut total: Total = command.state()?;
     total.cents += cents;
@@ -101,6 +102,7 @@ async fn charge(
     if fault == ("hang_before", 1) {
         hang(&pool, &command).await;
     }
+
     note(&pool, "charged", &command).await;
     let output = record(&mut tx, &command).await?;
     match fault {
@@ -127,10 +129,12 @@ async fn find_charge(
         ("provider_down", 2) => return Err(Later("simulated".to_owned()).into()),
         _ => {}
     }
+
     let charged = sqlx::query("SELECT FROM external WHERE kind = 'charged' AND command = $1");
     if charged.bind(command.id()).fetch_optional(&pool).await?.is_none() {
         return Ok(Evidence::NoEffect);
     }
+
     let output = record(&mut tx, &command).await?;
     Ok(Evidence::Completed(tx, output))
 }

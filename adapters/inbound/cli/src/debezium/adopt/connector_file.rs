@@ -26,6 +26,7 @@ pub(super) fn read(file: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
 fn parse(name: &str, text: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
     // A pipe has no extension.
     let is_resource = text.lines().any(|line| line.starts_with("kind:"));
+
     let mut settings = if name.ends_with(".yaml") || name.ends_with(".yml") || is_resource {
         select(serde_saphyr::from_multiple(text).map_err(|error| {
             let place =
@@ -49,6 +50,7 @@ fn parse(name: &str, text: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
         );
         settings
     };
+
     let (settings, syntax) = if settings.keys().any(|key| key.contains("debezium.source."))
         && !settings.contains_key(CLASS)
     {
@@ -58,6 +60,7 @@ fn parse(name: &str, text: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
         (settings, Syntax::Connect)
     };
     ensure!(settings.contains_key(CLASS), "it has no {CLASS}; {EXPECTED}");
+
     Ok((ConnectorConfig(settings), syntax))
 }
 
@@ -78,6 +81,7 @@ fn select(documents: Vec<Value>) -> anyhow::Result<Properties> {
         None if document.is_object() => Some(flatten(document.get("config").unwrap_or(document))),
         _ => None,
     };
+
     let mut found: Vec<_> = documents.iter().filter_map(settings).collect();
     if found.len() > 1 {
         found.retain(|settings| settings.values().any(|value| value.ends_with(".EventRouter")));
@@ -96,6 +100,7 @@ fn from_strimzi(connector: &Value, documents: &[Value]) -> Properties {
     if let Some(class) = connector["spec"]["class"].as_str() {
         settings.insert(CLASS.to_owned(), class.to_owned());
     }
+
     let cluster = &connector["metadata"]["labels"]["strimzi.io/cluster"];
     let worker = documents
         .iter()
@@ -116,17 +121,21 @@ fn from_server(server: &Properties) -> anyhow::Result<Properties> {
     if server.get("debezium.sink.type").is_some_and(|sink| sink.trim() != "kafka") {
         bail!("debezium.sink.type must be kafka, because an adopted table is published to Kafka");
     }
+
     let mut settings = moved(server, "debezium.source.", "");
     settings.extend(moved(server, "debezium.transforms", "transforms"));
     settings.extend(moved(server, "debezium.sink.kafka.producer.", "producer.override."));
+
     let parts = ["key", "value", "header"];
     let mut shared = moved(server, "debezium.format.", "");
     shared.retain(|key, _| !parts.iter().any(|part| key.starts_with(part)));
+
     for part in parts {
         let (format, options) = (format!("debezium.format.{part}"), format!("{part}.converter."));
         for (key, value) in moved(&settings, "converter.", &options) {
             settings.entry(key).or_insert(value);
         }
+
         settings.extend(moved(&shared, "", &options));
         settings.extend(moved(server, &format!("{format}."), &options));
         let class = match server.get(&format).map_or("json", |name| name.trim()) {
@@ -141,6 +150,7 @@ fn from_server(server: &Properties) -> anyhow::Result<Properties> {
         let class = settings.remove(&format!("{options}class")).unwrap_or_else(|| class.to_owned());
         settings.insert(format!("{part}.converter"), class);
     }
+
     // The sink does not pass the router's timestamp on.
     settings.retain(|key, _| {
         !key.starts_with("converter.") && !key.ends_with(".table.field.event.timestamp")

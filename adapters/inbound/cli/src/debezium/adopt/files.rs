@@ -78,6 +78,7 @@ impl AdoptFiles {
         let mut sections = String::new();
         let encoding = plan.mapping.encoding.as_ref();
         let tombstones = encoding.is_some_and(|encoding| encoding["tombstone"] == true);
+
         for (topic, contract) in &plan.mapping.topics {
             let destination = destination_of(contract);
             let terms = format!("destination = \"{destination}\"\naggregate = \"row\"\n");
@@ -90,6 +91,7 @@ impl AdoptFiles {
                     written.push(file);
                 }
             }
+
             if !self.destinations.contains_key(destination) {
                 sections += &format!(
                     "\n[destinations.{destination}]\ntopic = \"{topic}\"\nformat = \"record\"\n"
@@ -104,6 +106,7 @@ impl AdoptFiles {
                 ));
             }
         }
+
         if !self.profile.exists() {
             sections.insert_str(0, &new.text());
         }
@@ -111,6 +114,7 @@ impl AdoptFiles {
             write(&self.profile, &sections, true)?;
             written.push(self.profile.clone());
         }
+
         let file = self.plan_file(&plan.table);
         write(&file, &(serde_json::to_string_pretty(plan)? + "\n"), false)?;
         written.push(file);

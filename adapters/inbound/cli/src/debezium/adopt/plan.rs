@@ -82,6 +82,7 @@ impl AdoptPlan {
             ignored: self.ignore,
             ..Request::default()
         };
+
         let mut syntax = Syntax::Connect;
         match self.connector {
             Some(address) if address.contains("://") => {
@@ -91,6 +92,7 @@ impl AdoptPlan {
                 let config = fetch_config(client.as_ref(), name, timer).await?;
                 request.config = config
                     .with_context(|| format!("Kafka Connect has no connector named {name}"))?;
+
                 match client.topics(name).await {
                     Ok(topics) => request.active_topics = topics,
                     Err(error) => print_stderr(format_args!(
@@ -102,6 +104,7 @@ impl AdoptPlan {
             Some(file) => (request.config, syntax) = connector_file::read(&file)?,
             None => {}
         }
+
         for (key, _) in &self.set {
             let is_routers = ["route.", "table.field", "table.expand.", "table.json."]
                 .iter()
@@ -111,6 +114,7 @@ impl AdoptPlan {
                 "--set {key}: with --connector, write the router's prefix too, as in transforms.outbox.{key}"
             );
         }
+
         request.config.0.extend(self.set);
         let resolved = providers::resolve(&mut request.config, &syntax);
         let adopted_as = follow_rename(tables, &mut request).await?;
@@ -120,18 +124,22 @@ impl AdoptPlan {
         rename_columns(&mut request, &self.rename_column)?;
         let config = request.config.clone();
         request.destinations = files.destinations.clone();
+
         let view = self.view.map(|name| View {
             name,
             row_column: String::new(),
             table_column: self.id_column,
             quiet_seconds: self.quiet_seconds,
         });
+
         // New settings for a polled table apply to the view that it has.
         let previous = request.previous.as_ref().filter(|_| !request.config.0.is_empty());
+
         let mut draft = match view.or_else(|| previous?.mapping.view.clone()) {
             Some(view) => Planner { tables }.plan_polled(request, view).await?,
             None => Planner { tables }.plan(request).await?,
         };
+
         let brokers = &self.brokers;
         let mut written = Vec::new();
         if let Some(plan) = &mut draft.plan {
@@ -141,6 +149,7 @@ impl AdoptPlan {
                 }
                 None => None,
             };
+
             plan.table = adopted_as.unwrap_or_else(|| plan.table.clone());
             written = files.write_files(
                 plan,
@@ -149,15 +158,18 @@ impl AdoptPlan {
             )?;
             written.extend(lists.map(|lists| files.write_lists(&plan.table, &lists)).transpose()?);
         }
+
         providers::annotate(resolved, &mut draft.remarks);
         if json {
             print_line(json!({ "plan": draft.plan, "remarks": draft.remarks, "files": written }))?;
         } else {
             print(draft.plan.as_ref(), &draft.remarks, &written)?;
         }
+
         if draft.plan.is_some() {
             return Ok(Exit::Done);
         }
+
         print_stderr(
             "nothing was written, because the settings marked `!` cannot be reproduced. Change them on the connector, \
              override them with --set KEY=VALUE, or accept the difference with --ignore KEY",
@@ -178,6 +190,7 @@ async fn follow_rename(
     let Some((adopted_as, current)) = replication.renamed_table(&request.table).await? else {
         return Ok(None);
     };
+
     // Add the new name so that the table counts as captured: the connector was stopped before the
     // rename.
     if let Some(list) = request.config.0.get_mut("table.include.list") {
@@ -188,6 +201,7 @@ async fn follow_rename(
                 .replace(|letter: char| !letter.is_alphanumeric() && letter != '_', ".")
         );
     }
+
     request.table = current;
     Ok(Some(adopted_as))
 }
@@ -198,6 +212,7 @@ fn rename_columns(request: &mut Request, renames: &[(String, String)]) -> anyhow
             .previous
             .as_mut()
             .context("--rename-column changes an existing plan, and this table has none")?;
+
         // A view keeps its own column names when the table's change.
         match plan.mapping.view.as_mut().filter(|view| view.table_column == *old) {
             Some(view) => view.table_column.clone_from(new),
@@ -221,16 +236,20 @@ fn print(plan: Option<&Plan>, remarks: &[Remark], written: &[PathBuf]) -> std::i
             print_line(format_args!("topic    {topic}"))?;
         }
     }
+
     for remark in remarks {
         let mark = if remark.blocking { '!' } else { '?' };
         print_line(format_args!("{mark} {}: {}", remark.setting, remark.text))?;
     }
+
     for file in written {
         print_line(format_args!("wrote {}", file.display()))?;
     }
+
     let Some(plan) = plan else {
         return Ok(());
     };
+
     print_line("\nRows for any other topic will be quarantined; add it with --topic.")?;
     if plan.source.as_ref().is_some_and(|source| source.connector.is_none()) {
         print_line(
@@ -240,6 +259,7 @@ fn print(plan: Option<&Plan>, remarks: &[Remark], written: &[PathBuf]) -> std::i
             "Check that its topic PREFIX.message is unused: pg_logical_emit_message events will no longer be forwarded.",
         )?;
     }
+
     print_line(
         "Next: create any missing topic. Run `countersign migrate` and `countersign serve` if you have not yet, then `countersign adopt apply`.",
     )

@@ -15,22 +15,26 @@ pub(super) fn decode(file: &[u8]) -> String {
 pub(super) fn parse(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
     let text = text.replace("\r\n", "\n");
     let mut lines = text.split(['\n', '\r']).map(|line| line.trim_start_matches(BLANKS)).zip(1..);
+
     let mut properties = BTreeMap::new();
     while let Some((first, number)) = lines.next() {
         if first.is_empty() || first.starts_with(['#', '!']) {
             continue;
         }
+
         let mut line = first.to_owned();
         while (line.len() - line.trim_end_matches('\\').len()) % 2 == 1 {
             line.pop();
             line += lines.next().map_or("", |(next, _)| next);
         }
+
         let mut escaped = false;
         let end = line.find(|letter| {
             let ends = !escaped && (BLANKS.contains(&letter) || matches!(letter, '=' | ':'));
             escaped = !escaped && letter == '\\';
             ends
         });
+
         let (key, rest) = line.split_at(end.unwrap_or(line.len()));
         let rest = rest.trim_start_matches(BLANKS);
         let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start_matches(BLANKS);

@@ -47,6 +47,7 @@ pub(super) fn resolve(config: &mut ConnectorConfig, syntax: &Syntax) -> Vec<Reso
 fn expand(key: &str, mut rest: &str, syntax: &Syntax, values: &mut Vec<String>) -> String {
     let mut text = String::new();
     let is_server = matches!(syntax, Syntax::Server(_));
+
     while let Some((before, reference)) = rest.split_once("${")
         && let Some((name, after)) = split_at_closing_brace(reference)
     {
@@ -57,6 +58,7 @@ fn expand(key: &str, mut rest: &str, syntax: &Syntax, values: &mut Vec<String>) 
         let value = is_wanted.then(|| look_up(name, syntax)).flatten();
         values.extend(value.clone());
         text += escaped.unwrap_or(before);
+
         text += &match value {
             Some(value) if is_server => expand(key, &value, syntax, values),
             Some(value) => value,
@@ -87,6 +89,7 @@ pub(super) fn annotate(resolved: Vec<Resolved>, remarks: &mut Vec<Remark>) {
         let text = "its placeholder was resolved on this machine; check that the connector gets the same value";
         notes.push(Remark { setting, blocking: false, text: text.to_owned() });
     }
+
     notes.dedup();
     remarks.extend(notes);
 }

@@ -99,6 +99,7 @@ impl AdoptRepair {
                 }
             }
         };
+
         match outcome {
             Ok((result, _)) if json => print_line(result)?,
             Ok((_, text)) => print_line(text)?,

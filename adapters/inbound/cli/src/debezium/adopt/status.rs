@@ -25,9 +25,11 @@ pub async fn adopt_status(
         print_line(json!({ "tables": tables, "quarantine": rows, "findings": findings }))?;
         return Ok(exit);
     }
+
     if tables.is_empty() {
         print_line("no table is adopted")?;
     }
+
     for table in &tables {
         let state = match table.state {
             State::Holding => "handover in progress",
@@ -38,12 +40,14 @@ pub async fn adopt_status(
             "{}: {state}; {} rows waiting, {} quarantined, {} blocked",
             table.table, table.waiting, table.quarantined, table.blocked
         ))?;
+
         for row in rows.iter().filter(|row| row.table == table.table) {
             let id = row.id.escape_debug();
             let reason = row.reason.replace('\n', "; ");
             print_line(format_args!("  {id}  {}  blocks {}  {reason}", row.queued_at, row.blocks))?;
         }
     }
+
     for finding in findings {
         print_line(format_args!("! {}: {}", finding.code, finding.text))?;
     }
@@ -87,6 +91,7 @@ pub async fn discard_quarantined(
         print_stderr("a discarded row is never published, so this needs --approval");
         return Ok(Exit::Rejected);
     }
+
     action.permission = Permission::Destroy.as_str();
     let discarded = store.discard(table, ids, &action).await?;
     if json {
@@ -94,6 +99,7 @@ pub async fn discard_quarantined(
     } else {
         print_line(format_args!("discarded {} rows", discarded.len()))?;
     }
+
     let mut exit = Exit::Done;
     for id in ids.iter().filter(|id| !discarded.contains(id)) {
         print_stderr(format_args!("row {id} of {table} is not quarantined"));

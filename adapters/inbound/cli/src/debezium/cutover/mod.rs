@@ -112,6 +112,7 @@ impl<S: SecretRef> CutoverCommand<S> {
                 }
             }
         };
+
         let result = match self.action {
             Action::Status { id } => return status(session, id).await,
             Action::Plan(plan) => {
@@ -120,6 +121,7 @@ impl<S: SecretRef> CutoverCommand<S> {
                     Publisher::Cdc => TO_CDC,
                     Publisher::Polling => TO_POLLING,
                 };
+
                 let options = Options {
                     recover: plan.recover,
                     connector_principal: plan.connector_principal,
@@ -156,6 +158,7 @@ async fn status(session: &CutoverSession, id: Option<i64>) -> anyhow::Result<Exi
         (None, None) => print_line("no cutover has been planned in this database")?,
         (Some(cutover), _) => print_line(render::status(cutover))?,
     }
+
     Ok(if cutover.is_some_and(|cutover| cutover.is_stalled()) {
         Exit::NotReady
     } else {

@@ -33,6 +33,7 @@ impl Observer for CutoverPrinter {
             }
             _ => return,
         };
+
         // A closed terminal must not stop a cutover.
         let _ = writeln!(io::stderr(), "{line}");
     }
@@ -55,12 +56,14 @@ pub(super) fn status(cutover: &Cutover) -> String {
     let mut lines: Vec<_> = steps.collect();
     lines.push(format!("parameters: {}", cutover.parameters));
     lines.push(format!("planned by: {}", cutover.planned_by));
+
     let approval = match &cutover.approved_by {
         Some(name) if domain_core::identity::is_same_person(name, &cutover.planned_by) => {
             "self-approved with an unverified approval reference by"
         }
         _ => "approved by",
     };
+
     for (label, value) in [
         (approval, &cutover.approved_by),
         ("progress", &cutover.progress),
@@ -68,6 +71,7 @@ pub(super) fn status(cutover: &Cutover) -> String {
     ] {
         lines.extend(value.as_ref().map(|value| format!("{label}: {value}")));
     }
+
     lines.push(summary(cutover));
     lines.join("\n")
 }
@@ -79,11 +83,13 @@ pub(super) fn summary(cutover: &Cutover) -> String {
     if cutover.is_stalled() {
         text += ", but no process is running it";
     }
+
     match (cutover.frozen, cutover.freeze_millis) {
         (true, _) => text += "; APPENDS ARE FROZEN",
         (false, Some(millis)) => text += &format!("; appends were frozen for {millis} ms"),
         (false, None) => {}
     }
+
     let command = |name: &str| format!("`countersign cutover {name} {AUDIT_FLAGS}`");
     let next = match state {
         _ if cutover.runner_alive || state.is_finished() => return text,

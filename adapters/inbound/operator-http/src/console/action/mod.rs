@@ -125,6 +125,7 @@ impl Action {
             "The ticket for this action, such as INC-4711.",
             "--reference",
         ));
+
         fields.push(field("reason", "Reason", "Recorded in the audit log.", "--reason"));
         if self.approval {
             fields.push(field(

@@ -59,12 +59,14 @@ impl Steps<'_> {
                 ("cancel", "Cancel", "Stops processing permanently. Changes already made are kept.")
             }
         };
+
         let blocked = match step {
             BulkStep::Approve => self.uncounted.clone(),
             BulkStep::Apply => self.uncounted.clone().or_else(|| self.unapproved.clone()),
             BulkStep::Resume => self.unapproved.clone(),
             _ => None,
         };
+
         let (earlier, why) = match step {
             BulkStep::Approve => {
                 (self.requester, "you requested it, so another operator must approve")
@@ -78,6 +80,7 @@ impl Steps<'_> {
             self.needs_approver && earlier.is_some_and(|name| who.name.is_person(name));
         let blocked = same_person.then(|| why.to_owned()).or(blocked);
         let (command, id) = self.command;
+
         Action {
             word,
             name,

@@ -101,6 +101,7 @@ fn subject(request: EraseRequest) -> Result<ErasureSubject, ApiError> {
     let aggregate_type =
         optional("aggregateType", request.aggregate_type.map(AggregateType::parse))?;
     let tenant = optional("tenant", request.tenant.as_deref().map(TenantScope::from_stored))?;
+
     match (aggregate, aggregate_type, tenant) {
         (Some(id), aggregate_type, tenant) => {
             Ok(ErasureSubject::Aggregate { id, aggregate_type, tenant })
@@ -122,6 +123,7 @@ fn rejection(error: StepError) -> ApiError {
                       An approval reference does not count.";
         return ApiError::detailed(Code::NO_APPROVAL, detail.to_owned());
     };
+
     let next = match state {
         ErasureState::Counting => "Wait for its preview, or cancel it.",
         ErasureState::Previewed => "Approve or cancel it.",

@@ -40,6 +40,7 @@ pub(crate) async fn discrepancies(
         acknowledged: query.state.as_deref() == Some("ACKNOWLEDGED"),
         after: query.cursor,
     };
+
     let limit = query.limit.unwrap_or(100);
     let items = api.discrepancies(&who, filter, limit).await?;
     Ok(Json(DiscrepancyList::new(items, limit)))

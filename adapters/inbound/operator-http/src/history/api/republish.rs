@@ -41,11 +41,13 @@ fn filter(events: RepublishFilter) -> Result<port::RepublishFilter, ApiError> {
             "/events: give at least one of destination, tenant, aggregate, since, until and report",
         ));
     }
+
     let since = instant("events/since", events.since.as_deref())?;
     let until = instant("events/until", events.until.as_deref())?;
     if since.zip(until).is_some_and(|(since, until)| until <= since) {
         return Err(ApiError::invalid("/events/until: must be later than since"));
     }
+
     let destination = events.destination.map(LogicalDestinationId::parse);
     let tenant = events.tenant.as_deref().map(TenantScope::from_stored);
     Ok(port::RepublishFilter {

@@ -29,6 +29,7 @@ pub(crate) async fn search(
         newest_first: query.first.as_deref() == Some("newest"),
         limit: query.limit.unwrap_or(DEFAULT_LIMIT),
     };
+
     let filter = filter(query)?;
     let found = api.search_events(&who, filter.clone(), page).await.map_err(unsupported)?;
     let positions: Vec<_> = found.events.iter().map(|event| event.position).collect();
@@ -54,6 +55,7 @@ pub(crate) async fn tail(
         .as_deref()
         .map(|text| TailCursor::parse(text).ok_or_else(invalid))
         .transpose()?;
+
     let filter = filter(HistoryQuery {
         aggregate: query.aggregate,
         contract: query.contract,
@@ -61,6 +63,7 @@ pub(crate) async fn tail(
         tenant: query.tenant,
         ..HistoryQuery::default()
     })?;
+
     let last = query.last.unwrap_or(DEFAULT_LAST);
     let batch = api.tail_events(&who, filter, cursor.as_ref(), last).await;
     Ok(Json(batch.map_err(unsupported)?.into()))
@@ -74,6 +77,7 @@ pub(crate) async fn missing_event(api: &Api, who: &Principal, event_id: &EventId
         );
         return ApiError::detailed(Code::NOT_FOUND, detail);
     }
+
     let query = EventQuery {
         aggregate: Some(event_id.to_string()),
         or_event_id: true,
@@ -83,6 +87,7 @@ pub(crate) async fn missing_event(api: &Api, who: &Principal, event_id: &EventId
     let Some(erasure) = erased.into_iter().next_back().map(ErasureNote::from) else {
         return Denial::Unknown.into();
     };
+
     let id = erasure.erasure_id;
     let at = erasure.erased_at;
     let detail = format!(
@@ -96,6 +101,7 @@ fn filter(query: HistoryQuery) -> Result<EventQuery, ApiError> {
         let message = "/id: cannot be combined with `aggregate`; pass one of them";
         return Err(ApiError::invalid(message));
     }
+
     let destination = query.destination.map(LogicalDestinationId::parse);
     let tenant = query.tenant.as_deref().map(TenantScope::from_stored);
     Ok(EventQuery {

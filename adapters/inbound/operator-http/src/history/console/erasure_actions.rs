@@ -63,6 +63,7 @@ pub(crate) fn erasure_steps(who: &Principal, erasure: &Erasure) -> Vec<Action> {
         command: format!("countersign erasures {word} {id}"),
         ..Action::default()
     };
+
     let is_me = |name: &str| who.name.is_person(name);
     let (approve, apply) = match erasure.state.as_str() {
         "COUNTING" => {
@@ -86,6 +87,7 @@ pub(crate) fn erasure_steps(who: &Principal, erasure: &Erasure) -> Vec<Action> {
         ),
         _ => return Vec::new(),
     };
+
     let effect = "Approves the erasure. Another operator then starts it.";
     let approve = approve.map(|blocked| step("approve", "Approve", effect.to_owned(), blocked));
     let effect = format!(

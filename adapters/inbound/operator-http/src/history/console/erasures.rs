@@ -60,6 +60,7 @@ fn target(erasure: &Erasure) -> String {
         }
         (None, None) => None,
     };
+
     let tenant = erasure.tenant.iter().map(|name| format!("tenant {name}"));
     let parts: Vec<_> = aggregate.into_iter().chain(tenant).collect();
     parts.join(" of ")
@@ -80,6 +81,7 @@ pub(crate) async fn show(
     let erasure: Erasure = context.get(&path).await?;
     let cursor = params.only(&["cursor"]).query();
     let offsets: ErasureOffsets = context.get(&format!("{path}/offsets?{cursor}")).await?;
+
     let actions = erasure_steps(&context.who, &erasure);
     let body = html! {
         (summary(&erasure))
@@ -113,6 +115,7 @@ pub(crate) async fn step(
 fn summary(erasure: &Erasure) -> Markup {
     let started = has_started(erasure);
     let counts = counts(erasure);
+
     html! {
         p.subject { strong { (target(erasure)) } " " (badge(&erasure.state)) }
         @if let Some(what) = &erasure.waiting_for { p.notice { "Waiting for " (prose(what)) ". The erasure continues automatically." } }

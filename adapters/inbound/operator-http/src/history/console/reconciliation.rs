@@ -17,12 +17,14 @@ pub(crate) async fn section(context: &Context, params: &Params) -> Result<Markup
     if status.accounts.is_empty() {
         return Ok(html! {});
     }
+
     let path = format!("/reconciliation/discrepancies?{}", params.only(&["cursor"]).query());
     let list: DiscrepancyList = context.get(&path).await?;
     let accounts = html! {
         th { "Destination" } th { "Subscription" } th { "State" } th.number { "Missing" } th.number { "Unexplained" }
         th.number { "In transit" } th { "Progress" }
     };
+
     let discrepancies = html! { th { "Event" } th { "Kind" } th { "Affects" } th { "Record" } th { "Found (UTC)" } };
     let actions = [ActionKind::RepairMissingEvents, ActionKind::AcknowledgeDiscrepancies];
     Ok(html! {

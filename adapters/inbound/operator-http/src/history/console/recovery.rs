@@ -18,6 +18,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
         th { "Destination" } th { "State" } th.number { "Events" } th.number { "Missing" } th.number { "Different" }
         th { "Requested by" } th { "Requested (UTC)" }
     };
+
     let body = html! {
         (buttons("/console/recovery", "", &actions))
         p.fine { "Republishes are listed with the " a href="/console/bulk" { "bulk actions" } "." }
@@ -74,6 +75,7 @@ pub(crate) async fn report(
         let path = format!("{path}/events?{cursor}");
         items = Some(context.get::<VerificationItems>(&path).await?);
     }
+
     let next = params.only(&["reference", "reason"]).with("report", Some(&id));
     let body = html! {
         (summary(&report))
@@ -96,6 +98,7 @@ fn summary(report: &Verification) -> Markup {
         ("Delivered to an earlier topic", report.other_topic),
         ("Unknown: lost, or deleted by a tombstone or a former setting", report.unknown()),
     ];
+
     html! {
         p.subject { "Topic " strong { (report.topic) } " of destination " (report.destination) " " (badge(&report.state)) }
         @if let Some(error) = report.error.as_ref().filter(|_| !done) {

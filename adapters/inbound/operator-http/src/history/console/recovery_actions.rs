@@ -14,6 +14,7 @@ pub(crate) fn verification_action(who: &Principal) -> Action {
         "Optional. A timestamp such as 2026-01-31T03:00:00Z.",
         "--since",
     );
+
     Action {
         word: "verify",
         name: "Verify a topic",
@@ -42,6 +43,7 @@ pub(crate) fn republish_preview(who: &Principal) -> Action {
         parent: Some("events"),
         ..field(name, label, hint, option)
     };
+
     let mut fields = vec![
         filter(
             "report",
@@ -61,6 +63,7 @@ pub(crate) fn republish_preview(who: &Principal) -> Action {
         filter("until", "Appended before", "", "--until"),
     ];
     fields.extend(pacing());
+
     Action {
         word: "republish",
         name: "Preview a republish",

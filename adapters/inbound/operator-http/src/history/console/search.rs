@@ -24,8 +24,10 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
     let first = params.get("first").unwrap_or(aggregate.map_or("newest", |_| "oldest"));
     let query = params.with("first", Some(first)).query();
     let found = context.get::<HistoryPage>(&format!("/history?{query}")).await;
+
     let other = if first == "newest" { "oldest" } else { "newest" };
     let reversed = params.with("cursor", None).with("first", Some(other));
+
     let body = html! {
         p.fine {
             @match aggregate {
@@ -101,6 +103,7 @@ fn rows(events: &[HistoryLine]) -> Markup {
         th { "Aggregate" } th.number.wide { "Sequence" } th { "Event" } th { "Contract" } th { "State" }
         th { "Subscriptions or failure" } th { "Appended (UTC)" }
     };
+
     let body = html! { @for event in events { tr {
         td.name { (aggregate_link(&format!("{} {}", event.aggregate_type, event.aggregate_id))) }
         td.number.wide { (event.sequence) }

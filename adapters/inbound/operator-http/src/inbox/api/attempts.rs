@@ -36,11 +36,13 @@ pub(crate) async fn retries(
     for one in details.values_mut().filter(|_| search.record.is_none()) {
         one.failures.drain(..one.failures.len().saturating_sub(LISTED_ATTEMPTS));
     }
+
     let mut list = RetryList::from(retries);
     for (line, version) in list.records.iter_mut().zip(versions) {
         line.row_version = Some(version);
         line.details = details.remove(&line.record).map(Into::into);
     }
+
     (list.next_cursor, list.counts) = (page.next.map(cursor), page.counts.into());
     Ok(Json(list))
 }

@@ -15,16 +15,19 @@ pub(super) fn search(query: RecordQuery) -> Result<RecordSearch, ApiError> {
             return Err(ApiError::invalid(format!("/{name}: must not contain control characters")));
         }
     }
+
     if let Some(failure) = &query.failure
         && failure.strip_prefix("HTTP_").is_none_or(|status| status.parse::<u16>().is_err())
     {
         variant("failure", TroubleClass::ALL, failure)?;
     }
+
     let record = query.record.map(|id| id.parse()).transpose();
     let after = query.cursor.and_then(|cursor| {
         let (first, second) = cursor.split_once('-')?;
         first.parse().ok().zip(second.parse().ok())
     });
+
     let mut search = RecordSearch::default();
     search.record = record
         .map_err(|_| ApiError::invalid("/record: must be CONSUMER:TOPIC:PARTITION:OFFSET"))?;

@@ -70,6 +70,7 @@ pub(crate) async fn ask(
             "/partition: missing; begin and end are offsets in one partition, so they require it";
         return Err(ApiError::invalid(missing));
     }
+
     let events = request.events.iter().cloned().map(EventId::parse);
     let replay = ReplayRequest {
         consumer: field("consumer", ConsumerId::parse(request.consumer.clone()))?,
@@ -87,10 +88,12 @@ pub(crate) async fn ask(
         anew: request.anew,
         rate: request.rate,
     };
+
     let Some(contract) = extra.contract else {
         return perform(&api, &who, request.into_action(key, OperatorAction::Replay(replay))?)
             .await;
     };
+
     let filter = ContractFilter {
         contract: field("contract", ContractId::parse(contract))?,
         version: extra.payload_version,

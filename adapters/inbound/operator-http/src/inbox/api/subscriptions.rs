@@ -25,6 +25,7 @@ pub(crate) async fn subscriptions(
         Some(store) => store.subscription_health().await.map_err(Denial::from)?,
         None => Vec::new(),
     };
+
     let mut list = SubscriptionList::from(statuses);
     for subscription in &mut list.subscriptions {
         let key = (subscription.name.clone(), subscription.topic.clone());
@@ -34,6 +35,7 @@ pub(crate) async fn subscriptions(
             retry.details = details.remove(&retry.record).map(Into::into);
         }
     }
+
     let receive_only = api.receive_only_consumers(&who).await?;
     list.receive_only = receive_only.into_iter().map(Into::into).collect();
     Ok(Json(list))

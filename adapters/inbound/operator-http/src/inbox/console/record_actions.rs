@@ -41,6 +41,7 @@ pub(crate) fn remedies(
     if details.is_some_and(responses::exist) {
         all.push((responses::form_url(record, event), responses::action(who, record)));
     }
+
     if let Ok(parsed) = record.parse::<HeldRecord>()
         && state != RecordState::Held
     {
@@ -60,6 +61,7 @@ pub(crate) fn remedies(
             all.push((form, Action { effect, ..action }));
         }
     }
+
     // A button needs no row version, because its form reads the current one.
     let decisions = actions_on_record(who, record, state, 0, &Params::default())
         .into_iter()
@@ -90,6 +92,7 @@ pub(crate) fn actions_on_record(
                 "Abandons this record permanently and releases the later records with the same key.",
             ),
         };
+
         Action {
             word,
             name,

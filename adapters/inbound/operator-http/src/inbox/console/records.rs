@@ -28,6 +28,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
         (held_records(&context, &params, &held))
         (command(&format!("countersign inbox list{}", options(&params, &RECORD_FILTER))))
     };
+
     let body = html! {
         @if let Some(filters) = chosen(&params) { p.notice { "Only records with " (filters) " · " a href="/console/inbox" { "Show all" } } }
         // Held records need an operator, so they come first if there are any.
@@ -47,6 +48,7 @@ fn held_records(context: &Context, params: &Params, list: &HeldList) -> Markup {
         (select_header()) th { "Aggregate" } th { "Subscription" } th { "Event" } th { "Contract" } th { "Latest error" }
         th.number { "Waiting" } th { "Since (UTC)" }
     };
+
     html! {
         @if list.counts.total == 0 { p.empty { "No records are held" @if let Some(filters) = chosen(params) { " with " (filters) } "." } } @else {
             (HELD.counts(params, &list.counts))
@@ -109,6 +111,7 @@ async fn find(context: &Context, id: &str) -> Result<Failed, ErrorPage> {
             });
         }
     }
+
     let held: HeldDetails = context.get(&format!("/inbox/{}", segment(id))).await?;
     Ok(Failed {
         state: if held.released { RecordState::Retrying } else { RecordState::Held },
@@ -124,6 +127,7 @@ pub(crate) async fn record(
 ) -> Result<Response, ErrorPage> {
     let Failed { state, summary, details, .. } = find(&context, &id).await?;
     let actions = remedies(&context.who, &id, state, Some(&details), None);
+
     let body = html! {
         (summary)
         dl.facts {
@@ -141,6 +145,7 @@ pub(crate) async fn record(
         }
         (command(&format!("countersign inbox show {id}")))
     };
+
     let title = details.aggregate.as_deref().unwrap_or(&id);
     Ok(page(&context, title, &body))
 }

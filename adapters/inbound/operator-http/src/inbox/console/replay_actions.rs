@@ -24,9 +24,11 @@ pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
     if reprocess {
         command += " --reprocess";
     }
+
     for event in events.split_whitespace() {
         command = format!("{command} --event {}", quoted(event));
     }
+
     Action {
         word: "count",
         name: "Preview a replay",
@@ -97,6 +99,7 @@ pub(crate) fn replay_steps(who: &Principal, replay: &ReplayDetails) -> Vec<Actio
     let reprocess = replay.reprocesses();
     let unapproved = reprocess && replay.approver.is_none();
     let waits = |what: Option<&String>| what.map(|what| format!("waiting for {what}"));
+
     let uncounted = replay.matched.is_none();
     let steps = Steps {
         state: &replay.state,

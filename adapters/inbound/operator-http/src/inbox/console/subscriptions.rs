@@ -20,6 +20,7 @@ pub(crate) fn section(who: &Principal, subscriptions: &[SubscriptionLine]) -> Ma
         th.number title="Records of contracts or types that it does not subscribe to" { "Filtered" }
         th { "Details" } th.wide { "Reported (UTC)" }
     };
+
     html! {
         h2 { "Subscriptions" }
         @if subscriptions.is_empty() { p.empty { "No subscription has run yet." } }
@@ -34,6 +35,7 @@ fn row(who: &Principal, one: &SubscriptionLine) -> Markup {
         "PAUSED" | "PAUSE_PENDING" => "SUBSCRIPTION_PAUSED",
         state => state,
     };
+
     html! {
         tr {
             td.name { a href=(records_url(one)) { (one.name) } }
@@ -90,6 +92,7 @@ pub(crate) fn overview(who: &Principal, status: &DeploymentStatus) -> Markup {
         th { "Subscription" } th { "State" } th.number { "Lag" } th.number { "Retrying" } th.number { "Held" }
         th.number { "Oldest failure" } th { "Actions" }
     };
+
     let rows = html! { @for one in &status.subscriptions { tr {
         td.name { a href=(records_url(one)) title=(one.topic) { (one.name) } }
         td { (state(one)) }
@@ -111,6 +114,7 @@ pub(crate) fn receive_only(consumers: &[ReceiveOnlyLine]) -> Markup {
         // The event may be another service's, and then has no page here.
         td.line.wrap data-prefix="event" { a.id href=(url("/console/search", &[("q", &one.last_event_id)])) { (one.last_event_id) } }
     } } };
+
     html! { @if !consumers.is_empty() {
         h2 #receive-only { "Receive-only consumers" }
         p.subject {

@@ -146,6 +146,7 @@ pub(crate) async fn perform(
         OperatorAction::Select(selection) => Some(selection.disposition),
         _ => None,
     };
+
     let outcome = api.act(who, request).await.map_err(|denial| {
         let is_futile = disposition == Some(Disposition::Requeue)
             && matches!(denial, Denial::Refused(Refusal::State(EventState::Hold)));

@@ -62,11 +62,13 @@ pub(crate) async fn audit(
         since: instant("since", query.since.as_deref())?,
         until: instant("until", query.until.as_deref())?,
     };
+
     let page = PageRequest {
         cursor: query.cursor.and_then(|cursor| cursor.parse().ok()),
         newest_first: query.first.as_deref() == Some("newest"),
         limit: query.limit.unwrap_or(LIMIT),
     };
+
     let rows = api.search_audit(&who, &criteria, page).await?;
     let approvals = api.approvals(&who, &rows).await?;
     let full = rows.len() == page.limit as usize;
@@ -85,6 +87,7 @@ fn stored_names(action: &str) -> Vec<String> {
     if EXACT.contains(&action.as_str()) {
         return vec![action];
     }
+
     let listed = COMMANDS
         .iter()
         .filter(|(_, commands)| commands.contains(&action.as_str()))
@@ -94,6 +97,7 @@ fn stored_names(action: &str) -> Vec<String> {
         .map(|kind| kind.descriptor())
         .filter(|descriptor| descriptor.command[1] == action)
         .map(|descriptor| descriptor.name);
+
     let mut names: Vec<_> = listed.chain(described).map(str::to_owned).collect();
     names.extend(WORKFLOWS.map(|workflow| format!("{action}_{workflow}")));
     names.push(action);

@@ -31,6 +31,7 @@ pub(crate) fn filter(prefix: &str, events: EventSelection) -> Result<Filter, Api
         let all = all.iter().map(|name| TenantScope::from_stored(name));
         all.collect::<Result<_, IdentityError>>()
     });
+
     let name = |field| format!("{prefix}{field}");
     Ok(Filter {
         state: events.state.and_then(|state| EventState::from_name(&state)),

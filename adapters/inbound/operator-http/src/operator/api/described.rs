@@ -44,16 +44,19 @@ async fn handle(kind: ActionKind, api: Api, request: Request) -> Result<Response
         }
         subject = Some((parameter.name, value));
     }
+
     let Key(key) = Key::from_request_parts(&mut parts, &api).await?;
     let body = read_json(Request::from_parts(parts, body)).await?;
     let schema = validate::compiled(descriptor.name, || json!(body_schema(descriptor)));
     validate::check(&schema, &body)?;
+
     let argument = |name: &str| match &subject {
         Some((parameter, value)) if *parameter == name => Some(value.as_str()),
         _ => body[name].as_str(),
     };
     let invocation =
         Invocation::new(kind, argument).map_err(|error| ApiError::invalid(format!("/{error}")))?;
+
     let text = |name: &str| body[name].as_str().map(str::to_owned);
     let reasons = Reasons {
         reason_code: text("reasonCode").unwrap_or_default(),
@@ -74,6 +77,7 @@ fn operation(descriptor: &Descriptor) -> Operation {
     let response = ResponseBuilder::new()
         .description("The result, which is also returned for a repeated request")
         .content("application/json", json(&Outcome::name()));
+
     let subject = descriptor.subject.iter().map(|subject| {
         ParameterBuilder::new()
             .name(subject.name)
@@ -83,12 +87,14 @@ fn operation(descriptor: &Descriptor) -> Operation {
             .schema(Some(ObjectBuilder::new().schema_type(Type::String)))
             .build()
     });
+
     let tag = if descriptor.route.starts_with("/subscriptions/") { "inbox" } else { "outbox" };
     // Released ids are bare verbs, which are not unique across command groups.
     let id = match descriptor.command {
         ["contracts" | "scheduled", _] => descriptor.name.to_owned(),
         [_, verb] => verb.replace('-', "_"),
     };
+
     let permissions = descriptor.permissions.iter().map(|permission| permission.as_str());
     OperationBuilder::new()
         .operation_id(Some(id))
@@ -134,6 +140,7 @@ fn option_schema(option: &Parameter) -> RefOr<Schema> {
             (r"^[^\x00-\x1f\x7f-\x9f]*[^\x00-\x20\x7f-\xa0][^\x00-\x1f\x7f-\x9f]*$", Some(1_000))
         }
     };
+
     ObjectBuilder::new()
         .schema_type(Type::String)
         .description(Some(option.help))

@@ -32,6 +32,7 @@ pub(crate) async fn export_bulk(
                 .to_owned(),
         ));
     }
+
     let events = page.events.iter().map(|(id, envelope)| ExportedEvent {
         event_id: id.to_string(),
         envelope: String::from_utf8_lossy(envelope).into_owned(),

@@ -38,6 +38,7 @@ pub(crate) async fn select_listed(
             return Err(ApiError::invalid("request body: must have either `events` or `records`"));
         }
     };
+
     let selection = ListedSelection {
         items,
         disposition: variant("disposition", allowed, &request.disposition)?,

@@ -67,6 +67,7 @@ pub(crate) async fn story(
     let records = api.retry_details(&who, &records).await?;
     let notes = api.notes(&who, &story).await?;
     let class = story.failure.as_ref().map(|failure| failure.class);
+
     let mut event = EventTimeline::with_failures(
         &event_id, story, history, &approvals, &outcomes, notes, records,
     );
@@ -91,6 +92,7 @@ pub(crate) async fn standing(
     if let Some(Extension(findings)) = findings {
         standing.findings = visible_to(&who, &findings);
     }
+
     // Read now, because the caller may have no relay and a relay's finding may be outdated.
     if let Ok(cutover) = api.view.cutover().await {
         super::findings::set_cutover(&mut standing.findings, cutover.as_ref());

@@ -16,6 +16,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
         th { "Aggregate" } th { "State" } th { "Blocked by" } th { "Cause" } th.number { "Undelivered" }
         th { "Since (UTC)" } th { "Next step" }
     };
+
     let body = html! {
         @if events.is_empty() {
             p.empty { @if next_cursor.is_some() { "No aggregates on this page. Continue to the next one." } @else { "No aggregates are blocked or paused." } }
@@ -32,6 +33,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
 fn row(first: &EventLine) -> Markup {
     // Only a pause holds back an event that is ready.
     let paused = first.state == State::Ready.as_str();
+
     html! {
         tr {
             td.name { (aggregate_link(&first.aggregate)) }

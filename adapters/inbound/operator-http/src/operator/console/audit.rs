@@ -23,10 +23,12 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
         (time_filter(&params, "since", "At or after"))
         (time_filter(&params, "until", "Before"))
     };
+
     let head = html! {
         th.number.wide { "Row" } th { "Action" } th { "Subject" } th { "Operator" } th { "Ticket" }
         th { "Reason" } th { "Approval" } th { "Time (UTC)" }
     };
+
     let body = html! {
         (table::filter("/console/audit", &params, &FILTER, &fields))
         @match &rows {

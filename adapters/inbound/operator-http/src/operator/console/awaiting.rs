@@ -22,6 +22,7 @@ pub(super) async fn section(context: &Context) -> Result<Markup, ErrorPage> {
             items.push(item("bulk", &bulk.bulk_id, &title, bulk.approver.as_deref()));
         }
     }
+
     let erasures: Option<ErasureList> = visible(context, "/erasures").await?;
     for erasure in erasures.iter().flat_map(|list| &list.erasures) {
         if matches!(erasure.state.as_str(), "PREVIEWED" | "APPROVED") {
@@ -34,6 +35,7 @@ pub(super) async fn section(context: &Context) -> Result<Markup, ErrorPage> {
             ));
         }
     }
+
     let replays: Option<Replays> = visible(context, "/replays").await?;
     for replay in replays.map(|list| list.replays).unwrap_or_default() {
         if replay.state == "PREVIEWED" && replay.reprocesses() {
@@ -41,6 +43,7 @@ pub(super) async fn section(context: &Context) -> Result<Markup, ErrorPage> {
             items.push(item("replays", &replay.id, &title, replay.approver.as_deref()));
         }
     }
+
     Ok(html! {
         @if !items.is_empty() {
             section aria-labelledby="awaiting" {

@@ -44,6 +44,7 @@ pub(crate) async fn select_records(
         let status: OutboxStatus = context.get("/standing").await?;
         form.params = form.params.with("seen", Some(&status.at));
     }
+
     let filter = form.params.only(&RECORD_FILTER);
     let HeldList { counts, .. } =
         context.get(&format!("/inbox?limit=1&{}", filter.query())).await?;
@@ -56,10 +57,12 @@ pub(crate) async fn select_records(
         }
         (HELD.counts(&filter, &counts))
     };
+
     let actions = actions_on_matching_records(&context.who, &form.params);
     let id = form.key.clone();
     let params = form.params.clone();
     let list = format!("/console/inbox?{}", filter.query());
+
     let done = format!("/console/bulk/{id}?{}", params.reasons());
     let response = handle(&context, actions, &word, form, &list, &done, &subject).await?;
     if word == "retry" && response.status().is_redirection() {
@@ -148,6 +151,7 @@ fn summary(bulk: &BulkDetails) -> Markup {
     let republish = bulk.extra.republish.as_ref();
     let done = bulk.applied + bulk.conflicted + bulk.failed;
     let chosen = bulk.filter();
+
     html! {
         p.subject { strong { (verb(bulk)) } " " (badge(&bulk.state))
             @if let Some(approver) = &bulk.approver { " approved by " strong { (approver) } } }

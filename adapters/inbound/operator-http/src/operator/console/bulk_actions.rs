@@ -57,6 +57,7 @@ pub(crate) fn actions_on_matching_events(
             _ => (name.to_owned(), text.into()),
         })
         .collect();
+
     let action = |(word, name, effect, disposition): (_, _, &str, Disposition)| Action {
         word,
         name,
@@ -73,6 +74,7 @@ pub(crate) fn actions_on_matching_events(
         command: format!("countersign events {word} --all{}", options(params, &FILTER)),
         ..Action::default()
     };
+
     let all = [
         (
             "requeue",
@@ -116,6 +118,7 @@ pub(crate) fn actions_on_matching_records(who: &Principal, params: &Params) -> V
         fields: pacing(),
         command: format!("countersign inbox {word} --all{}", options(params, &RECORD_FILTER)),
     };
+
     let all = [
         (
             "retry",
@@ -137,6 +140,7 @@ pub(crate) fn actions_on_matching_records(who: &Principal, params: &Params) -> V
 pub(crate) fn bulk_steps(who: &Principal, id: &str, progress: &BulkDetails) -> Vec<Action> {
     let disposition = Disposition::from_name(&progress.disposition);
     let unapproved = progress.needs_approval() && progress.approver.is_none();
+
     let items = quantity(&count(progress.matched), progress.noun());
     let (approve, begin) = match progress.extra.republish {
         Some(_) => (
@@ -163,6 +167,7 @@ pub(crate) fn bulk_steps(who: &Principal, id: &str, progress: &BulkDetails) -> V
             ),
         ),
     };
+
     let steps = Steps {
         state: &progress.state,
         needed: disposition.map_or(&[][..], Permission::of),
@@ -177,6 +182,7 @@ pub(crate) fn bulk_steps(who: &Principal, id: &str, progress: &BulkDetails) -> V
         path: format!("/bulk/{id}/steps"),
         command: ("countersign bulk", id),
     };
+
     let export = progress.offers_export().then(|| super::export::action(who, id));
     export.into_iter().chain(steps.actions(who)).collect()
 }

@@ -29,11 +29,13 @@ pub(crate) fn last_hour(minutes: &[MinuteLine]) -> Markup {
         failed: 0.0,
         value: count(sent),
     });
+
     let took = took.map(|took| Bar {
         height: took.map_or(0.0, height),
         failed: 0.0,
         value: took.map_or_else(|| "no data".to_owned(), time),
     });
+
     let longest = longest.map_or_else(|| "no data".to_owned(), time);
     let marks = [("1 s", 1_000), ("1 min", 60_000), ("1 h", 3_600_000)];
     html! {
@@ -63,6 +65,7 @@ fn delivery_chart(subscription: &str, minutes: Option<&[DeliveryMinute]>) -> Mar
     let Some(minutes) = minutes else {
         return html! { figure { figcaption { span.name { (name) } " " strong { "no data" } " in the last hour" } } };
     };
+
     let peak = minutes.iter().map(|minute| minute.applied + minute.failed).max();
     let share = |number: u64| number as f64 / peak.unwrap_or(0).max(1) as f64;
     let bars = Vec::from_iter(minutes.iter().map(|minute| Bar {
@@ -73,6 +76,7 @@ fn delivery_chart(subscription: &str, minutes: Option<&[DeliveryMinute]>) -> Mar
         },
         value: format!("{} applied and {} failed", count(minute.applied), count(minute.failed)),
     }));
+
     let applied = minutes.iter().map(|minute| minute.applied).sum();
     let failed = minutes.iter().map(|minute| minute.failed).sum();
     html! {
@@ -110,6 +114,7 @@ fn plot(name: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Markup {
     let every_ten =
         bars.iter().rev().step_by(10).map(|bar| bar.value.as_str()).collect::<Vec<_>>().join(", ");
     let y = |height: f64| format!("{:.1}", HEIGHT * (1.0 - height));
+
     html! {
         svg role="img" aria-label={ (name) ". Values at ten-minute intervals, newest first: " (every_ten) } {
             @for (place, bar) in bars.iter().enumerate() {
@@ -156,6 +161,7 @@ mod tests {
         let mut minutes = [(0, None); 60];
         minutes[49] = (1_500, Some(7_200_000));
         minutes[59] = (3_000, Some(20));
+
         let page = drawn(&minutes);
         for part in [
             "<strong>3,000</strong> now, peak 3,000",
@@ -176,6 +182,7 @@ mod tests {
         let all = std::collections::BTreeMap::from([(String::new(), history)]);
         let minutes = &SubscriptionThroughput::from(all).subscriptions[""];
         let page = delivery_chart("billing", Some(minutes)).into_string();
+
         for part in [
             ">9,999</strong> applied",
             ">5,001</strong> failed",

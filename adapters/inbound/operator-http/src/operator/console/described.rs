@@ -40,6 +40,7 @@ pub(crate) async fn form(
     let Some(descriptor) = descriptors().find(|descriptor| descriptor.name == name) else {
         return Err(page::missing().await);
     };
+
     let action = action(descriptor, &context.who, &form.params);
     let mut refused = None;
     if form.sent {
@@ -47,6 +48,7 @@ pub(crate) async fn form(
         if let (Some(subject), Some(members)) = (&descriptor.subject, request.as_object_mut()) {
             members.remove(subject.name);
         }
+
         match context.post(&action.path, &form.key, &request).await {
             Ok(outcome) => {
                 let subject = subject(descriptor, &form.params).unwrap_or("outbox");
@@ -63,6 +65,7 @@ pub(crate) async fn form(
             Err(error) => refused = Some(label_errors(error, &action)),
         }
     }
+
     let body = confirmation(&action, &form, refused.as_ref(), URL, &html! {});
     Ok(form_page(&context, &action, refused.as_ref(), &body))
 }
@@ -84,14 +87,17 @@ pub(crate) fn action(descriptor: &'static Descriptor, who: &Principal, params: &
         command = format!("{command} {}", value.map_or_else(|| subject.cli.to_owned(), quoted));
         fields.push(field(subject.name, subject.label, subject.help, ""));
     }
+
     fields.extend(descriptor.options.iter().map(|option| Field {
         optional: !option.required,
         choices: if option.format == Format::Flag { FLAG.into() } else { Vec::new() },
         ..field(option.name, option.label, option.help, option.cli)
     }));
+
     let format = descriptor.subject.as_ref().map(|subject| subject.format);
     let limited = (who.is_limited() && format != Some(Format::Destination))
         .then(|| "your roles are limited to some destinations or tenants".to_owned());
+
     Action {
         word: descriptor.name,
         name: descriptor.title,

@@ -48,8 +48,10 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
     };
     let actions = all_actions(&context, &event, &Params::default()).await?;
     let timeline = grouped(&event.extra.timeline);
+
     // A form returns to `#latest`. The relay may have added entries after the operator's by then.
     let latest = timeline.iter().rposition(|group| group[0].stage == "operator");
+
     let body = html! {
         p.subject { (badge(&event.state)) (consumers::summary(&event)) @if let Some(failure) = &event.failure { " " (failure) } }
         @if let Some(advice) = &event.advice { p.advice { (prose(advice)) } }
@@ -77,6 +79,7 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
         }
         (command(&format!("countersign events show {id}")))
     };
+
     let title = format!("{} · {}", event.contract, event.aggregate);
     Ok(page(&context, &title, &body))
 }
@@ -92,9 +95,11 @@ fn action_sections(who: &Principal, event: &EventTimeline, own: Vec<Action>) -> 
     let own =
         own.into_iter().map(|action| (format!("/console/events/{id}/{}", action.word), action));
     groups.push(("Actions on the event".to_owned(), own.collect()));
+
     let helps = |action: &Action| {
         action.unavailable.is_none() && !matches!(action.word, "keep" | "release")
     };
+
     html! { @for (title, actions) in &groups { @if !actions.is_empty() {
         @let all = || actions.iter().map(|(form, action)| (form.clone(), action));
         section.remedies aria-label=(title) {
@@ -160,6 +165,7 @@ fn facts(who: &Principal, event: &EventTimeline) -> Markup {
     let is_paused = event.kept_back.as_ref().is_some_and(|pause| pause.kind == "SCOPE");
     let has_tenant = event.tenant != "system";
     let can_pause = !is_paused && missing_or_limited(who, &[Permission::Control]).is_none();
+
     html! {
         dl.facts {
             @if event.blocks > 0 { dt { "Parked behind it" } dd { (quantity(&at_least(event.blocks, 1_000), "later events")) " of its aggregate" } }

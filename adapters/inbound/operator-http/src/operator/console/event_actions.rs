@@ -22,6 +22,7 @@ pub(crate) fn actions_on_event(
         .get("seen")
         .map(str::to_owned)
         .unwrap_or_else(|| format!("{}.{}", event.delivery_generation, event.row_version));
+
     let state = State::from_name(&event.state);
     let decisions = Disposition::ALL.iter().filter(|disposition| {
         // Accept applies only to unverified events, so it is hidden for all others.
@@ -67,6 +68,7 @@ fn decision(
         1 => " and releases the event parked behind it".to_owned(),
         some => format!(" and releases the {} events parked behind it", at_least(some, 1_000)),
     };
+
     let (word, name, effect) = match decision {
         Disposition::Requeue => (
             "requeue",
@@ -89,15 +91,18 @@ fn decision(
             "Marks this event as published, although no acknowledgement was recorded.".to_owned(),
         ),
     };
+
     let compensating = field(
         "compensatingEventId",
         "Replacement event id",
         "A valid event of the same tenant whose causation_id is this event's id.",
         "--with",
     );
+
     let (generation, row_version) = seen.split_once('.').unwrap_or_default();
     let number = |text: &str| text.parse::<i64>().unwrap_or(-1);
     let possible = state.and_then(|state| state.after(decision)).is_some();
+
     Action {
         word,
         name,
@@ -134,6 +139,7 @@ fn legal_hold(who: &Principal, event: &EventDetails, held: bool) -> Action {
             "Allows retention to delete this event once it is old enough.",
         )
     };
+
     Action {
         word,
         name,

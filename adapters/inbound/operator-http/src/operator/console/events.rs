@@ -25,6 +25,7 @@ const LISTED_TO_COUNT: usize = 100;
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
     let events = context.get::<Events>(&format!("/outbox?{}", params.query())).await;
     let counts = state_counts(&context).await?;
+
     let body = html! {
         (tabs(&counts, params.get("state")))
         (filter(&params))
@@ -84,6 +85,7 @@ fn tabs(counts: &[StateCount], current: Option<&str>) -> Markup {
             }
         }
     };
+
     let open = || counts.iter().filter(|count| count.state.is_trouble());
     html! {
         nav.tabs aria-label="Event states" {
@@ -131,6 +133,7 @@ fn rows(context: &Context, params: &Params, page: &Events) -> Markup {
         th { "Aggregate" } th { "Event" } th { "State" } th { "Failure" } th.wide { "Contract" }
         th.number { "Parked" } th { "Since (UTC)" }
     };
+
     let body = html! { @for event in &page.events { (row(event, selectable)) } };
     let runbooks = distinct(page.events.iter().map(runbook));
     let failed = page.events.iter().filter(|event| applies(event, Disposition::Compensate));
@@ -138,6 +141,7 @@ fn rows(context: &Context, params: &Params, page: &Events) -> Markup {
         distinct(failed.filter_map(|event| {
             keep_events(&context.who, &event.contract, event.failure.as_deref())
         }));
+
     html! {
         @for remedy in &remedies { (remedy) }
         p.fine.runbooks { @for link in &runbooks { (link) } }

@@ -43,6 +43,7 @@ pub(crate) async fn form(
             Err(error) => refused = Some(label_errors(error, &action)),
         }
     }
+
     let back = format!("/console/bulk/{id}?{}", form.params.reasons());
     let body = confirmation(&action, &form, refused.as_ref(), &back, &html! {});
     Ok(form_page(&context, &action, refused.as_ref(), &body))
@@ -56,6 +57,7 @@ async fn download(context: &Context, action: &Action, form: &Form) -> Result<Res
         for event in answer["events"].as_array().into_iter().flatten() {
             lines += &format!("{event}\n");
         }
+
         request["cursor"] = answer["next_cursor"].take();
         if request["cursor"].is_null() {
             let headers = [
@@ -66,6 +68,7 @@ async fn download(context: &Context, action: &Action, form: &Form) -> Result<Res
             return Ok((headers, lines).into_response());
         }
     }
+
     let body = html! {
         p.notice role="alert" { "The events exceed the console's limit of 8 MiB, so nothing was downloaded. Export them with this command." }
         (command(&action.as_command(&form.params)))

@@ -63,10 +63,12 @@ fn set_paused(paused: bool, params: &Params) -> Action {
             "Removes an operator pause, so that publishing resumes.",
         )
     };
+
     let target = PauseLine {
         kind: params.get("kind").unwrap_or_default().to_owned(),
         name: params.get("name").map_or_else(|| "NAME".to_owned(), quoted),
     };
+
     let kind = Field {
         choices: vec![
             ("DESTINATION", "A destination"),
@@ -75,6 +77,7 @@ fn set_paused(paused: bool, params: &Params) -> Action {
         ],
         ..field("kind", "Target", "", "")
     };
+
     let hint = "The destination's name, or the aggregate's ordering key. Leave blank for the whole outbox.";
     let target_name = field("name", "Name", hint, "").optional();
     Action {
@@ -104,6 +107,7 @@ fn set_frozen(frozen: bool) -> Action {
     } else {
         ("resume", "unfreeze", "Unfreeze appends", "Allows applications to append events again.")
     };
+
     Action {
         command: format!("countersign outbox {subcommand}"),
         ..action(word, name, effect, "/admission", json!({ "frozen": frozen }))
@@ -116,6 +120,7 @@ fn switch_authority(status: &OutboxStatus, params: &Params) -> Action {
     let authority = params.get("authority").map_or_else(|| "AUTHORITY".to_owned(), quoted);
     let choices = Authority::ALL.iter().map(|choice| (choice.as_str(), choice.as_str()));
     let effect = "Starts a new epoch in which another system is responsible for publishing.";
+
     Action {
         seen: expected.to_string(),
         fields: vec![Field {

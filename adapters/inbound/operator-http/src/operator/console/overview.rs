@@ -25,12 +25,14 @@ pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
     let Causes { causes, more } = context.get("/causes").await?;
     let Throughput { minutes } = context.get("/throughput").await?;
     let deployment: DeploymentStatus = context.get("/status").await?;
+
     // A limited principal sees no subscriptions, and may not read their counts.
     let delivered = if deployment.subscriptions.is_empty() {
         SubscriptionThroughput::default()
     } else {
         context.get("/throughput/subscriptions").await?
     };
+
     let awaiting = super::awaiting::section(&context).await?;
     let body = html! {
         (crate::status::problems::section(&context.who, &deployment))
@@ -74,6 +76,7 @@ fn figures(status: &OutboxStatus) -> Markup {
     let oldest = status.oldest.as_ref().map(|oldest| age(oldest, &status.at));
     // An event in flight is only seconds old, which is no reason for alarm.
     let old = oldest.as_ref().is_some_and(|age| !age.ends_with(" s"));
+
     html! {
         ul.figures {
             (figure("Oldest undelivered", "/console/events", old, &html! { (oldest.as_deref().unwrap_or("none")) }))
@@ -97,6 +100,7 @@ fn cause(cause: &Cause) -> Markup {
     };
     let alike = [alike, ("destination", &cause.destination), ("contract", &cause.contract)];
     let alike = Serializer::new(String::new()).extend_pairs(alike).finish();
+
     html! {
         div.first {
             a href={ "/console/events?" (alike) } { (cause.failure.as_deref().unwrap_or("Held by an operator")) }

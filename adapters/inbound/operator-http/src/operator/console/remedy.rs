@@ -22,10 +22,12 @@ pub(super) fn keep_events(
         FailureClass::TooOld => "requeue them, or once their requeue horizon has passed, ",
         _ => return None,
     };
+
     let form = url(
         "/console/actions/preview_compensation",
         &[("contract", contract), ("failure", class.as_str())],
     );
+
     Some(html! {
         p.notice {
             strong { "To keep the events of " (contract) ": " } (when)

@@ -26,12 +26,14 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
         (text_filter(&params, "event", "Event ID")) (text_filter(&params, "scheduleKey", "Schedule key"))
         (text_filter(&params, "aggregate", "Aggregate ID")) (text_filter(&params, "contract", "Contract"))
     };
+
     let head = html! { th { "Aggregate" } th { "State" } th { "Due (UTC)" } th { "Event and schedule key" } th { "Contract" } th { "Action" } };
     let needed = ActionKind::CancelScheduled.descriptor().permissions;
     let may_cancel = missing_or_limited(&context.who, needed).is_none();
     let flags = FILTER.map(|(name, flag)| {
         params.get(name).map(|text| format!(" {flag} {}", quoted(text))).unwrap_or_default()
     });
+
     let body = html! {
         (filter(URL, &params, &FILTER.map(|(name, _)| name), &fields))
         @if list.events.is_empty() { p.empty { "No scheduled event was found." } }

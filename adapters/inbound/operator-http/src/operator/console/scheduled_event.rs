@@ -22,6 +22,7 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
         let to = |_| Redirect::to(&format!("/console/events/{}", segment(&id))).into_response();
         return moved.map(to).ok_or_else(not_scheduled);
     };
+
     let body = html! {
         p.subject { (badge(&event.state)) " " (event.outlook()) }
         (facts(&event))
@@ -31,6 +32,7 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
         }
         (command(&format!("countersign scheduled show {id}")))
     };
+
     let title = format!("{} · {}", event.contract, event.aggregate);
     Ok(page(&context, &title, &body))
 }
@@ -76,12 +78,14 @@ fn actions(who: &Principal, event: &ScheduledLine) -> Vec<Action> {
         fields: Vec::new(),
         ..described::action(kind.descriptor(), who, &subject)
     };
+
     let mut send = about(ActionKind::SendScheduledNow, "Send now");
     match event.state.as_str() {
         "SCHEDULED" => {}
         "SUSPENDED" => send.unavailable = Some("the event is suspended".to_owned()),
         _ => send.unavailable = Some("the event is already due".to_owned()),
     }
+
     let sensitivity = event.sensitivity.as_deref().unwrap_or("unknown");
     vec![
         send,

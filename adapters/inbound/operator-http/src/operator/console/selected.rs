@@ -61,6 +61,7 @@ pub(crate) async fn events(
     let Some(action) = actions.find(|action| action.word == word) else {
         return Err(missing().await);
     };
+
     let mut rows = Vec::new();
     for (id, seen) in selection(&form.params)? {
         let path = format!("/outbox/{}", segment(id));
@@ -68,10 +69,12 @@ pub(crate) async fn events(
         let (generation, row_version) = seen.split_once('.').unwrap_or_default();
         let generation = number(generation);
         let row_version = number(row_version);
+
         // A changed event is left to the API, which recognizes a repeated request.
         let unchanged = event.as_ref().filter(|event| {
             (event.delivery_generation, event.row_version) == (generation, row_version)
         });
+
         let mut excluded = None;
         if let Some(event) = unchanged {
             let own = super::event::actions(&context, event, &Params::default()).await?;
@@ -80,6 +83,7 @@ pub(crate) async fn events(
                 None => Some(format!("the event is {}", label(&event.state).to_lowercase())),
             };
         }
+
         rows.push(Row {
             id: id.to_owned(),
             seen: seen.to_owned(),
@@ -92,6 +96,7 @@ pub(crate) async fn events(
             excluded,
         });
     }
+
     let source = Source {
         url: format!("/console/events?{}", form.params.only(&FILTER).query()),
         noun: "events",
@@ -109,6 +114,7 @@ pub(crate) async fn records(
     let Some(action) = actions.find(|action| action.word == word) else {
         return Err(missing().await);
     };
+
     let mut rows = Vec::new();
     for (id, seen) in selection(&form.params)? {
         let held: Option<HeldLine> = context.find(&format!("/inbox/{}", segment(id))).await?;
@@ -124,6 +130,7 @@ pub(crate) async fn records(
             excluded: None,
         });
     }
+
     let source = Source {
         url: format!("/console/inbox?{}", form.params.only(&RECORD_FILTER).query()),
         noun: "records",
@@ -161,6 +168,7 @@ async fn handle(
     for row in rows.iter_mut().filter(|row| is_bulk && !row.current) {
         row.excluded = Some("it has changed since you selected it".to_owned());
     }
+
     let included: Vec<_> =
         rows.iter().filter(|row| row.excluded.is_none()).map(Row::target).collect();
     if is_bulk {
@@ -170,9 +178,11 @@ async fn handle(
             action.command += &format!(" {}", quoted(target));
         }
     }
+
     if included.is_empty() && action.unavailable.is_none() {
         action.unavailable = Some(format!("it applies to none of the selected {}", source.noun));
     }
+
     let mut refused = None;
     if form.sent && !(is_bulk && included.is_empty()) {
         let response = if is_bulk {
@@ -186,10 +196,12 @@ async fn handle(
             Err(error) => refused = Some(label_errors(error, &action)),
         }
     }
+
     let subject = html! {
         p.subject { (quantity(&rows.len().to_string(), source.noun)) " selected"
             @if included.len() < rows.len() { "; the action applies to " (included.len()) } }
     };
+
     let body = html! { @for row in &rows { tr {
         (row.cells)
         td.line.wrap { @if let Some(why) = &row.excluded { "Left out: " (why) "." } }
@@ -208,6 +220,7 @@ fn as_bulk(action: Action, source: &Source, targets: &[String]) -> Action {
         "accept" => Disposition::AcceptLegacy,
         _ => Disposition::Skip,
     };
+
     Action {
         effect: format!(
             "{} This creates a bulk action, which a second operator must approve before anything changes.",
@@ -244,10 +257,12 @@ async fn apply(
             results.push(Err(format!("Left out: {why}.")));
             continue;
         }
+
         let mut request = action.request(&form.params);
         for (name, value) in row.version.as_object().into_iter().flatten() {
             request[name] = value.clone();
         }
+
         let path = format!("{}/{}/dispositions", action.path, segment(&row.id));
         let key = format!("{}.{index}", form.key);
         results.push(match context.post(&path, &key, &request).await {
@@ -273,6 +288,7 @@ fn report(source: &Source, rows: &[Row], results: &[Result<(), String>]) -> Mark
         (row.cells)
         td.line.wrap { @match result { Ok(()) => (badge("APPLIED")), Err(why) => (prose(why)) } }
     } } };
+
     html! {
         p.subject.refused[applied < rows.len()] role="status" data-no-refresh {
             "Applied to " (applied) " of " (quantity(&rows.len().to_string(), source.noun)) ". "

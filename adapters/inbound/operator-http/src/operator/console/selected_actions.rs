@@ -40,6 +40,7 @@ pub(crate) fn actions_on_selected_events(
             "Marks the selected events as published, although no acknowledgement was recorded.",
         ),
     ];
+
     all.into_iter()
         .filter(|(disposition, ..)| offered(*disposition))
         .map(|(disposition, word, name, effect)| Action {
@@ -73,6 +74,7 @@ pub(crate) fn actions_on_selected_records(who: &Principal) -> Vec<Action> {
             "Abandons the selected records permanently and releases the later records with the same keys.",
         ),
     ];
+
     let action = |(how, word, name, effect): (Resume, _, _, &str)| Action {
         word,
         name,

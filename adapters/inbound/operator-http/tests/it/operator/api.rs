@@ -28,11 +28,13 @@ async fn bad_requests_have_their_code_and_change_nothing() {
         fields.as_object_mut().unwrap().remove(name);
         fields
     };
+
     let with = |name: &str, value: Value| {
         let mut fields = decision("HOLD");
         fields[name] = value;
         fields
     };
+
     let act = |body: &Value| post(&dispositions, "k", body);
     let raw = |kind: &str, body: String| {
         Request::post(&dispositions)
@@ -42,12 +44,15 @@ async fn bad_requests_have_their_code_and_change_nothing() {
             .body(Body::from(body))
             .unwrap()
     };
+
     let list = |query: &str| get(&format!("{OUTBOX}?{query}"));
     let json = "application/json";
     let mut zipped = raw(json, "{}".to_owned());
     zipped.headers_mut().insert("content-encoding", "gzip".parse().unwrap());
+
     let replay = json!({ "consumer": "billing", "topic": "shop.events", "begin": 7, "anew": false, "rate": 0,
                          "reasonCode": "TEST", "reason": "a test", "reference": "INC-1" });
+
     for (request, code, named) in [
         (post(&format!("{BASE}/replays"), "k", &replay), Code::INVALID_REQUEST, "/partition"),
         (list("before=2026-05-10T23:59:60Z"), Code::INVALID_REQUEST, "/before"),
@@ -109,6 +114,7 @@ async fn bad_requests_have_their_code_and_change_nothing() {
         assert_eq!(problem["request_id"].as_str().unwrap().len(), 32);
     }
     assert_eq!(harness.store.acts(), action_count);
+
     // One response lists every validation error.
     let wrong = json!({ "disposition": "x", "rowVersion": -1, "reason": "", "more": 1 });
     let (_, problem) = call(&router, act(&wrong)).await;
@@ -125,6 +131,7 @@ async fn rejects_stale_invalid_and_conflicting_dispositions() {
         body[name] = value;
         body
     };
+
     for (body, code, at, value) in [
         (with("HOLD", "rowVersion", json!(7)), Code::CHANGED, "/current/rowVersion", json!(1)),
         (
@@ -152,21 +159,25 @@ async fn rejects_stale_invalid_and_conflicting_dispositions() {
         assert_eq!((status, &problem["code"]), (code.status(), &json!(code.as_str())), "{problem}");
         assert_eq!(*problem.pointer(at).unwrap_or(&Value::Null), value, "{problem}");
     }
+
     // A rejected request does not use up its idempotency key. After a success, the same request
     // gets the stored response, and a different one is rejected.
     let (status, first) =
         call(&router, post(&dispositions, "k", &decision("REMEDIATE_AND_REQUEUE"))).await;
     assert_eq!((status, &first["state"]), (StatusCode::OK, &json!("READY")));
+
     let again =
         respond(&router, post(&dispositions, "k", &decision("REMEDIATE_AND_REQUEUE"))).await;
     assert_eq!(
         (again.body(), &again.headers()["idempotency-replayed"]),
         (&first, &"true".parse().unwrap())
     );
+
     let (status, _) = call(&router, post(&dispositions, "k", &decision("SKIP_WITH_GAP"))).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY);
     // An action on an in-flight event conflicts, and the response has the time to retry.
     harness.send(&harness.event).await;
+
     let body = with("HOLD", "deliveryGeneration", json!(2));
     let response = respond(&router, post(&dispositions, "k2", &body)).await;
     assert_eq!(response.status(), StatusCode::CONFLICT, "{}", response.body());
@@ -185,6 +196,7 @@ async fn concurrent_identical_requests_apply_once_and_get_the_same_response() {
         tokio::spawn(async move { call(&router, request).await })
     });
     let asked: Vec<_> = asked.collect();
+
     let mut responses = Vec::new();
     for one in asked {
         responses.push(one.await.unwrap());
@@ -201,12 +213,14 @@ async fn a_compensated_event_names_its_replacement() {
     let mut transaction = harness.store.begin();
     let mut append = Append::order("b");
     append.causation_id = Some(harness.event.clone());
+
     let other = transaction.append(&append).unwrap();
     transaction.commit().unwrap();
     let mut body = decision("COMPENSATE");
     body["compensatingEventId"] = json!(other);
     let act = post(&path(&harness.event, "/dispositions"), "k", &body);
     assert_eq!(call(&owner, act).await.0, StatusCode::OK);
+
     let (_, details) = call(&owner, get(&path(&harness.event, ""))).await;
     assert_eq!(details["compensatingEventId"], json!(other));
     assert_eq!(details["appendedBy"], LOGIN);
@@ -251,18 +265,21 @@ async fn status_includes_the_findings_visible_to_the_role() {
     );
     assert_eq!(summary["findings"].as_array().unwrap().len(), 3);
     assert_eq!(summary["recordsHeld"], 0);
+
     // A limited role does not see findings about other destinations or subscriptions.
     let role = Role {
         permissions: [Permission::Read].into(),
         destinations: Reach::Only([LogicalDestinationId::parse("shop-events").unwrap()].into()),
         tenants: Reach::All,
     };
+
     let grace = Principal::with_roles(OperatorId::parse("grace").unwrap(), [&role]);
     let (_, summary) = call(&harness.authenticated_as(grace), get(&path)).await;
     let findings = summary["findings"].as_array().unwrap();
     assert_eq!(findings.len(), 1, "{summary}");
     assert_eq!(findings[0]["about"], "brokers");
     assert_eq!(summary.get("recordsHeld"), None);
+
     // A CLI command that connects directly to the store has no process findings.
     let (_, summary) = call(&harness.owner("ada"), get(&path)).await;
     assert_eq!(summary["findings"], json!([]));
@@ -284,10 +301,12 @@ fn every_path_declares_its_permission() {
                 "{path} {scopes:?}"
             );
             assert!(!scopes.is_empty(), "{path}");
+
             let path = path.strip_prefix("/internal/operations/messaging").unwrap();
             declared.push(format!("{method} {path}: {}", scopes.join(" ")));
         }
     }
+
     declared.sort();
     assert_eq!(
         declared,
@@ -382,10 +401,12 @@ fn error_code_reference_is_up_to_date() {
         Errors that are worth retrying have a `Retry-After` header.\n\n\
         | Code | HTTP status | Message |\n|---|---|---|\n"
         .to_owned();
+
     for code in Code::ALL {
         expected +=
             &format!("| `{}` | {} | {} |\n", code.as_str(), code.status().as_u16(), code.about());
     }
+
     if std::env::var_os("COUNTERSIGN_UPDATE").is_some() {
         return std::fs::write(page, &expected).unwrap();
     }

@@ -54,12 +54,14 @@ async fn skipping_several_selected_events_needs_a_second_operator() {
         for id in ["e-1", "e-2", "stale", "other"] {
             database.fail_event(id).await;
         }
+
         let ada = database.operator("ada");
         let form =
             "/console/selected/events/skip?row.e-1=1.1&row.e-2=1.1&row.stale=1.7&row.gone=1.1";
         let page = get_page(&ada, form).await;
         assert!(page.contains("the action applies to 2"), "{page}");
         assert!(!page.contains("name=\"approval\""), "{page}");
+
         submit_selection(&ada, form).await;
         assert_eq!(step(database, "ada", "/bulk/k", "APPLY").await, "NO_APPROVAL");
         database.finish_bulk_actions().await;
@@ -71,6 +73,7 @@ async fn skipping_several_selected_events_needs_a_second_operator() {
         }
         assert_eq!(step(database, "bob", "/bulk/k", "APPROVE").await, "OK");
         assert_eq!(step(database, "ada", "/bulk/k", "APPLY").await, "OK");
+
         database.finish_bulk_actions().await;
         for (event, expected) in
             [("e-1", "SKIPPED"), ("e-2", "SKIPPED"), ("stale", "HOLD"), ("other", "HOLD")]
@@ -87,9 +90,11 @@ async fn skipping_several_selected_records_needs_a_second_operator() {
         for offset in 1..=3 {
             database.hold_record(offset).await;
         }
+
         let form = "/console/selected/records/skip?row.revenue:shop.events:0:1=1&row.revenue:shop.events:0:3=1";
         submit_selection(&database.operator("ada"), form).await;
         assert_eq!(step(database, "ada", "/bulk/k", "APPLY").await, "NO_APPROVAL");
+
         database.finish_bulk_actions().await;
         assert!(database.audited("skip_held_record").await.is_empty());
 
@@ -97,6 +102,7 @@ async fn skipping_several_selected_records_needs_a_second_operator() {
         assert_eq!(step(database, "ada", "/bulk/k", "APPLY").await, "OK");
         database.finish_bulk_actions().await;
         assert_eq!(database.audited("skip_held_record").await.len(), 2);
+
         let held = database.read("/inbox").await;
         let held = held["records"].as_array().unwrap().iter();
         let held: Vec<_> = held.filter(|one| one["released"] == false).collect();
@@ -112,11 +118,13 @@ async fn rejects_a_list_with_a_changed_hidden_or_malformed_item() {
         database.fail_event("e-1").await;
         database.fail_event("e-2").await;
         database.hold_record(1).await;
+
         let ada = database.operator("ada");
         let limited = database.principal(Principal {
             destinations: Reach::Only(["customer-events".parse().unwrap()].into()),
             ..Principal::owner("grace".parse().unwrap())
         });
+
         for (router, mut request, expected) in [
             (&ada, json!({ "events": ["e-1@1.1", "e-2@1.2"] }), "NO_SUCH_STEP"),
             (&ada, json!({ "events": ["e-1@1.1", "e-1@1.1"] }), "NO_SUCH_STEP"),
@@ -140,13 +148,16 @@ async fn a_local_user_on_two_hosts_cannot_approve_and_apply_a_bulk_skip() {
         database.fail_event("e-1").await;
         let (approver, skip) = ("local:ada@one", json!({ "disposition": "SKIP_WITH_GAP" }));
         assert_eq!(code(&database.operator(approver), "/bulk", "b", &skip).await, "OK");
+
         // A missing approval is not a self-approval, so it is not audited.
         assert_eq!(step(database, approver, "/bulk/b", "APPLY").await, "NO_APPROVAL");
         assert_eq!(step(database, approver, "/bulk/b", "APPROVE").await, "OK");
+
         let same = ["local:ada@two", "Ada@example.com"];
         for operator in same {
             assert_eq!(step(database, operator, "/bulk/b", "APPLY").await, "NO_APPROVAL");
         }
+
         let denials = same.map(|operator| self_approval(operator, "b", "apply_bulk", approver));
         assert_eq!(database.audited("denied").await, denials);
         for (operator, offered) in [(approver, false), (same[1], false), ("bob", true)] {
@@ -169,12 +180,14 @@ async fn the_api_and_the_database_refuse_a_self_approved_erasure() {
         let (ada, subject) = (database.operator("local:ada@one"), json!({ "aggregate": "e-1" }));
         assert_eq!(code(&ada, "/erasures", "x", &subject).await, "OK");
         assert_eq!(step(database, "local:ada@two", "/erasures/x", "APPROVE").await, "NO_APPROVAL");
+
         let denial = self_approval("local:ada@two", "x", "approve_erasure", "local:ada@one");
         assert_eq!(database.audited("denied").await, [denial]);
         database
             .execute("UPDATE countersign.outbox_erasure SET state = 'PREVIEWED'")
             .await
             .unwrap();
+
         for (operator, offered) in [("Ada@example.com", false), ("bob", true)] {
             let page = get_page(&database.operator(operator), "/console/erasures/x").await;
             assert_eq!(page.contains("/console/erasures/x/approve"), offered, "{operator}");
@@ -207,6 +220,7 @@ async fn the_console_offers_a_replays_steps_only_to_operators_who_may_take_them(
         assert_eq!(code(&database.operator("ada"), "/replays", "r", &replay).await, "OK");
         let count = "UPDATE countersign.inbox_replay SET matched = 1, sha256 = sha256('')";
         database.execute(count).await.unwrap();
+
         let offers = async |operator: &str, word: &str| {
             let page = get_page(&database.operator(operator), "/console/replays/r").await;
             page.contains(&format!("/console/replays/r/{word}"))
@@ -254,6 +268,7 @@ async fn a_local_user_on_two_hosts_cannot_plan_and_approve_a_cutover() {
             timer: time,
             observer: Arc::new(Rehearsal),
         };
+
         let by = |operator: &str| ActionContext {
             operator: operator.parse().unwrap(),
             permission: "outbox:control",
@@ -265,9 +280,11 @@ async fn a_local_user_on_two_hosts_cannot_plan_and_approve_a_cutover() {
         let planned = runner.plan(&Rehearsal, &by("local:ada@one")).await.unwrap();
         let refused = runner.approve(planned.id, &by("local:ada@two")).await;
         assert!(matches!(refused, Err(Error::Rejected(_))), "{refused:?}");
+
         let denial =
             self_approval("local:ada@two", "cutover-1", "approve_cutover", "local:ada@one");
         assert_eq!(database.audited("denied").await, [denial]);
+
         runner.approve(planned.id, &by("local:bob@two")).await.unwrap();
     })
     .await;

@@ -36,11 +36,13 @@ async fn a_cause_has_a_runbook_and_a_filter_for_its_events() {
     assert_eq!(causes["causes"].as_array().unwrap().len(), 1);
     assert_eq!((&cause["events"], &cause["blocks"]), (&json!(1), &json!(0)));
     assert_eq!(cause["runbook"], "runbooks/RECORD_TOO_LARGE.md");
+
     let text = |name: &str| cause[name].as_str().unwrap();
     let (failure, destination, contract) = (text("failure"), text("destination"), text("contract"));
     let found = format!("/outbox?failure={failure}&destination={destination}&contract={contract}");
     let found = get_json(&harness.owner("ada"), &found).await;
     assert_eq!(found["events"][0]["eventId"], json!(harness.event));
+
     let elsewhere = harness.with_permissions(Permission::ALL, Some("mail"));
     assert_eq!(get_json(&elsewhere, "/causes").await["causes"], json!([]));
 }
@@ -53,9 +55,11 @@ async fn previews_and_applies_a_bulk_requeue() {
     let requeue = json!({ "disposition": "REMEDIATE_AND_REQUEUE", "events": { "failure": "RECORD_TOO_LARGE" } });
     let (status, selected) = select(&on_call, "one", &requeue).await;
     assert_eq!((status, &selected["matched"]), (StatusCode::OK, &json!(1)));
+
     let progress = get_json(&on_call, "/bulk/one").await;
     assert_eq!(progress["state"], "PREVIEWED");
     assert_eq!(get_json(&on_call, "/bulk").await["selections"], json!([progress]));
+
     // The filter is narrowed to the role's destinations.
     assert_eq!(progress["events"]["destinations"], json!(["shop-events"]));
 
@@ -64,6 +68,7 @@ async fn previews_and_applies_a_bulk_requeue() {
     assert_eq!(get_json(&elsewhere, "/bulk").await["selections"], json!([]));
     assert_eq!(step(&elsewhere, "one", "APPLY", "k").await.0, StatusCode::NOT_FOUND);
     assert_eq!(select(&elsewhere, "none", &requeue).await.0, StatusCode::NOT_FOUND);
+
     let reader = harness.with_permissions(&[Permission::Read], None);
     let (status, problem) = step(&reader, "one", "APPLY", "k").await;
     assert_eq!(
@@ -77,6 +82,7 @@ async fn previews_and_applies_a_bulk_requeue() {
         StatusCode::OK,
         "a repeated request is idempotent"
     );
+
     let (status, problem) = step(&on_call, "one", "APPLY", "three").await;
     assert_eq!((status, &problem["current"]["state"]), (StatusCode::CONFLICT, &json!("RUNNING")));
     while harness.store.advance(10).await.unwrap() > 0 {}
@@ -90,6 +96,7 @@ async fn a_bulk_skip_needs_a_second_operators_approval() {
     let (ada, eve) = (harness.owner("ada"), harness.owner("eve"));
     let skip = json!({ "disposition": "SKIP_WITH_GAP" });
     assert_eq!(select(&ada, "one", &skip).await.0, StatusCode::OK);
+
     let on_call = harness.with_permissions(&[Permission::Read, Permission::Dispose], None);
     for (router, step_name, code) in [
         (&ada, "APPLY", "NO_APPROVAL"),
@@ -103,13 +110,16 @@ async fn a_bulk_skip_needs_a_second_operators_approval() {
         let (_, response) = step(router, "one", step_name, &key).await;
         assert_eq!(response["code"].as_str().unwrap_or_default(), code, "{response}");
     }
+
     while harness.store.advance(10).await.unwrap() > 0 {}
     let details = get_json(&ada, &format!("/outbox/{}", harness.event)).await;
     assert_eq!(details["state"], "SKIPPED");
     assert!(details["history"].to_string().contains("approved by eve"), "{details}");
+
     let skips = get_json(&ada, "/audit?action=skip&reference=INC-1").await;
     let number = &skips["rows"][0]["number"];
     assert_eq!(skips["approvals"], json!([{ "number": number, "approvedBy": "eve" }]));
+
     for other in ["reference=INC-2", "since=2999-01-01T00:00:00Z"] {
         let none = get_json(&ada, &format!("/audit?action=skip&{other}")).await;
         assert_eq!(none["rows"], json!([]), "{other}");
@@ -127,6 +137,7 @@ async fn the_audit_is_read_page_by_page_and_can_be_verified() {
         assert_eq!(call(&ada, post(&path, &key, &freeze(number % 2 == 0))).await.0, StatusCode::OK);
         assert_eq!(call(&reader, post(&path, &key, &freeze(true))).await.0, StatusCode::FORBIDDEN);
     }
+
     let (mut check, mut next) = (AuditCheck::default(), Some("0".to_owned()));
     while let Some(cursor) = next {
         let page = get_json(&ada, &format!("/audit?limit=3&cursor={cursor}")).await;
@@ -137,6 +148,7 @@ async fn the_audit_is_read_page_by_page_and_can_be_verified() {
         next = page.next_cursor;
     }
     assert_eq!(check.end(None), Ok(10), "denials are audited too");
+
     let last = get_json(&ada, "/audit?first=newest&operator=ada&subject=outbox&limit=1").await;
     assert_eq!(last["rows"][0]["number"], 9);
     for (router, code) in [

@@ -113,17 +113,20 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
             );
             append(database, id, r#"a"\é"#, payload, &more).await;
         }
+
         append(database, "b-failed", "b", r#"{"coupon": 7}"#, "").await;
         append(database, "b-parked", "b", "{}", "").await;
         append(database, "corrupt-failed", "c", COUPON, "").await;
         append(database, "resent-failed", "d", COUPON, "").await;
         park(database, "^(a|b|corrupt|resent)-", "-failed$").await;
+
         let changes = "UPDATE countersign.outbox_event SET envelope_sha256 = sha256('') \
                        WHERE event_id = 'corrupt-failed';
                        UPDATE countersign.outbox_delivery SET resent_at = now() \
                        WHERE aggregate_id = 'd'";
         database.execute(changes).await.unwrap();
         act(database, "ada", "/outbox/a-failed/legal-hold", "hold", json!({ "held": true })).await;
+
         let envelope = "SELECT convert_from(envelope_bytes, 'UTF8') \
                         FROM countersign.outbox_event WHERE event_id = 'a-failed'";
         let original = database.texts(envelope).await;
@@ -137,6 +140,7 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
             let problem = act(database, "ada", PREVIEW, "k", json!({ "toVersion": version })).await;
             assert!(problem.to_string().contains(expected), "{problem}");
         }
+
         let skip = json!({ "disposition": "SKIP_WITH_GAP", "events": { "tenants": ["acme"] } });
         act(database, "ada", "/bulk", "skip", skip).await;
         let preview = act(database, "ada", PREVIEW, "fix", json!({ "toVersion": "2" })).await;
@@ -153,6 +157,7 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
                 "1 of the events, because their stored envelopes are corrupt",
             ])
         );
+
         let alone = act(database, "ada", "/bulk/fix/steps", "k", json!({ "step": "APPLY" })).await;
         assert_eq!(alone["code"], "NO_APPROVAL");
         let page = get_page(&database.operator("bob"), "/console/bulk/fix").await;
@@ -166,6 +171,7 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
         let released = "SELECT bulk_id FROM countersign.outbox_bulk \
                         WHERE state = 'RUNNING' AND NOT filter::jsonb ? 'republish'";
         assert_eq!(database.texts(released).await, [""; 0], "release b0d819f4 would process it");
+
         database.finish_bulk_actions().await;
         let bulk = database.read("/bulk/fix").await;
         assert_eq!((&bulk["state"], &bulk["applied"]), (&json!("DONE"), &json!(4)), "{bulk}");
@@ -187,11 +193,13 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
         let id = failed["compensatingEventId"].as_str().unwrap();
         assert_eq!(failed["state"], "COMPENSATED");
         assert_eq!(database.texts(envelope).await, original);
+
         let expected = original[0]
             .replace("a-failed", id)
             .replace(r#""payloadVersion":1"#, r#""payloadVersion":2"#)
             .replace(r#""eventIndex":0"#, r#""eventIndex":2"#)
             .replace(r#""tenantId""#, r#""causationId":"a-failed","tenantId""#);
+
         let stored = format!(
             "SELECT unnest(ARRAY[convert_from(envelope_bytes, 'UTF8'), \
              encode(envelope_sha256, 'hex')]) FROM countersign.outbox_event \
@@ -199,6 +207,7 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
         );
         let hash = envelope_sha256(expected.as_bytes()).to_hex();
         assert_eq!(database.texts(&stored).await, [expected, hash]);
+
         let held = "SELECT event_id FROM countersign.outbox_legal_hold \
                     JOIN countersign.outbox_event USING (position) ORDER BY position";
         assert_eq!(database.texts(held).await, [id, "a-failed"]);
@@ -208,12 +217,14 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
         // The replacement now has that version too.
         let hold = json!({ "disposition": "HOLD", "deliveryGeneration": 1, "rowVersion": 0 });
         act(database, "ada", &format!("/outbox/{id}/dispositions"), "hold-new", hold).await;
+
         let skip = run(database, "skip").await;
         assert_eq!(
             (&skip["applied"], &skip["refusals"][0]["eventId"]),
             (&json!(0), &json!("a-failed")),
             "{skip}"
         );
+
         let audit = database.texts("SELECT details FROM countersign.outbox_audit").await;
         assert!(!audit.concat().contains("SECRET"));
     })
@@ -227,6 +238,7 @@ async fn leaves_erased_events_out_and_repeats_its_ids_after_a_restore() {
         for name in ["gone", "erasing", "kept"] {
             append(database, name, name, COUPON, "").await;
         }
+
         park(database, "", "").await;
         act(database, "ada", PREVIEW, "fix", json!({ "toVersion": "2" })).await;
         let changes = "
@@ -238,6 +250,7 @@ async fn leaves_erased_events_out_and_repeats_its_ids_after_a_restore() {
             CREATE TABLE backup AS SELECT * FROM countersign.outbox_event \
             WHERE event_id = 'kept'";
         database.execute(changes).await.unwrap();
+
         let bulk = run(database, "fix").await;
         assert_eq!(
             ["applied", "conflicted", "failed"].map(|count| &bulk[count]),
@@ -258,6 +271,7 @@ async fn leaves_erased_events_out_and_repeats_its_ids_after_a_restore() {
             SELECT position >> 16 & 7, lane, 1, position FROM backup";
         database.execute(restore).await.unwrap();
         assert_eq!(database.texts(replacement).await, [""; 0]);
+
         act(database, "ada", PREVIEW, "again", json!({ "toVersion": "2" })).await;
         run(database, "again").await;
         assert_eq!((first.len(), database.texts(replacement).await), (1, first));
@@ -285,6 +299,7 @@ async fn rejects_a_futile_requeue_and_an_invalid_or_foreign_compensation() {
             let problem = act(database, "ada", path, "k", request).await;
             assert!(detail(&problem).starts_with("A requeue cannot help"), "{problem}");
         }
+
         act(database, "ada", "/bulk", "all", json!({ "disposition": requeue, "events": {} })).await;
         let bulk = run(database, "all").await;
         assert_eq!(bulk["failed"], 2, "{bulk}");
@@ -301,6 +316,7 @@ async fn rejects_a_futile_requeue_and_an_invalid_or_foreign_compensation() {
         }
         assert_eq!(database.audited("compensate").await, [""; 0]);
         assert_eq!(compensate("valid").await["state"], "COMPENSATED");
+
         // The function returns envelopes only to a transaction that has written an audit row, and
         // this one has not.
         let unaudited = "SELECT 'shown' FROM \
@@ -321,6 +337,7 @@ async fn exports_every_selected_event_with_an_audit_row() {
         );
         database.execute(&many).await.unwrap();
         park(database, "", "").await;
+
         act(
             database,
             "ada",
@@ -343,10 +360,12 @@ async fn exports_every_selected_event_with_an_audit_row() {
         let url = "/console/bulk/skip/export";
         assert!(get_page(&console, "/console/bulk/skip").await.contains(url));
         assert!(get_page(&console, url).await.contains("countersign bulk export skip"));
+
         let file =
             respond(&console, signed_in(Request::post(url)), "key=k&reference=INC-1&reason=copy")
                 .await;
         assert_eq!(file.headers()["cache-control"], "no-store");
+
         let envelopes = file.body().lines().map(|line| {
             let line: Value = serde_json::from_str(line).unwrap();
             line["envelope"].as_str().unwrap().to_owned()
@@ -354,6 +373,7 @@ async fn exports_every_selected_event_with_an_audit_row() {
         let stored = "SELECT convert_from(envelope_bytes, 'UTF8') \
                       FROM countersign.outbox_event ORDER BY position";
         assert_eq!(envelopes.collect::<Vec<_>>(), database.texts(stored).await);
+
         let audited = database.audited("export_payload").await;
         assert_eq!((audited.len(), &*audited[200]), (201, r#"ada e-201 {"bulkId":"skip"}"#));
     })
@@ -373,6 +393,7 @@ async fn reports_a_contract_only_when_a_large_share_of_its_events_fails() {
             );
             database.execute(&append).await.unwrap();
         };
+
         let shares = async || {
             let failing = database.store.failing_contracts().await.unwrap();
             failing.iter().map(|one| (one.failed, one.events)).collect::<Vec<_>>()
@@ -380,10 +401,12 @@ async fn reports_a_contract_only_when_a_large_share_of_its_events_fails() {
         append("sparse", 200).await;
         park(database, "^sparse-.*0$", "").await;
         assert_eq!(shares().await, [], "one in ten");
+
         append("quiet", 100).await;
         append("burst", 10).await;
         park(database, "^burst-.$", "").await;
         assert_eq!(shares().await, [], "only nine");
+
         park(database, "^burst-", "").await;
         assert_eq!(shares().await, [(10, 10)]);
         append("fixed", 200).await;
@@ -402,6 +425,7 @@ async fn a_compensated_event_stays_in_the_time_range_of_its_append() {
         publish(database).await;
         append(database, "failed", "a", COUPON, "").await;
         park(database, "", "").await;
+
         // Leave a gap in the positions, so that compensation moves the failed event to another
         // history index range.
         let skip = "SELECT setval('countersign.outbox_position', \
@@ -409,6 +433,7 @@ async fn a_compensated_event_stays_in_the_time_range_of_its_append() {
         let earlier = format!("UPDATE countersign.outbox_event \
                                SET created_at = '2020-01-01 12:00Z'; {skip}");
         database.execute(&earlier).await.unwrap();
+
         let appended = database.read("/outbox/failed").await["appendedAt"].take();
         act(database, "ada", PREVIEW, "fix", json!({ "toVersion": "2" })).await;
         run(database, "fix").await;
@@ -421,6 +446,7 @@ async fn a_compensated_event_stays_in_the_time_range_of_its_append() {
              SET earliest = latest;",
             include_str!("../../../../../outbound/persistence-postgres/migrations/0045_append_times.sql")
         );
+
         for change in ["SELECT", "SELECT countersign.index_history(10)", upgrade] {
             database.execute(change).await.unwrap();
             let found = database.read("/history?state=COMPENSATED&since=2020-01-01T00:00:00Z&until=2020-01-02T00:00:00Z").await;
@@ -441,6 +467,7 @@ async fn replaces_expired_events_one_by_one_without_releasing_an_old_id() {
         for (sequence, id) in (1..).zip(["old-1", "old-2", "old-3", "recent"]) {
             append(database, id, "a", "{}", &format!(", sequence => {sequence}")).await;
         }
+
         park(database, "", "old-1").await;
         let expire = "UPDATE countersign.outbox_event \
                       SET created_at = now() - interval '9 days' \
@@ -452,10 +479,12 @@ async fn replaces_expired_events_one_by_one_without_releasing_an_old_id() {
             let problem = act(database, "ada", PREVIEW, "k", wrong).await;
             assert!(detail(&problem).starts_with("Give either"), "{problem}");
         }
+
         let preview = act(database, "ada", PREVIEW, "fix", json!({ "failure": "TOO_OLD", "canary": "1" })).await;
         assert_eq!(["matched", "waiting"].map(|count| &preview[count]), [3, 1], "{preview}");
         run(database, "fix").await;
         assert_eq!(queue(database).await, ["old-1>1:1.1"]);
+
         act(database, "ada", "/bulk/fix/steps", "resume", json!({ "step": "RESUME" })).await;
         database.finish_bulk_actions().await;
         assert_eq!(queue(database).await, ["old-1>1:1.1", "old-2>1:2.1", "old-3>1:3.1", "recent"]);
@@ -468,6 +497,7 @@ async fn replaces_expired_events_one_by_one_without_releasing_an_old_id() {
             let outcome = act(database, "ada", &path, state, request).await;
             assert_eq!(outcome["state"], state, "{outcome}");
         }
+
         let fresh = "SELECT count(*)::text FROM countersign.outbox_waiting \
                      WHERE since > now() - interval '1 hour'";
         assert_eq!(database.texts(fresh).await, ["4"]);
@@ -481,6 +511,7 @@ async fn a_compensated_event_keeps_its_failure_and_its_replacement_has_none() {
         publish(database).await;
         append(database, "failed", "a", COUPON, "").await;
         park(database, "failed", "failed").await;
+
         let failures = async |id: &str| {
             let mut event = database.read(&format!("/outbox/{id}")).await;
             let entries: Vec<Value> = serde_json::from_value(event["timeline"].take()).unwrap();
@@ -488,9 +519,11 @@ async fn a_compensated_event_keeps_its_failure_and_its_replacement_has_none() {
         };
         let before = failures("failed").await;
         assert_eq!(before.len(), 1);
+
         act(database, "ada", PREVIEW, "b", json!({ "toVersion": "2" })).await;
         assert_eq!(run(database, "b").await["applied"], 1);
         assert_eq!(failures("failed").await, before);
+
         let replacement =
             "SELECT event_id FROM countersign.outbox_event WHERE event_id <> 'failed'";
         assert!(failures(&database.texts(replacement).await[0]).await.is_empty());

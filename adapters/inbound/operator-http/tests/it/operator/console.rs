@@ -40,6 +40,7 @@ pub(super) async fn get_page(router: &Router, path: &str) -> String {
 async fn pages_render_their_expected_content() {
     let harness = ApiHarness::new().await;
     let router = harness.authenticated();
+
     let event = &harness.event;
     for (path, parts) in [
         (
@@ -114,8 +115,10 @@ async fn pages_render_their_expected_content() {
         // The Content Security Policy would block inline styles and scripts.
         assert!(!page.contains(" style=") && !page.contains("<script>"), "{path}\n{page}");
     }
+
     let overview = get_page(&router, "/console").await;
     assert!(!overview.contains("Freeze appends") && !overview.contains("Switch authority"));
+
     for path in [
         "/console/nothing",
         "/console/runbooks/NOTHING",
@@ -143,6 +146,7 @@ async fn requires_sign_in_and_returns_to_the_requested_page() {
     let asked = respond(&router, Request::get(wanted), "").await;
     assert_eq!(asked.status(), StatusCode::UNAUTHORIZED);
     assert!(asked.body().contains(&format!("name=\"to\" value=\"{wanted}\"")), "{}", asked.body());
+
     let policy = asked.headers()["content-security-policy"].to_str().unwrap();
     assert!(policy.starts_with("default-src 'none'") && !policy.contains("unsafe"));
     let sign_in = |token: &str, to: &str| {
@@ -152,6 +156,7 @@ async fn requires_sign_in_and_returns_to_the_requested_page() {
         async move { respond(&router, request, &form).await }
     };
     assert_eq!(sign_in("other", wanted).await.status(), StatusCode::UNAUTHORIZED);
+
     for (to, location) in [
         ("/console/events?state=HOLD", wanted),
         ("https://elsewhere.example/console", "/console"),
@@ -165,18 +170,22 @@ async fn requires_sign_in_and_returns_to_the_requested_page() {
         let cookie = response.headers()["set-cookie"].to_str().unwrap();
         assert!(cookie.contains("HttpOnly; SameSite=Strict"), "{cookie}");
     }
+
     // Form input survives an expired session.
     let signed_out =
         Request::post("/console/outbox/freeze").header("sec-fetch-site", "same-origin");
     let signed_out = respond(&router, signed_out, FORM).await;
     assert!(signed_out.body().contains("reason=it+is+a+test"), "{}", signed_out.body());
+
     let filtered = "/console/select/requeue?failure=RECORD_TOO_LARGE";
     let signed_out = Request::post(filtered).header("sec-fetch-site", "same-origin");
     let signed_out = respond(&router, signed_out, FORM).await;
     assert!(signed_out.body().contains("failure=RECORD_TOO_LARGE"), "{}", signed_out.body());
+
     // A cross-site link arrives without the `SameSite` cookie, so the page reloads itself.
     let link = Request::get(wanted).header("sec-fetch-site", "cross-site");
     assert!(respond(&router, link, "").await.body().contains("http-equiv=\"refresh\""));
+
     // The API takes no cookie.
     let api = signed_in(Request::get("/internal/operations/messaging/outbox"));
     assert_eq!(respond(&router, api, "").await.status(), StatusCode::UNAUTHORIZED);
@@ -189,6 +198,7 @@ async fn a_form_applies_once_and_only_to_the_displayed_version() {
     let event = EventId::parse(&harness.event).unwrap();
     let act = |word: &str| signed_in(Request::post(format!("/console/events/{event}/{word}")));
     let state = async || harness.store.story(&event).await.unwrap().unwrap().standing.state;
+
     // A form from another site or of unknown origin is rejected.
     for (name, value) in
         [("sec-fetch-site", "same-site"), ("origin", "http://other.example"), ("x-no", "site")]
@@ -199,15 +209,18 @@ async fn a_form_applies_once_and_only_to_the_displayed_version() {
             .header(name, value);
         assert_eq!(respond(&router, other, FORM).await.status(), StatusCode::FORBIDDEN);
     }
+
     let refused = respond(&router, act("skip"), FORM).await;
     assert_eq!(refused.status(), StatusCode::UNPROCESSABLE_ENTITY);
     for kept in ["NO_APPROVAL", "value=\"it is a test\"", "value=\"k\"", "--reason 'it is a test'"]
     {
         assert!(refused.body().contains(kept), "{kept}\n{}", refused.body());
     }
+
     let invalid_key = respond(&router, act("hold"), &FORM.replace("key=k", "key=%01")).await;
     assert_eq!(invalid_key.status(), StatusCode::BAD_REQUEST);
     assert_eq!(state().await, State::Exhausted);
+
     let action_count = harness.store.acts();
     for _ in 0..2 {
         let done = respond(&router, act("hold"), FORM).await;
@@ -215,10 +228,12 @@ async fn a_form_applies_once_and_only_to_the_displayed_version() {
         assert_eq!(done.headers()["location"], format!("/console/events/{event}#latest"));
     }
     assert_eq!((state().await, harness.store.acts()), (State::Hold, action_count + 1));
+
     // A form with a stale version is rejected, and the page shows the current version.
     let stale = respond(&router, act("requeue"), &FORM.replace("key=k", "key=other")).await;
     assert_eq!(stale.status(), StatusCode::PRECONDITION_FAILED);
     assert!(stale.body().contains("generation 1, version 2"), "{}", stale.body());
+
     let page = get_page(&router, &format!("/console/events/{event}")).await;
     assert!(page.contains("it is a test (INC-1)") && page.contains("id=\"latest\""), "{page}");
 }
@@ -232,6 +247,7 @@ async fn a_bulk_form_keeps_its_filter() {
     let refused = format!("{FORM}&canary=ten");
     let refused = respond(&router, signed_in(Request::post(filtered)), &refused).await;
     assert_eq!(refused.status(), StatusCode::BAD_REQUEST);
+
     let again = "href=\"?failure=RECORD_TOO_LARGE\"";
     assert!(refused.body().contains(again), "{}", refused.body());
     let selected = respond(&router, signed_in(Request::post(filtered)), FORM).await;
@@ -248,15 +264,18 @@ async fn shows_a_payload_only_after_a_reason_is_given() {
     let details = get_page(&router, &format!("/console/events/{event}")).await;
     assert!(details.contains("Read payload") && !details.contains("<pre"), "{details}");
     assert!(details.contains("appended by <strong>shop</strong>"), "{details}");
+
     let location = format!("/console/events/{event}/payload");
     let form = get_page(&router, &location).await;
     assert!(form.contains("classifies as internal") && !form.contains("<pre"), "{form}");
+
     let without_reason = respond(&router, signed_in(Request::post(&location)), "key=k").await;
     assert_eq!(without_reason.status(), StatusCode::BAD_REQUEST);
     let shown = respond(&router, signed_in(Request::post(&location)), FORM).await;
     assert_eq!(shown.status(), StatusCode::OK);
     assert_eq!(shown.headers()["cache-control"], "no-store");
     assert!(shown.body().contains("<pre>{}</pre>"), "{}", shown.body());
+
     let details = get_page(&router, &format!("/console/events/{event}")).await;
     assert!(details.contains("read_payload"), "{details}");
 }
@@ -269,6 +288,7 @@ async fn a_form_error_names_and_marks_its_field() {
         respond(&harness.authenticated(), form, "key=k&reference=INC+1&reason=test&canary=ten")
             .await;
     assert_eq!(response.status(), StatusCode::BAD_REQUEST);
+
     let page = response.body();
     for error in [
         "Canary size: must be an integer of at least 0",
@@ -284,17 +304,20 @@ async fn serves_every_runbook_with_working_links() {
     let router = ApiHarness::new().await.authenticated();
     let index = get_page(&router, "/console/runbooks").await;
     assert!(index.contains("Sign out"), "{index}");
+
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../runbooks");
     for file in std::fs::read_dir(folder).unwrap() {
         // The API's `runbook` field has this form. No cookie is sent: sign-in itself may be broken.
         let path = format!("/console/runbooks/{}", file.unwrap().file_name().display());
         let response = respond(&router, Request::get(&path), "").await;
         assert_eq!(response.status(), StatusCode::OK, "{path}");
+
         let policy = response.headers()["content-security-policy"].to_str().unwrap();
         assert!(policy.starts_with("default-src 'none'"), "{path}");
         let page = response.body();
         assert!(!page.contains(" style=") && !page.contains("Sign out"), "{page}");
         assert_eq!(page.matches("<h1").count(), 1, "{path}");
+
         let article = page.split_once("<article").unwrap().1;
         for link in article.split("href=\"").skip(1) {
             let link = link.split_once('"').unwrap().0;

@@ -19,6 +19,7 @@ async fn responses_need_the_payload_permission_and_are_audited() {
     with_database(async |database| {
         database.hold_record(1).await;
         database.execute(ANSWERED).await.unwrap();
+
         let (page, form) =
             (format!("/console/inbox/{RECORD}"), format!("/console/inbox/{RECORD}/responses"));
         let (owner, reader) = (database.operator("ada"), database.role(&[Permission::Read], None));
@@ -26,6 +27,7 @@ async fn responses_need_the_payload_permission_and_are_audited() {
             let shown = get_page(router, &page).await;
             assert_eq!(shown.contains(&format!("href=\"{form}\"")), allowed, "{shown}");
             assert!(shown.contains("answered 422") && !shown.contains("hunter2"), "{shown}");
+
             let read = respond(router, signed_in(Request::post(&form)), FORM).await;
             assert_eq!(read.status() == StatusCode::FORBIDDEN, !allowed, "{}", read.body());
             assert_eq!(
@@ -36,10 +38,12 @@ async fn responses_need_the_payload_permission_and_are_audited() {
             );
             assert_eq!(read.headers()["cache-control"], "no-store");
         }
+
         assert_eq!(
             database.audited("read_failed_attempts").await,
             ["ada revenue:shop.events:0:1 {}"]
         );
+
         for path in ["/inbox", &format!("/inbox/{RECORD}"), "/audit"] {
             assert!(!database.read(path).await.to_string().contains("hunter2"), "{path}");
         }
@@ -57,6 +61,7 @@ async fn a_held_record_without_headers_takes_its_aggregate_and_contract_from_the
         let details = async || database.read("/inbox").await["records"][0]["details"].take();
         let latest = json!([{ "at": "2026-01-31T03:01:00Z", "status": 422, "reason": "answered 422", "excerpt": null }]);
         assert_eq!(details().await, json!({ "aggregate": null, "contract": null, "inOutbox": false, "failures": latest }));
+
         let page = get_page(&database.operator("ada"), "/console/inbox").await;
         assert!(!page.contains("/console/events/e-1"), "{page}");
 
@@ -96,6 +101,7 @@ async fn lists_consumers_without_a_subscription_by_their_latest_receipt() {
             SELECT countersign.receive(consumer, event, '') FROM (VALUES ('search', 'z'), ('billing', 'b'), ('mail', 'm'), ('search', 'a'))
                 AS receipts (consumer, event);
             UPDATE countersign.inbox_receipt SET received_at = '2026-01-31T03:00:00Z'::timestamptz - (ascii(event_id) - 97) * interval '1 s'";
+
         database.execute(receive).await.unwrap();
         assert_eq!(
             database.read("/subscriptions").await["receiveOnly"],
@@ -104,6 +110,7 @@ async fn lists_consumers_without_a_subscription_by_their_latest_receipt() {
                 { "name": "search", "lastReceiptAt": "2026-01-31T03:00:00Z", "lastEventId": "a" },
             ])
         );
+
         let limited = database.role(Permission::ALL, Some("acme"));
         assert_eq!(call(&limited, get(&format!("{BASE}/subscriptions"))).await.1["code"], "BEYOND_ROLE");
     })

@@ -52,6 +52,7 @@ async fn publish(store: &PostgresStore) {
         maximum_payload_bytes: 1_000,
         tenants: TenantMode::Optional,
     });
+
     let contracts = CONTRACTS.map(|contract| PublishedContract {
         name: contract.id.to_owned(),
         version: contract.version,

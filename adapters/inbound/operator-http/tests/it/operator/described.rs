@@ -57,6 +57,7 @@ async fn a_key_from_the_released_call_deduplicates_the_described_action() {
             )
             .await
             .unwrap();
+
         let operators = Operators { store: database.store.clone(), view: database.store.clone() };
         let why = Justification {
             reason_code: "OPERATOR".parse().unwrap(),

@@ -31,6 +31,7 @@ async fn later_actions_hide_neither_a_tenants_own_nor_those_that_await_approval(
             assert_eq!(found[list][0][id], "action-1", "{found}");
             assert!(found[list][1].is_null(), "{found}");
         }
+
         let overview = get_page(&database.operator("grace"), "/console").await;
         for kind in ["bulk", "erasures", "replays"] {
             assert!(overview.contains(&format!("/console/{kind}/action-0")), "{kind}: {overview}");

@@ -13,6 +13,7 @@ async fn a_validation_error_names_the_field_and_its_limit() {
     let replay = |name: &str, value: Value| {
         action("replays", json!({ "consumer": "billing", "topic": "t", name: value }))
     };
+
     for (request, expected) in [
         (list("limit=0"), "/limit: must be an integer from 1 to 1000"),
         (list("limit=1&limit=2"), "/limit: given twice"),
@@ -75,6 +76,7 @@ async fn an_error_names_its_object_or_header() {
     let harness = ApiHarness::new().await;
     let router = harness.authenticated();
     let dispositions = format!("{OUTBOX}/{}/dispositions", harness.event);
+
     for (request, expected) in [
         (get(&format!("{OUTBOX}/nobody")), "The event does not exist"),
         (get(&format!("{BASE}/bulk/none")), "The bulk action does not exist"),

@@ -35,6 +35,7 @@ impl Provider {
             "issuer": issuer, "authorization_endpoint": format!("{issuer}/authorize"), "token_endpoint": format!("{issuer}/token"),
             "subject_types_supported": [subject_type],
         });
+
         let keys = json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "kid": "k", "x": BASE64.encode(key_pair().public_key()) }] });
         let token = |form: String| async move {
             let code = form.split('&').find_map(|pair| pair.strip_prefix("code="));
@@ -42,6 +43,7 @@ impl Provider {
                 json!({ "token_type": "Bearer", "access_token": "opaque", "expires_in": "3599", "id_token": code }),
             )
         };
+
         let routes = Router::new()
             .route("/.well-known/openid-configuration", routing::get(Json(metadata)))
             .route("/keys", routing::get(Json(keys)))
@@ -56,6 +58,7 @@ impl Provider {
             destinations,
             tenants: Reach::All,
         };
+
         let limited = role(Reach::Only(["shop-events".parse().unwrap()].into()));
         let roles = [("admin", role(Reach::All)), ("shop", limited.clone()), ("other", limited)];
         let issuer = Issuer {
@@ -65,6 +68,7 @@ impl Provider {
             keys: KeySource::Url(format!("{}/keys", self.0)),
             roles: roles.map(|(name, role)| (name.to_owned(), role)).into(),
         };
+
         let sign_in = SignIn {
             sso: Some(SsoClient {
                 id: "console".to_owned(),
@@ -130,26 +134,31 @@ async fn skip(
 async fn one_person_with_two_subjects_cannot_take_both_steps() {
     let entra = Provider::start("pairwise").await;
     let okta = Provider::start("public").await;
+
     with_database(async |database| {
         let router = &database.with_authenticator(entra.authenticator(None));
         let console = &entra.token(json!({ "aud": "console", "sub": "s1", "oid": "ada" }));
         let cli = &entra.token(json!({ "aud": "cli", "sub": "s2", "oid": "ada" }));
         let bob = &entra.token(json!({ "aud": "cli", "sub": "s3", "oid": "bob" }));
         assert!(skip(database, router, console, cli).await.starts_with("NO_APPROVAL"));
+
         let denied = database.audited("denied").await.concat();
         assert!(denied.starts_with("s2 ") && denied.contains("the same person as s1"), "{denied}");
         assert_eq!(skip(database, router, console, bob).await, "OK");
 
         // These subjects are new, so only the requests themselves can record them.
         let erasure = json!({ "aggregate": "a" });
+
         let replay = json!({ "consumer": "revenue", "topic": "shop.events", "anew": true });
         for (kind, request) in [("erasures", erasure), ("replays", replay)] {
             let ada = &entra.token(json!({ "aud": "console", "sub": kind, "oid": "ada" }));
             let bob_again = &entra.token(json!({ "aud": "console", "sub": "s4", "oid": "bob" }));
             assert_eq!(act(router, ada, &format!("/{kind}"), kind, request).await, "OK");
+
             let counted = "UPDATE countersign.outbox_erasure SET state = 'PREVIEWED';
                            UPDATE countersign.inbox_replay SET matched = 1, sha256 = sha256('')";
             database.execute(counted).await.unwrap();
+
             for (token, name, expected) in [
                 (cli, "APPROVE", "NO_APPROVAL"),
                 (bob, "APPROVE", "OK"),
@@ -183,6 +192,7 @@ async fn pairwise_subjects_need_one_client_or_a_person_claim() {
         provider
             .token(json!({ "aud": client, "sub": format!("{client}-{person}"), "staff": person }))
     };
+
     with_database(async |database| {
         let authenticator = provider.authenticator(None);
         assert!(authenticator.approval_warning().await.is_some());
@@ -210,10 +220,12 @@ async fn correcting_the_person_claim_separates_colleagues() {
     let token = |client: &str, person: &str| {
         provider.token(json!({ "aud": client, "sub": format!("{client}-{person}"), "oid": "acme", "staff": person }))
     };
+
     with_database(async |database| {
         let (ada, bob) = (&token("console", "ada"), &token("cli", "bob"));
         let router = &database.with_authenticator(provider.authenticator(None));
         assert!(skip(database, router, ada, bob).await.starts_with("NO_APPROVAL"));
+
         let request = json!({ "aggregate": "a" });
         assert_eq!(act(router, ada, "/erasures", "e", request).await, "OK");
         let counted = "UPDATE countersign.outbox_erasure SET state = 'PREVIEWED'";

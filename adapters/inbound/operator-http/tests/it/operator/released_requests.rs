@@ -56,6 +56,7 @@ async fn the_rust_api_returns_and_stores_the_released_bytes() {
             reference: "INC-1".parse().unwrap(),
             approval: None,
         };
+
         let mut responses = Vec::new();
         for (key, action) in [
             ("k1", SubscriptionAction::Reset("billing".parse().unwrap())),

@@ -32,6 +32,7 @@ async fn a_key_and_a_payload_are_visible_only_within_a_role_and_never_audited() 
         let by_key = "/scheduled?scheduleKey=remind+ada%40example.org";
         assert_eq!(database.read(by_key).await["count"], 2);
         assert_eq!(database.read("/scheduled?scheduleKey=remind").await["count"], 0);
+
         let (_, found) = call(&acme, get(&format!("{BASE}{by_key}"))).await;
         assert_eq!(found["events"], json!([database.read(&format!("/scheduled/{own}")).await]));
 
@@ -41,17 +42,20 @@ async fn a_key_and_a_payload_are_visible_only_within_a_role_and_never_audited() 
         );
         assert_eq!(act(&acme, &other, "payload").await["code"], "NOT_FOUND");
         assert_eq!(act(&acme, &other, "send-now").await["code"], "BEYOND_ROLE");
+
         let reader = database.role(&[Permission::Read], None);
         for (action, permission) in
             [("payload", "outbox:payload"), ("send-now", "outbox:disposition")]
         {
             assert_eq!(act(&reader, &own, action).await["permission"], permission);
         }
+
         let blind = database.role(&[Permission::Dispose, Permission::Destroy], None);
         for action in ["send-now", "cancel"] {
             assert_eq!(act(&blind, &own, action).await["permission"], "outbox:read");
         }
         assert_eq!(act(&acme, &own, "payload").await["payload"], PAYLOAD);
+
         let audited = database.audited("read_payload").await;
         assert!(
             matches!(&audited[..], [row] if row.starts_with(&format!("grace {own} "))),
@@ -62,6 +66,7 @@ async fn a_key_and_a_payload_are_visible_only_within_a_role_and_never_audited() 
         let audit = database.read("/audit").await.to_string();
         assert!(audit.contains("send_scheduled_now"), "{audit}");
         assert!(!audit.contains("example.org") && !audit.contains("hunter2"), "{audit}");
+
         let unaudited = format!(
             "SET ROLE countersign_operator; DO $$ BEGIN ASSERT \
              countersign.scheduled_document('{own}') IS NULL; END $$"
@@ -84,6 +89,7 @@ async fn send_now_keeps_the_envelope_and_is_refused_for_a_due_sent_or_suspended_
             );
             database.texts(&read).await
         };
+
         let offered = async |id| {
             get_page(&router, &format!("/console/scheduled/{id}")).await.contains("/send-now\"")
         };
@@ -92,6 +98,7 @@ async fn send_now_keeps_the_envelope_and_is_refused_for_a_due_sent_or_suspended_
         assert_eq!(act(&router, &sent, "send-now").await["contract"], "shop.order.placed.v1");
         assert!(!offered(&sent).await);
         assert_eq!(act(&router, &sent, "send-now").await["code"], "UNCHANGED");
+
         database.execute(RELEASE).await.unwrap();
         assert_eq!(envelopes("outbox_event").await, before[..1]);
         assert_eq!(act(&router, &sent, "send-now").await["code"], "NOT_FOUND");
@@ -99,6 +106,7 @@ async fn send_now_keeps_the_envelope_and_is_refused_for_a_due_sent_or_suspended_
         database.execute("SELECT countersign.detach_outbox()").await.unwrap();
         assert!(!offered(&suspended).await);
         assert_eq!(act(&router, &suspended, "send-now").await["code"], "NO_SUCH_STEP");
+
         let event = database.read(&format!("/scheduled/{suspended}")).await;
         assert_eq!([&event["state"], &event["dueAt"]], ["SUSPENDED", "2100-01-01T00:00:00Z"]);
         assert_eq!(database.audited("send_scheduled_now").await.len(), 1);

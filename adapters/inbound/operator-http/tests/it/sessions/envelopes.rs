@@ -64,9 +64,11 @@ async fn outputs_are_made_portable_before_they_are_saved() {
             submit(address, print(id, pages)).await;
             service.work().await;
         }
+
         let (session, command) = ("printing".parse().unwrap(), "fraction".parse().unwrap());
         let saved = service.gate.standing(&session, &command).await.unwrap();
         assert_eq!(saved.unwrap().outcome.unwrap().data, r#"{"price":"1.50"}"#);
+
         let array = outcome(address, "printing", "array").await["outcome"].take();
         assert_eq!(array["status"], "uncertain");
         assert_eq!(array["error"]["code"], "invalid_output");
@@ -82,6 +84,7 @@ async fn pages_with_unportable_saved_outcomes_are_readable() {
         let service = Service::start(storage).await;
         let address = service.address();
         call(address, "session.open", open("printing")).await;
+
         let long =
             json!({ "code": "PAPER JAM", "message": "x".repeat(70_000), "retryable": false });
         let (session, worker) = ("printing".parse().unwrap(), ClaimToken::from_random([1; 16]));
@@ -95,6 +98,7 @@ async fn pages_with_unportable_saved_outcomes_are_readable() {
             let report = Report { kind, name: None, data };
             service.gate.report(worker, &id.parse().unwrap(), &report).await.unwrap();
         }
+
         let events = call(address, "updates.read", page(0, 100)).await.1["events"].take();
         let payload = |index: usize| &events[index]["data"]["payload"];
         assert_eq!(payload(1)["output"], json!({ "price": "1.5" }));

@@ -23,10 +23,12 @@ use tokio::sync::oneshot;
 async fn run_replay() {
     const COMMANDS: usize = 60;
     const AFTERWARDS: usize = 20;
+
     on_both_stores(async |storage| {
         let service = Service::start(storage).await;
         let address = service.address();
         call(address, "session.open", open("printing")).await;
+
         let (opened, mut opening) = oneshot::channel();
         let write = async {
             for number in 0..COMMANDS {
@@ -36,12 +38,14 @@ async fn run_replay() {
                 submit(address, print(&format!("c{number}"), 1)).await;
             }
         };
+
         let follow = async {
             let mut client = WebSocketClient::connect(address).await;
             let mut polled = Events::of(address, "printing", 0).await;
             for _ in 0..10 {
                 polled.next().await;
             }
+
             let session = client.call("session.open", open("printing")).await;
             opened.send(()).unwrap();
             let boundary = usize::try_from(session["cursor"].as_u64().unwrap()).unwrap();
@@ -49,20 +53,24 @@ async fn run_replay() {
                 (10..COMMANDS).contains(&boundary),
                 "expected updates before and after {boundary}"
             );
+
             let mut seen = Vec::new();
             while seen.len() < boundary {
                 let next = page(seen.len(), 7.min(boundary - seen.len()));
                 let next = client.call("updates.read", next).await;
                 seen.extend(next["events"].as_array().unwrap().clone());
             }
+
             while seen.len() < COMMANDS {
                 seen.push(client.pushed().await.unwrap());
             }
             seen
         };
+
         let ((), seen) = join(write, follow).await;
         let sequences = seen.iter().map(|event| event["data"]["sequence"].as_u64().unwrap());
         assert!(sequences.eq(1..=COMMANDS as u64));
+
         let all = call(address, "updates.read", page(0, 100)).await.1;
         assert_eq!(all["events"], json!(seen), "live and replayed updates are equal");
     })
@@ -77,6 +85,7 @@ async fn run_cursor() {
         call(address, "session.open", open("printing")).await;
         submit(address, print("c1", 1)).await;
         service.work().await;
+
         for (after, next) in [(0, 1), (1, 2), (2, 2)] {
             let (_, page) = call(address, "updates.read", page(after, 1)).await;
             let cursors = (&page["after"], &page["next"], &page["head"]);
@@ -84,6 +93,7 @@ async fn run_cursor() {
             assert_eq!(page["events"].as_array().unwrap().len(), next - after);
         }
         assert_eq!(failure(address, "updates.read", page(3, 1)).await, "invalid_cursor");
+
         let path = format!("{SESSIONS}/printing");
         for id in ["3", "-1", "x"] {
             assert_eq!(status(address, &path, &format!("last-event-id: {id}")).await, 400);
@@ -99,9 +109,11 @@ async fn run_live_open() {
         let service = Service::start(storage).await;
         let mut client = WebSocketClient::connect(service.address()).await;
         assert_eq!(client.call("session.open", open("printing")).await["cursor"], 0);
+
         client.call("command", print("c1", 1)).await;
         service.work().await;
         assert_eq!(client.call("session.open", open("printing")).await["cursor"], 2);
+
         let other = with_member(open("printing"), "actor_id", json!("scanner"));
         assert_eq!(client.call("session.open", other).await["error"]["code"], "conflict");
         client.call("command", print("c2", 1)).await;
@@ -126,9 +138,11 @@ async fn run_live_scope() {
                 client.call("session.open", open(session)).await;
             }
         }
+
         for number in 0..30 {
             quick.call("command", print(&format!("c{number}"), 1)).await;
         }
+
         let copy = with_member(print("copy", 1), "session_id", json!("copies"));
         quick.call("command", copy).await;
         for client in [quick, slow].iter_mut() {
@@ -154,12 +168,14 @@ async fn run_live_polling() {
         let profile = json!({ "id": "urn:countersign:operators", "version": "1" });
         let open = json!({ "session_id": "operators", "actor_id": "outbox", "profile": profile });
         assert_eq!(call(address, "session.open", open).await.0, "session.opened");
+
         let mut events = Events::of(address, "operators", 0).await;
         for (key, raised) in [("k1", true), ("k2", false)] {
             let fence = action_body(&json!({ "kind": "EVERYTHING", "raised": raised }));
             let path = format!("{BASE}/fences");
             caller(address).act(&path, key, &fence).await.unwrap();
         }
+
         let mut live = Vec::new();
         for (sequence, kind) in
             [(1, "command.accepted"), (2, "command.outcome"), (3, "command.accepted")]
@@ -172,6 +188,7 @@ async fn run_live_polling() {
             live.push(event);
         }
         assert_eq!(live[1]["data"]["payload"]["status"], "completed");
+
         let mut again = Events::of(address, "operators", 2).await;
         assert_eq!(again.next().await.as_ref(), live.last());
     })
@@ -187,6 +204,7 @@ async fn closes_a_connection_that_stops_reading() {
     let address = service.address();
     call(address, "session.open", open("printing")).await;
     submit(address, print("c1", 1)).await;
+
     // Replies with this outcome soon fill the socket buffers.
     let large = Report {
         kind: UpdateKind::Completed,

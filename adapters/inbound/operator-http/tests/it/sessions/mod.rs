@@ -31,6 +31,7 @@ async fn run_retry() {
         for session in ["printing", "copies"] {
             call(address, "session.open", open(session)).await;
         }
+
         // Blocks the commands before admission, and then releases them together.
         let race = async |commands: Vec<Value>| {
             service.gate.close("admission");
@@ -44,6 +45,7 @@ async fn run_retry() {
         };
         let receipts = race(vec![print("c1", 1); 50]).await;
         assert!(receipts.iter().all(|(_, sequence)| *sequence == 1));
+
         let accepted = receipts.iter().filter(|(disposition, _)| disposition == "accepted");
         assert_eq!(accepted.count(), 1);
 
@@ -62,9 +64,11 @@ async fn run_retry() {
                 let expected = if equal { &first[winner].1 } else { &json!("conflict") };
                 assert_eq!(detail, expected, "{member} {disposition}");
             }
+
             let accepted = first.iter().filter(|(disposition, _)| disposition == "accepted");
             assert_eq!(accepted.count(), 1);
         }
+
         service.work().await;
         assert_eq!(storage.printed("c1"), 1);
     })
@@ -81,6 +85,7 @@ async fn run_conflict() {
             "not_found",
             "the session is not open"
         );
+
         for (member, value, code) in [
             ("actor_id", json!("scanner"), "conflict"),
             ("profile", json!({ "id": "urn:other", "version": "1" }), "unsupported_profile"),
@@ -88,10 +93,12 @@ async fn run_conflict() {
             let other = with_member(open("printing"), member, value);
             assert_eq!(failure(address, "session.open", other).await, code);
         }
+
         for session in ["printing", "copies"] {
             let (kind, data) = call(address, "session.open", open(session)).await;
             assert_eq!((&*kind, &data["cursor"]), ("session.opened", &json!(0)));
         }
+
         // A rejected command does not use up its id.
         for (command, code) in [
             (with_member(print("c1", 1), "name", json!("scan")), "unsupported_command"),
@@ -100,6 +107,7 @@ async fn run_conflict() {
             assert_eq!(submit(address, command).await, ("rejected".to_owned(), json!(code)));
         }
         assert_eq!(submit(address, print("c1", 1)).await, ("accepted".to_owned(), json!(1)));
+
         for (member, value) in [
             ("input", json!({ "pages": 2 })),
             ("input", json!({ "pages": 1, "colour": null })),
@@ -122,16 +130,19 @@ async fn run_disconnect() {
         let address = service.address();
         call(address, "session.open", open("printing")).await;
         service.gate.close("admitted");
+
         let command = message("command", "r1", &print("c1", 1)).to_string();
         let lost = start_request(address, "POST", SESSIONS, "accept: */*", &command).await;
         service.gate.reached(1).await;
         drop(lost);
         service.gate.open();
         service.work().await;
+
         // The printer now rejects new commands, but a retry of the admitted one is still a
         // duplicate.
         std::fs::write(storage.folder.join("empty"), "").unwrap();
         assert_eq!(submit(address, print("c1", 1)).await, ("duplicate".to_owned(), json!(1)));
+
         for (command, code) in [(print("c1", 2), "conflict"), (print("c2", 1), "no_paper")] {
             assert_eq!(submit(address, command).await, ("rejected".to_owned(), json!(code)));
         }
@@ -146,21 +157,25 @@ async fn run_outcome() {
         let service = Service::start(storage).await;
         let address = service.address();
         call(address, "session.open", open("printing")).await;
+
         for (id, pages, status) in [("c1", 1, "completed"), ("c2", 0, "failed")] {
             submit(address, print(id, pages)).await;
             let pending = outcome(address, "printing", id).await;
             assert_eq!((&pending["state"], &pending["outcome"]), (&json!("pending"), &Value::Null));
+
             service.work().await;
             let settled = outcome(address, "printing", id).await;
             assert_eq!(
                 (&settled["state"], &settled["outcome"]["status"]),
                 (&json!("settled"), &json!(status))
             );
+
             let before = settled["sequence"].as_u64().unwrap() - 1;
             let (_, saved) =
                 call(address, "updates.read", page(usize::try_from(before).unwrap(), 1)).await;
             assert_eq!(saved["events"][0]["data"]["payload"], settled["outcome"]);
         }
+
         let error =
             json!({ "code": "jammed", "message": "the paper is jammed", "retryable": false });
         assert_eq!(outcome(address, "printing", "c2").await["outcome"]["error"], error);
@@ -182,6 +197,7 @@ async fn a_hung_command_ends_as_uncertain() {
         for session in ["printing", "copies"] {
             call(address, "session.open", open(session)).await;
         }
+
         submit(address, print("c1", 14)).await;
         submit(address, with_member(print("c2", 1), "session_id", json!("copies"))).await;
         let worker = tokio::spawn(work(service.host.clone(), Duration::from_secs(1)));
@@ -207,6 +223,7 @@ async fn run_uncertain() {
         for (id, pages) in [("c1", 13), ("c2", 1)] {
             submit(address, print(id, pages)).await;
         }
+
         let mut events = Events::of(address, "printing", 2).await;
         for (id, status) in [("c2", "completed"), ("c1", "uncertain")] {
             let ended = events.next().await.unwrap();
@@ -225,6 +242,7 @@ async fn run_auth() {
         let reader = service.listener_with(Permission::Read).await;
         let auditor = service.listener_with(Permission::Audit).await;
         let here = service.address();
+
         let hidden = async |address, session: &str| {
             let command = with_member(print("c1", 1), "session_id", json!(session));
             for (kind, data) in [
@@ -236,9 +254,11 @@ async fn run_auth() {
             ] {
                 assert_eq!(failure(address, kind, data).await, "not_found", "{kind} {session}");
             }
+
             let path = format!("{SESSIONS}/{session}");
             assert_eq!(status(address, &path, "accept: text/event-stream").await, 404);
         };
+
         call(here, "session.open", open("printing")).await;
         submit(here, print("c1", 1)).await;
         hidden(reader.address(), "operators").await;
@@ -252,6 +272,7 @@ async fn run_auth() {
         client.call("session.open", open("printing")).await;
         let mut events = Events::of(here, "printing", 0).await;
         assert!(events.next().await.is_some());
+
         service.closed.store(true, Ordering::Relaxed);
         assert_eq!((client.pushed().await, events.next().await), (None, None));
         hidden(here, "printing").await;
@@ -265,6 +286,7 @@ async fn run_capacity() {
         let service = Service::start(storage).await;
         let address = service.address();
         call(address, "session.open", open("copies")).await;
+
         let copy = |id: &str| with_member(print(id, 1), "session_id", json!("copies"));
         for (id, disposition, detail) in [
             ("c1", "accepted", json!(1)),
@@ -274,11 +296,13 @@ async fn run_capacity() {
         ] {
             assert_eq!(submit(address, copy(id)).await, (disposition.to_owned(), detail));
         }
+
         for id in ["c1", "c2"] {
             service.work().await;
             assert_eq!(outcome(address, "copies", id).await["state"], "settled");
         }
         assert_eq!(submit(address, copy("c3")).await.1, "limit_exceeded");
+
         let mut events = Events::of(address, "copies", 3).await;
         assert_eq!(events.next().await.unwrap()["data"]["command_id"], "c2");
     })

@@ -67,10 +67,12 @@ impl ServiceStorage {
             let operators = Operators { store: store.clone(), view: store.clone() };
             (store, operators)
         }
+
         if self.database.is_empty() {
             let file = self.folder.join("sessions.db");
             return parts(SqliteStore::open(file).await.unwrap());
         }
+
         // A long deadline, because fifty concurrent commands share eight connections.
         let options = server().database(&self.database);
         let store = PostgresStore::with_deadline(options, 8, Duration::from_mins(1));
@@ -122,6 +124,7 @@ impl Profile for Printer {
             r#"{"pages":16}"# => return Outcome::Completed("[]".to_owned()),
             _ => {}
         }
+
         let mut paper = std::fs::OpenOptions::new();
         let paper = paper.create(true).append(true);
         let mut paper = paper.open(self.storage.folder.join("paper")).unwrap();
@@ -250,6 +253,7 @@ impl Service {
             closed: watch::Sender::default(),
             waiting: watch::Sender::default(),
         });
+
         let closed = Arc::new(AtomicBool::new(false));
         let own = [("printing", Session::LARGEST), ("copies", 4)].map(|(id, capacity)| {
             let session = Session {
@@ -261,6 +265,7 @@ impl Service {
             let printer = Printer { storage: storage.clone(), closed: closed.clone() };
             (session, Arc::new(printer) as Arc<dyn Profile>)
         });
+
         let followed = [sessions::operators()];
         let host = Host::new(gate.clone(), own.into_iter().chain(followed));
         let ada = Principal::owner(OperatorId::parse("ada").unwrap());

@@ -26,6 +26,7 @@ fn published() -> Vec<EnvelopePublished> {
     let patterned = |number: usize, length: usize| -> Vec<u8> {
         (0..length).map(|index| (number * 31 + index * 7) as u8).collect()
     };
+
     let greeting = r#"{"eventId":"e-10","title":"Grüße, 世界"}"#.as_bytes().to_vec();
     [
         (0, 0, [0; 32], false, vec![]),
@@ -63,12 +64,14 @@ fn the_golden_records_are_the_golden_bytes() {
     for (event, number) in published.iter().zip(1..) {
         assert_eq!(committed(journal.append_event(event).wait()), number);
     }
+
     let mut reader = journal.reader().expect("a reader");
     for event in &published {
         let record = reader.next_record().expect("readable").expect("there");
         assert_eq!(EnvelopePublished::read(&record).as_ref(), Ok(event));
     }
     drop(journal);
+
     let written = fs::read(&path).expect("readable");
     let difference = written.iter().zip(GOLDEN).position(|(ours, golden)| ours != golden);
     assert_eq!(difference, None, "the first differing byte");

@@ -81,6 +81,7 @@ fn event(id: &str, padding: usize) -> OutboxEvent {
         payload: &format!(r#"{{"text":"{}"}}"#, "x".repeat(padding)),
     };
     let envelope = envelope.write().into_bytes();
+
     let key = PartitionKey::derive("system", "d0", "order", &id[..1]);
     OutboxEvent {
         position: 1,

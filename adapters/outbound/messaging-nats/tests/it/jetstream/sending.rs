@@ -36,6 +36,7 @@ async fn a_failed_event_is_not_overtaken_and_retries_are_deduplicated() {
         // b1 is stored, but it is not in the acknowledged prefix.
         assert_eq!(failure(&first), (Certainty::Indeterminate, FailureClass::BrokerUnavailable));
         assert_eq!(stream.event_ids(), ["a1", "b1"]);
+
         let alone = publish(&broker, &events[1..2]).await;
         assert_eq!(failure(&alone).0, Certainty::NotAccepted);
 
@@ -53,6 +54,7 @@ async fn a_later_delivery_is_not_deduplicated() {
         let (nats, generations) = (Nats::start(version, 1), Arc::new(Generations::default()));
         Stream(&nats, "S0").create("s0", json!({}));
         let broker = start(&nats, generations.clone()).await;
+
         // The last one repeats a number, as after a restore.
         for (sequence, generation) in (1..).zip([None, Some((2, 0)), Some((3, 7)), Some((3, 8))]) {
             *generations.0.lock().unwrap() =
@@ -61,6 +63,7 @@ async fn a_later_delivery_is_not_deduplicated() {
                 assert_eq!(publish(&broker, &[event("a1", 0)]).await.offsets, [sequence]);
             }
         }
+
         // Another outbox's event has the same id.
         assert_eq!(publish(&broker, &[event("a1", 1)]).await.offsets, [5]);
     }

@@ -32,12 +32,14 @@ async fn rejects_streams_that_can_drop_acknowledged_messages() {
     for version in versions() {
         let (nats, plain) = (Nats::start(version, 1), binding(0));
         assert_eq!(check(&nats, &plain, json!({})).await, Ok(None));
+
         let strict = Binding {
             message_bytes: 2 << 20,
             minimum_retention: Some(Duration::from_hours(2)),
             minimum_replicas: Some(3),
             ..binding(0)
         };
+
         for (binding, config, expected) in [
             (&plain, json!({"subjects": ["s0.>"]}), "subjects do not include s0"),
             (&plain, json!({"storage": "memory"}), "storage is memory"),
@@ -55,6 +57,7 @@ async fn rejects_streams_that_can_drop_acknowledged_messages() {
             assert_eq!(failure.class, FailureClass::DestinationChanged);
             assert!(failure.reason.contains(expected), "{failure}");
         }
+
         for (config, expected) in [
             (json!({"max_age": HOUR_NANOS}), Some("max_age")),
             (json!({"max_msgs": 10}), Some("max_msgs")),
@@ -76,6 +79,7 @@ async fn only_recreation_changes_a_streams_identity() {
         let first = broker.identify("S0/s0").await.unwrap();
         stream.update(json!({"max_msgs": 5}));
         assert_eq!(broker.identify("S0/s0").await.unwrap(), first);
+
         stream.delete();
         assert_eq!(broker.identify("S0/s0").await, None);
         stream.create("s0", json!({}));
@@ -90,6 +94,7 @@ async fn reads_one_subject_of_a_stream_with_gaps() {
         let stream = Stream(&nats, "S0");
         stream.create("s0", json!({"subjects": ["s0", "other"]}));
         let (broker, mut sequences) = (start(&nats, Arc::default()).await, Vec::new());
+
         // Another subject's messages and one deleted message leave gaps in the sequences.
         for (round, count) in [1, 1_100, 3].into_iter().enumerate() {
             let events: Vec<_> =
@@ -99,6 +104,7 @@ async fn reads_one_subject_of_a_stream_with_gaps() {
                 nats.request("other", "").unwrap();
             }
         }
+
         sequences.sort_unstable();
         assert_eq!(sequences.len(), 1_104);
         nats.answer("STREAM.MSG.DELETE.S0", &json!({"seq": sequences.remove(500)}));
@@ -113,6 +119,7 @@ async fn reads_one_subject_of_a_stream_with_gaps() {
         };
         let all = read(ReadFrom::Beginning).await;
         assert_eq!(Vec::from_iter(all.iter().map(|one| one.offset)), sequences);
+
         let first = event("0-0-0", 0);
         assert_eq!(all[0].key.as_deref(), Some(first.key.as_bytes()));
         assert_eq!(all[0].value, Some(first.envelope));
@@ -122,6 +129,7 @@ async fn reads_one_subject_of_a_stream_with_gaps() {
         let since = all.iter().position(|one| one.timestamp >= time).unwrap();
         assert_eq!(read(ReadFrom::Time(time.unwrap())).await, all[since..]);
         assert!(read(ReadFrom::Time(time.unwrap() + 3_600_000)).await.is_empty());
+
         let missing = reader.describe("S1/s1").await;
         assert_eq!(missing, Err(TopicReadError::Missing("S1/s1".to_owned())));
     }

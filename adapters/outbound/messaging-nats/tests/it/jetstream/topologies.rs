@@ -18,6 +18,7 @@ async fn only_the_configured_domain_acknowledges() {
             version,
             &format!("jetstream {{ domain: hub }}\nleafnodes {{ listen: '127.0.0.1:{port}' }}"),
         );
+
         let leaf = Nats::configured(
             version,
             &format!(
@@ -25,12 +26,14 @@ async fn only_the_configured_domain_acknowledges() {
             ),
         );
         Stream(&hub, "S0").create("s0", json!({}));
+
         // The same name and subject, but its sequences reveal which stream has acknowledged.
         Stream(&leaf, "S0").create("s0", json!({"first_seq": 1000}));
         until("the leaf reaches the hub", || {
             leaf.request("$JS.hub.API.STREAM.INFO.S0", "")
                 .filter(|response| response.headers.is_empty())
         });
+
         let settings = Settings { domain: Some("hub".to_owned()), ..settings(&leaf) };
         let (connection, bindings) =
             (Connection::open(&settings).await.unwrap(), [(lane(0).destination, binding(0))]);

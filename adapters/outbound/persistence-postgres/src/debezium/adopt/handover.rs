@@ -61,9 +61,11 @@ impl Capture for PostgresStore {
             let Some(barrier) = with_lock(&mut tx, install(plan)).await? else {
                 return busy(tx).await;
             };
+
             // The connector may have run since an earlier attempt, so the slot is the only record
             // of what it missed.
             tx.execute(sqlx::query(DISCARD_HELD).bind(&plan.table)).await?;
+
             let adopt = sqlx::query(
                 "INSERT INTO countersign.outbox_adoption \
                  VALUES ($1, CASE WHEN $3::jsonb IS NULL THEN 'ACTIVE' ELSE 'HOLDING' END, \
@@ -77,6 +79,7 @@ impl Capture for PostgresStore {
             .bind(plan.source.as_ref().map(|source| json!(source).to_string()))
             .bind(barrier);
             tx.execute(adopt).await?;
+
             if plan.source.is_none() {
                 // There is no slot from which to recover the rows that were written without a
                 // trigger.
@@ -124,6 +127,7 @@ impl Capture for PostgresStore {
             if tx.exists(sqlx::query(flushed).bind(table)).await? {
                 return Err(Fault::Unavailable("the WAL is not flushed yet".to_owned()));
             }
+
             let queue = sqlx::query(
                 "SELECT countersign.queue_unpublished_rows($1, \
                  '0/0'::pg_lsn + $2::numeric, $3, '0/0'::pg_lsn + $4::numeric, $5)",
@@ -134,6 +138,7 @@ impl Capture for PostgresStore {
             .bind(lsn(published.lsn))
             .bind(published.rows_at_lsn);
             let queued: i64 = tx.scalar(queue).await?;
+
             let activate = "UPDATE countersign.outbox_adoption SET state = 'ACTIVE' \
                             WHERE name = $1";
             tx.execute(sqlx::query(activate).bind(table)).await?;
@@ -188,6 +193,7 @@ impl Slots for PostgresStore {
                 Err(error) => error.as_database_error().and_then(|error| error.code()),
                 Ok(()) => None,
             };
+
             match code.as_deref() {
                 Some("42501") => Ok(false),
                 Some("42704") => Ok(true),
@@ -226,6 +232,7 @@ impl Slots for PostgresStore {
             let Some((barrier, is_reached)) = advanced else {
                 return Err(Fault::Refused(format!("replication slot {name} was dropped")));
             };
+
             tx.commit().await?;
             if is_reached {
                 Ok(barrier.unsigned_abs())

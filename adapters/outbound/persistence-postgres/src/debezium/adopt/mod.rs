@@ -39,6 +39,7 @@ impl TableInspector for PostgresStore {
               WHERE value IS NOT NULL LIMIT 1000",
             table.name
         );
+
         self.run_for(SCAN_DEADLINE, async |mut tx| {
             tx.simple(DEFAULT_PLANS).await?;
             // An empty table would not show that the expression is invalid.

@@ -96,6 +96,7 @@ impl PolledRows for PostgresStore {
             let held = "SELECT FROM countersign.outbox_adoption WHERE name = $1 \
                         AND state = 'HOLDING'";
             let held = tx.exists(sqlx::query(held).bind(&plan.table)).await?;
+
             if held != raised {
                 let change = if raised {
                     install(plan)
@@ -106,6 +107,7 @@ impl PolledRows for PostgresStore {
                 if with_lock(&mut tx, change).await?.is_none() {
                     return busy(tx).await;
                 }
+
                 // The queued rows are still in the table, pending, where the poller finds them.
                 let record = if raised {
                     "INSERT INTO countersign.outbox_adoption (name, state, mapping) \

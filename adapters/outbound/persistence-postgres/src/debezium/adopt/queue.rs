@@ -71,6 +71,7 @@ impl Quarantine for PostgresStore {
                       JOIN countersign.outbox_adopted_row q ON q.adoption = a.name \
                      WHERE q.state = 'QUARANTINED' ORDER BY q.adoption, q.number LIMIT $1";
         let rows = self.run_query(|| sqlx::query(list).bind(i64::from(limit))).await?;
+
         let quarantined = |(table, id, reason, queued_at, blocks)| QuarantinedRow {
             table,
             id,
@@ -112,6 +113,7 @@ impl Quarantine for PostgresStore {
             );
             let discarded: Vec<String> =
                 tx.fetch(discard.bind(table).bind(ids)).await?.scalars()?;
+
             for id in &discarded {
                 let entry = action.entry("discard_quarantined_row", table, &json!({ "id": id }));
                 audit::write(&mut tx, &entry).await?;

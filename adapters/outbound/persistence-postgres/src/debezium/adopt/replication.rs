@@ -49,6 +49,7 @@ impl Replication for PostgresStore {
                 .bind(&source.publication)
                 .bind(&prefixes.include)
                 .bind(&prefixes.exclude);
+
             let rows = tx.fetch(messages).await?;
             tx.execute(sqlx::query("SELECT pg_drop_replication_slot($1::name)").bind(&copy))
                 .await?;
@@ -116,6 +117,7 @@ impl PostgresStore {
         let Some(source) = &plan.source else {
             return Ok(());
         };
+
         // The column `failover` exists from PostgreSQL 17. The expressions are tried, so that an
         // invalid one cannot break the status.
         let save = "INSERT INTO countersign.outbox_adoption_source AS known VALUES ($1, $2::jsonb, \

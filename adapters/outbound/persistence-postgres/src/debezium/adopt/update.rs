@@ -73,16 +73,19 @@ impl PostgresStore {
             old.check_change(&plan.mapping, &columns).map_err(|reason| {
                 Fault::Refused(format!("adopted table {}: {reason}", plan.table))
             })?;
+
             let enabled = "SELECT FROM countersign.adoption_triggers($1) \
                            HAVING bool_and(enabled)";
             let repaired = !tx.exists(sqlx::query(enabled).bind(&plan.table)).await?;
             tx.execute(sqlx::query(NOTE_MISSED_ROWS).bind(&plan.table)).await?;
+
             let changed = old.key.column != plan.mapping.key.column
                 || old.view.as_ref().map(View::source)
                     != plan.mapping.view.as_ref().map(View::source);
             if (repaired || changed) && with_lock(&mut tx, install(plan)).await?.is_none() {
                 return busy(tx).await.map(|_| None);
             }
+
             let columns = "SELECT countersign.define_queue_function(name, \
                            countersign.adopted_table(name)) IS NULL \
                              FROM countersign.outbox_adoption WHERE name = $1 \
@@ -90,9 +93,11 @@ impl PostgresStore {
             tx.execute(sqlx::query(columns).bind(&plan.table)).await?;
             tx.commit().await.map(|()| Some(repaired))
         });
+
         let Some(repaired) = trigger.await? else {
             return Ok(Lock::Busy);
         };
+
         self.run_for(REWRITE_DEADLINE, async |mut tx| {
             let retried = retry_all(&mut tx, &plan.table).await?;
             let (old, columns) = adopted(&mut tx, &plan.table).await?;
@@ -102,10 +107,12 @@ impl PostgresStore {
             );
             tx.execute(update.bind(&plan.table).bind(mapping.to_string())).await?;
             audit_as(&mut tx, action).await?;
+
             for (from, to) in old.renames(&plan.mapping, &columns) {
                 let rename = sqlx::query("SELECT countersign.rename_queued_column($1, $2, $3)");
                 tx.execute(rename.bind(&plan.table).bind(from).bind(to)).await?;
             }
+
             let details =
                 json!({ "mapping": mapping, "triggerRepaired": repaired, "retried": retried });
             audit::write(&mut tx, &action.entry("update_adoption", &plan.table, &details)).await?;
@@ -201,6 +208,7 @@ async fn adopted(tx: &mut Tx, table: &str) -> Result<(Mapping, Vec<String>)> {
     let Some((mapping, columns)) = rows.optional()? else {
         return Err(Fault::Refused(format!("table {table} is no longer adopted")));
     };
+
     let mapping = serde_json::from_str(mapping).map_err(undecodable)?;
     Ok((mapping, columns))
 }

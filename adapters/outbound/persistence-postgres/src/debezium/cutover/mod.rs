@@ -85,6 +85,7 @@ impl CutoverStore for PostgresStore {
                 let end = "UPDATE countersign.cutover SET state = 'SUPERSEDED' WHERE id = $1";
                 tx.execute(sqlx::query(end).bind(ticket.id)).await?;
             }
+
             let insert = "INSERT INTO countersign.cutover (id, kind, parameters, steps, \
                           planned_by, frozen_at) \
                           VALUES ($1, $2, $3::text::jsonb, $4::text::jsonb, $5, \
@@ -118,6 +119,7 @@ impl CutoverStore for PostgresStore {
                 0 => None,
                 _ => read(&mut tx, Some(cutover.id)).await?,
             };
+
             let replaced = format!("another process has taken over cutover {}", cutover.id);
             let saved = saved.ok_or(Fault::Refused(replaced))?;
             if let Some(entry) = entry {

@@ -42,6 +42,7 @@ impl SwitchStore for PostgresStore {
             let rows = tx.fetch(read).await?;
             let epoch = tx.epoch().await?;
             tx.commit().await?;
+
             let row = rows.row()?;
             Ok(OutboxFacts {
                 epoch,
@@ -103,9 +104,11 @@ impl SwitchStore for PostgresStore {
             if !tx.switch_epoch(before, to).await? {
                 return tx.rollback().await.map(|()| false);
             }
+
             if to == Authority::Cdc {
                 tx.execute(sqlx::query("SELECT countersign.cdc_activate()")).await?;
             }
+
             append(&mut tx, ticket, sentinel).await?;
             commit(&mut tx, ticket).await?;
             let details = json!({

@@ -149,6 +149,7 @@ impl PostgresStore {
                 let missing = "the database user lacks the role countersign_operator";
                 return Err(Fault::Unready(missing.to_owned()));
             }
+
             let advance = sqlx::query("SELECT countersign.advance_erasure($1) AS more");
             let rows = tx.fetch_and_commit(advance.bind(id.map(|id| id.as_str()))).await?;
             Ok(rows.first(|row| row.get("more"))? == Some(true))
@@ -202,6 +203,7 @@ impl Effect<Tx> for ErasureStepCommand {
             Some(approver) => Some(identities::resolve(tx, approver, operator).await?),
             None => None,
         };
+
         let state = match before.after(self.step, operator, requester, approver) {
             Ok(state) => state.as_str(),
             Err(error) => return Ok(Err(ErasureRefusal::Step(error))),
@@ -221,6 +223,7 @@ fn erasure(row: Columns<'_>) -> Decoded<Erasure> {
         let (tenant, aggregate_type) = name.split_once(' ')?;
         Some((tenant.to_owned(), aggregate_type.to_owned(), *events))
     });
+
     let tenant: Option<&str> = row.get("tenant_scope")?;
     Ok(Erasure {
         id: row.id("erasure_id")?,

@@ -101,12 +101,14 @@ pub(crate) async fn search_audit(
 ) -> Result<Vec<AuditRow>> {
     let (beyond, direction, end) =
         if page.newest_first { (" < ", "DESC", i64::MAX) } else { (" > ", "ASC", 0) };
+
     // With several subjects, the expression keeps the planner from walking the whole log for the
     // sake of its order.
     let order = match criteria.subjects.as_deref() {
         Some([_, _, ..]) => "number + 0",
         _ => "number",
     };
+
     let mut query = QueryBuilder::new(include_str!("../../operator/sql/read_audit.sql"));
     query.push(beyond).push_bind(page.cursor.unwrap_or(end));
     for (column, values) in [("subject", &criteria.subjects), ("act", &criteria.actions)] {
@@ -117,12 +119,14 @@ pub(crate) async fn search_audit(
             None => continue,
         };
     }
+
     for (column, value) in [("operator", &criteria.operator), ("reference", &criteria.reference)] {
         if let Some(value) = value {
             query.push(format_args!(" AND {column} = "));
             query.push_bind(value);
         }
     }
+
     for (comparison, time) in [(">=", criteria.since), ("<", criteria.until)] {
         if let Some(time) = time {
             query.push(format_args!(" AND acted_at {comparison} timestamptz 'epoch' + CAST("));
@@ -130,6 +134,7 @@ pub(crate) async fn search_audit(
             query.push(" AS interval)");
         }
     }
+
     query.push(format_args!(" ORDER BY {order} {direction} LIMIT "));
     query.push_bind(i64::from(page.limit));
     let found = tx.fetch_and_commit(query.build()).await?;
@@ -175,6 +180,7 @@ async fn continue_tail(mut tx: Tx, query: &EventQuery, cursor: &TailCursor) -> R
         positions,
         open_writers: tx.scalar(open).await?,
     };
+
     let (cursor, passed) = cursor.advance(&poll);
     let matching = sqlx::query("SELECT countersign.matching_events($1, $2::jsonb)")
         .bind(&poll.positions[..passed])
@@ -192,6 +198,7 @@ fn filter(query: &EventQuery) -> String {
     fn names<T: AsRef<str>>(all: &[T]) -> Vec<&str> {
         all.iter().map(AsRef::as_ref).collect()
     }
+
     let filter = json!({
         "aggregate": query.aggregate,
         "event": query.aggregate.as_ref().filter(|_| query.or_event_id),
@@ -214,6 +221,7 @@ fn event(row: Columns<'_>) -> Decoded<FoundEvent> {
     // An event with a corrupt envelope must still be listed.
     let head = Envelope::read(row.text("head")?).ok();
     let text = |field: fn(&Envelope<'_>) -> String| head.as_ref().map(field).unwrap_or_default();
+
     Ok(FoundEvent {
         event_id: row.id("event_id")?,
         position: row.get("position")?,
@@ -234,6 +242,7 @@ fn outcome(row: Columns<'_>) -> Decoded<ConsumerOutcome> {
     let effect_generation = row.get("effect_generation")?;
     let topic: Option<String> = row.get("topic")?;
     let attempts: i32 = row.get("attempts")?;
+
     let record = match topic {
         Some(topic) => Some(HeldRecord {
             consumer: Consumer { id: row.id("consumer_id")?, effect_generation },
@@ -243,6 +252,7 @@ fn outcome(row: Columns<'_>) -> Decoded<ConsumerOutcome> {
         }),
         None => None,
     };
+
     Ok(ConsumerOutcome {
         position: row.get("event_position")?,
         consumer: row.get("consumer_id")?,

@@ -67,6 +67,7 @@ impl VerificationReports for PostgresStore {
         let items = "SELECT position, problem, coalesce(event_id, '') AS event_id, partition, record_offset \
                        FROM countersign.outbox_verification_item \
                       WHERE report_id = $1 AND position > $2 ORDER BY position LIMIT $3";
+
         self.run(async |tx| {
             let query = sqlx::query(items).bind(id.as_str()).bind(after).bind(i64::from(limit));
             tx.fetch_and_commit(query).await?.each(|row| {
@@ -96,6 +97,7 @@ impl Effect<Tx> for VerificationRequest {
         if !tx.is_published(&self.destination).await? {
             return Ok(Err(Refusal::NoDestination));
         }
+
         let destination = self.destination.as_str();
         let insert = sqlx::query(include_str!("request.sql"))
             .bind(id.as_str())

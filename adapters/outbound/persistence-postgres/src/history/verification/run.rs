@@ -71,6 +71,7 @@ impl PostgresStore {
                 .bind(id.map(|id| id.as_str()))
                 .bind(LEASE.as_secs_f64())
                 .bind(worker);
+
             tx.fetch_and_commit(claim).await?.first(|row| {
                 let run = Run {
                     store: self.clone(),
@@ -83,9 +84,11 @@ impl PostgresStore {
                 Ok((run, row.get("topic")?, row.get("attempts").map(i32::unsigned_abs)?))
             })
         });
+
         let Some((run, topic, attempt)) = claimed.await? else {
             return Ok(None);
         };
+
         number.store(run.number, Ordering::Relaxed);
         run.discard().await?;
         let run = Box::new(run);
@@ -103,6 +106,7 @@ impl VerificationRun for Run {
         let Some(last) = page.iter().next_back() else {
             return Ok(None);
         };
+
         self.delivered_to = last.get("position")?;
         let events = self.store.run(async |mut tx| {
             load_layouts(&mut tx, self.store.encoders, &page.0).await?;
@@ -129,6 +133,7 @@ impl VerificationRun for Run {
                             (extract(epoch FROM countersign.batch_scan_end(clock_timestamp())) * 1000000)::bigint AS until \
                        FROM countersign.outbox_verification WHERE report_id = $1 AND run = $2";
         let (_, range) = self.step(|| self.query(since)).await?;
+
         let mut after: Option<i64> = range.first(|row| row.get("since"))?;
         let until: Option<i64> = range.first(|row| row.get("until"))?;
         while after.is_some() {
@@ -150,6 +155,7 @@ impl VerificationRun for Run {
                 .bind(column(records, |item| item.event_id.as_ref().map(|id| id.as_str())))
         };
         self.step(remove).await?;
+
         if compacted {
             let supersede = || {
                 (self.query(include_str!("supersede.sql")))
@@ -240,6 +246,7 @@ impl VerificationRun for Run {
             RunEnd::Retry(error) => (VerificationState::Running, Some(error), true),
             RunEnd::Failed(error) => (VerificationState::Failed, Some(error), true),
         };
+
         let end = || {
             (self.query(include_str!("end.sql")))
                 .bind(state.as_str())
@@ -266,6 +273,7 @@ impl Run {
         let renew = "UPDATE countersign.outbox_verification SET lease_until = clock_timestamp() + $3 * interval '1 second' \
                       WHERE report_id = $1 AND run = $2 \
                   RETURNING (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS now";
+
         self.store
             .run_for(PAGE_DEADLINE, async |mut tx| {
                 let renewed = tx.fetch(self.query(renew).bind(LEASE.as_secs_f64())).await?;
@@ -310,6 +318,7 @@ fn delivered(row: Columns<'_>) -> Result<Option<DeliveredEvent>, Fault> {
     if !wanted {
         return Ok(None);
     }
+
     Ok(Some(DeliveredEvent {
         event: OutboxEvent {
             position: row.get("position")?,
@@ -328,6 +337,7 @@ fn unmatched(row: Columns<'_>) -> Decoded<UnmatchedEvent> {
     let topic: Option<String> = row.get("topic")?;
     let identity =
         TopicIdentity { cluster_id: row.get("cluster_id")?, topic_id: row.get("topic_id")? };
+
     Ok(UnmatchedEvent {
         position: row.get("position")?,
         delivered_to: topic.map(|topic| (topic, identity)),

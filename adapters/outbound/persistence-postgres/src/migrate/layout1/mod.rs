@@ -96,6 +96,7 @@ impl PostgresStore {
                 }
             }
         };
+
         connection.close().await;
         Ok(outcome)
     }
@@ -109,6 +110,7 @@ pub(super) async fn step(connection: &mut Connection, from: &Layout1) -> sqlx::R
     if let Some(source) = sources.iter().find(|source| source.is_in_progress()) {
         return source.advance(connection).await;
     }
+
     let new: Vec<_> = sources.iter().filter(|source| source.phase.is_none()).collect();
     match (from, new.as_slice()) {
         (Layout1::Detect, [source]) => return source.begin(connection).await,
@@ -130,6 +132,7 @@ pub(super) async fn step(connection: &mut Connection, from: &Layout1) -> sqlx::R
         },
         _ => {}
     }
+
     let mut changes = Vec::new();
     for source in new {
         let skip = "INSERT INTO layout1_import (source, phase) VALUES ({name}, 'SKIPPED') \
@@ -160,6 +163,7 @@ impl Source {
                 if let Some(reason) = connection.texts(&claims).await?.pop() {
                     return Ok(Step::Waiting(reason));
                 }
+
                 let lock = "LOCK TABLE {old}.outbox_event, {old}.outbox_delivery IN SHARE ROW EXCLUSIVE MODE";
                 connection.run(&self.sql(lock)).await?;
                 if let Some(reason) = connection.texts(&claims).await?.pop() {

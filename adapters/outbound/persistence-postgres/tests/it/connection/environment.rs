@@ -14,6 +14,7 @@ fn with_hostaddr(name: &str, hostaddr: &str, test: impl FnOnce()) {
     // The fixtures connect with sqlx alone, so their URL has to override the variable.
     let mut server = url::Url::parse(&testkit::postgres::server()).expect("a URL");
     server.query_pairs_mut().append_pair("hostaddr", "127.0.0.1");
+
     let output = succeed(
         Command::new(std::env::current_exe().expect("the test binary"))
             .args(["--exact", &format!("connection::environment::{name}")])

@@ -30,6 +30,7 @@ impl Clients {
             Err(ApplyError::Store(error)) => Err(error),
             result => Ok(result.expect("an outage is not the event's failure")),
         });
+
         let reached = eventually(async || self.worker.store.store_id().await);
         let fresh = PostgresStore::at(&self.url, false, 1).expect("a URL");
         let (answer, ..) =
@@ -83,6 +84,7 @@ async fn follows_a_promotion_and_skips_the_demoted_primary() {
     for part in [a.address(), format!("{}: the server is a standby", b.address())] {
         assert!(error.contains(&part), "{error}");
     }
+
     promote(&b).await;
     clients.assert_use(&b, "promoted").await;
     assert_eq!(
@@ -128,6 +130,7 @@ async fn leaves_a_host_that_hangs() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let hosts = format!("{},{}", listener.local_addr().expect("an address"), b.address());
     let (hang, hanging) = watch::channel(false);
+
     let upstream = a.address();
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
@@ -143,6 +146,7 @@ async fn leaves_a_host_that_hangs() {
             });
         }
     });
+
     let mut clients = Clients::new(a.url(&hosts, "connect_timeout=3"));
     clients.assert_use(&a, "before").await;
     wait_for_replay(&a).await;

@@ -106,6 +106,7 @@ pub(crate) fn psql() -> Command {
             script,
         ]))
     });
+
     let mut command = Command::new(Path::new(HOME.trim()).join("bin/psql"));
     command.args(["--no-psqlrc", "--no-password", "--command=SELECT"]);
     command

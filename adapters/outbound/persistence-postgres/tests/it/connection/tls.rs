@@ -82,11 +82,13 @@ fn with_certificates(name: &str, test: impl Future<Output = ()>) {
     if std::env::var_os(CHILD).is_some() {
         return tokio::runtime::Runtime::new().expect("a runtime").block_on(test);
     }
+
     // A download of PostgreSQL needs the real system CAs.
     drop(psql());
     let folder = tempfile::tempdir().expect("a folder");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/connection/certificates.sh");
     succeed(Command::new(script).current_dir(&folder));
+
     let output = succeed(
         Command::new(std::env::current_exe().expect("the test binary"))
             .args(["--exact", &format!("connection::tls::{name}")])
@@ -111,6 +113,7 @@ async fn present(server: &mut Server, certificate: &str) {
         fs::copy(from, data.join(to)).expect("copied");
         chown(data.join(to), Some(owner), None).expect("owned by the server");
     }
+
     fs::write(data.join("postgresql.auto.conf"), "ssl = on\nssl_ca_file = 'clients.crt'\n")
         .expect("written");
     let rules =
@@ -150,6 +153,7 @@ fn trusts_the_same_certificates_as_psql() {
             ("localhost", "require&sslrootcert=bundle.crt", Err("does not support TLS")),
         )
         .await;
+
         for (certificate, cases) in CASES {
             present(&mut server, certificate).await;
             for case in *cases {
@@ -158,6 +162,7 @@ fn trusts_the_same_certificates_as_psql() {
                 assert_eq!(output.status.success(), case.2.is_ok(), "{case:?}: {output:?}");
             }
         }
+
         // libpq refuses to try these; the store uses the system CAs.
         present(&mut server, "public").await;
         for query in ["verify-full", "verify-ca", "require&sslrootcert=system"] {
@@ -170,6 +175,7 @@ fn trusts_the_same_certificates_as_psql() {
 fn matches_the_same_names_as_psql() {
     const HOSTS: &str = "db db. db.test DB.Test. a.db.test a.db.test. ab.db.test a.b.db.test psc.test. a.psc.test \
                          a.psc.test. a.b.psc.test. 127.0.0.1 ::1 0:0:0:0:0:0:0:1";
+
     with_certificates("matches_the_same_names_as_psql", async {
         let mut server = Server::start("names").await;
         let mut differences = Vec::new();
@@ -181,6 +187,7 @@ fn matches_the_same_names_as_psql() {
             };
             let psql_accepts =
                 |host: &str| psql().arg(url(host)).output().expect("psql").status.success();
+
             let mut accepted = 0;
             for host in HOSTS.split(' ') {
                 // A final dot that only the host has is the one intended difference.
@@ -207,6 +214,7 @@ fn verifies_each_connection_and_rereads_the_root_file() {
         fs::copy("private-ca.crt", "root.crt").expect("copied");
         let url = server.url(&server.address(), "sslmode=verify-ca&sslrootcert=root.crt");
         let store = PostgresStore::new(url.parse().expect("a URL"), 1);
+
         // Larger than every buffer on the way, in both directions.
         let echo: Handler<Transaction<'static, Postgres>> = Arc::new(|mut tx, _| {
             Box::pin(async {
@@ -223,6 +231,7 @@ fn verifies_each_connection_and_rereads_the_root_file() {
         present(&mut server, "public").await;
         let error = message(&apply(&inbox, "e-2").await.expect_err("an untrusted server"));
         assert!(error.contains("failed verification against sslrootcert"), "{error}");
+
         // The first certificate lacks its final line break.
         let [old, new] =
             ["private-ca.crt", "public-ca.crt"].map(|ca| fs::read_to_string(ca).expect("a CA"));
@@ -254,6 +263,7 @@ fn new_connections_present_a_renewed_client_certificate() {
             let inbox = inbox(&store);
             let error = message(&store.store_id().await.expect_err(mode));
             assert!(error.contains("28000"), "{mode}: {error}");
+
             apply(&inbox, "e-1").await.expect_err(mode);
             store.platform().await.expect_err(mode);
 
@@ -271,6 +281,7 @@ fn dials_the_hostaddr_of_an_applications_pool_and_verifies_its_host() {
         let mut server = Server::start("hostaddr").await;
         migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
         present(&mut server, "chained").await;
+
         let connect_beside = async |host: &str| {
             let query = "sslmode=verify-full&sslrootcert=private-ca.crt&hostaddr=127.0.0.1";
             let url = server.url(&format!("{host}:{}", server.port), query);
@@ -292,6 +303,7 @@ fn ignores_other_libraries_openssl_errors() {
         let mut server = Server::start("stale").await;
         migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
         present(&mut server, "chained").await;
+
         let url = server.url(&server.address(), "sslmode=verify-ca&sslrootcert=private-ca.crt");
         let store = PostgresStore::new(url.parse().expect("a URL"), 1);
         let query: Handler<Transaction<'static, Postgres>> = Arc::new(|mut tx, _| {
@@ -301,10 +313,12 @@ fn ignores_other_libraries_openssl_errors() {
                 Ok(tx)
             })
         });
+
         let requests = async move {
             let inbox = store.inbox(consumer("a"), query, 1, 100);
             apply(&inbox, "e-1").await.expect("applied");
         };
+
         // The error queue belongs to a thread, so the connection has to run on the same one.
         let on_one_thread = || {
             let runtime = Builder::new_current_thread().enable_all().build();

@@ -20,6 +20,7 @@ async fn production_accepts_unix_sockets_and_loopback() {
         store.store_id().await.expect("a database response");
         apply(&inbox(&store), "e-1").await.expect("applied");
     }
+
     let implicit = PostgresStore::try_out(&server.url(&server.address(), ""), true).await;
     let error = message(&*implicit.expect_err("TLS is still the default"));
     assert!(error.contains("disable for a local proxy"), "{error}");
@@ -31,6 +32,7 @@ async fn renewed_parameters_reach_the_store_and_the_inbox() {
     let url = |query| server.url(&server.address(), query);
     let store = PostgresStore::at(&url("schema=public"), false, 1).expect("a URL");
     assert_eq!(store.url_warnings().len(), 1);
+
     store.migrate().await.expect("migrated");
     let inbox = inbox(&store);
     for (query, name) in [
@@ -45,6 +47,7 @@ async fn renewed_parameters_reach_the_store_and_the_inbox() {
         let sessions = format!("SELECT FROM pg_stat_activity WHERE application_name = '{name}'");
         assert!(server.run(&sessions).await >= 2, "{name}");
     }
+
     store.renew(&url("options=-c%20work_mem%3Dlots"), false).expect("a URL");
     let error = store.store_id().await.expect_err("the server rejects the setting");
     // A consumer waits for an unavailable database, but stops at a refusal.

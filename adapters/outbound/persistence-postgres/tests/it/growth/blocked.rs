@@ -37,6 +37,7 @@ fn inserts_reports_and_heartbeats_do_not_read_blocked_records() {
         let subscribe = "INSERT INTO inbox_subscription (consumer_id, topic, group_id) VALUES ('a', 't', 'g');
                          INSERT INTO inbox_partition (consumer_id, topic, partition, group_id, next_offset, truncated) VALUES ('a', 't', 0, 'g', 99999, false)";
         execute(&mut owner, subscribe).await;
+
         // Its plans are made while the table is nearly empty.
         let (mut consumer, mut costs) = (session(test_db, Login::Consumer).await, Vec::new());
         let steps = |offset| {
@@ -46,6 +47,7 @@ fn inserts_reports_and_heartbeats_do_not_read_blocked_records() {
                 HEARTBEAT.to_owned(),
             ]
         };
+
         for (first, last) in [(1, 2), (10, 20_000)] {
             let seed = format!(
                 "SET session_replication_role = replica;
@@ -57,11 +59,13 @@ fn inserts_reports_and_heartbeats_do_not_read_blocked_records() {
                 &format!("SET search_path = countersign; {seed}"),
             )
             .await;
+
             execute(&mut consumer, &steps(last + 1).join(";")).await;
             for step in steps(last + 2) {
                 costs.push(buffers(&mut consumer, &step).await);
             }
         }
+
         assert!((0..3).all(|step| costs[step + 3] <= costs[step] + 20), "{costs:?}");
         assert_true(&mut owner, COUNTS_ARE_RIGHT).await;
     });
@@ -76,12 +80,14 @@ fn counts_concurrent_changes_without_waiting_or_failing() {
             sqlx::query_scalar(HEARTBEAT).fetch_one(session).await.unwrap()
         };
         execute(&mut other, "SET lock_timeout = '1s'").await;
+
         for (round, level) in (0..20).zip(["READ COMMITTED", "REPEATABLE READ"].iter().cycle()) {
             execute(&mut open, &format!("BEGIN ISOLATION LEVEL {level}; {}", hold(3 * round, 100)))
                 .await;
             execute(&mut other, &hold(3 * round + 1, 100)).await;
             let before = digest(&mut other).await;
             assert_eq!(digest(&mut other).await, before);
+
             execute(
                 &mut open,
                 &format!(
@@ -92,6 +98,7 @@ fn counts_concurrent_changes_without_waiting_or_failing() {
             .await;
             assert_ne!(digest(&mut other).await, before);
         }
+
         assert_true(&mut other, COUNTS_ARE_RIGHT).await;
         assert_true(&mut other, "SELECT count(*) <= 8 AND sum(records) = 40 FROM inbox_hold_count")
             .await;

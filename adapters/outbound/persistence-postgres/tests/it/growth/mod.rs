@@ -64,6 +64,7 @@ async fn seed(test_db: &TestDatabase, events: u32, statistics: Statistics) -> Pg
         execute(&mut session, &seed(events, "ANALYZE")).await;
         return session;
     }
+
     let discrepancy = "INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id) \
                        VALUES (1, 'shop-events', '', 'NOT_PUBLISHED', 'e-1')";
     let dead_rows = format!("BEGIN; {}; {discrepancy}; ROLLBACK", seed(120, ""));
@@ -96,6 +97,7 @@ fn lookups() -> String {
         include_str!("../../../src/operator/sql/around.sql"),
         include_str!("../../../src/operator/sql/attempts.sql")
     );
+
     let lookup = |(position, state): (u32, &str)| {
         let status = status.replace("$1", &format!("'e-{position}'"));
         let attempts =
@@ -115,13 +117,16 @@ fn measure(events: u32, statistics: Statistics) -> Vec<(String, i64)> {
     run(async |test_db| {
         let session = &mut seed(test_db, events, statistics).await;
         execute(session, PLANS).await;
+
         let cases = lookups()
             + &include_str!("cases.sql").replace("{events}", &events.to_string())
             + &status_cases();
+
         for case in cases.split("-- case: ").skip(1) {
             let (name, case) = case.split_once('\n').expect("a name");
             let (setup, step) = case.split_once("-- step\n").expect("a step");
             execute(session, setup).await;
+
             if statistics == Statistics::OfEmptyTables {
                 // A relay's maintenance, once the server has counted the new rows.
                 for sql in [
@@ -132,6 +137,7 @@ fn measure(events: u32, statistics: Statistics) -> Vec<(String, i64)> {
                     execute(session, sql).await;
                 }
             }
+
             execute(session, "BEGIN").await;
             assert_true(session, step).await;
             // DDL in any database can reset the catalog cache, and refilling it would dominate a
@@ -144,6 +150,7 @@ fn measure(events: u32, statistics: Statistics) -> Vec<(String, i64)> {
                     break;
                 }
             }
+
             execute(session, "ROLLBACK").await;
             costs.push((name.to_owned(), least));
         }
@@ -185,6 +192,7 @@ fn retention_passes_kept_events_and_returns_for_them() {
                 assert_eq!(relay.retention_step(&long).await.expect("a step").removed, 0);
             }
         };
+
         execute(session, "INSERT INTO outbox_legal_hold SELECT generate_series(1, 400)").await;
         round().await;
         assert_true(session, "SELECT (count(*), max(position)) = (400, 400) FROM outbox_event")
@@ -194,10 +202,12 @@ fn retention_passes_kept_events_and_returns_for_them() {
         for _ in 0..10 {
             round().await;
         }
+
         let unresolved = "(count(*), min(position), max(position)) = (8, 101, 108)";
         for table in ["outbox_event", "outbox_retention_due"] {
             assert_true(session, &format!("SELECT {unresolved} FROM {table}")).await;
         }
+
         let batches =
             "SELECT (min(first_position), max(first_position)) = (100, 106) FROM outbox_window";
         assert_true(session, batches).await;

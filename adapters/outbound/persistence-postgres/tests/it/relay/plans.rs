@@ -16,6 +16,7 @@ fn plans_do_not_depend_on_statistics() {
         let scans = "SELECT coalesce(sum(CASE WHEN relname ~ 'waiting' THEN greatest(seq_tup_read - seq_scan, 0)
                                               ELSE seq_scan END), 0)::bigint FROM pg_stat_user_tables
                       WHERE relname ~ '^outbox_(event|waiting|window|parked|delivery)'";
+
         // The three rounds analyze the queue while it is empty, while it is full, and after it has
         // been drained.
         for statistics in ["ANALYZE", "SELECT 1", "ANALYZE"] {
@@ -24,14 +25,17 @@ fn plans_do_not_depend_on_statistics() {
             if statistics == "SELECT 1" {
                 owner.execute("ANALYZE").await.expect("analyzed");
             }
+
             owner.execute("SELECT pg_stat_reset()").await.expect("reset");
             let mut delivered = 0;
             while delivered < 5_000 {
                 delivered += worker.deliver_once().await.iter().map(Vec::len).sum::<usize>();
             }
+
             // Closing the sessions flushes their statistics.
             worker.store.close().await;
             worker.store = test_db.store(Login::Relay);
+
             let deadline = tokio::time::Instant::now() + WAIT;
             while scalar::<i64>(
                 &mut owner,
@@ -60,6 +64,7 @@ fn plans_cached_for_a_small_outbox_do_not_scan_a_large_one() {
                      SELECT int4send(n), 'OPENED', 0, '' FROM generate_series(1, 10000) n;
                      INSERT INTO countersign.outbox_event
                      SELECT -n, n, now(), 0, 0, 1, true, 'c', n, 'k', NULL, NULL, '', '' FROM generate_series(1, 10000) n";
+
         for size in [small, large] {
             append(test_db, 10).await;
             owner.execute(size).await.expect("prepared");
@@ -74,11 +79,13 @@ fn plans_cached_for_a_small_outbox_do_not_scan_a_large_one() {
             worker.store.read(&[again]).await.expect("a database response");
             assert_eq!(worker.deliver_once().await.concat().len(), 10);
         }
+
         // Closing the session flushes its statistics.
         worker.store.close().await;
         let flushed = "SELECT sum(n_tup_del) = 20 FROM pg_stat_user_tables WHERE relname LIKE 'outbox_waiting%'";
         let flushed = async { while !scalar::<bool>(&mut owner, flushed).await {} };
         tokio::time::timeout(WAIT, flushed).await.expect("counted");
+
         let read = "SELECT sum(pg_stat_get_tuples_returned(oid))::bigint FROM pg_class
                      WHERE relname ~ '^outbox_(event|window)'";
         let read: i64 = scalar(&mut owner, read).await;

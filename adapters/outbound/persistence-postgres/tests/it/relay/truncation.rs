@@ -17,11 +17,13 @@ fn truncation_does_not_block_open_transactions() {
         let mut worker = Worker::new(test_db.store(Login::Relay));
         append(test_db, 100).await;
         worker.deliver_once().await;
+
         // The next events go to another partition.
         owner
             .execute("SELECT setval('countersign.outbox_position', (1 << 16) + 1)")
             .await
             .expect("moved");
+
         let size = "SELECT pg_relation_size('countersign.outbox_waiting_0')";
         for other in [
             "BEGIN; LOCK TABLE countersign.outbox_waiting_0 IN ACCESS SHARE MODE",
@@ -37,12 +39,14 @@ fn truncation_does_not_block_open_transactions() {
             let tried = owner.execute(again).await.expect("reset");
             assert_eq!(tried.rows_affected(), 1, "{other}");
         }
+
         owner
             .execute("INSERT INTO countersign.outbox_waiting VALUES (0, 0, 1, 102)")
             .await
             .expect("queued");
         worker.store.tidy().await.expect("maintenance");
         assert!(scalar::<i64>(&mut owner, size).await > 0, "a pending event prevents truncation");
+
         owner.execute("DELETE FROM countersign.outbox_waiting").await.expect("gone");
         append(test_db, 10).await;
         worker.store.tidy().await.expect("maintenance");
@@ -68,13 +72,16 @@ fn truncates_dead_rows_despite_an_old_snapshot() {
         while delivered < 6_000 {
             delivered += worker.deliver_once().await.iter().map(Vec::len).sum::<usize>();
         }
+
         // The first run moves appends to the next partition, and the second truncates this one.
         for _ in 0..2 {
             worker.store.tidy().await.expect("maintenance");
         }
+
         let mut owner = test_db.session(Login::Owner).await;
         let size = "SELECT sum(pg_relation_size(relid))::bigint FROM pg_partition_tree('countersign.outbox_waiting')";
         assert_eq!(scalar::<i64>(&mut owner, size).await, 0);
+
         append(test_db, 10).await;
         assert_eq!(worker.deliver_once().await.concat().len(), 10);
     });
@@ -88,6 +95,7 @@ fn rotation_skips_the_partition_of_an_open_writer() {
         let mut writer = test_db.session(Login::Business).await;
         let open = "BEGIN; SELECT countersign.append('shop.order.placed', 'slow', '{}')";
         writer.execute(open).await.expect("appended");
+
         let mut owner = test_db.session(Login::Owner).await;
         let dead = "SELECT setval('countersign.outbox_position', 7 << 16);
                     INSERT INTO countersign.outbox_waiting
@@ -95,14 +103,17 @@ fn rotation_skips_the_partition_of_an_open_writer() {
                     DELETE FROM countersign.outbox_waiting";
         owner.execute(dead).await.expect("sent");
         let mut worker = Worker::new(test_db.store(Login::Relay));
+
         // The first run moves appends off the last partition, and the second truncates it.
         for _ in 0..2 {
             worker.store.tidy().await.expect("maintenance");
         }
+
         let size = "SELECT pg_relation_size('countersign.outbox_waiting_7')";
         assert_eq!(scalar::<i64>(&mut owner, size).await, 0);
         append(test_db, 1).await;
         assert_eq!(worker.deliver_once().await.concat(), [(9 << 16) + 1]);
+
         writer.execute("COMMIT").await.expect("committed");
         assert_eq!(worker.deliver_once().await.concat(), [1]);
     });
@@ -119,6 +130,7 @@ fn rotation_leaves_the_partition_of_an_open_writer() {
         let mut owner = test_db.session(Login::Owner).await;
         let others = "DO $$ BEGIN FOR n IN 1..1000 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$";
         owner.execute(others).await.expect("committed");
+
         let mut parts = async || {
             test_db.store(Login::Relay).tidy().await.expect("maintenance");
             append(test_db, 1).await;
@@ -130,6 +142,7 @@ fn rotation_leaves_the_partition_of_an_open_writer() {
             [6_001],
             "a transaction that has not appended causes no rotation"
         );
+
         let event = "SELECT countersign.append('shop.order.placed', 'slow', '{}')";
         slow.execute(event).await.expect("appended");
         assert_eq!(parts().await, [6_001, 1]);

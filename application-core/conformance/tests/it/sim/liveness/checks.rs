@@ -42,11 +42,13 @@ impl Check<'_> {
         let partition = &state.partitions[number];
         let own = &state.processes[partition.process];
         let is_past = |at: Duration| at + CHECK_INTERVAL < now;
+
         // The adaptive rate limit lasts a minute.
         let is_throttled = own.throttled_at.is_some_and(|at| now < at + MINUTE + RETRY_AFTER);
         if own.slots.contains_key(&key) || !is_past(own.busy_at) || is_throttled {
             return None;
         }
+
         let (due_at, is_at_hand, can_read_ahead) = match state.store.keys.get(&key) {
             Some(rows) => (rows[0].due_at()?, self.can_load[number], false),
             None => {
@@ -62,6 +64,7 @@ impl Check<'_> {
         if now < due_at {
             return None;
         }
+
         let is_eligible = !state.failed_keys.contains(&key) || is_past(own.retries_busy_at);
         if !own.streak.may_open_breaker() && is_eligible && (is_at_hand || can_read_ahead) {
             self.waiting.push((Rule::NoIdleSlot { key }, SECOND * 15));
@@ -82,12 +85,14 @@ impl Check<'_> {
                 .values()
                 .filter(|rows| state.partitions[rows[0].partition].process == process)
         };
+
         let answer = |event: usize| state.outage.or(plan.events[event].poison);
         let is_blocked = keys().any(|rows| {
             let is_due =
                 rows[0].state == RecordState::Retrying && rows[0].retry_at < Some(now + SECOND * 2);
             is_due && rows.len() > 1 && answer(rows[0].event) == Some(Failure::Status(422))
         });
+
         if plan.has_dead_letters && is_blocked {
             let hangs = keys().filter(|rows| answer(rows[0].event) == Some(Failure::Hang)).count();
             // After the longest wait, the probes may have to pass every other key.
@@ -117,6 +122,7 @@ impl Check<'_> {
         let has_work =
             partition.fetched + partition.loaded > 0 || outstanding != Outstanding::Nothing;
         let is_throttled = own.throttled_at.is_some_and(|at| self.now <= at + RETRY_AFTER);
+
         // Requests that hang hide the database's return for half a minute.
         let is_recovering =
             self.state.database_returns_at.is_some_and(|at| self.now <= at + SECOND * 30)
@@ -139,6 +145,7 @@ impl Simulation {
             state.note_change(now);
             return state.pending.clear();
         }
+
         let processes = 0..state.processes.len();
         processes.clone().for_each(|process| state.note_limits(plan, process, now));
         let room = self.stored_memory().min(BUFFER.0).min(BUFFER.1 / self.record_size);
@@ -146,15 +153,18 @@ impl Simulation {
             let records = state.store.keys_of(number).map(|rows| rows.len().min(LOADED_PER_KEY));
             records.sum::<usize>().max(partition.loaded) < room
         });
+
         let mut check =
             Check { plan, state: &state, now, can_load: can_load.collect(), waiting: Vec::new() };
         for key in state.unfinished.keys() {
             check.progress(*key);
         }
+
         for process in processes {
             check.completion(process);
             check.pages_last(process);
         }
+
         (0..plan.partitions).for_each(|number| check.pages_end(number));
         let waiting = check.waiting;
         let before = std::mem::take(&mut state.pending);
@@ -172,6 +182,7 @@ impl Simulation {
         if state.partitions.iter().any(|one| one.stall.is_some()) {
             return;
         }
+
         let (mut store, period) = (state.store.clone(), MINUTE * 15);
         store.keys.retain(|_, rows| !(plan.has(Bug::HeldKeysAreNotFailing) && rows[0].is_held()));
         let health: SubscriptionHealth =
@@ -191,6 +202,7 @@ impl Simulation {
             let recent = stuck().flatten().filter(|row| row.stored_at + period > last_traffic);
             stuck().count() >= 10 && recent.count() * 3 >= store.applied.len().max(1)
         });
+
         let (keys, are_held) = (failing().count(), failing().all(|rows| rows[0].is_held()));
         state.note_coverage("widespread holds", is_widespread && are_held);
         state.note_coverage("widespread retries", is_widespread && !are_held);

@@ -54,6 +54,7 @@ impl Simulation {
         keys.sort_by_key(|(at, _)| *at);
         let first = keys.first().map(|(at, _)| *at);
         keys.retain(|(at, _)| *at <= now);
+
         let rows = (0..LOADED_PER_KEY)
             .flat_map(|rank| keys.iter().filter_map(move |(_, rows)| rows.get(rank)));
         let records = rows.take(limit).map(|row| DueRecord {
@@ -95,6 +96,7 @@ impl RetryStore for Simulation {
         let ((plan, now, mut state), event) = (self.parts(), record.offset as usize);
         state.free_slot(plan, event);
         state.note_change(now);
+
         if state.store.applied.contains_key(&event) {
             state.note_coverage("skip in flight", true);
             return Ok(HoldOutcome::Stored);
@@ -102,6 +104,7 @@ impl RetryStore for Simulation {
         let Some(row) = state.insert(plan, event, now) else {
             return Ok(HoldOutcome::Full);
         };
+
         row.first_failed.get_or_insert(now);
         (row.last_failed, row.last_status) = (now, response.map(|one| one.status));
         if !row.held_by_operator {
@@ -114,6 +117,7 @@ impl RetryStore for Simulation {
                 (None, false) => (row.state, row.stored_at) = (RecordState::Held, now),
             }
         }
+
         let is_early = row.state == RecordState::Released;
         state.note_coverage("early retry", is_early);
         Ok(HoldOutcome::Stored)
@@ -157,6 +161,7 @@ impl RetryStore for Simulation {
                 (row.state, row.retry_at, any) = (RecordState::Retrying, Some(now), true);
             }
         }
+
         state.note_coverage("reopened hold", any);
         Ok(())
     }

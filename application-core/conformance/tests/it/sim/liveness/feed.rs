@@ -45,6 +45,7 @@ impl Feed for PartitionFeed {
         let Some(next) = next else {
             return pending().await;
         };
+
         let wait = simulation.plan.events[next].at.saturating_sub(simulation.now());
         simulation.env.sleep(wait).await;
         // Only the partition's own task frees its even part, so no waker is needed.

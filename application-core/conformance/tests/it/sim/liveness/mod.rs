@@ -64,6 +64,7 @@ pub(crate) fn play(plan: Plan, is_verbose: bool) -> History {
     for (index, event) in plan.events.iter().enumerate() {
         state.unfinished.entry(event.key).or_default().insert(index);
     }
+
     let mut simulation = Simulation {
         plan,
         env: env.clone(),
@@ -72,6 +73,7 @@ pub(crate) fn play(plan: Plan, is_verbose: bool) -> History {
         state: Mutex::new(state),
     };
     simulation.record_size = simulation.record(0).memory();
+
     let simulation = Arc::new(simulation);
     let mut driver = Driver {
         simulation: simulation.clone(),
@@ -79,6 +81,7 @@ pub(crate) fn play(plan: Plan, is_verbose: bool) -> History {
         tasks: Vec::new(),
     };
     driver.run();
+
     let (plan, now, mut state) = simulation.parts();
     if is_verbose {
         state.partitions.iter_mut().for_each(|one| one.unread.truncate(1));
@@ -126,6 +129,7 @@ impl Simulation {
         if plan.has_short_schedule {
             policy.retry_schedule.truncate(3);
         }
+
         let consume = Arc::new(Consume {
             inbox: self.clone(),
             reader: Arc::new(move |record| {
@@ -136,6 +140,7 @@ impl Simulation {
             timer: self.env.clone(),
             observer: self.clone(),
         });
+
         Arc::new(Keyed::new(
             consume,
             self.clone(),
@@ -150,6 +155,7 @@ impl Simulation {
         let (plan, now, mut state) = self.parts();
         self.env.note(|| format!("{incident:?}"));
         state.note_change(now);
+
         match incident {
             Incident::Outage(failure) => state.outage = failure,
             Incident::DatabaseOutage => state.database_returns_at = Some(now + SECOND * 20),
@@ -209,6 +215,7 @@ impl Driver {
         let simulation = self.simulation.clone();
         let plan = &simulation.plan;
         self.start();
+
         for &(at, incident) in &plan.incidents {
             self.check_until(at, || false)?;
             self.sample();
@@ -218,11 +225,13 @@ impl Driver {
                 Incident::Pause => self.stop(MINUTE * 20),
                 _ => {}
             }
+
             simulation.apply(incident);
             if self.tasks.is_empty() {
                 self.start();
             }
         }
+
         self.check_until(plan.end, || simulation.is_settled())?;
         self.sample();
 
@@ -233,6 +242,7 @@ impl Driver {
         simulation.apply(Incident::RetryNow);
         let enough = MINUTE + (plan.latency + SECOND) * plan.events.len() as u32;
         self.check_until(simulation.now() + enough, || simulation.is_settled())?;
+
         let is_settled = simulation.is_settled();
         simulation.state().require(is_settled, || {
             "Accounting: work remains after the runbook's commands".to_owned()
@@ -255,6 +265,7 @@ impl Driver {
             if simulation.now().as_secs() / 60 > before.as_secs() / 60 {
                 simulation.check_health();
             }
+
             let (plan, now, mut state) = simulation.parts();
             let arrived = |by: Duration| plan.events.partition_point(|event| event.at <= by);
             if arrived(before) < arrived(now) {
@@ -285,6 +296,7 @@ impl Driver {
         state.processes = consumers.iter().map(|_| Process::default()).collect();
         state.is_stopping = false;
         state.pending.clear();
+
         for (number, partition) in state.partitions.iter_mut().enumerate() {
             let unread = (partition.committed..plan.events.len())
                 .filter(|event| plan.partition_of(*event) == number);
@@ -294,6 +306,7 @@ impl Driver {
                 unread: unread.collect(),
                 ..Partition::default()
             };
+
             let keyed = consumers[partition.process].clone();
             let feed = PartitionFeed { simulation: simulation.clone(), number };
             self.tasks.push(self.executor.spawn(Box::pin(async move {
@@ -305,6 +318,7 @@ impl Driver {
                 keyed.run("t", number as i32, &feed, stop).await.expect("no fatal error");
             })));
         }
+
         let is_shared =
             state.partitions.iter().any(|one| one.process != state.partitions[0].process);
         state.note_coverage("two processes", is_shared);

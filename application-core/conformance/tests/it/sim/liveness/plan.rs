@@ -110,6 +110,7 @@ impl Plan {
         let env = &*SimEnv::new(!seed, false);
         let (events, incidents) = (traffic(env), incidents(env));
         let times = events.iter().map(|event| event.at).chain(incidents.iter().map(|(at, _)| *at));
+
         Self {
             seed,
             end: times.max().unwrap_or_default() + MINUTE * pick(env, &[2, 18, 40]),
@@ -149,6 +150,7 @@ fn traffic(env: &SimEnv) -> Vec<Event> {
     } else {
         (pick(env, &[1, 4, 5, 5, 6, 27, 30, 45]), pick(env, &[1, 2, 4, 6]))
     };
+
     let pace = SECOND * pick(env, &[0, 0, 20, 240]);
     let usual = pick(env, &[Failure::Status(422), failure(env)]);
     let (pattern, run) = (env.draw(7), pick(env, &[1, 1, 3]));
@@ -175,6 +177,7 @@ fn incidents(env: &SimEnv) -> Vec<(Duration, Incident)> {
         at +=
             if env.chance(150) { HOUR * 12 } else { SECOND * pick(env, &[5, 40, 40, 150, 1_000]) };
     }
+
     incidents.push((at, Incident::Outage(None)));
     let span = at.as_millis() as u64 + pick(env, &[5_000, 300_000]);
     let records = pick(env, &[1, 3, usize::MAX]);
@@ -186,11 +189,13 @@ fn incidents(env: &SimEnv) -> Vec<(Duration, Incident)> {
         Incident::Release(records),
         Incident::RetryNow,
     ];
+
     for kinds in [&faults[..], &actions] {
         for _ in 0..pick(env, &[0, 0, 2, 8]) {
             incidents.push((Duration::from_millis(env.draw(span)), pick(env, kinds)));
         }
     }
+
     incidents.sort_by_key(|(at, _)| *at);
     incidents
 }

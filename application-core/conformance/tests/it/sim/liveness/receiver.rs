@@ -40,6 +40,7 @@ impl Simulation {
         if !is_known && !is_blocked {
             return None;
         }
+
         state.free_slot(plan, event);
         let answer = if is_known {
             Some(Answer::Duplicate)
@@ -57,12 +58,14 @@ impl Simulation {
         let (key, process) = (plan.events[event].key, state.owner(plan, event));
         let is_next = state.unfinished[&key].first().is_none_or(|first| event <= *first);
         state.require(is_next, || format!("order: event {event} overtook another"));
+
         let own = &state.processes[process];
         let is_parallel = own.streak.open_since.is_some()
             && own.slots.values().filter(|slot| slot.is_retry).count() > 2;
         state.note_coverage("parallel probes", is_parallel);
         state.history.requests.push((event, now));
         state.pending.remove(&Rule::Recovery { process });
+
         let failure = state.outage.or(plan.events[event].poison).filter(|_| !state.is_fixed);
         self.env
             .note(|| format!("process {process} sends event {event} of key {key}: {failure:?}"));
@@ -78,6 +81,7 @@ impl Simulation {
         state.free_slot(plan, event);
         state.note_change(now);
         state.pending.remove(&Rule::Completion { process });
+
         let own = &mut state.processes[process];
         own.succeeded_at = Some(now);
         if std::mem::take(&mut own.streak).open_since.is_some() {
@@ -93,9 +97,11 @@ impl Simulation {
         if is_untried {
             state.pending.remove(&Rule::Completion { process });
         }
+
         let own = &mut state.processes[process];
         let slot = own.slots.get_mut(&key).expect("a request has a slot");
         slot.failure_while_open = own.streak.open_since.and(Some(failure));
+
         let is_leftover = slot.is_leftover;
         if failure == Failure::Status(429) {
             own.throttled_at = Some(now);
@@ -104,6 +110,7 @@ impl Simulation {
             own.streak.keys.insert(key);
             own.streak.was_gone |= failure == Failure::Status(410);
         }
+
         let trusted_for = if is_untried { SECOND } else { MINUTE };
         if own.succeeded_at.is_none_or(|at| at + trusted_for < started) {
             own.streak.suspicious_keys.insert(key);
@@ -115,6 +122,7 @@ impl Simulation {
         let Failure::Status(status) = failure else {
             return None;
         };
+
         let (status, kind) = match status {
             422 if self.plan.has(Bug::NeverGivesUpAProbe) => (400, FailureKind::Rejected),
             400 if self.plan.has(Bug::GivesUpAnyRejectedProbe) => (422, FailureKind::Rejected),
@@ -137,6 +145,7 @@ impl Inbox for Simulation {
         if let Some(answer) = self.screen(event) {
             return Ok(answer?);
         }
+
         let failure = self.receive(event);
         let hangs = failure == Some(Failure::Hang);
         self.env.sleep(if hangs { self.plan.timeout } else { self.plan.latency }).await;
@@ -144,6 +153,7 @@ impl Inbox for Simulation {
             self.accept(event);
             return Ok(Answer::Applied);
         };
+
         self.fail(event, failure, started);
         Err(FailedAttempt {
             error: ApplyError::Later(Later("failed".to_owned())),
@@ -176,6 +186,7 @@ impl DeadLetters for Simulation {
         self.env.note(|| format!("event {event} is dead-lettered"));
         state.history.dead_letters.push((event, now));
         state.pending.remove(&Rule::Completion { process });
+
         let own = &mut state.processes[process];
         if let (Some(failure), Some(since)) =
             (own.slots[&plan.events[event].key].failure_while_open, own.streak.open_since)
@@ -209,6 +220,7 @@ impl Observer for Simulation {
         };
         let partition = &mut state.partitions[partition as usize];
         partition.stall = reason.map(str::to_owned);
+
         let process = partition.process;
         if reason.is_some_and(|reason| reason.starts_with("the circuit breaker")) {
             let streak = &mut state.processes[process].streak;

@@ -159,6 +159,7 @@ impl State {
         if retries.count() >= plan.concurrency.div_ceil(2) {
             process.retries_busy_at = now;
         }
+
         if process.slots.len() >= plan.concurrency {
             process.busy_at = now;
         }

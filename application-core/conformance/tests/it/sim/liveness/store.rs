@@ -129,6 +129,7 @@ impl Store {
         let keys_15m = count(&|row| age(row) >= period);
         let recent_failing =
             failing().flatten().filter(|row| keys_15m >= 10 && is_recent(row.stored_at)).count();
+
         let recent_applied = self.applied.values().filter(|at| is_recent(**at)).count();
         let longest = self.heads().filter(|row| row.retry_at.is_some()).map(age).max();
         json!({

@@ -19,6 +19,7 @@ async fn rejects_requests_without_a_valid_token() {
     let harness = ApiHarness::new().await;
     let router = harness.authenticated();
     let plain = || Request::get(OUTBOX);
+
     for request in [
         plain(),
         plain().header("authorization", "Bearer "),
@@ -60,12 +61,14 @@ async fn names_the_missing_permission_only_to_roles_that_can_see_the_event() {
         (status, &problem["permission"]),
         (StatusCode::FORBIDDEN, &json!("outbox:disposition"))
     );
+
     let on_call = harness.with_permissions(&[Permission::Read, Permission::Dispose], None);
     let (status, problem) = call(&on_call, act("SKIP_WITH_GAP")).await;
     assert_eq!(
         (status, &problem["permission"]),
         (StatusCode::FORBIDDEN, &json!("outbox:disposition:destructive"))
     );
+
     let everything = Permission::ALL;
     let unknown = call(&harness.with_permissions(everything, None), get(&path("nobody", ""))).await;
     for unauthorized in [
@@ -79,13 +82,16 @@ async fn names_the_missing_permission_only_to_roles_that_can_see_the_event() {
             assert_eq!((status, problem), unknown);
         }
     }
+
     let other = harness.with_permissions(everything, Some("mail"));
     let (_, events) = call(&other, get(OUTBOX)).await;
     assert_eq!(events["events"], json!([]));
+
     let (status, _) =
         call(&other, get(&format!("{OUTBOX}?destination=shop-events&limit=7&failure=TOO_OLD")))
             .await;
     assert_eq!(status, StatusCode::OK);
+
     // A limited role may not freeze the whole outbox.
     let freeze = action_body(&json!({ "frozen": true }));
     let (status, problem) =
@@ -109,14 +115,17 @@ async fn reading_a_payload_needs_the_permission_and_a_reason() {
     let on_call = harness.with_permissions(&[Permission::Read, Permission::Dispose], None);
     let (status, problem) = call(&on_call, read(&reason)).await;
     assert_eq!((status, &problem["permission"]), (StatusCode::FORBIDDEN, &json!("outbox:payload")));
+
     for unauthorized in
         [harness.with_permissions(&[Permission::Payload], None), harness.for_tenant("acme")]
     {
         assert_eq!(call(&unauthorized, read(&reason)).await.0, StatusCode::NOT_FOUND);
     }
+
     let owner = harness.owner("ada");
     let (_, problem) = call(&owner, read(&json!({ "reasonCode": "TEST" }))).await;
     assert_eq!(problem["code"], "INVALID_REQUEST");
+
     let action_count = harness.store.acts();
     for times in 1..3 {
         let response = respond(&owner, read(&reason)).await;
@@ -126,6 +135,7 @@ async fn reading_a_payload_needs_the_permission_and_a_reason() {
         assert_eq!(*response.body(), shown);
         assert_eq!(harness.store.acts(), action_count + times);
     }
+
     for other in [path(&event, ""), format!("{BASE}/audit"), OUTBOX.to_owned()] {
         let (_, seen) = call(&owner, get(&other)).await;
         assert!(!seen.to_string().contains("hunter2"), "{seen}");
@@ -144,6 +154,7 @@ async fn lists_only_the_pauses_visible_to_the_role() {
         let (status, problem) = call(&owner, post(&format!("{BASE}/fences"), kind, &fence)).await;
         assert_eq!(status, StatusCode::OK, "{problem}");
     }
+
     for (router, shown) in [
         (owner, 3),
         (harness.with_permissions(Permission::ALL, Some("shop-events")), 2),
@@ -181,6 +192,7 @@ async fn rejects_a_compensating_event_that_the_role_cannot_see() {
     append.causation_id = Some(event.clone());
     let other = transaction.append(&append).unwrap();
     transaction.commit().unwrap();
+
     let acme = harness.for_tenant("acme");
     let mut codes = Vec::new();
     for compensating in ["nobody", &harness.event, &other] {
@@ -189,6 +201,7 @@ async fn rejects_a_compensating_event_that_the_role_cannot_see() {
         let (_, problem) = call(&acme, post(&path(&event, "/dispositions"), "k", &body)).await;
         codes.push(problem["code"].clone());
     }
+
     // The role can see the last event, so that request passes this check, whatever else it is
     // rejected for.
     assert_eq!(codes[..2], ["NO_COMPENSATION"; 2]);

@@ -43,6 +43,7 @@ async fn lists_aggregate_ids_and_state_counts_below_the_actions() {
     ] {
         assert!(page.contains(part), "{part}\n{page}");
     }
+
     let above = page.split_once("<table").unwrap().0;
     for action in
         ["/console/selected/events/requeue\"", "/console/select/skip?failure=RECORD_TOO_LARGE\""]
@@ -112,15 +113,18 @@ async fn pages_held_records_and_retries_the_selected_ones() {
         let record = event(&format!("e-{offset}"), &format!("k-{offset}"), offset).record;
         inbox.hold(&record, &failure).await.unwrap();
     }
+
     for (query, rows) in
         [("", 100), ("cursor=0-100", 1), ("subscription=revenue", 100), ("subscription=rev", 0)]
     {
         let page = get_page(&router, &format!("/console/inbox?{query}")).await;
         assert_eq!(page.matches("type=\"checkbox\"").count(), rows, "{query}");
     }
+
     let form = "/console/selected/records/retry?row.revenue:shop.events:0:1=1&row.revenue:shop.events:0:2=1";
     let page = respond(&router, signed_in(Request::post(form)), FORM).await;
     assert!(page.body().contains("Applied to 2 of 2 records"), "{page:?}");
+
     let mut released = 0;
     for query in ["", "cursor=0-100"] {
         let page = get_page(&router, &format!("/console/inbox?{query}")).await;
@@ -136,6 +140,7 @@ async fn search_opens_the_only_match_and_lists_several() {
     let event = &harness.event;
     let preview = signed_in(Request::post("/console/select/requeue"));
     respond(&router, preview, FORM).await;
+
     let details = harness.store.story(&EventId::parse(event).unwrap()).await;
     let ordering_key = details.unwrap().unwrap().key;
     for (text, page) in [
@@ -151,9 +156,11 @@ async fn search_opens_the_only_match_and_lists_several() {
         assert_eq!(found.status(), StatusCode::SEE_OTHER, "{text}");
         assert_eq!(found.headers()["location"], page, "{text}");
     }
+
     fail_another(&harness, "k").await;
     let several = get_page(&router, "/console/search?q=k").await;
     assert!(several.contains(">Aggregate</a>") && several.contains(">Bulk action</a>"));
+
     for text in ["retries", "%3Cb%3E", "..%2Faudit", "%00", &"x".repeat(2_000)] {
         let page = get_page(&router, &format!("/console/search?q={text}")).await;
         assert!(page.contains("Nothing has the id") && !page.contains("<b>"), "{page}");
@@ -168,6 +175,7 @@ async fn search_by_a_limited_role_reveals_nothing() {
         destinations: Reach::Only([LogicalDestinationId::parse("mail").unwrap()].into()),
         tenants: Reach::All,
     };
+
     let limited = Principal::with_roles(OperatorId::parse("grace").unwrap(), [&role]);
     let router = harness.authenticated_as(limited);
     for text in ["a", &harness.event, "revenue:shop.events:0:1", "INC-1"] {

@@ -69,6 +69,7 @@ func (o *Outbox) appendMany(ctx context.Context, tx transaction, events []Outgoi
 			return nil, &BatchError{index, newRefused(batch[index], findings)}
 		}
 	}
+
 	ids := make([]string, len(events))
 	if o.recorder != nil {
 		for index, arguments := range batch {
@@ -79,6 +80,7 @@ func (o *Outbox) appendMany(ctx context.Context, tx transaction, events []Outgoi
 	if isDryRun(tx) {
 		return ids, nil
 	}
+
 	warnOfHookWithoutWrite(ctx, tx)
 	joined, err := run(ctx, tx, appendBatch, encode(batch))
 	if SQLState(err) == "CS001" {

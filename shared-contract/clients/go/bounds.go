@@ -62,6 +62,7 @@ func bounded(compiled *jsonschema.Schema, document any) *validator {
 	all := reachable([]*jsonschema.Schema{compiled}, func(s *jsonschema.Schema) []*jsonschema.Schema {
 		return append(appliedInPlace(s), appliedBelow(s)...)
 	})
+
 	var unevaluated []*jsonschema.Schema
 	var hasReference, hasDynamicReference bool
 	hasSeveralResources := hasNestedID(document, true)
@@ -74,8 +75,10 @@ func bounded(compiled *jsonschema.Schema, document any) *validator {
 			unevaluated = append(unevaluated, s)
 		}
 	}
+
 	// A cached success does not say which properties and items it evaluated.
 	needsAnnotations := reachable(unevaluated, appliedInPlace)
+
 	// With several resources, the target of a dynamic reference depends on the path to it.
 	isStatic := !hasDynamicReference || !hasSeveralResources
 	for s := range all {
@@ -85,6 +88,7 @@ func bounded(compiled *jsonschema.Schema, document any) *validator {
 		if s.Items2020 != nil {
 			s.Extensions, s.Items2020 = append(s.Extensions, items(s.Items2020, len(s.PrefixItems))), nil
 		}
+
 		if s.Ref != nil && s.DraftVersion >= 2019 {
 			s.Extensions, s.Ref = append(s.Extensions, v.reference(s.Ref, isStatic, needsAnnotations[s])), nil
 		}
@@ -106,6 +110,7 @@ func (v *validator) validate(payload any) (violations []*jsonschema.ValidationEr
 			}
 		}
 	}()
+
 	var invalid *jsonschema.ValidationError
 	if errors.As(v.compiled.Validate(payload), &invalid) {
 		return deepest(invalid), nil
@@ -124,10 +129,12 @@ func (v *validator) count(ctx *jsonschema.ValidatorContext, value any) {
 	case string:
 		v.steps += len(value) / bytesPerValue
 	}
+
 	// Few payloads get this far, so the others are never measured.
 	if v.steps > v.limit && v.limit == baseSteps {
 		v.limit += stepsPerValue * size(v.payload)
 	}
+
 	location := ctx.ValueLocation()
 	if v.steps > v.limit {
 		panic(&limitExceeded{slices.Clone(location), fmt.Sprint(v.limit, " steps")})
@@ -153,6 +160,7 @@ func (v *validator) reference(target *jsonschema.Schema, isStatic, needsAnnotati
 				}
 			}
 		}
+
 		before := v.references
 		var err *jsonschema.ValidationError
 		if cause := ctx.Validate(target, value, nil); cause != nil && errors.As(cause, &err) {
@@ -163,6 +171,7 @@ func (v *validator) reference(target *jsonschema.Schema, isStatic, needsAnnotati
 			}
 			ctx.AddErr(err)
 		}
+
 		if isStatic && v.references-before >= minCachedReferences {
 			if v.results == nil {
 				v.results = map[resultKey]result{}
@@ -203,10 +212,12 @@ func deepest(err *jsonschema.ValidationError) (leaves []*jsonschema.ValidationEr
 			visit(cause)
 		}
 	}
+
 	visit(err)
 	if len(leaves) <= maxFindings {
 		return leaves
 	}
+
 	slices.SortStableFunc(leaves, func(a, b *jsonschema.ValidationError) int {
 		return len(b.InstanceLocation) - len(a.InstanceLocation)
 	})

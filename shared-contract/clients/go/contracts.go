@@ -52,13 +52,16 @@ func (o *Outbox) checkContracts(query func(hashes string) (string, error)) error
 	if o.recorder != nil {
 		return nil
 	}
+
 	if len(o.schemas) == 0 {
 		slog.Warn("countersign: the outbox has no contracts, so every append will fail; check that your build includes the contracts directory")
 	}
+
 	hashes := map[string]string{}
 	for name, schema := range o.schemas {
 		hashes[name] = schema.sha256
 	}
+
 	text, _ := json.Marshal(hashes) // strings cannot fail
 	findings, err := query(string(text))
 	if err != nil {
@@ -89,6 +92,7 @@ func searchContracts(root fs.FS, directory string, depth int) (found []string) {
 			return []string{directory}
 		}
 	}
+
 	for _, entry := range entries {
 		if name := entry.Name(); depth > 0 && !strings.HasPrefix(name, ".") && name != "node_modules" {
 			found = append(found, searchContracts(root, path.Join(directory, name), depth-1)...)

@@ -56,6 +56,7 @@ func newRefused(event pgx.NamedArgs, findings []string) *Refused {
 			fields = append(fields, match[1])
 		}
 	}
+
 	if fields != nil {
 		refused.Hint = fmt.Sprintf("version %d of %s does not declare %s; remove each undeclared field, or append with a version that declares it",
 			event["version"], refused.Contract, strings.Join(fields, ", "))
@@ -84,6 +85,7 @@ func Load(contracts fs.FS) (*Outbox, error) {
 	if err != nil {
 		return outbox, err
 	}
+
 	files, err := fs.ReadDir(contracts, ".")
 	for _, file := range files {
 		if stem, found := strings.CutSuffix(file.Name(), ending); found {
@@ -195,10 +197,12 @@ func (o *Outbox) append(
 	if isScheduled && (deliverAt.IsZero() || event["event_index"] != 0) {
 		findings = append(findings, "deliver_at, event_index: a scheduled event needs a time, and takes no index")
 	}
+
 	key, hasKey := event["key"]
 	if hasKey && event["event_id"] != nil {
 		findings = append(findings, "event_id: not allowed for an event with a key")
 	}
+
 	switch {
 	case len(findings) > 0 && (o.recorder != nil || isDryRun(tx)):
 		return "", newRefused(event, findings)
@@ -207,6 +211,7 @@ func (o *Outbox) append(
 	case isDryRun(tx):
 		return "", nil
 	}
+
 	warnOfHookWithoutWrite(ctx, tx)
 	query, arguments := refuseEvent, []any{strings.Join(findings, "\n")}
 	if len(findings) == 0 {
@@ -222,6 +227,7 @@ func (o *Outbox) append(
 			query, arguments = scheduleByKey, slices.Concat([]any{key}, arguments[:5], arguments[6:])
 		}
 	}
+
 	id, err := run(ctx, tx, query, arguments...)
 	if SQLState(err) == "CS001" {
 		return "", newRefused(event, strings.Split(detail(err), "\n"))
@@ -238,9 +244,11 @@ func (o *Outbox) arguments(ctx context.Context, event OutgoingEvent) pgx.NamedAr
 	if event.sequence == Unsequenced {
 		arguments["sequence"] = nil
 	}
+
 	for _, option := range event.options {
 		option(arguments)
 	}
+
 	if o.injectTrace != nil && arguments["traceparent"] == nil {
 		headers := map[string]string{}
 		o.injectTrace(ctx, headers)
@@ -260,6 +268,7 @@ func (o *Outbox) judge(event pgx.NamedArgs, payload any) []string {
 	if !known {
 		return []string{"contract, version: " + stem + ending + " is not in the contracts directory"}
 	}
+
 	text, written := payload.(json.RawMessage)
 	if !written {
 		var err error
@@ -271,6 +280,7 @@ func (o *Outbox) judge(event pgx.NamedArgs, payload any) []string {
 			return []string{"payload: contains invalid UTF-8; check for a string truncated mid-character"}
 		}
 	}
+
 	event["payload"], event["schema_sha256"] = string(text), schema.sha256
 	return schema.check(text)
 }

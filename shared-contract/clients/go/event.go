@@ -64,8 +64,10 @@ func EventFromKafka[H KafkaHeader](value []byte, headers []H, timestamp time.Tim
 		}(header)
 		named[pair.Key] = string(pair.Value)
 	}
+
 	var event Event
 	var ok bool
+
 	switch {
 	case strings.HasPrefix(named["content-type"], "application/cloudevents+json"):
 		event, ok = fromCloudEvent(value)
@@ -82,10 +84,12 @@ func EventFromKafka[H KafkaHeader](value []byte, headers []H, timestamp time.Tim
 	default:
 		event, ok = fromEnvelope(value)
 	}
+
 	if !ok || event.ID == "" {
 		return Event{}, fmt.Errorf(
 			"%w: the record needs a JSON value and an event id in a known wire format", ErrMalformedEvent)
 	}
+
 	event.Content = value
 	if timestamp.UnixMilli() > 0 {
 		event.WrittenAt = timestamp
@@ -107,6 +111,7 @@ func fromEnvelope(content []byte) (Event, bool) {
 		Payload                                json.RawMessage
 	}
 	err := json.Unmarshal(content, &envelope)
+
 	event := Event{
 		ID: envelope.EventID, TenantID: envelope.TenantID, Contract: envelope.ContractID,
 		Version: envelope.PayloadVersion, AggregateID: envelope.Aggregate.ID, Payload: envelope.Payload,
@@ -126,6 +131,7 @@ func fromCloudEvent(content []byte) (Event, bool) {
 	if json.Unmarshal(content, &document) != nil {
 		return Event{}, false
 	}
+
 	event, ok := fromHeaders(document.Data,
 		document.ID, document.TenantID, document.ContractID, document.PayloadVersion.String(), document.Subject)
 	return event.withContext(document.CorrelationID.text, document.CausationID.text, document.Time.text,

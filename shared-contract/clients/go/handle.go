@@ -53,6 +53,7 @@ func (i Inbox) Handle(ctx context.Context, db PgxDB, event Event, handler func(p
 	if conn != nil && !conn.IsClosed() && conn.PgConn().TxStatus() != 'I' {
 		return false, ErrAlreadyInTransaction
 	}
+
 	tx, err := db.BeginTx(ctx, pgx.TxOptions{})
 	if err != nil {
 		return false, cannotBegin(err)
@@ -63,6 +64,7 @@ func (i Inbox) Handle(ctx context.Context, db PgxDB, event Event, handler func(p
 		defer cancel()
 		_ = tx.Rollback(ctx)
 	}()
+
 	isNew, err := i.guarded(ctx, pgxTransaction{tx}, event, func() error { return handler(tx) })
 	if err == nil {
 		err = tx.Commit(ctx)
@@ -85,20 +87,24 @@ func HandleTx[Tx interface {
 	if err != nil {
 		return false, cannotBegin(err)
 	}
+
 	committed := false
 	defer func() {
 		if !committed { // ent would run its rollback hooks even after a commit.
 			_ = tx.Rollback()
 		}
 	}()
+
 	var statements SQLTx = tx
 	if inner, ok := field(reflect.ValueOf(tx), "Tx").(*sql.Tx); ok {
 		statements = inner // bun's own methods have other placeholders.
 	}
+
 	isNew, err := inbox.guarded(ctx, sqlTransaction{statements}, event, func() error { return handler(tx) })
 	if err == nil {
 		err = tx.Commit()
 	}
+
 	committed = err == nil
 	return isNew && committed, err
 }
@@ -112,6 +118,7 @@ func HandleGORM[DB interface {
 	if _, nested := GORM(db).(driver.Tx); nested {
 		return false, ErrAlreadyInTransaction
 	}
+
 	var isNew, hasBegun bool
 	err := db.WithContext(ctx).Transaction(func(tx DB) (err error) {
 		hasBegun = true
@@ -130,6 +137,7 @@ func (i Inbox) guarded(ctx context.Context, tx transaction, event Event, handler
 	if err := tx.exec(ctx, declareGuard); err != nil {
 		return false, err
 	}
+
 	isNew, err := i.receive(ctx, tx, event)
 	if err == nil && isNew {
 		err = handler()
@@ -137,6 +145,7 @@ func (i Inbox) guarded(ctx context.Context, tx transaction, event Event, handler
 	if err == nil {
 		err = tx.exec(ctx, closeGuard)
 	}
+
 	switch state := SQLState(err); {
 	case err == nil:
 		return isNew, nil

@@ -40,6 +40,7 @@ func jsonSHA256(value any) string {
 		slices.Sort(members)
 		data = "o" + strings.Join(members, "")
 	}
+
 	hash := sha256.Sum256([]byte(data))
 	return hex.EncodeToString(hash[:])
 }

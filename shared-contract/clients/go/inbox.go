@@ -51,10 +51,12 @@ func (i Inbox) receive(ctx context.Context, tx transaction, event Event) (bool, 
 		abort(ctx, tx)
 		return false, fmt.Errorf("%w: the event id or tenant id contains NUL or invalid UTF-8", ErrMalformedEvent)
 	}
+
 	var writtenAt any
 	if !event.WrittenAt.IsZero() {
 		writtenAt = event.WrittenAt
 	}
+
 	retention := cmp.Or(i.Retention, 60*24*time.Hour).Seconds()
 	isNew, err := runBoolean(ctx, tx, receiveEvent, i.Consumer, event.ID, event.Content, event.TenantID, writtenAt, retention)
 	switch SQLState(err) {

@@ -53,9 +53,11 @@ func (r *RecordingOutbox) record(arguments map[string]any) string {
 	if sequence, ok := arguments["sequence"].(int64); ok {
 		event.Sequence = sequence
 	}
+
 	for _, name := range []string{"contract", "aggregate_id", "sequence", "payload", "schema_sha256"} {
 		delete(event.Options, name)
 	}
+
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	if key, ok := arguments["key"]; ok {
@@ -63,6 +65,7 @@ func (r *RecordingOutbox) record(arguments map[string]any) string {
 			return earlier.Options["key"] == key && earlier.Options["tenant_id"] == arguments["tenant_id"]
 		})
 	}
+
 	r.events = append(r.events, event)
 	return event.ID
 }

@@ -36,6 +36,7 @@ func MetadataFromWebhook(header map[string][]string) RecordMetadata {
 		if err != nil {
 			decoded = value
 		}
+
 		switch name {
 		case "traceparent":
 			metadata.Traceparent = value
@@ -64,6 +65,7 @@ func byPlainName(header map[string][]string) map[string]string {
 		if len(values) == 0 {
 			continue
 		}
+
 		name = strings.ToLower(name)
 		if rest, isEscaped := strings.CutPrefix(name, "countersign-escaped-"); isEscaped {
 			kind, escaped, _ := strings.Cut(rest, "-")

@@ -51,11 +51,13 @@ func compile(text []byte) (*schema, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s := &schema{document, make(chan *validator, maxIdleValidators), jsonSHA256(document), string(text)}
 	first, err := s.newValidator()
 	if err != nil {
 		return nil, err
 	}
+
 	s.idle <- first
 	return s, nil
 }
@@ -69,6 +71,7 @@ func (s *schema) newValidator() (*validator, error) {
 	if err := compiler.AddResource(root, s.document); err != nil {
 		return nil, err
 	}
+
 	compiled, err := compiler.Compile(root)
 	if err != nil {
 		return nil, err
@@ -82,6 +85,7 @@ func (s *schema) check(text []byte) []string {
 	if err != nil {
 		return []string{"payload: invalid JSON"}
 	}
+
 	var v *validator
 	select {
 	case v = <-s.idle:
@@ -90,15 +94,18 @@ func (s *schema) check(text []byte) []string {
 			return []string{"contract: " + err.Error()}
 		}
 	}
+
 	violations, exceeded := v.validate(value)
 	select {
 	case s.idle <- v:
 	default:
 	}
+
 	if exceeded != nil {
 		return []string{"payload" + s.pointer(exceeded.location) + ": too complex to validate within the limit of " +
 			exceeded.limit + "; reduce the payload's nesting or simplify the schema"}
 	}
+
 	var found []string
 	for _, violation := range violations {
 		for _, finding := range s.findings(violation) {
@@ -123,6 +130,7 @@ func (s *schema) findings(invalid *jsonschema.ValidationError) []string {
 	case *kind.Type:
 		return []string{place + ": type " + strings.Join(failed.Want, " or ")}
 	}
+
 	keyword := invalid.ErrorKind.KeywordPath()
 	if len(keyword) == 0 {
 		return []string{place + ": not allowed"}
@@ -164,6 +172,7 @@ func (s *schema) bound(location, keyword string) string {
 			at = node[index]
 		}
 	}
+
 	switch at := at.(type) {
 	case string:
 		return " " + at

@@ -26,14 +26,17 @@ func prepareTestDatabase(ctx context.Context, tx transaction, contracts fs.FS) e
 	if contracts == nil {
 		contracts = embed.FS{} // an empty directory
 	}
+
 	contracts, err := contractsDirectory(contracts)
 	if err != nil {
 		return err
 	}
+
 	entries, err := fs.ReadDir(contracts, ".")
 	if err != nil {
 		return err
 	}
+
 	files := map[string]string{}
 	for _, entry := range entries {
 		if name := entry.Name(); strings.HasSuffix(name, ending) || strings.HasSuffix(name, ".toml") {
@@ -44,6 +47,7 @@ func prepareTestDatabase(ctx context.Context, tx transaction, contracts fs.FS) e
 			files[name] = string(text)
 		}
 	}
+
 	text, err := json.Marshal(files)
 	if err == nil {
 		_, err = tx.query(ctx, "SELECT countersign.prepare_test_database($1::text::json)::text", string(text))

@@ -23,6 +23,7 @@ func SignedWebhook(secret string, event OutgoingEvent) (body []byte, header map[
 	if err != nil || len(key) < 24 || len(key) > 64 {
 		return nil, nil, errors.New("the secret must be 24 to 64 bytes in base64, with or without the prefix whsec_")
 	}
+
 	given, now := new(Outbox).arguments(context.Background(), event), time.Now()
 	id := cmp.Or[any](given["event_id"], rand.Text()).(string)
 	envelope := map[string]any{
@@ -36,15 +37,18 @@ func SignedWebhook(secret string, event OutgoingEvent) (body []byte, header map[
 	}
 	maps.DeleteFunc(envelope, func(_ string, value any) bool { return value == nil })
 	envelope["payload"] = event.payload
+
 	if body, err = json.Marshal(envelope); err != nil {
 		return nil, nil, fmt.Errorf("cannot marshal the payload: %w", err)
 	}
+
 	timestamp, signature := strconv.FormatInt(now.Unix(), 10), hmac.New(sha256.New, key)
 	fmt.Fprintf(signature, "%s.%s.%s", id, timestamp, body)
 	header = map[string][]string{
 		"Content-Type": {"application/json"}, "Webhook-Id": {id}, "Webhook-Timestamp": {timestamp},
 		"Webhook-Signature": {"v1," + base64.StdEncoding.EncodeToString(signature.Sum(nil))},
 	}
+
 	for _, name := range []string{"Traceparent", "Tracestate"} {
 		if value, _ := given[strings.ToLower(name)].(string); value != "" {
 			header[name] = []string{value}

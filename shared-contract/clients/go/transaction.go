@@ -85,6 +85,7 @@ func (t sqlTransaction) query(ctx context.Context, statement string, arguments .
 	if _, ok := t.driverTx(); !ok {
 		return "", fmt.Errorf("%T is %w", t.tx, ErrNoTransaction)
 	}
+
 	// A wrapper that can also begin a transaction may stand for a pool. Only the server knows.
 	if reflect.ValueOf(t.tx).MethodByName("BeginTx").IsValid() {
 		for _, probe := range []string{"SAVEPOINT countersign_probe", "RELEASE countersign_probe"} {

@@ -266,6 +266,7 @@ class Outbox:
             except Refused as refused:
                 raise Refused(event.contract, refused.findings, index, refused.hint) from None
             members.append({name: value for name, value in zip(_ARGUMENTS, values) if value is not None})
+
         text = _to_json(members)
         # PostgreSQL's error for this character would quote part of the batch.
         for index, given in enumerate(members if "\\u0000" in text else ()):
@@ -286,17 +287,20 @@ class Outbox:
         if f"{contract}.v{version}" not in self._schemas:
             raise Refused(
                 contract, [f"contract, version: {contract}.v{version}.schema.json is not in the contracts directory"])
+
         schema = self._schemas[f"{contract}.v{version}"]
         try:
             text = payload if isinstance(payload, str) else _pydantic_json(payload) or _to_json(payload)
             findings = schema.check(text)
         except Exception as error:  # whatever it is, the business row must not commit alone
             findings = [f"payload: {error}"]
+
         findings += [f"{name}: no such option" for name in unknown]
         if isinstance(occurred_at, datetime) and occurred_at.utcoffset() is None:
             findings.append("occurred_at: must be timezone-aware")  # the session's would be taken
         if findings:
             raise Refused(contract, findings, hint=undeclared_hint(contract, version, findings))
+
         return (
             "SELECT countersign.append(%s, %s::text, %s, %s::bigint, %s::integer, %s::integer, %s::text,"
             " %s::timestamptz, %s::text, %s::text, %s, %s, %s::text, %s)",
@@ -332,6 +336,7 @@ def _plain(value: object) -> object:
         return value.value
     if isinstance(value, (set, frozenset)):
         return list(value)
+
     if isinstance(value, Mapping):
         return dict(value)
     if text := _pydantic_json(value):

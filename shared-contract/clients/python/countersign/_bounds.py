@@ -62,6 +62,7 @@ class MeteredValidator:
                     return self._validator.iter_errors(payload)
             except TooComplex:
                 pass
+
         with _metering(_Meter(payload)):
             try:
                 self._validator.validate(payload)
@@ -80,6 +81,7 @@ def needs_metering(document: Any) -> bool:
         total = 1 + sum(expanded(child, follow) for _, child in _subschemas(schema))
         if follow and ("$dynamicRef" in schema or ("$id" in schema and schema is not document)):
             return math.inf
+
         if follow and isinstance(reference := schema.get("$ref"), str):
             if reference not in sizes:
                 sizes[reference] = math.inf
@@ -120,6 +122,7 @@ class _Step:
             meter.steps += 1 + len(instance) // _BYTES_PER_VALUE if isinstance(instance, str) else 1
         if meter.steps <= meter.limit:
             return
+
         # Few payloads get this far, so the others are never measured.
         if meter.limit == _BASE_STEPS:
             meter.limit += _STEPS_PER_VALUE * _size(meter.payload)
@@ -144,10 +147,12 @@ def _rewrite(schema: Any, in_union: bool) -> None:
     """Makes each reference conditional on the step keyword. No subschema moves, so pointers to them stay valid."""
     if not isinstance(schema, dict):
         return
+
     for keyword, child in _subschemas(schema):
         _rewrite(child, keyword in _UNIONS or (in_union and keyword not in ("$defs", "definitions")))
     if any(schema.get(keyword, False) is not False for keyword in _SCANNING):
         schema[_STEP] = True
+
     for keyword in _REFERENCES:
         if keyword in schema:
             reference: dict[str, Any] = {keyword: schema.pop(keyword)}

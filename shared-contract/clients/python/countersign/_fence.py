@@ -31,6 +31,7 @@ async def fenced(handle: Any) -> AsyncIterator[Any]:
     mutex = await _execution_mutex(handle)
     revoked: list[object] = []
     token = _revoked.set(revoked)
+
     try:
         yield proxy or handle
     except BaseException:
@@ -77,6 +78,7 @@ def _install_check(handle: Any) -> object:
         target, listeners = handle.sync_session, {"do_orm_execute": _check_execution, "before_attach": _check}
     else:
         target, listeners = handle.sync_connection, {"begin": _check, "before_cursor_execute": _check}
+
     for name, listener in listeners.items():
         if not event.contains(target, name, listener):
             event.listen(target, name, listener)

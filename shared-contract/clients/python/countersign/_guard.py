@@ -71,6 +71,7 @@ async def run_guarded_async(handle: Any, body: Callable[[], Awaitable[bool]]) ->
         from sqlalchemy.util import await_only
 
         return bool(await handle.run_sync(run_guarded, lambda: await_only(body())))
+
     if hasattr(handle, "is_in_transaction"):
         transaction = _asyncpg(handle)
     elif _is_psycopg(handle) and iscoroutinefunction(handle.commit):
@@ -80,6 +81,7 @@ async def run_guarded_async(handle: Any, body: Callable[[], Awaitable[bool]]) ->
             f"{type(handle).__name__} is not an asynchronous connection: pass a SQLAlchemy AsyncSession or"
             " AsyncConnection, or an asyncpg or psycopg 3 connection, not a pool, engine or cursor."
             " Synchronous connections need handle")
+
     with _explain_failure():
         async with transaction:
             return await body()
@@ -94,6 +96,7 @@ def _transaction(handle: Any) -> AbstractContextManager[None]:
         return _django(handle)
     if hasattr(handle, "get_transaction_status") or (_is_psycopg(handle) and not iscoroutinefunction(handle.commit)):
         return _psycopg(handle)
+
     raise TypeError(
         f"{type(handle).__name__} is not a synchronous connection: pass Django's connection, a SQLAlchemy Session or"
         " Connection, or a psycopg 3 or psycopg2 connection, not a pool, engine or cursor."
@@ -121,11 +124,13 @@ def _django(connection: Any) -> Iterator[None]:
     _require_postgresql(connection.vendor)
     if not connection.in_atomic_block and connection.connection is not None and connection.connection.closed:
         connection.close()  # outside a request, Django never replaces a lost connection by itself
+
     autocommit, blocks = connection.get_autocommit(), connection.atomic_blocks
     # As with atomic(durable=True), a TestCase's own transaction does not count.
     in_test_case = blocks and all(block._from_testcase for block in blocks)
     if not in_test_case and (not autocommit or _is_busy(connection.connection)):
         raise AlreadyInTransaction(_IN_TRANSACTION)
+
     with transaction.atomic(using=connection.alias):
         _execute(connection, _DECLARE)
         with watch_django(connection) as savepoints:
@@ -146,6 +151,7 @@ def _sqlalchemy(handle: Any) -> Iterator[None]:
     bind = handle.get_bind() if is_session else handle
     if handle.in_transaction() or (isinstance(bind, Connection) and bind.in_transaction()):
         raise AlreadyInTransaction(_IN_TRANSACTION)
+
     try:
         with handle.begin() as transaction:  # the block rejects statements after the handler's commit() or rollback()
             adapted = _adapt(handle, appends=False)  # rejects autocommit and other databases
@@ -153,6 +159,7 @@ def _sqlalchemy(handle: Any) -> Iterator[None]:
             connection.exec_driver_sql(_DECLARE)
             with watch_session(handle) if is_session else nullcontext() as savepoints:
                 yield
+
             if savepoints and savepoints.has_lost_writes:
                 raise TransactionAborted(_LOST_WRITES)
             if not transaction.is_active:
@@ -171,6 +178,7 @@ def _psycopg(connection: Any) -> Iterator[None]:
     """For psycopg 2 and 3. Without autocommit, writes after the handler's rollback() can still be rolled back."""
     if _is_busy(connection):
         raise AlreadyInTransaction(_IN_TRANSACTION)
+
     autocommit, connection.autocommit = connection.autocommit, False
     try:
         _execute(connection, _DECLARE)
@@ -189,6 +197,7 @@ async def _psycopg_async(connection: Any) -> AsyncIterator[None]:
         raise AlreadyInTransaction(_IN_TRANSACTION)
     autocommit = connection.autocommit
     await connection.set_autocommit(False)
+
     try:
         await connection.execute(_DECLARE)
         yield

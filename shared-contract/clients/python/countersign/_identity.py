@@ -15,6 +15,7 @@ def json_sha256(value: object) -> str:
             data = b"d" + struct.pack(">d", value + 0.0)  # the addition turns -0 into 0
         case str():
             data = b"s" + value.encode()
+
         case list():
             data = b"a" + "".join(map(json_sha256, value)).encode()
         case dict():

@@ -43,6 +43,7 @@ def is_permanent_failure(error: BaseException) -> bool:
         return True
     if is_statement_error(error):
         return str(sqlstate(error)).startswith(("22", "23"))
+
     while error.__cause__:
         error = error.__cause__
     # The drivers reject an unpaired surrogate, and psycopg a NUL, before the server can.
@@ -107,11 +108,13 @@ class Event:
         its original value.
         """
         value, headers, millis = _unpack(message)
+
         with _parsing("the record needs a JSON value and an event id in a known wire format"):
             written_at = datetime.fromtimestamp(millis / 1000, timezone.utc) if millis > 0 else None
             if headers.get("content-type", "").startswith("application/cloudevents+json"):
                 document = json.loads(value)
                 return _from_fields(document, _ATTRIBUTES, value, written_at, document.get("data"))
+
             if "ce_id" in headers:
                 names = tuple(f"ce_{name}" for name in _ATTRIBUTES)
             elif "id" in headers and ("aggregate-id" in headers or "contract-id" not in headers):
@@ -194,12 +197,14 @@ def _unpack(message: Any) -> tuple[bytes, dict[str, str], int]:
     if not all(hasattr(message, name) for name in ("value", "headers", "timestamp")):
         raise TypeError(
             f"expected one record of confluent-kafka, aiokafka or kafka-python, not {type(message).__name__}")
+
     value, pairs, millis = message.value, message.headers, message.timestamp
     if callable(value):
         # confluent-kafka also reports errors as messages, with the error's text as their value.
         if hasattr(message, "error") and type(message.error()).__name__ == "KafkaError":
             raise TypeError("expected a record, not a consumer error; check message.error() first")
         value, pairs, millis = value(), pairs(), millis()[1]
+
     headers = {
         name: _raw(text, "header values", "pass the record unchanged").decode(errors="replace")
         for name, text in dict(pairs or ()).items() if text is not None}
@@ -267,6 +272,7 @@ def _translate(error: BaseException, event: Event) -> Exception | None:
             # A wrong consumer name or retention fails every event, so it must not look like a poison message.
             misconfigured = "consumer:" in detail(error) or "retention:" in detail(error)
             return (ValueError if misconfigured else MalformedEvent)(f"cannot record the event: {detail(error)}")
+
         case "CS020":
             return IdentityCollision(
                 f"event {event.id!r} was already received with different content: check its producer")

@@ -24,9 +24,11 @@ def check_django_test_case(connection: Any) -> None:
     blocks = getattr(connection, "atomic_blocks", ())
     if not blocks or not all(getattr(block, "_from_testcase", False) for block in blocks):
         return
+
     problem = (
         "only TestCase's own transaction is open, so in production the row would commit and this call would fail:"
         f" use transaction.atomic(using={connection.alias!r}) or ATOMIC_REQUESTS")
+
     # Below a request, the whole call chain is production code. Otherwise the test may stand in for a caller's block.
     if any(_module(frame) == "django.core.handlers.base" for frame in _frames()):
         raise TransactionManagementError(problem)
@@ -42,10 +44,12 @@ def check_session_binds(session: Any, connection: Any, abort: Callable[[Any], No
     writers = [other for other in others if other.dialect.name != "postgresql" or _has_written(other)]
     if not writers or session.twophase:
         return
+
     remedy = 'flush and pass session.connection(bind_arguments={"mapper": YourModel})'
     if _has_written(connection) or any(other.dialect.name != "postgresql" for other in writers):
         _warning(f"this Session uses several connections, and the call is atomic only with the default one: {remedy}")()
         return
+
     for other in writers:
         abort(other)
     raise exc.InvalidRequestError(f"this Session has written only on another connection than its default: {remedy}")

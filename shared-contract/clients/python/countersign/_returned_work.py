@@ -60,10 +60,12 @@ def _leaves(value: Any, seen: dict[int, object]) -> Iterator[Any]:
     """Flattens the standard collections, and runs lazy iterators to their end. Cursors and query sets stay unread."""
     if id(value) in seen:
         return
+
     seen[id(value)] = value
     is_unstarted = inspect.isgenerator(value) and inspect.getgeneratorstate(value) == inspect.GEN_CREATED
     if is_unstarted and not value.__qualname__.startswith("Executor.map."):  # whose work has started
         raise TypeError(_NOT_RUN)
+
     if isinstance(value, (dict, *_ITERABLES)) or inspect.isgenerator(value):
         for member in value.values() if isinstance(value, dict) else value:
             yield from _leaves(member, seen)

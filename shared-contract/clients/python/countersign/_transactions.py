@@ -68,6 +68,7 @@ async def run_async(handle: Any, prepare: Prepare, translate: Translate, appends
         handle = handle()
     if _is(handle, "sqlalchemy.ext.asyncio", "AsyncSession", "AsyncConnection"):
         return await handle.run_sync(run, prepare, translate, appends)
+
     fetch = _adapt_async(handle)
     try:
         return await fetch(*prepare())
@@ -119,6 +120,7 @@ def _adapt(handle: Any, appends: bool) -> _Transaction:
         handle = handle()
     if _is(handle, "sqlalchemy.orm", "Session") or _is(handle, "sqlalchemy", "Connection"):
         return _sqlalchemy(handle, appends)
+
     # Attributes, not classes, identify the rest, because they often come wrapped in proxies.
     if hasattr(handle, "in_atomic_block"):
         return _django(handle)
@@ -126,6 +128,7 @@ def _adapt(handle: Any, appends: bool) -> _Transaction:
         return _psycopg(handle)
     if hasattr(handle, "get_transaction_status"):
         return _psycopg2(handle)
+
     raise TypeError(
         f"{type(handle).__name__} is not a synchronous transaction handle: pass Django's connection, a SQLAlchemy"
         " Session or Connection, or a psycopg 3 or psycopg2 connection, not a pool, engine or cursor."
@@ -165,6 +168,7 @@ def _sqlalchemy(handle: Any, appends: bool) -> _Transaction:
     # Autobegin would open a second transaction, which the caller may never commit.
     if not handle.in_transaction():
         raise exc.InvalidRequestError(f"this {type(handle).__name__} is not in a transaction: call its begin() first")
+
     connection: Any = handle if isinstance(handle, Connection) else handle.connection()
     _require_postgresql(connection.dialect.name)
     if connection.connection.dbapi_connection.autocommit:

@@ -14,16 +14,19 @@ def script(version: int) -> str:
     released = _SQL / f"packaged/{version:04}.sql"
     if released.exists():
         return _read(released)
+
     files = sorted([*_SQL.glob("migrations/*.sql"), *_SQL.glob("src/migrate/*.sql")])
     current = max((int(file.name[:4]) for file in files if file.name[:4].isdigit()), default=None)
     if current is None:
         raise LookupError(
             "countersign-outbox was built without its SQL files; install it from a complete checkout with symbolic"
             " links, or generate this migration again without `--packaged`")
+
     if version != current:
         remedy = "upgrade the package" if version > current else (
             f"that version was never released, so change it to {current} in this migration")
         raise LookupError(f"countersign-outbox has schema version {current}, not {version}; {remedy}")
+
     pairs = ",\n".join(f"'{file.stem}', $countersign_step${_read(file)}$countersign_step$" for file in files)
     return _read(_SQL / "packaged/template.sql").replace("@FILES@", pairs)
 

@@ -205,13 +205,16 @@ def signed_webhook(secret: str, event: NewEvent) -> tuple[bytes, dict[str, str]]
         key = b64decode(secret.removeprefix("whsec_"), validate=True)
     except ValueError:
         key = b""
+
     if not 24 <= len(key) <= 64:
         raise ValueError("the secret must be 24 to 64 bytes in base64, with or without the prefix whsec_")
     if unknown := event.options.keys() - Options.__annotations__.keys():
         raise TypeError(f"no such option: {', '.join(sorted(unknown))}")
+
     now = datetime.now(timezone.utc)
     options: dict[str, Any] = {name: value for name, value in event.options.items() if value is not None}
     event_id, occurred_at = str(options.get("event_id", uuid4())), options.get("occurred_at", now)
+
     envelope = {
         "envelopeVersion": 1, "eventId": event_id, "contractId": event.contract,
         "payloadVersion": options.get("version", 1), "logicalDestination": "test",
@@ -227,6 +230,7 @@ def signed_webhook(secret: str, event: NewEvent) -> tuple[bytes, dict[str, str]]
     text = payload if isinstance(payload, str) else _pydantic_json(payload) or _to_json(payload)
     body, timestamp = f'{head[:-1]},"payload":{text}}}'.encode(), str(int(now.timestamp()))
     signature = b64encode(hmac.digest(key, f"{event_id}.{timestamp}.".encode() + body, "sha256")).decode()
+
     trace: dict[str, str] = {name: options[name] for name in ("traceparent", "tracestate") if name in options}
     return body, {
         "content-type": "application/json", "webhook-id": event_id, "webhook-timestamp": timestamp,

@@ -57,6 +57,7 @@ const RUN_TASK = new Script("task()");
 export function run(validate: ValidateFunction, payload: unknown, seconds: number, timed: boolean): ErrorObject[] {
   const task = (): ErrorObject[] => (validate(payload) ? [] : deepest(validate.errors!));
   const current = (pass = new Pass(timed ? Infinity : MAX_UNTIMED_STEPS));
+
   try {
     if (!timed) {
       return task();
@@ -94,6 +95,7 @@ export function boundKeywords(ajv: Ajv2020): void {
       original(cxt);
     }
   };
+
   ajv.removeKeyword("uniqueItems");
   ajv.addKeyword({
     keyword: "uniqueItems",
@@ -107,9 +109,11 @@ export function boundKeywords(ajv: Ajv2020): void {
 export function boundPattern(pattern: RegExp): { test(text: string): boolean; toString(): string } {
   const operators = pattern.source.replaceAll(/\\[^1-9k]|\[(\\.|[^\]\\])*\]/gs, "x").replaceAll(/\(\?:|(?<!\))\{\d+\}/g, "");
   const isExponential = /\)[*+{]|\\/.test(operators);
+
   // Each repetition, and the start, can be at any position; each alternative doubles the attempts.
   const degree = operators.split(/[*+{]/).length;
   const alternatives = 2 ** (operators.split(/[?|]/).length - 1);
+
   return {
     test(text) {
       if (pass) {
@@ -132,6 +136,7 @@ function cached(target: SchemaEnv): (value: unknown, location: Location) => bool
     const current = pass!;
     const before = ++current.references;
     let result = current.results.get(target)?.get(value);
+
     // Equal scalars share a key, and errors contain their location.
     if (result?.instancePath !== location.instancePath) {
       current.position = value;
@@ -143,6 +148,7 @@ function cached(target: SchemaEnv): (value: unknown, location: Location) => bool
         current.results.set(target, (current.results.get(target) ?? new Map<unknown, Result>()).set(value, result));
       }
     }
+
     // The caller changes both.
     self.errors = result.errors && [...result.errors];
     self.evaluated = copy(result.evaluated);

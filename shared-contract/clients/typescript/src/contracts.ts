@@ -33,9 +33,11 @@ function search(directory: string, depth: number): string[] {
   } catch {
     return []; // a file, or an unreadable directory
   }
+
   if (names.some((name) => /\.v\d+\.schema\.json$/.test(name))) {
     return [directory];
   }
+
   return names.filter((name) => depth > 0 && !name.startsWith(".") && name !== "node_modules")
     .flatMap((name) => search(join(directory, name), depth - 1));
 }
@@ -46,11 +48,13 @@ export async function checkPublished(database: object, hashes: Record<string, st
     process.emitWarning("the outbox has no contracts, so every append will fail; check that your build includes the contracts directory",
       { code: "COUNTERSIGN_NO_CONTRACTS" });
   }
+
   let findings = "";
   const read = async (tx: Handle): Promise<boolean> => {
     findings = await evaluate(transactionOf(tx), "countersign.check_contracts($1::text::json)", [JSON.stringify(hashes)]);
     return false; // nothing was written
   };
+
   try {
     await runGuarded(database, read, () => Promise.resolve(true));
   } catch (error) {
@@ -59,6 +63,7 @@ export async function checkPublished(database: object, hashes: Record<string, st
     }
     await read(database as Handle);
   }
+
   if (findings) {
     throw new ContractMismatch(findings.split("\n"));
   }

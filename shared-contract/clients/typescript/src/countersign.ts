@@ -204,6 +204,7 @@ export class Outbox {
     const transaction = transactionOf(handle);
     const calls = events.map(({ contract, aggregateId, sequence = null, payload, ...options }) =>
       this.#call(contract, aggregateId, sequence, payload, options));
+
     const refused = (index: number, findings: string): Refused => this.#refusal(events[index]!.contract, events[index], index)(findings);
     const invalid = calls.findIndex((call) => typeof call === "string");
     try {
@@ -254,10 +255,12 @@ export class Outbox {
     if (Object.keys(unknown).length > 0) {
       return Object.keys(unknown).map((name) => `${name}: no such option`).join("\n");
     }
+
     const schema = this.#schemas.get(`${contract}.v${version}`);
     if (!schema) {
       return `contract, version: ${contract}.v${version}${SCHEMA} is not in the contracts directory`;
     }
+
     let text: string;
     try {
       text = typeof payload === "string" ? payload : JSON.stringify(payload);
@@ -270,16 +273,19 @@ export class Outbox {
       // A type error names types; a syntax error would quote the text.
       return `payload: ${error instanceof TypeError ? error.message : "invalid JSON"}`;
     }
+
     // The driver would send another character.
     if (/\p{Surrogate}/u.test(aggregateId + text)) {
       return "aggregate_id, payload: contains an unpaired UTF-16 surrogate; check for a truncated string";
     }
+
     // PostgreSQL would abort the transaction before the append starts, which some frameworks report as a commit.
     const texts = { aggregate_id: aggregateId, sequence, event_id: eventId, tenant_id: tenantId };
     const withNul = Object.entries(texts).filter(([, value]) => typeof value === "string" && value.includes("\0"));
     if (withNul.length > 0) {
       return withNul.map(([name]) => `${name}: must not contain a NUL character`).join("\n");
     }
+
     return [
       contract, aggregateId, text, sequence, eventIndex, version, eventId, occurredAt, requestId(correlationId),
       requestId(causationId), ...traceContext(traceparent, tracestate), tenantId, schema.sha256,

@@ -39,6 +39,7 @@ function track(prototype: Owner): void {
   if (trackedPrototypes.has(prototype)) {
     return;
   }
+
   trackedPrototypes.add(prototype);
   const original = Reflect.get(prototype, "transaction");
   prototype.transaction = function (callback, ...rest) {
@@ -61,6 +62,7 @@ function watch(tx: DrizzleInternals): void {
   if (!connection || session.client.getTransactionStatus?.() === "I") {
     return;
   }
+
   isOpen.set(tx, true);
   let endedHere = false;
   const prepareQuery = session.prepareQuery.bind(session);
@@ -68,6 +70,7 @@ function watch(tx: DrizzleInternals): void {
     endedHere ||= /^(commit|rollback)$/i.test(query.sql);
     return prepareQuery(query, ...rest);
   };
+
   const onReady = ({ status }: { status: string }): void => {
     if (status !== "I") {
       return;

@@ -97,6 +97,7 @@ export class Fence {
         this.sent += 1;
         return client.query(...values);
       }
+
       const statement = values[0] as string | { text?: string };
       const callback = values.at(-1);
       if (typeof callback === "function") {
@@ -105,6 +106,7 @@ export class Fence {
       if (has(statement, "submit")) {
         throw lateStatement(); // a cursor or a stream
       }
+
       const isRollback = /^rollback$/i.test(typeof statement === "string" ? statement : statement.text ?? "");
       return isRollback ? Promise.resolve({ command: "ROLLBACK", rows: [] }) : Promise.reject(lateStatement());
     };
@@ -121,10 +123,12 @@ export class Fence {
       }
       return query;
     };
+
     const nest: Method = (...values) => new Promise((resolve, reject) => {
       if (!this.#isOpen) {
         throw lateStatement();
       }
+
       const [name, body] = typeof values.at(-1) === "function"
         ? [values.slice(0, -1), values.at(-1) as Method] : [[], (nested: unknown) => (nested as Method)(...values)];
       const scope = async (nested: Method): Promise<unknown> => {
@@ -139,6 +143,7 @@ export class Fence {
           throw error;
         }
       };
+
       this.sent += 1;
       (savepoint(...name, scope) as Promise<unknown>).then(resolve, reject);
     });

@@ -71,6 +71,7 @@ export async function runGuarded(
   let wrote: boolean | undefined;
   let failure: { error: unknown } | undefined;
   let [hasBegun, hasEnded] = [false, false];
+
   const fence = new Fence();
   try {
     await begin(async (unfenced) => {
@@ -85,6 +86,7 @@ export async function runGuarded(
         failure = { error: explain(error) };
         await fence.abort();
       }
+
       if (hasEnded) {
         await forever();
       }
@@ -101,9 +103,11 @@ export async function runGuarded(
     hasEnded = true;
     fence.close();
   }
+
   if (wrote === undefined) {
     throw failure ? failure.error : new TransactionEnded(); // Knex resolves as soon as the handler rolls back
   }
+
   // A statement that the handler did not await, or an ORM's hook, can still fail between CLOSE and COMMIT. The server
   // then answers COMMIT with ROLLBACK, which most frameworks neither report nor expose.
   if (wrote && framework) {
@@ -123,6 +127,7 @@ async function closeGuard(tx: Handle, fence: Fence): Promise<void> {
   } catch {
     throw new TransactionEnded();
   }
+
   await transaction.flush?.();
   // Work that the handler left running joins the transaction for as long as it keeps the connection busy.
   let [statement, expected] = [CLOSE, 0];
@@ -138,10 +143,12 @@ function explain(error: unknown): unknown {
   if (error instanceof TransactionAborted || error instanceof TransactionEnded) {
     return error;
   }
+
   const { code, message = "" } = diagnostics(error);
   if (code === "25P02") {
     return new TransactionAborted({ cause: error });
   }
+
   const ended = (code === "42704" && message.includes(EARLY_COMMIT)) || (code === "34000" && message.includes("countersign_guard"))
     || (error as Partial<Error> | undefined)?.cause instanceof TransactionEnded // Drizzle wraps the fence's error
     || ENDED_IN_FRAMEWORK.test(String((error as Partial<Error> | undefined)?.message));
@@ -160,6 +167,7 @@ async function frameworkOf(database: object): Promise<Begin | undefined> {
     refuseIf(root.isTransaction);
     return (body) => root.transaction().execute(body);
   }
+
   if (has(root, "getTransactionContext")) {
     refuseIf(root.getTransactionContext());
     return (body) => root.fork().transactional(body); // the fork keeps a failed handler's entities out of its retry
@@ -168,6 +176,7 @@ async function frameworkOf(database: object): Promise<Begin | undefined> {
     refuseIf(has(root, "savepoint"));
     return (body) => root.begin(body);
   }
+
   if (has(root, "selectDistinctOn")) {
     refuseIf(has(root, "rollback"));
     if (has(root.session.client, "setTypeParser")) {
@@ -179,6 +188,7 @@ async function frameworkOf(database: object): Promise<Begin | undefined> {
     }
     return transaction;
   }
+
   // In order: Prisma 8, Knex, TypeORM's EntityManager and QueryRunner, and Sequelize.
   refuseIf("invalidated" in root || root.isTransaction || root.queryRunner?.isTransactionActive
     || root.isTransactionActive || has(root, "afterCommit"));
@@ -196,6 +206,7 @@ async function withClient(pool: object, use: (client: PgClient) => PromiseLike<u
   const client = await (pool as PgPool).connect();
   const ignore = (): void => undefined; // without a listener, a lost connection ends the process; the next query reports it
   client.on("error", ignore);
+
   let failed = true;
   try {
     await use(client);
@@ -210,6 +221,7 @@ async function pgTransaction(database: object, body: Body, isPooled = false): Pr
   if ("totalCount" in database) {
     return withClient(database, (client) => pgTransaction(client, body, true));
   }
+
   const client = database as PgClient;
   await requireIdle(client, `BEGIN; ${IS_FIRST}`); // inside a transaction, BEGIN only warns
   try {
@@ -220,6 +232,7 @@ async function pgTransaction(database: object, body: Body, isPooled = false): Pr
     }
     throw error;
   }
+
   if ((await client.query("COMMIT")).command !== "COMMIT") {
     throw new TransactionAborted();
   }

@@ -25,6 +25,7 @@ function encode(value: unknown): string | Buffer {
   if (value === null) {
     return "n";
   }
+
   const members = Object.entries(value as object).map(([name, member]) => jsonSha256(name) + jsonSha256(member));
   return `o${members.sort().join("")}`;
 }

@@ -122,11 +122,13 @@ export class Inbox {
     const storable = !/[\0\p{Surrogate}]/u.test(`${event.id} ${event.tenantId ?? ""}`);
     const [id, tenantId] = storable ? [event.id, event.tenantId] : [];
     const values = [this.#consumer, id, Buffer.from(event.content).toString("base64"), tenantId, event.writtenAt, this.#retention];
+
     try {
       return toBoolean(await invoke(transaction, RECEIVE, values));
     } catch (error) {
       const { code, detail } = diagnostics(error);
       const subject = `event ${JSON.stringify(event.id)}`;
+
       switch (code) {
         case "CS001": {
           if (typeof event.id !== "string") {
@@ -164,6 +166,7 @@ export function fromKafka(message: KafkaMessage): ReceivedEvent {
   if (!isRaw(message.value ?? "")) {
     throw new TypeError("expected the record's original value as bytes or a string; turn off deserialization for this consumer");
   }
+
   const headers = Object.fromEntries(
     Object.entries(message.headers ?? {}).map(([name, values]) => [name, lastValue(values)]));
   const millis = Number(message.timestamp);
@@ -227,6 +230,7 @@ function fromFields(fields: Fields, names: string[], content: Buffer, payload: u
   if (event.id === undefined || payload === undefined || Number.isNaN(event.version)) {
     throw new TypeError("a field is missing or invalid");
   }
+
   const json = new TextDecoder().decode(content);
   const payloadText = payload === null ? undefined : member ? memberText(json, member) : json;
   return { ...event, id: event.id, payloadText, ...readContext(context) };

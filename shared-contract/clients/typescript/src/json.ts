@@ -6,6 +6,7 @@ import { types } from "node:util";
 export function memberText(json: string, name: string): string | undefined {
   let [depth, start, colon] = [0, 0, 0];
   let found: string | undefined;
+
   for (let at = 0; at < json.length; at++) {
     const character = json[at];
     if (character === '"') {

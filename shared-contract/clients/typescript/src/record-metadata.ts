@@ -28,11 +28,13 @@ export function metadataFromWebhook(request: HttpHeaders): RecordMetadata {
       named.set(name.toLowerCase(), value);
     }
   };
+
   if (typeof request.forEach === "function") {
     request.forEach(add);
   } else {
     Object.entries(request).forEach(([name, values]) => add(values, name));
   }
+
   // Proxies drop names with dots or underscores, so those also arrive escaped.
   for (const [name, value] of named) {
     const [, kind, escaped] = /^countersign-escaped-(header|ce)-(.+)$/.exec(name) ?? [];
@@ -40,9 +42,11 @@ export function metadataFromWebhook(request: HttpHeaders): RecordMetadata {
       named.set(`countersign-${kind}-${percentDecode(escaped.replaceAll("-", "%")).toString()}`, value);
     }
   }
+
   const decode = (prefix: string): Map<string, Buffer> =>
     new Map([...named].filter(([name]) => name.startsWith(prefix)).map(([name, value]) => [name.slice(prefix.length), percentDecode(value)]));
   const headers = decode("countersign-header-");
+
   return {
     headers,
     header: (name) => headers.get(name.toLowerCase())?.toString(),

@@ -43,6 +43,7 @@ export async function runHandler(handle: Handle, handler: (tx: Handle) => unknow
     if (!isObject(value) || seen.has(value)) {
       return;
     }
+
     seen.add(value);
     if (isBuilder(value)) {
       const state = await stateOf(value, tx);
@@ -110,10 +111,12 @@ async function stateOf(builder: object, tx: Handle): Promise<"started" | "unstar
     const earlier = compiled.get(queryId)?.slice(0, -1);
     return !earlier ? "unknown" : started.has(queryId) && earlier.some((node) => isDeepStrictEqual(node, query)) ? "started" : "unstarted";
   }
+
   const isKnex = (builder as { client?: { transacting?: boolean } }).client?.transacting;
   if (isKnex) {
     await nextTurn(); // Knex reports a start asynchronously
   }
+
   // TypeORM's selects run without `execute`.
   return started.has(builder) ? "started" : isKnex || (observed.has(builder) && !has(builder, "getMany")) ? "unstarted" : "unknown";
 }
@@ -131,10 +134,12 @@ function observeTransaction(tx: Handle): Handle {
       },
     });
   }
+
   const knex = "getTransactionContext" in tx ? tx.getTransactionContext() : tx;
   if (has(knex, "queryBuilder")) {
     (knex as { client: EventEmitter }).client.on("start", (builder: object) => started.set(builder, undefined));
   }
+
   observe(tx, has(tx, "selectDistinctOn") ? BUILDER_METHODS : ["createQueryBuilder"]);
   return tx;
 }
@@ -144,6 +149,7 @@ function observe(instance: unknown, methods: string[]): void {
   if (!isObject(instance) || types.isPromise(instance) || observed.has(instance)) {
     return;
   }
+
   observed.add(instance);
   for (const name of methods.filter((method) => has(instance, method))) {
     const original = Reflect.get(instance, name) as Method;

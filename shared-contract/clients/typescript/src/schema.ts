@@ -53,6 +53,7 @@ export class Schema {
     const payload: unknown = JSON.parse(text);
     const isLarge = text.length > LARGE_PAYLOAD_CHARACTERS;
     const seconds = BASE_SECONDS + Math.floor(text.length / CHARACTERS_PER_SECOND);
+
     try {
       let errors = run(this.#firstError, payload, seconds, isLarge || this.#isDynamic);
       if (errors.length > 0 && !isLarge) {

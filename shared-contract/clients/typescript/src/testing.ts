@@ -134,6 +134,7 @@ export function signedWebhook(secret: string, event: NewEvent): { method: "POST"
   if (key.length < 24 || key.length > 64) {
     throw new RangeError("the secret must be 24 to 64 bytes in base64, with or without the prefix whsec_");
   }
+
   const { eventId = randomUUID(), payload, causationId, tenantId, traceparent, tracestate } = event;
   const head = JSON.stringify({
     envelopeVersion: 1, eventId, contractId: event.contract, payloadVersion: event.version ?? 1, logicalDestination: "test",
@@ -141,6 +142,7 @@ export function signedWebhook(secret: string, event: NewEvent): { method: "POST"
     occurredAt: event.occurredAt ?? new Date(), correlationId: event.correlationId ?? eventId, causationId, tenantId,
     contentType: "application/json",
   });
+
   const body = `${head.slice(0, -1)},"payload":${typeof payload === "string" ? payload : JSON.stringify(payload)}}`;
   const timestamp = String(Math.floor(Date.now() / 1000));
   const signature = createHmac("sha256", key).update(`${eventId}.${timestamp}.${body}`).digest("base64");

@@ -102,6 +102,7 @@ export function transactionOf(handle: Handle): Transaction {
     rejectPool(!("invalidated" in handle), "the argument of db.transaction(async (tx) => …)");
     return { query: (text, values) => queryPrisma8(handle as Prisma8, text, values), ignoresRollback: true };
   }
+
   if (has(handle, "executeQuery")) {
     rejectPool(!(handle as Kysely).isTransaction, "the argument of db.transaction().execute(async (trx) => …)");
     // Plugins rewrite results: ParseJSONResultsPlugin, for one, parses the text that the client expects.
@@ -113,6 +114,7 @@ export function transactionOf(handle: Handle): Transaction {
     };
     return { query, ignoresRollback: true };
   }
+
   if (has(handle, "raw") && has(handle, "queryBuilder")) {
     const knex = handle as Knex;
     rejectPool(!knex.isTransaction, "the argument of knex.transaction(async (trx) => …)");
@@ -120,6 +122,7 @@ export function transactionOf(handle: Handle): Transaction {
       ((await knex.raw(text.replaceAll(/\$\d+/g, "?"), values as never[])) as { rows: unknown }).rows;
     return { query, ignoresRollback: true };
   }
+
   if (has(handle, "execute") && has(handle, "selectDistinctOn")) {
     rejectPool(!has(handle, "rollback"), "the argument of db.transaction(async (tx) => …)");
     const drizzle = handle as unknown as DrizzleInternals;
@@ -129,6 +132,7 @@ export function transactionOf(handle: Handle): Transaction {
   if (has(handle, "getTransactionContext")) {
     return mikroOrm(handle as MikroOrm);
   }
+
   if (has(handle, "afterCommit") && "sequelize" in handle) {
     const transaction = handle as SequelizeInternals;
     // A savepoint does not learn that its transaction has ended.
@@ -139,6 +143,7 @@ export function transactionOf(handle: Handle): Transaction {
     }
     return throughDriver(requirePg(transaction.connection));
   }
+
   rejectPool(has(handle, "getQueryInterface"), "the argument of sequelize.transaction(async (transaction) => …)");
   if (has(handle, "createQueryBuilder") || has(handle, "createTable")) {
     return typeOrm(handle);
@@ -147,6 +152,7 @@ export function transactionOf(handle: Handle): Transaction {
     rejectPool(has(handle, "end"), "the argument of sql.begin(async (tx) => …)");
     return { query: (text, values) => (handle as PostgresJs).unsafe(text, values as never[]), probe: true };
   }
+
   if (has(handle, "query")) {
     rejectPool("totalCount" in handle, "a client from pool.connect(), after BEGIN");
     const client = handle as PgClient;
@@ -155,6 +161,7 @@ export function transactionOf(handle: Handle): Transaction {
     if (status === "I") {
       throw new Error(NO_TRANSACTION);
     }
+
     const query = async (text: string, values: unknown[]): Promise<unknown> => {
       try {
         const result = await client.query(text, values);
@@ -229,9 +236,11 @@ export async function invoke(transaction: Transaction, call: Call, values: unkno
       throw error;
     });
   }
+
   if (!transaction.ignoresRollback) {
     return evaluate(transaction, call.expression, values);
   }
+
   const parameters = values.map((_, index) => `$${index + 1}::text`).join(", ");
   const answer = await evaluate(transaction, `${call.guarded}(${parameters})`, values);
   const result = JSON.parse(answer) as { value: string } | { error: { message: string } };
@@ -254,10 +263,12 @@ export async function evaluate(transaction: Transaction, expression: string, val
   if (!answers.at(-1)) {
     throw new TypeError(UNRECOGNIZED);
   }
+
   const [row] = answers.at(-1) as object[];
   if (!row) {
     throw new Error(NO_TRANSACTION);
   }
+
   const [value] = Object.values(row) as unknown[]; // the driver may have renamed the column
   if (typeof value !== "string") {
     throw new TypeError(UNEXPECTED);

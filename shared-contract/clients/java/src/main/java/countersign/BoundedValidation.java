@@ -79,6 +79,7 @@ final class BoundedValidation extends ExecutionContext {
         long limit = BASE_STEPS + STEPS_PER_VALUE * size(payload);
         var validation = new BoundedValidation(schema.createExecutionContext().getExecutionConfig(), limit, caches);
         CURRENT.set(validation);
+
         try {
             schema.validate(validation, payload);
             return deepest(validation.getErrors());
@@ -115,6 +116,7 @@ final class BoundedValidation extends ExecutionContext {
     private void follow(KeywordValidator reference, JsonNode value, JsonNode root, NodePath location) {
         long before = ++references;
         Result result = results.getOrDefault(value, Map.of()).get(reference.getSchemaLocation());
+
         // Equal scalars may share a node. A cached success does not say which properties and items it evaluated.
         if (result == null || !result.location.equals(location) || (result.errors.isEmpty() && needsAnnotations())) {
             List<Error> outer = getErrors();
@@ -128,6 +130,7 @@ final class BoundedValidation extends ExecutionContext {
                 setErrors(outer);
                 setFailFast(failFast);
             }
+
             if (caches && references - before >= MIN_CACHED_REFERENCES) {
                 results.computeIfAbsent(value, key -> new HashMap<>()).put(reference.getSchemaLocation(), result);
             }

@@ -28,9 +28,11 @@ final class ContractsDirectory {
         } catch (IOException unreadable) {
             return Stream.empty();
         }
+
         if (names.stream().anyMatch(name -> name.matches(".+\\.v[0-9]+\\.schema\\.json"))) {
             return Stream.of(directory);
         }
+
         return names.stream().filter(name -> depth > 0 && !name.startsWith(".") && !name.equals("node_modules"))
                 .map(directory::resolve).filter(Files::isDirectory).flatMap(child -> search(child, depth - 1));
     }

@@ -30,6 +30,7 @@ final class HandlerGuard {
         if (Thread.currentThread().isInterrupted()) {
             throw new HandlerTransactionException(Reason.INTERRUPTED);
         }
+
         try (var statement = connection.createStatement()) {
             statement.execute("CLOSE countersign_guard; SELECT pg_catalog.pg_current_xact_id()");
             statement.getMoreResults();

@@ -53,11 +53,13 @@ public final class Inbox {
                 && connection.unwrap(BaseConnection.class).getTransactionState() != TransactionState.IDLE) {
             throw new HandlerTransactionException(Reason.ALREADY_IN_TRANSACTION);
         }
+
         boolean autoCommit = connection.getAutoCommit();
         Cleanup cleanup = () -> {
             HandlerGuard.rollBack(connection); // sends nothing after a commit
             connection.setAutoCommit(autoCommit);
         };
+
         try (cleanup) {
             connection.setAutoCommit(false);
             boolean applied = receive(connection, event);
@@ -128,6 +130,7 @@ public final class Inbox {
         if ((event.id() + event.tenantId()).contains("\0")) {
             throw new InboxException.MalformedEvent("the event id or tenant id contains a NUL character");
         }
+
         var writtenAt = event.writtenAt() == null ? null : event.writtenAt().atOffset(ZoneOffset.UTC);
         try {
             return Transactions.toBoolean(Transactions.query(connection, RECEIVE,

@@ -42,6 +42,7 @@ public final class Migrations {
         if (files.contains(released)) {
             return read(released);
         }
+
         var pairs = new StringJoiner(",\n");
         int current = 0;
         for (String file : files) {
@@ -51,6 +52,7 @@ public final class Migrations {
                 current = name.matches("[0-9]{4}_.*") ? Math.max(current, Integer.parseInt(name, 0, 4, 10)) : current;
             }
         }
+
         if (version != current) {
             throw new IllegalArgumentException("the countersign library has schema version " + current + ", not " + version
                     + (version > current ? "; upgrade the library"
@@ -68,6 +70,7 @@ public final class Migrations {
                     .filter(name -> name.startsWith(ROOT) && name.endsWith(".sql"))
                     .map(name -> name.substring(ROOT.length())).toList();
         }
+
         try {
             Path root = Path.of(template.toURI()).getParent().getParent();
             try (var paths = Files.walk(root)) {

@@ -176,10 +176,12 @@ public final class Outbox {
         if (recorded != null) {
             return;
         }
+
         if (contracts.isEmpty()) {
             System.getLogger("countersign").log(System.Logger.Level.WARNING, "the outbox has no contracts, so every append"
                     + " will fail; check that your build includes the contracts directory");
         }
+
         var hashes = Json.MAPPER.createObjectNode();
         contracts.forEach((name, contract) -> hashes.put(name, contract.sha256));
         String findings = Transactions.query(connection, "SELECT countersign.check_contracts(?::json)", hashes.toString());
@@ -245,6 +247,7 @@ public final class Outbox {
         if (recorded != null) {
             return record(recorded, contract, aggregateId, sequence, judge(contract, aggregateId, sequence, payload));
         }
+
         return Transactions.run(connection, "append", open -> {
             Call call = scheduled(judge(contract, aggregateId, sequence, payload));
             try {
@@ -334,12 +337,14 @@ public final class Outbox {
         if (!said.containsKey("deliver_at") || call.sql.equals(REFUSE)) {
             return call;
         }
+
         List<Object> values = new ArrayList<>(Arrays.asList(call.values));
         values.subList(ARGUMENTS.indexOf("sequence"), ARGUMENTS.indexOf("version")).clear();
         values.add(0, said.get("deliver_at").toString());
         if (!said.containsKey("key")) {
             return new Call(SCHEDULE, values.toArray());
         }
+
         // The event id follows the time, the contract, the aggregate, the payload and the version.
         values.remove(5);
         values.add(0, said.get("key"));
@@ -372,6 +377,7 @@ public final class Outbox {
             }
             return ids;
         }
+
         return Transactions.run(connection, "appendMany", open -> {
             String batch = Json.MAPPER.writeValueAsString(judgeAll(events).stream().map(Outbox::members).toList());
             try {
@@ -427,6 +433,7 @@ public final class Outbox {
         if (call.sql.equals(REFUSE)) {
             throw new Refused(contract, call.values[0].toString().lines().toList(), -1, versionOf(contract));
         }
+
         Map<String, Object> options = new HashMap<>(said);
         options.put("version", call.values[ARGUMENTS.indexOf("version")]);
         options.values().removeIf(value -> value == null);
@@ -434,6 +441,7 @@ public final class Outbox {
         if (said.containsKey("key")) {
             removeRecorded(event -> said.get("key").equals(event.key()));
         }
+
         into.add(new RecordingOutbox.RecordedEvent(
                 id, contract, aggregateId, sequence, Json.parse(call.values[2].toString()), Map.copyOf(options)));
         return id;
@@ -447,17 +455,20 @@ public final class Outbox {
         if (said.containsKey("key") && said.get("event_id") != null) {
             return new Call(REFUSE, "event_id: not allowed for an event with a key");
         }
+
         String stem = name + ".v" + versionOf(name);
         Contract contract = contracts.get(stem);
         if (contract == null) {
             return new Call(REFUSE, "contract, version: " + stem + ENDING + " is not in the contracts directory");
         }
+
         String text;
         try {
             text = payload instanceof String written ? written : serializer.toJson(payload);
         } catch (Exception error) {
             return new Call(REFUSE, contract.serializationFinding(error));
         }
+
         List<String> findings;
         try {
             findings = contract.check(text);
@@ -465,6 +476,7 @@ public final class Outbox {
             // Its message may quote what could not be read.
             return new Call(REFUSE, "payload: invalid JSON (" + error.getClass().getSimpleName() + ")");
         }
+
         // The driver would send a question mark.
         if (!StandardCharsets.UTF_8.newEncoder().canEncode(aggregateId + text)) {
             return new Call(REFUSE,
@@ -473,6 +485,7 @@ public final class Outbox {
         if (!findings.isEmpty()) {
             return new Call(REFUSE, String.join("\n", findings));
         }
+
         var trace = TraceContext.of((String) said.get("traceparent"), (String) said.get("tracestate"));
         return new Call(APPEND, name, aggregateId, text, sequence, said.get("event_index"), versionOf(name),
                 said.get("event_id"), said.get("occurred_at"), said.get("correlation_id"), said.get("causation_id"),

@@ -35,6 +35,7 @@ public final class RecordMetadata {
                 request.put(name.toLowerCase(Locale.ROOT), value);
             }
         });
+
         // Proxies drop names with dots or underscores, so those also arrive escaped.
         Map.copyOf(request).forEach((name, value) -> {
             Matcher escaped = ESCAPED_NAME.matcher(name);

@@ -49,6 +49,7 @@ final class Spring {
             throw new IllegalTransactionStateException(
                     "no Spring transaction is active; use @Transactional or a TransactionTemplate");
         }
+
         // The application cannot commit a connection that it did not pass, so it must be the transaction's.
         Transactions.Work<T> inTransaction = connection -> {
             SpringConnections bound = SpringConnections.current();
@@ -56,6 +57,7 @@ final class Spring {
                 throw preventCommit(bound, new SQLException("this DataSource is not the current Spring transaction's;"
                         + " pass the transaction manager's DataSource"));
             }
+
             try {
                 return work.run(connection);
             } catch (TransactionTimedOutException error) {
@@ -65,6 +67,7 @@ final class Spring {
                 throw JPA ? Jpa.translate(error) : error;
             }
         };
+
         if (TransactionSynchronizationManager.getResource(dataSource) instanceof ConnectionHolder holder) {
             if (holder.hasTimeout()) {
                 // This proxy limits each statement to the transaction's remaining time.
@@ -76,6 +79,7 @@ final class Spring {
             }
             return unchecked(holder.getConnection(), inTransaction);
         }
+
         // A transaction-aware proxy returns the transaction's connection. DataSourceUtils would bind any other
         // connection to the thread too, after which it would pass for the transaction's.
         return unchecked(null, none -> {
@@ -147,14 +151,17 @@ final class Spring {
             preventCommit(bound, error);
             throw error;
         }
+
         if (bound.borrowed().contains(physical)) {
             SpringCompletion.expectOwnCommit(physical, operation, bound.managed().contains(physical));
         } else if (bound.managed().contains(physical)) {
             SpringCompletion.requireUncommitted(physical, bound.sources().get(physical), operation);
         }
+
         if (separate) {
             return Transactions.abortOnFailure(connection, work);
         }
+
         try {
             // After the transaction's deadline, a proxy would reject the statement that aborts it.
             return Transactions.abortOnFailure(DataSourceUtils.getTargetConnection(connection), target -> {
@@ -232,12 +239,14 @@ final class Spring {
             if (!fromJpa || inEntityCallback()) {
                 return error;
             }
+
             JpaDialect dialect = new DefaultJpaDialect();
             for (Object key : TransactionSynchronizationManager.getResourceMap().keySet()) {
                 if (key instanceof EntityManagerFactoryInfo factory && factory.getJpaDialect() != null) {
                     dialect = factory.getJpaDialect();
                 }
             }
+
             RuntimeException translated = DataAccessUtils.translateIfNecessary(error, dialect);
             // Hibernate's dialect drops JPA's OptimisticLockException from the causes, and retry rules may name it.
             return translated instanceof ObjectOptimisticLockingFailureException stale && stale.getCause() != error

@@ -77,6 +77,7 @@ final class SpringCompletion {
             tooLate(source, operation);
             return;
         }
+
         // The hook has either begun a transaction or joined the completed one, and what follows tells which.
         TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
             private boolean sawTheEnd;

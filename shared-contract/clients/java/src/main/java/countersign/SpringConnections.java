@@ -24,6 +24,7 @@ record SpringConnections(List<Connection> managed, List<Connection> borrowed, Ma
         List<Connection> owned = new ArrayList<>();
         List<Connection> borrowed = new ArrayList<>();
         Map<Connection, DataSource> sources = new HashMap<>();
+
         boolean managerHasConnection = false;
         for (var resource : Map.copyOf(TransactionSynchronizationManager.getResourceMap()).entrySet()) {
             if (resource.getKey() instanceof DataSource source && resource.getValue() instanceof ConnectionHolder holder

@@ -58,6 +58,7 @@ public final class SpringInbox {
         if (TransactionSynchronizationManager.isActualTransactionActive()) {
             throw new HandlerTransactionException(Reason.ALREADY_IN_TRANSACTION);
         }
+
         TransactionStatus status = manager.getTransaction(definition);
         try {
             boolean applied = apply(status, event, handler);
@@ -77,10 +78,12 @@ public final class SpringInbox {
         if (!status.isNewTransaction()) {
             throw new HandlerTransactionException(Reason.ALREADY_IN_TRANSACTION);
         }
+
         DataSource dataSource = transactionDataSource();
         if (!inbox.receive(dataSource, event)) {
             return false;
         }
+
         var transaction = new GuardedTransaction(status, dataSource);
         transaction.open();
         handler.apply();
@@ -148,6 +151,7 @@ public final class SpringInbox {
                     }
                 }
             });
+
             Spring.unchecked(null, none -> {
                 HandlerGuard.open(connection);
                 return null;
@@ -175,6 +179,7 @@ public final class SpringInbox {
                 }
                 return null;
             });
+
             if (holder().hasTimeout()) {
                 holder().getTimeToLiveInMillis(); // throws after the deadline
             }

@@ -21,6 +21,7 @@ BEGIN
             hash := (hash # word) * 1540483477 & 4294967295;
         END IF;
     END LOOP;
+
     hash := (hash # (hash >> 13)) * 1540483477 & 4294967295;
     RETURN (hash # (hash >> 15)) & 2147483647;
 END $$;
@@ -47,10 +48,12 @@ BEGIN
         END LOOP;
         RETURN (~hash)::bit(32)::integer;
     END IF;
+
     hash := 2166136261;
     FOR place IN 0..octet_length(key) - 1 LOOP
         hash := (hash # get_byte(key, place)) * 16777619 & 4294967295;
     END LOOP;
+
     -- Sarama takes the absolute value of the signed hash.
     RETURN least(hash, 4294967296 - hash)::bit(32)::integer;
 END $$;
@@ -202,6 +205,7 @@ BEGIN
     -- Drawn first: the sequence lock orders this append against changes to the gate (see `hold_appends`).
     place := nextval('countersign.outbox_position');
     now := clock_timestamp();
+
     -- READ COMMITTED sees the current route. An older snapshot may not, so it locks the row and gets a serialization
     -- failure if the route has changed.
     IF known.open THEN
@@ -212,6 +216,7 @@ BEGIN
         SELECT * INTO known FROM countersign.outbox_route WHERE contract_id = contract AND payload_version = version
            FOR SHARE;
     END IF;
+
     -- Every operator of a statement that runs is initialized once per transaction, which costs more than evaluating it.
     -- Optional arguments therefore have their own branches. An absent argument or unknown contract yields null.
     IF num_nonnulls(correlation_id, causation_id, tenant_id, occurred_at, traceparent, tracestate) > 0 THEN
@@ -219,6 +224,7 @@ BEGIN
             traceparent := countersign.normalize_traceparent(traceparent);
             tracestate := CASE WHEN traceparent IS NOT NULL THEN countersign.normalize_tracestate(tracestate) END;
         END IF;
+
         IF correlation_id IS NOT NULL OR causation_id IS NOT NULL OR occurred_at IS NOT NULL THEN
             invalid := NOT countersign.is_token(correlation_id, 128) OR NOT countersign.is_token(causation_id, 128)
                 OR occurred_at < '0001-01-01Z' OR occurred_at >= '10000-01-01Z';
@@ -229,6 +235,7 @@ BEGIN
             END IF;
             members := '","causationId":"' || causation_id;
         END IF;
+
         IF tenant_id IS NOT NULL THEN
             IF countersign.is_token(tenant_id, 96) AND lower(tenant_id) <> 'system' THEN
                 scope := 'ca-skeleton.messaging.partition-key.v1\000'::bytea
@@ -239,6 +246,7 @@ BEGIN
             END IF;
         END IF;
     END IF;
+
     IF (known.open AND invalid IS NOT TRUE AND countersign.is_visible(aggregate_id)
         AND known.tenants <> CASE WHEN tenant_id IS NULL THEN 'required' ELSE 'forbidden' END
         -- The size comes first. A short payload cannot exhaust the parser's stack, and saves the exception block.
@@ -254,9 +262,11 @@ BEGIN
             RAISE EXCEPTION 'appends are frozen' USING ERRCODE = 'CS002',
                 HINT = 'An operator has frozen the outbox. Retry after `countersign outbox unfreeze`.';
         END IF;
+
         reasons := array_to_string(countersign.findings(
             contract, version, aggregate_id, payload, sequence, event_index, event_id, occurred_at,
             correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256), E'\n');
+
         -- Programs match the DETAIL, so advice goes in the HINT.
         IF known.contract_id IS NULL THEN
             RAISE EXCEPTION 'the event was rejected' USING ERRCODE = 'CS001', DETAIL = reasons,
@@ -277,8 +287,10 @@ BEGIN
                 HINT = 'Cancel the scheduled event first, or append with another id.';
         END IF;
     END IF;
+
     key := encode(sha256(coalesce(scope, 'ca-skeleton.messaging.partition-key.v1\000\000\000\000\006system')
         || known.key_part || int4send(octet_length(aggregate_id)) || convert_to(aggregate_id, 'UTF8')), 'hex');
+
     -- `format` renders null as an empty string, which omits the optional members.
     envelope := convert_to(format('{"envelopeVersion":1,"eventId":"%s","contractId":"%s","payloadVersion":%s,'
         '"logicalDestination":"%s","aggregate":{"type":"%s","id":"%s","sequence":%s,"eventIndex":%s},'
@@ -287,6 +299,7 @@ BEGIN
         replace(replace(aggregate_id, '\', '\\'), '"', '\"'), coalesce(sequence, place), event_index,
         to_char(coalesce(occurred_at, now) AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"'),
         coalesce(correlation_id, event_id), members, payload), 'UTF8');
+
     IF known.first_lane IS NOT NULL AND known.key_source IS NULL THEN
         -- `partition_of`, specialized for 64 characters to speed up appends. Reversing the key lets its little-endian words be
         -- read as bit strings. An array is cheaper than a range loop, whose three expressions would be initialized in every transaction.
@@ -307,6 +320,7 @@ BEGIN
         IF known.first_lane IS NULL THEN
             PERFORM countersign.mark_unverified(place, now, contract, known.destination, tenant_id, aggregate_id);
         END IF;
+
         IF known.key_source IS NOT NULL THEN
             sent_key := convert_to(CASE known.key_source WHEN 'record' THEN countersign.record_key(payload, aggregate_id)
                                                          ELSE aggregate_id END, 'UTF8');
@@ -320,6 +334,7 @@ BEGIN
             lane := known.first_lane + (key_hash::bigint & 4294967295) % known.partitions;
         END IF;
     END IF;
+
     sequence := coalesce(sequence, place);
     wire_format := known.wire_format;
     envelope_sha256 := sha256('ca-skeleton.messaging.envelope.v1\000'::bytea || int4send(octet_length(envelope)) || envelope);
@@ -344,6 +359,7 @@ BEGIN
     event.lane := built.lane;
     event.payload_version := version;
     event.vouched := schema_sha256 IS NOT NULL;
+
     event.contract_id := contract;
     event.event_id := built.event_id;
     event.partition_key_text := built.key;

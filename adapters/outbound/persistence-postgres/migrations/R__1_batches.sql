@@ -20,9 +20,11 @@ BEGIN
     IF malformed IS NOT NULL THEN
         PERFORM countersign.refuse(malformed);
     END IF;
+
     first_contract := events -> 0 ->> 'contract';
     -- Takes the sequence lock before the next statement reads the routes, as `build_event` does. The position stays unused.
     PERFORM nextval('countersign.outbox_position');
+
     WITH route AS MATERIALIZED (
         -- Most batches have one contract. `build_event` reads the routes of others, and those that it has to lock.
         SELECT contract_id, payload_version, known FROM countersign.outbox_route AS known

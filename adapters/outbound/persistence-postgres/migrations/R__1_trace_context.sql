@@ -29,6 +29,7 @@ BEGIN
             header := '00' || substr(header, 3, 51) || '0' || (('x' || substr(header, 55, 1))::bit(4)::integer & 1)::text;
         END IF;
     END IF;
+
     RETURN CASE WHEN header NOT LIKE '00-00000000000000000000000000000000-%' AND header NOT LIKE '%-0000000000000000-__'
                 THEN header END;
 END $$;
@@ -46,9 +47,11 @@ BEGIN
     ELSIF NOT countersign.is_trace_header(header) THEN
         RETURN NULL;
     END IF;
+
     members := ARRAY(SELECT member FROM string_to_table(header, ',') WITH ORDINALITY AS list (item, place),
                                         btrim(item, E' \t') AS member
                       WHERE member <> '' AND strpos(member, E'\t') = 0 ORDER BY place LIMIT 32);
+
     FOREACH threshold IN ARRAY '{128,0}'::integer[] LOOP
         FOR place IN REVERSE cardinality(members)..1 LOOP
             -- `array_to_string` omits nulls.

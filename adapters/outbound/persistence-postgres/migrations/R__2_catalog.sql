@@ -92,6 +92,7 @@ BEGIN
          maximum_payload_bytes = now.maximum_payload_bytes, tenants = now.tenants,
          wire_format = now.wire_format, key_source = now.key_source, requires_validation = now.requires_validation,
          partitioner = now.partitioner, normalizes_request_ids = now.normalizes_request_ids;
+
     UPDATE outbox_route r SET schema_json_sha256 = schema_identity(c.schema) FROM outbox_contract c
      WHERE TG_OP = 'INSERT' AND r.schema_json_sha256 IS NULL
        AND (c.contract_id, c.payload_version) = (r.contract_id, r.payload_version);
@@ -133,6 +134,7 @@ BEGIN
     IF options -> 'headers' IS NOT NULL THEN
         bound.header_revision := left(countersign.json_sha256(nullif(options -> 'headers', '{}')), 12);
     END IF;
+
     bound.capability_level := greatest(bound.capability_level, CASE WHEN bound.format IN ('avro', 'protobuf', 'json-schema') THEN 2
                                                                     WHEN bound.header_revision IS NOT NULL THEN 1 ELSE 0 END);
 END $$;
@@ -149,6 +151,7 @@ BEGIN
         bound := wanted;
         bound.capability_level := 0;
     END IF;
+
     RETURN CASE
     WHEN level < wanted.capability_level THEN
         'it has settings that this release does not support; publish with the latest release'
@@ -215,8 +218,10 @@ BEGIN
     IF bound IS NOT DISTINCT FROM wanted_binding(bound, topic, partitions, maximum_payload_bytes, tenants, format, key, options) THEN
         RETURN bound.binding_revision;
     END IF;
+
     PERFORM hold_appends();
     PERFORM correct_clock_step();
+
     -- Read again: a concurrent call may have changed the binding.
     SELECT * INTO bound FROM outbox_destination d WHERE d.destination = destination;
     wanted := wanted_binding(bound, topic, partitions, maximum_payload_bytes, tenants, format, key, options);
@@ -224,24 +229,29 @@ BEGIN
     IF obstacle IS NOT NULL THEN
         RAISE EXCEPTION 'cannot change the destination' USING ERRCODE = 'CS001', DETAIL = destination || ': ' || obstacle;
     END IF;
+
     IF (wanted.format, wanted.key_source) <> (coalesce(bound.format, 'envelope'), coalesce(bound.key_source, 'hash')) THEN
         details := details::jsonb || jsonb_build_object('format', wanted.format, 'key', wanted.key_source);
         PERFORM require_format_support(destination);
     END IF;
+
     IF (wanted.partitioner, wanted.header_revision, wanted.normalizes_request_ids)
        IS DISTINCT FROM (bound.partitioner, bound.header_revision, bound.normalizes_request_ids) THEN
         details := details::jsonb || (options - 'headers') || jsonb_build_object('headerRevision', wanted.header_revision);
         INSERT INTO outbox_header_set SELECT wanted.header_revision, options -> 'headers' WHERE options -> 'headers' <> '{}'
             ON CONFLICT DO NOTHING;
     END IF;
+
     IF bound.destination IS NOT NULL THEN
         INSERT INTO outbox_audit (operator, act, subject, details)
         VALUES ('local:' || session_user, 'bind_destination', destination, details);
     END IF;
+
     IF (bound.topic, bound.partitions, bound.format, bound.key_source) IS DISTINCT FROM (topic, partitions, wanted.format, wanted.key_source) THEN
         wanted.binding_revision := coalesce(bound.binding_revision, 0) + 1;
         wanted.first_lane := coalesce((SELECT max(lane) + 1 FROM outbox_lane), 0);
     END IF;
+
     INSERT INTO outbox_destination (destination, binding_revision, topic, partitions, first_lane, maximum_payload_bytes, tenants,
                                     format, key_source, capability_level, partitioner, header_revision, normalizes_request_ids)
     VALUES (destination, wanted.binding_revision, topic, partitions, wanted.first_lane, maximum_payload_bytes, tenants, wanted.format,
@@ -252,6 +262,7 @@ BEGIN
            tenants = excluded.tenants, format = excluded.format, key_source = excluded.key_source,
            capability_level = excluded.capability_level, partitioner = excluded.partitioner,
            header_revision = excluded.header_revision, normalizes_request_ids = excluded.normalizes_request_ids;
+
     INSERT INTO outbox_lane (lane, destination, binding_revision, partition)
     SELECT wanted.first_lane + number, destination, wanted.binding_revision, number FROM generate_series(0, partitions - 1) AS number
      WHERE wanted.binding_revision IS DISTINCT FROM bound.binding_revision;
@@ -278,6 +289,7 @@ BEGIN
     hash := coalesce((SELECT c.schema_sha256 FROM outbox_contract c
                        WHERE (c.contract_id, c.payload_version) = (contract, version) AND c.schema_sha256 <> hash
                          AND schema_identity(c.schema) = schema_identity(schema)), hash);
+
     INSERT INTO outbox_contract (contract_id, payload_version, destination, aggregate_type, ordered, requeue_horizon,
                                  sensitivity, schema_sha256, schema, event_type, tombstone)
     VALUES (contract, version, destination, aggregate_type, ordered, requeue_horizon, sensitivity, hash, schema,
@@ -286,6 +298,7 @@ BEGIN
     IF FOUND AND tombstone THEN
         PERFORM require_format_support(contract);
     END IF;
+
     IF NOT EXISTS (
         SELECT FROM outbox_contract c
          WHERE (c.contract_id, c.payload_version) = (contract, version)

@@ -87,9 +87,11 @@ BEGIN
                               'would fail. Wait until it has been unused for a day, or pass `--force`.', shown);
         END IF;
         EXIT WHEN refusal IS NOT NULL OR held;
+
         PERFORM hold_appends();
         held := true;
     END LOOP;
+
     IF refusal IS NULL THEN
         -- The lock of `route`, so that a concurrent freeze is not missed.
         LOCK TABLE outbox_route IN SHARE ROW EXCLUSIVE MODE;
@@ -121,6 +123,7 @@ BEGIN
          WHERE destination = name AND contract_id <> 'countersign.cutover.sentinel') IS NOT TRUE THEN
         RETURN false;
     END IF;
+
     RETURN NOT EXISTS (SELECT FROM outbox_lane l WHERE destination = name AND EXISTS (SELECT FROM outbox_waiting w WHERE w.lane = l.lane OFFSET 0))
        AND NOT EXISTS (SELECT FROM outbox_delivery WHERE state IN ('EXHAUSTED', 'HOLD') AND destination = name)
        AND NOT EXISTS (SELECT FROM discrepancy_groups() WHERE destination = name)

@@ -36,15 +36,18 @@ BEGIN
       JOIN outbox_contract c ON c.contract_id = e.contract_id AND c.payload_version = e.payload_version
       JOIN outbox_destination d ON d.destination = c.destination
      WHERE p.partition_key_text = key AND p.position > done_to ORDER BY p.position LIMIT 1;
+
     IF name IN (SELECT destination FROM outbox_draining) THEN
         INSERT INTO outbox_release VALUES (key, name, done_to)
             ON CONFLICT (partition_key_text) DO UPDATE SET done_to = excluded.done_to;
         RETURN 0;
     END IF;
+
     -- Stops a worker from parking events on the basis of an earlier fetch (L6).
     UPDATE outbox_lane SET revision = revision + 1 WHERE lane = target;
     behind := EXISTS (SELECT FROM outbox_parked p
                        WHERE p.partition_key_text = key AND p.position BETWEEN 1 AND done_to AND p.blocks);
+
     WITH parked AS MATERIALIZED (
         SELECT p.position, p.blocks, coalesce(d.state IN ('EXHAUSTED', 'HOLD') OR p.blocks AND p.position >= barrier, false) AS stays
           FROM outbox_parked p LEFT JOIN outbox_delivery d ON d.position = p.position
@@ -56,6 +59,7 @@ BEGIN
            array_agg(position) FILTER (WHERE NOT stays AND (NOT blocks OR NOT behind AND position < coalesce(first, position + 1)))
       INTO seen, seen_to, free
       FROM parked CROSS JOIN trouble;
+
     IF EXISTS (SELECT FROM outbox_parked p WHERE p.partition_key_text = key AND p.position = 0) THEN
         seen := 0;
     ELSE
@@ -63,6 +67,7 @@ BEGIN
         INSERT INTO outbox_placement (position, lane)
         SELECT e.position, target FROM outbox_event_lane e WHERE e.position = ANY (free) AND e.lane <> target
             ON CONFLICT (position) DO UPDATE SET lane = excluded.lane, placed_at = excluded.placed_at;
+
         -- The delivery deadline restarts. For a requeued event it still ends with the requeue horizon, unless the
         -- requeue was approved after the horizon had passed, or `resend` queued it.
         INSERT INTO outbox_waiting (part, lane, bytes, position, since)
@@ -75,6 +80,7 @@ BEGIN
           LEFT JOIN outbox_contract c ON c.contract_id = e.contract_id AND c.payload_version = e.payload_version
          WHERE e.position = ANY (free);
     END IF;
+
     IF seen = most THEN
         INSERT INTO outbox_release VALUES (key, name, seen_to)
             ON CONFLICT (partition_key_text) DO UPDATE SET done_to = excluded.done_to;
@@ -104,6 +110,7 @@ BEGIN
     IF (SELECT authority FROM outbox_gate) <> 'POLLING_V2' THEN
         RAISE EXCEPTION 'events can be resent only while the publication authority is POLLING_V2' USING ERRCODE = 'CS001';
     END IF;
+
     resent_time := clock_timestamp();
     WITH event AS MATERIALIZED (
         SELECT s.position, s.partition_key_text, s.contract_id, s.delivery_generation, s.row_version, s.head::jsonb AS header,
@@ -144,6 +151,7 @@ BEGIN
             OR l.destination = ANY (ARRAY(SELECT DISTINCT destination FROM event WHERE park))
     )
     SELECT count(*), array_agg(partition_key_text) FILTER (WHERE park) INTO queued, keys FROM event;
+
     PERFORM release_scope(key, count(*) + 200) FROM unnest(keys) AS key GROUP BY key;
     RETURN queued;
 END $$;

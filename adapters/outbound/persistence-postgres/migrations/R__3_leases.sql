@@ -38,16 +38,19 @@ BEGIN
     ELSIF EXISTS (SELECT FROM outbox_cluster WHERE destination = name AND cluster = ANY (refused_cluster_ids)) THEN
         RETURN false;
     END IF;
+
     INSERT INTO outbox_cluster (destination, cluster_id) VALUES (name, cluster) ON CONFLICT DO NOTHING;
     SELECT * INTO active FROM outbox_cluster WHERE destination = name FOR UPDATE;
     IF active.cluster_id = cluster OR cluster = ANY (active.refused_cluster_ids) THEN
         RETURN active.cluster_id = cluster;
     END IF;
+
     -- An unexpired lease may belong to a worker that was killed, or come from a backup. Only a renewal proves that the
     -- worker is alive. The lease of an earlier release does not show when it was renewed.
     SELECT bool_or(coalesce(w.lease_until - w.lease_duration > since, true)) INTO renewed FROM outbox_worker w
      WHERE w.token <> own_token AND w.lease_until > clock_timestamp() AND can_serve(w.destinations, name)
        AND coalesce(w.cluster_id = active.cluster_id, true);
+
     details := json_build_object('recordedClusterId', active.cluster_id, 'clusterId', cluster, 'worker', own_name);
     IF renewed IS NULL THEN
         UPDATE outbox_cluster SET cluster_id = cluster, previous_cluster_id = active.cluster_id, changed_at = clock_timestamp()
@@ -72,10 +75,12 @@ BEGIN
     IF NOT FOUND THEN
         RETURN NULL;
     END IF;
+
     UPDATE outbox_cluster
        SET cluster_id = cluster, refused_cluster_ids = array_remove(refused_cluster_ids || active, cluster),
            previous_cluster_id = NULL, changed_at = NULL
      WHERE destination = name;
+
     IF active <> cluster THEN
         -- Fences the batches that are in flight to the previous cluster, so that their events go to the new one.
         PERFORM FROM outbox_lane WHERE destination = name ORDER BY lane FOR NO KEY UPDATE;
@@ -103,6 +108,7 @@ BEGIN
     IF step IS NULL THEN
         RETURN;
     END IF;
+
     RAISE LOG 'countersign: the clock was set back by at least %; correcting leases and retry times', step;
     FOR deadline IN SELECT * FROM (VALUES
         ('command_pending',     'owned_until',   interval '30 seconds'),
@@ -142,6 +148,7 @@ BEGIN
     IF EXISTS (SELECT FROM outbox_destination WHERE capability_level > level) THEN
         configured := ARRAY(SELECT destination FROM outbox_destination WHERE capability_level <= level AND can_serve(configured, destination));
     END IF;
+
     SELECT * INTO own FROM outbox_worker WHERE token = own_token;
     since := coalesce(CASE WHEN own.cluster_id = cluster THEN own.cluster_since END, clock_timestamp());
     IF configured IS NOT NULL AND is_leaving THEN
@@ -154,6 +161,7 @@ BEGIN
             END IF;
         END LOOP;
     END IF;
+
     -- A worker without destinations is marked as leaving, so that a relay of an earlier release reserves no lanes for it.
     INSERT INTO outbox_worker (token, worker, workers, lease_until, leaving, knows_formats,
                                lease_duration, destinations, cluster_id, cluster_since, capability_level)
@@ -165,6 +173,7 @@ BEGIN
     IF configured IS NULL THEN
         RETURN;
     END IF;
+
     RETURN QUERY
     SELECT 'REFUSED', c.destination::text COLLATE "default", c.cluster_id, cluster FROM outbox_cluster c
      WHERE c.destination = ANY (configured) AND c.destination <> ALL (admitted) AND c.cluster_id <> cluster

@@ -29,6 +29,7 @@ BEGIN
             SELECT head.w FROM unnest(lanes, limits) AS request (lane, most) CROSS JOIN LATERAL (
                 SELECT w FROM countersign.outbox_waiting w WHERE w.lane = request.lane ORDER BY w.position LIMIT request.most) AS head);
     END IF;
+
     RETURN QUERY
     SELECT l.lane, countersign.revision_here(l.revision), head.positions[:limits[i]], head.bytes[:limits[i]], head.since[:limits[i]],
            last.position, ('x' || encode(last.envelope_sha256, 'hex'))::bit(64)::bigint
@@ -93,6 +94,7 @@ BEGIN
     IF cardinality(in_flight) = 0 AND NOT countersign.any_pending() THEN
         RETURN;
     END IF;
+
     RETURN QUERY
     WITH queued AS MATERIALIZED (
         SELECT head.lane, head.revision, head.last_position, head.last_digest, q.*

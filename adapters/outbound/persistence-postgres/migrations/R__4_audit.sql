@@ -17,6 +17,7 @@ BEGIN
     SELECT number, seal INTO before FROM outbox_audit ORDER BY number DESC LIMIT 1;
     new.number := coalesce(before.number, 0) + 1;
     new.acted_at := clock_timestamp();
+
     new.seal := sha256('countersign.audit.v1\000'::bytea
         || int4send(coalesce(octet_length(before.seal), 0)) || coalesce(before.seal, '')
         || (SELECT string_agg(int4send(octet_length(bytes)) || bytes, '' ORDER BY place)

@@ -83,6 +83,7 @@ BEGIN
                 'YYYY-MM-DD"T"HH24:MI:SS' || coalesce('.FF' || nullif(field ->> 'digits', '0'), '') || '"Z"'), value)
         END;
     END IF;
+
     IF field ? 'json' THEN
         value := coalesce(CASE WHEN kind IN ('text', 'zoned') THEN countersign.converter_string(value) ELSE value END, 'null');
         value := coalesce('{"schema":{' || (field ->> 'schema') || '},"payload":' || value || '}', value);
@@ -112,15 +113,18 @@ BEGIN
     contract := mapping -> 'topics' ->> topic;
     id := columns ->> (mapping #>> '{id,column}');
     aggregate := columns ->> (mapping #>> '{key,column}');
+
     IF contract IS NULL THEN
         RAISE EXCEPTION 'the row was rejected' USING ERRCODE = 'CS001', DETAIL = coalesce(
             'topic ' || to_json(left(topic, 249)) || ' is not in the plan',
             format('column %I, which selects the topic, is null', mapping #>> '{route,field,column}'));
     END IF;
+
     FOR i IN 0..jsonb_array_length(mapping -> 'headers') - 1 LOOP
         headers := headers || jsonb_build_array(jsonb_build_array(
             mapping -> 'headers' -> i -> 'name', field_text(columns, mapping -> 'headers' -> i -> 'field')));
     END LOOP;
+
     payload := jsonb_build_object('key', field_text(columns, mapping -> 'key'),
                                   'value', field_text(columns, mapping -> 'payload'), 'headers', headers);
     IF mapping ? 'timestamp' THEN
@@ -129,6 +133,7 @@ BEGIN
             WHEN 'zoned' THEN floor(extract(epoch FROM millis::timestamptz) * 1000)::bigint
             WHEN 'micros' THEN millis::bigint / 1000 ELSE millis::bigint END);
     END IF;
+
     IF mapping ? 'envelope' THEN
         FOR i IN 0..jsonb_array_length(mapping -> 'envelope') - 1 LOOP
             fields := fields || jsonb_build_array(field_text(columns, mapping -> 'envelope' -> i));
@@ -137,6 +142,7 @@ BEGIN
     ELSIF mapping ? 'encoding' THEN
         payload := payload || jsonb_build_object('encoding', mapping -> 'encoding');
     END IF;
+
     IF aggregate IS NULL OR NOT is_visible(aggregate) THEN
         aggregate := coalesce('sha256:' || encode(sha256(convert_to(aggregate, 'UTF8')), 'hex'), gen_random_uuid()::text);
     END IF;
@@ -170,9 +176,11 @@ BEGIN
         SELECT * INTO route FROM outbox_route WHERE contract_id = event.contract AND payload_version = 1
            AND octet_length(payload) > maximum_payload_bytes;
     END IF;
+
     IF route.open IS NOT TRUE OR record_bytes(event.payload) > route.maximum_payload_bytes THEN
         RETURN append(event.contract, event.aggregate, payload, event_id => event.id);
     END IF;
+
     route.maximum_payload_bytes := octet_length(payload);
     built := build_event_row(event.contract, event.aggregate, payload, event.id, route);
     PERFORM store_events(ARRAY[built]);
@@ -229,6 +237,7 @@ BEGIN
         EXECUTE format('DROP FUNCTION IF EXISTS %s()', function);
         RETURN NULL;
     END IF;
+
     EXECUTE format('CREATE OR REPLACE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp '
                    'SET DateStyle = ISO SET TimeZone = ''UTC'' SET bytea_output = hex AS %L', function, format($body$
 DECLARE
@@ -250,6 +259,7 @@ BEGIN
     VALUES (TG_ARGV[0], sha256(convert_to(captured ->> TG_ARGV[1], 'UTF8')), captured);
     RETURN NULL;
 END$body$, (SELECT relnatts + 1 FROM pg_class WHERE oid = relation), columns_expression(relation, 'new')));
+
     EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', function);
     IF to_regrole('countersign_operator') IS NOT NULL THEN
         EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO countersign_operator', function);
@@ -363,6 +373,7 @@ BEGIN
     IF NOT FOUND THEN
         RAISE EXCEPTION 'table % is not adopted; use the name that `countersign adopt status` shows', adopted USING ERRCODE = 'CS001';
     END IF;
+
     UPDATE outbox_adopted_row
        SET columns = jsonb_build_object(new_name, columns -> old_name) || columns,
            key_hash = CASE WHEN is_key THEN sha256(convert_to(coalesce(columns -> new_name, columns -> old_name) #>> '{}', 'UTF8'))

@@ -41,16 +41,19 @@ BEGIN
     IF before.floor > drawn - 256 OR current_setting('transaction_isolation') <> 'read committed' THEN
         RETURN before.floor;
     END IF;
+
     PERFORM lock_adopted_rows();
     before := read_queue_floor(adopted);
     after := before;
     writers := lock_holders('outbox_adopted_row', 'RowExclusiveLock');
+
     -- A prepared transaction has a new name after a crash.
     IF NOT EXISTS (SELECT FROM unnest(writers) AS open WHERE open = ANY (before.writers) OR open LIKE '-1/%') THEN
         after.closing := greatest(drawn, before.closing);
         after.closed := CASE writers WHEN '{}' THEN after.closing ELSE before.closing END;
         after.writers := writers;
     END IF;
+
     after.floor := least(after.closed + 1, (SELECT number FROM outbox_adopted_row
                                              WHERE adoption = adopted AND state = 'WAITING' AND number >= before.floor ORDER BY number LIMIT 1));
     IF after IS DISTINCT FROM before THEN

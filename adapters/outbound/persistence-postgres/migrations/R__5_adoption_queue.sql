@@ -55,15 +55,18 @@ BEGIN
     done := 0;
     -- Takes the sequence lock before a route is read, as `build_event` does.
     PERFORM nextval('outbox_position');
+
     FOR queued IN SELECT ctid AS place, key_hash, columns FROM outbox_adopted_row WHERE adoption = adopted.name AND state = 'WAITING'
                      AND number >= (SELECT queue_floor(adopted.name)) ORDER BY number LIMIT batch LOOP
         done := done + 1;
         CONTINUE WHEN blocks AND set_row_aside(adopted, queued.place, queued.key_hash, queued.columns, NULL);
+
         -- The concatenation decompresses a large row once, instead of for each field.
         event := row_event(adopted.mapping, queued.columns || '{}');
         IF route.contract_id IS DISTINCT FROM event.contract AND current_setting('transaction_isolation') = 'read committed' THEN
             SELECT * INTO route FROM outbox_route WHERE contract_id = event.contract AND payload_version = 1;
         END IF;
+
         built := build_event_row(event.contract, event.aggregate, event.payload::text, event.id, route);
         events := events || built;
         places := places || queued.place;
@@ -71,6 +74,7 @@ BEGIN
         partial := bytes > 4 << 20;
         EXIT WHEN partial;
     END LOOP;
+
     PERFORM store_events(events);
     DELETE FROM outbox_adopted_row WHERE ctid = ANY (places);
 EXCEPTION WHEN SQLSTATE 'CS001' OR SQLSTATE 'CS002' OR unique_violation OR data_exception OR feature_not_supported OR program_limit_exceeded THEN
@@ -128,6 +132,7 @@ BEGIN
         CONTINUE WHEN (SELECT number FROM outbox_adopted_row
                         WHERE adoption = adopted.name AND state = 'WAITING' AND number >= lowest ORDER BY number LIMIT 1) IS NULL;
         PERFORM lock_adopted_rows();
+
         -- An operator may have changed the mapping while this waited for the lock.
         SELECT * INTO adopted FROM outbox_adoption WHERE name = adopted.name AND state <> 'HOLDING';
         CONTINUE WHEN NOT FOUND;

@@ -33,6 +33,7 @@ BEGIN
                      AND regexp_replace(c.relname, '[0-9]+', '0', 'g') = regexp_replace(name, '[0-9]+', '0', 'g')) THEN
         RETURN true;
     END IF;
+
     -- It is named after the table, and came through a publication of this table alone.
     RETURN nullif(schema = root[1] AND starts_with(name, root[2]) AND EXISTS (
         SELECT FROM pg_publication p WHERE pubname = held.source ->> 'publication' AND NOT puballtables
@@ -72,6 +73,7 @@ BEGIN
         RAISE EXCEPTION 'the connector''s offset % is beyond the end of the WAL, %', greatest(published_commit, published_lsn), held.barrier
             USING ERRCODE = 'CS001', DETAIL = 'it belongs to another server or predates a restore. Delete the connector''s offsets and apply again';
     END IF;
+
     -- A handover that an earlier release began has no copy.
     SELECT slot_name, catalog_xmin INTO slot FROM pg_replication_slots
      WHERE slot_name IN (held.source ->> 'slot', slot_copy_name(held.source ->> 'slot')) AND database = current_database()
@@ -80,16 +82,19 @@ BEGIN
         RAISE EXCEPTION 'replication slot % was dropped or has lost its WAL, so the unpublished rows are unknown', held.source ->> 'slot'
             USING ERRCODE = 'CS001';
     END IF;
+
     -- Without an offset, the original shows what the connector has confirmed since the copy was made.
     IF published_commit IS NULL THEN
         SELECT confirmed_flush_lsn INTO published_commit FROM pg_replication_slots WHERE slot_name = held.source ->> 'slot';
     END IF;
+
     FOR change IN SELECT lsn, xid, data, chr(get_byte(data, 0)) AS kind
                     FROM pg_logical_slot_peek_binary_changes(slot.slot_name, held.barrier, NULL,
                              'proto_version', '1', 'publication_names', quote_ident(held.source ->> 'publication')) LOOP
         IF change.kind = 'B' THEN
             published := '0/0'::pg_lsn + ('x' || encode(substr(change.data, 2, 8), 'hex'))::bit(64)::bigint < published_commit;
         END IF;
+
         CONTINUE WHEN change.kind NOT IN ('R', 'I');
         relation := ('x' || encode(substr(change.data, 2, 4), 'hex'))::bit(32)::bigint;
         IF change.kind = 'R' THEN
@@ -100,6 +105,7 @@ BEGIN
                 qualified[part] := convert_from(substr(change.data, at, length), 'UTF8');
                 at := at + length + 1;
             END LOOP;
+
             at := at + 3;
             names := '{}';
             WHILE at < octet_length(change.data) LOOP
@@ -107,11 +113,13 @@ BEGIN
                 names := names || convert_from(substr(change.data, at + 1, length), 'UTF8');
                 at := at + length + 10;
             END LOOP;
+
             layouts := layouts || jsonb_build_object(relation::text, jsonb_build_object(
                 'name', format('%I.%I', VARIADIC qualified), 'columns', names,
                 'adopted', relation = ANY (tables) OR was_adopted_relation(held, relation, qualified[1], qualified[2], names, slot.catalog_xmin)));
             CONTINUE;
         END IF;
+
         layout := layouts -> relation::text;
         CONTINUE WHEN published OR change.lsn >= held.barrier OR layout ->> 'adopted' = 'false';
         IF change.xid::text::bigint = published_xid % 4294967296 THEN
@@ -121,15 +129,18 @@ BEGIN
                 CONTINUE;
             END IF;
         END IF;
+
         IF layout ->> 'adopted' IS NULL THEN
             RAISE EXCEPTION 'the slot has unpublished rows of %, which may be a former partition of %', layout ->> 'name', adopted
                 USING ERRCODE = 'CS001', DETAIL = format(
                     'to publish them, run `INSERT INTO countersign.outbox_former_partition VALUES (%L, %L, true)` and apply again; '
                     'to skip them, insert false', adopted, layout ->> 'name');
         END IF;
+
         -- Each column is 'n' for null, or 't', a length and the text.
         at := 9;
         texts := '{}';
+
         WHILE at <= octet_length(change.data) LOOP
             IF get_byte(change.data, at - 1) = ascii('t') THEN
                 length := ('x' || encode(substr(change.data, at + 1, 4), 'hex'))::bit(32)::integer;
@@ -140,11 +151,13 @@ BEGIN
                 at := at + 1;
             END IF;
         END LOOP;
+
         columns := jsonb_object(ARRAY(SELECT jsonb_array_elements_text(layout -> 'columns')), texts);
         queued := queued + 1;
         INSERT INTO outbox_adopted_row (adoption, number, key_hash, columns)
         VALUES (adopted, queued - (1::bigint << 62), sha256(convert_to(columns ->> (held.mapping #>> '{key,column}'), 'UTF8')), columns);
     END LOOP;
+
     PERFORM lower_queue_floor(adopted, -(1::bigint << 62));
     DELETE FROM outbox_former_partition WHERE adoption = adopted;
     RETURN queued;

@@ -38,6 +38,7 @@ BEGIN
         new.dispatch_authority := 'CDC';
         new.publication_epoch := active.epoch;
     END IF;
+
     new.cdc_destination := (SELECT destination FROM outbox_route
                              WHERE contract_id = new.contract_id AND payload_version = new.payload_version);
     new.cdc_timestamp := new.created_at AT TIME ZONE 'UTC';
@@ -205,6 +206,7 @@ BEGIN
     IF prepared.epoch = gate.epoch THEN
         RETURN;
     END IF;
+
     SELECT string_agg(blocker, E'\n') INTO blockers FROM (
         SELECT 'the publication authority is not CDC' WHERE gate.authority <> 'CDC'
         UNION ALL
@@ -219,12 +221,15 @@ BEGIN
     IF blockers IS NOT NULL THEN
         RAISE EXCEPTION 'cannot activate CDC' USING ERRCODE = 'CS001', DETAIL = blockers;
     END IF;
+
     UPDATE outbox_cdc_connector SET epoch = gate.epoch WHERE id = prepared.id;
     EXECUTE format('CREATE OR REPLACE TRIGGER cdc_production BEFORE INSERT ON outbox_event FOR EACH ROW '
                    'WHEN (new.lane IS NULL) EXECUTE FUNCTION cdc_stamp(%s)', prepared.id);
+
     -- Logical decoding would report neither statement.
     CREATE OR REPLACE TRIGGER cdc_production_guard BEFORE UPDATE OR TRUNCATE ON outbox_event
         FOR EACH STATEMENT EXECUTE FUNCTION refuse_change();
+
     -- Named so that they fire after the trigger `route`.
     CREATE OR REPLACE TRIGGER verify_cdc AFTER INSERT OR UPDATE ON outbox_destination
         FOR EACH STATEMENT EXECUTE FUNCTION cdc_guard_catalog();
@@ -261,6 +266,7 @@ BEGIN
     IF NOT FOUND THEN
         RETURN;
     END IF;
+
     UPDATE outbox_cdc_connector c SET covered_lsn = covered, covered_at = clock_timestamp()
      WHERE c.id = connector AND covered > coalesce(c.covered_lsn, '0/0');
     UPDATE outbox_cdc_proof p SET connect_lsn = connect_lsn, slot_lsn = slot_lsn, proved_at = clock_timestamp()
@@ -288,6 +294,7 @@ BEGIN
       FROM (SELECT e.position, r.key = convert_to(e.partition_key_text, 'UTF8') AND r.hash = e.envelope_sha256
                                AND coalesce(e.cdc_destination = route.destination, true) AS same
               FROM unnest(ids, keys, hashes) AS r (id, key, hash) JOIN outbox_event e ON e.event_id = r.id COLLATE "C") AS compared;
+
     WITH gone AS (
         DELETE FROM outbox_cdc_pending u WHERE u.connector = connector AND u.position = ANY (equal) RETURNING u.position
     )
@@ -296,6 +303,7 @@ BEGIN
            sha256(string_agg(e.envelope_sha256, '' ORDER BY position)), pg_current_wal_insert_lsn()
       FROM gone JOIN outbox_event e USING (position) HAVING count(*) > 0
     RETURNING p.events INTO confirmed;
+
     UPDATE outbox_cdc_pending u SET mismatched = true WHERE u.connector = connector AND u.position = ANY (different);
     UPDATE outbox_cdc_topic t SET offsets = offsets, matched = t.matched + coalesce(confirmed, 0)
      WHERE t.connector = connector AND t.topic = topic;
@@ -328,12 +336,14 @@ BEGIN
                              WHERE c.id = connector AND s.active) THEN
         RAISE EXCEPTION 'cannot backfill' USING ERRCODE = 'CS001', DETAIL = 'the connector is still streaming; stop it first';
     END IF;
+
     WITH gone AS (
         DELETE FROM outbox_cdc_pending u WHERE u.connector = connector AND u.position = ANY (ARRAY(
             SELECT o.position FROM outbox_cdc_pending o WHERE o.connector = connector ORDER BY o.position LIMIT most))
         RETURNING u.position
     )
     SELECT count(*), coalesce(array_agg(position), '{}') INTO taken, positions FROM gone;
+
     IF NOT approved AND EXISTS (
         SELECT FROM outbox_event e JOIN outbox_contract c USING (contract_id, payload_version)
          WHERE e.position = ANY (positions) AND e.created_at + c.requeue_horizon <= clock_timestamp()
@@ -341,6 +351,7 @@ BEGIN
         RAISE EXCEPTION 'cannot backfill' USING ERRCODE = 'CS001', DETAIL =
             'some events are older than their requeue horizon, so inboxes may not recognize a duplicate; pass --approval';
     END IF;
+
     resent := resend(positions);
     PERFORM republish_successors('cdc-backfill-' || connector, positions, taken < most);
     IF taken < most THEN
@@ -365,6 +376,7 @@ BEGIN
         RAISE EXCEPTION 'cannot remove the connector' USING ERRCODE = 'CS001',
             DETAIL = 'it is the publication authority; cut over to polling first';
     END IF;
+
     FOR name IN SELECT tgname FROM pg_trigger
                  WHERE tgrelid = 'outbox_event'::regclass AND starts_with(tgname, 'cdc_' || leaving.role) LOOP
         PERFORM hold_appends();
@@ -377,6 +389,7 @@ BEGIN
             EXECUTE format('ALTER TABLE outbox_event DISABLE TRIGGER %I', name);
         END;
     END LOOP;
+
     IF leaving.epoch IS NOT NULL AND EXISTS (SELECT FROM outbox_cdc_pending u WHERE u.connector = connector) THEN
         PERFORM cdc_report_gap(connector, 'RETIRED_EARLY');
     END IF;
@@ -398,6 +411,7 @@ BEGIN
     IF NOT FOUND THEN
         RETURN;
     END IF;
+
     EXECUTE format('DROP PUBLICATION IF EXISTS %I', retired.name);
     IF retired.epoch IS NULL THEN
         DELETE FROM outbox_cdc_pending u WHERE u.connector = connector;

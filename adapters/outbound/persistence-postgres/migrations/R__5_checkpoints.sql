@@ -81,6 +81,7 @@ BEGIN
     IF saved.truncated THEN
         RETURN saved.next_offset;
     END IF;
+
     checkpoint := saved.next_offset;
     -- A consumer that was renamed and kept its group continues from the checkpoint of its former name.
     IF saved.checkpointed IS NOT TRUE THEN
@@ -88,11 +89,13 @@ BEGIN
           FROM inbox_partition p JOIN inbox_subscription s USING (consumer_id, topic)
          WHERE (p.topic, p.partition, p.group_id) = (topic_name, part, group_name) AND s.topic_id IS NOT DISTINCT FROM incarnation;
     END IF;
+
     -- Every record of an added partition is owed, so the deletion of its first ones is a truncation.
     is_added := is_added AND saved.partition IS NULL AND checkpoint IS NULL;
     IF is_added THEN
         checkpoint := 0;
     END IF;
+
     IF commit_offset IS NULL AND is_added THEN
         resumed := 0;
     ELSIF commit_offset IS NULL THEN
@@ -106,6 +109,7 @@ BEGIN
         resumed := checkpoint;
         action := 'offset_rewound';
     END IF;
+
     INSERT INTO inbox_partition (consumer_id, topic, partition, group_id, next_offset, truncated, checkpointed)
     VALUES (consumer, topic_name, part, group_name, resumed, false, true)
         ON CONFLICT (consumer_id, topic, partition) DO UPDATE SET group_id = group_name, next_offset = resumed, checkpointed = true;
@@ -159,10 +163,12 @@ BEGIN
     ELSE
         SELECT checkpoints INTO saved FROM inbox_replay WHERE replay_id = replay FOR NO KEY UPDATE;
     END IF;
+
     IF saved IS NULL OR EXISTS (SELECT FROM unnest(partitions, previous) AS given (part, passed)
                                  WHERE inbox_lost_progress((saved ->> part::text)::bigint, passed, epoch)) THEN
         RETURN false;
     END IF;
+
     IF replay IS NULL THEN
         UPDATE inbox_partition p SET next_offset = given.next_offset
           FROM unnest(partitions, finished) AS given (part, next_offset)
@@ -226,11 +232,14 @@ BEGIN
     IF NOT FOUND THEN
         RETURN;
     END IF;
+
     INSERT INTO inbox_subscription (consumer_id, topic, group_id) VALUES (consumer, new_topic, group_name)
         ON CONFLICT (consumer_id, topic) DO NOTHING;
+
     -- The destination has returned to a topic that it used before.
     UPDATE inbox_subscription SET moved_to = NULL, moved_at = NULL, moved_tick = NULL
      WHERE (consumer_id, topic) = (consumer, new_topic) AND moved_at IS NOT NULL AND source.moved_to IS DISTINCT FROM new_topic;
+
     UPDATE inbox_hold
        SET topic = new_topic, record_offset = -came,
            scope = CASE WHEN record_key IS NULL THEN convert_to(partition || '/' || -came, 'UTF8') ELSE scope END,
@@ -241,13 +250,16 @@ BEGIN
            original_offset = coalesce(original_offset, record_offset)
      WHERE (consumer_id, effect_generation, topic) = (consumer, 0, old_topic);
     GET DIAGNOSTICS transferred = ROW_COUNT;
+
     WITH ended AS (
         UPDATE inbox_replay SET state = 'CANCELLED', trouble = 'the subscription moved to topic ' || new_topic
          WHERE (consumer_id, topic) = (consumer, old_topic) AND state NOT IN ('DONE', 'CANCELLED') RETURNING replay_id
     )
     SELECT coalesce(array_agg(replay_id), '{}') INTO cancelled FROM ended;
+
     UPDATE inbox_subscription SET moved_to = new_topic, moved_at = clock_timestamp(), moved_tick = nextval('logical_clock')
      WHERE (consumer_id, topic) = (consumer, old_topic);
+
     -- Several members can finish at once.
     IF source.moved_to IS DISTINCT FROM new_topic OR transferred > 0 THEN
         PERFORM audit_offset_change('topic_moved', consumer, json_build_object(

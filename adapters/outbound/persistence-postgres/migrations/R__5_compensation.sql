@@ -159,19 +159,23 @@ BEGIN
       FROM outbox_bulk b JOIN outbox_bulk_item i USING (bulk_id), outbox_contract c
      WHERE b.bulk_id = bulk AND b.state = 'RUNNING' AND i.position = place
        AND c.contract_id = failed.contract_id AND c.payload_version = coalesce((b.filter::jsonb ->> 'toVersion')::integer, failed.payload_version);
+
     expired := target.payload_version = failed.payload_version;
     appended := coalesce(delivery.appended_at, failed.created_at);
     header := head(failed.envelope_bytes);
+
     -- A UUID of version 8 that depends only on the failed event. After a restore, a repeated compensation therefore
     -- produces the same event, and inboxes ignore it.
     replacement := overlay(overlay(left(encode(sha256('countersign.replacement.v1\000'::bytea || failed.envelope_sha256), 'hex'), 32)
                                    PLACING '8' FROM 13) PLACING '8' FROM 17)::uuid;
+
     SELECT e.aggregate_event_index + 1::bigint INTO index FROM outbox_event e
      WHERE (e.aggregate_sequence, e.partition_key_text) = (failed.aggregate_sequence, failed.partition_key_text)
        AND e.aggregate_event_index >= failed.aggregate_event_index
        AND NOT EXISTS (SELECT FROM outbox_event n WHERE (n.aggregate_sequence, n.partition_key_text, n.aggregate_event_index)
                                                       = (e.aggregate_sequence, e.partition_key_text, e.aggregate_event_index + 1::bigint))
      ORDER BY e.aggregate_event_index LIMIT 1;
+
     refusal := CASE
         WHEN failed.lane IS NULL OR delivery.resent_at IS NOT NULL OR expired AND NOT was_never_sent(place)
           OR NOT EXISTS (SELECT FROM outbox_parked WHERE position = place
@@ -187,6 +191,7 @@ BEGIN
         WHEN has_cdc_guard() THEN 'a CDC connector guards the outbox; run `countersign cdc remove`, then preview the compensation again'
         WHEN index > 2147483647 OR EXISTS (SELECT FROM outbox_event WHERE event_id = replacement)
             THEN 'the replacement''s id or event index is not available; compensate the event with an event of your own' END;
+
     IF refusal IS NOT NULL THEN
         replacement := NULL;
         RETURN;
@@ -200,11 +205,13 @@ BEGIN
         header #> '{aggregate,type}', header #> '{aggregate,id}', header #> '{aggregate,sequence}', index,
         header -> 'occurredAt', header -> 'correlationId', header -> 'eventId', ',"tenantId":' || (header -> 'tenantId')::text), 'UTF8')
         || substring(failed.envelope_bytes FROM position(',"contentType":'::bytea IN failed.envelope_bytes));
+
     UPDATE outbox_event
        SET event_id = replacement, payload_version = target.payload_version, aggregate_event_index = index, vouched = vouched AND expired,
            envelope_bytes = envelope, envelope_sha256 = sha256(hashed || int4send(octet_length(envelope)) || envelope),
            created_by = session_user
      WHERE position = place;
+
     DELETE FROM outbox_delivery WHERE position = place;
     UPDATE outbox_parked SET blocks = target.ordered WHERE position = place;
     UPDATE outbox_waiting SET bytes = octet_length(envelope), since = clock_timestamp() WHERE lane = its_lane AND position = place;
@@ -212,6 +219,7 @@ BEGIN
     failed.position := nextval('outbox_position');
     failed.created_at := clock_timestamp();
     INSERT INTO outbox_event VALUES (failed.*);
+
     INSERT INTO outbox_delivery (position, delivery_generation, row_version, state, certainty, failure_class, reason,
                                  contract_id, destination, tenant_scope, aggregate_id, appended_at, failures)
     VALUES (failed.position, coalesce(delivery.delivery_generation, 1), coalesce(delivery.row_version, 0) + 1, 'COMPENSATED',
@@ -219,6 +227,7 @@ BEGIN
             coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}', appended, event_failures(delivery)),
            (place, 1, 0, 'READY', NULL, NULL, NULL, failed.contract_id, target.destination,
             coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}', failed.created_at, NULL);
+
     IF expired THEN
         -- Fails the next expired event, which would otherwise be released and sent under its old id before its turn comes.
         INSERT INTO outbox_delivery AS d (position, state, certainty, failure_class, reason, contract_id, destination, tenant_scope, aggregate_id)
@@ -231,12 +240,14 @@ BEGIN
                row_version = d.row_version + 1, written_at = excluded.written_at
          WHERE d.state = 'READY';
     END IF;
+
     INSERT INTO outbox_legal_hold (position, held_at) SELECT failed.position, held_at FROM outbox_legal_hold WHERE position = place;
     -- Another bulk action selected the failed event, and must not act on its replacement.
     UPDATE outbox_bulk_item SET position = failed.position
      WHERE position = place AND bulk_id = ANY (ARRAY(
             SELECT b.bulk_id FROM outbox_bulk b
              WHERE b.bulk_id <> bulk AND b.state IN ('PREVIEWED', 'RUNNING', 'PAUSED') AND b.done_to < place));
+
     -- A shadow connector captures only inserts, so it cannot prove a replacement.
     DELETE FROM outbox_cdc_pending
      WHERE connector = ANY (ARRAY(SELECT id FROM outbox_cdc_connector)) AND position IN (place, failed.position);

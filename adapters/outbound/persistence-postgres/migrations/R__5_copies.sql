@@ -67,6 +67,7 @@ BEGIN
     IF name <> own_group(name) THEN
         RETURN NULL;
     END IF;
+
     INSERT INTO inbox_group (group_id, cluster_id, instance) VALUES (name, cluster, '') ON CONFLICT DO NOTHING;
     SELECT * INTO STRICT stored FROM inbox_group WHERE group_id = name AND cluster_id = cluster FOR NO KEY UPDATE;
     g := stored;
@@ -83,15 +84,18 @@ BEGIN
                                 >= takeover_delay(g.rival_seen_at - g.refused_since) THEN
         SELECT NULL, NULL, NULL, NULL INTO g.rival_rank, g.rival_host, g.rival_seen_at, g.refused_since;
     END IF;
+
     IF g.refused_since IS NOT NULL THEN
         g.rank := NULL;
     ELSIF g.rank IS NULL AND joining
       AND NOT EXISTS (SELECT FROM inbox_group WHERE refused_since IS NOT NULL AND (group_id, cluster_id) <> (name, cluster)) THEN
         g.rank := greatest((extract(epoch FROM clock_timestamp()) * 1000000)::bigint, g.highest_rank + 1);
     END IF;
+
     IF ranks IS NOT NULL OR g.rank IS NOT NULL THEN
         g.instance := here;
     END IF;
+
     g.highest_rank := greatest(g.highest_rank, g.rank, g.rival_rank);
     IF g IS DISTINCT FROM stored THEN
         UPDATE inbox_group
@@ -157,12 +161,15 @@ BEGIN
     UPDATE outbox_gate g SET store_id = DEFAULT FROM (SELECT store_id FROM outbox_gate FOR UPDATE) AS before
     RETURNING before.store_id INTO STRICT former;
     INSERT INTO outbox_former_store (store_id) VALUES (former);
+
     -- A running republish or requeue would queue more of the original's events.
     WITH paused AS (UPDATE outbox_bulk SET state = 'PAUSED' WHERE state = 'RUNNING' RETURNING bulk_id)
     SELECT coalesce(array_agg(bulk_id ORDER BY bulk_id), '{}') INTO bulks FROM paused;
+
     -- The copy chooses its own Kafka cluster, and the original answers for the events that were missing.
     DELETE FROM outbox_cluster;
     DELETE FROM outbox_discrepancy;
+
     -- These would go on reading the original's topics.
     UPDATE outbox_verification SET state = 'FAILED', run = NULL, error = 'the outbox was detached' WHERE state IN ('PENDING', 'RUNNING');
     UPDATE inbox_replay SET state = 'CANCELLED', trouble = 'the outbox was detached' WHERE state NOT IN ('DONE', 'CANCELLED');
@@ -175,6 +182,7 @@ BEGIN
     SELECT e.partition_key_text, e.position, false FROM dequeued JOIN outbox_event e USING (position);
     UPDATE outbox_parked SET blocks = false WHERE blocks AND position > 0;
     DELETE FROM outbox_release;
+
     INSERT INTO outbox_delivery AS d (position, state, reason, contract_id, destination, tenant_scope, aggregate_id)
     SELECT e.position, 'HOLD', 'inherited from the original database and set aside by `outbox detach`', e.contract_id,
            header ->> 'logicalDestination', coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}'
@@ -192,6 +200,7 @@ BEGIN
                             FROM unnest(groups) AS name);
     UPDATE inbox_subscription SET group_id = own_group(group_id);
     UPDATE inbox_partition SET group_id = own_group(group_id);
+
     RETURN json_build_object('formerStoreId', left(former::text, 8), 'storeId', (SELECT left(store_id::text, 8) FROM outbox_gate),
                              'heldEvents', held, 'suspendedSchedules', future, 'pausedBulkActions', bulks);
 END $$;

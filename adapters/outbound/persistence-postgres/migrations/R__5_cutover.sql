@@ -48,11 +48,13 @@ BEGIN
                 USING ERRCODE = 'CS010';
         END IF;
     END IF;
+
     -- Only this cutover stops the connector first, and proves or backfills its events.
     IF switches AND cdc_is_active() AND NOT (by_runner AND (SELECT kind = 'to-polling' FROM cutover WHERE id = active)) THEN
         RAISE EXCEPTION 'a managed CDC connector is the publisher; switch with `countersign cutover plan --to polling`'
             USING ERRCODE = 'CS010';
     END IF;
+
     IF unfreezes THEN
         UPDATE cutover SET frozen_at = NULL, freeze_millis = extract(epoch FROM clock_timestamp() - frozen_at) * 1000
          WHERE frozen_at IS NOT NULL;

@@ -35,6 +35,7 @@ BEGIN
             SELECT position INTO next FROM outbox_event WHERE position < job.next_position ORDER BY position DESC OFFSET 49999 LIMIT 1;
         END IF;
     END IF;
+
     next := coalesce(positions[1000], next);
     positions := ARRAY(SELECT e.position FROM outbox_event e, LATERAL (SELECT head(e.envelope_bytes)::json OFFSET 0) AS parsed (header)
                         WHERE e.position = ANY (positions) AND erasure_covers(job, header));
@@ -195,6 +196,7 @@ BEGIN
                'undelivered', count(*) FILTER (WHERE NOT kept AND state IN ('READY', 'EXHAUSTED', 'HOLD')))),
            add_counts(job.matches, (SELECT jsonb_object_agg(name, count) FROM (SELECT name, count(*) FROM event GROUP BY name) AS groups))
       INTO job.preview, job.matches FROM event;
+
     job.next_position := page.next;
     IF page.next IS NULL THEN
         job.preview := job.preview || jsonb_build_object('heldRecords', (SELECT count(*) FROM erasure_records(job)));
@@ -218,6 +220,7 @@ BEGIN
         SELECT max(position) INTO in_flight FROM outbox_status s
          WHERE position = ANY (page.positions) AND in_flight_until IS NOT NULL
            AND NOT EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = s.position);
+
         WITH event AS MATERIALIZED (
             SELECT s.*, s.head::json AS header, EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = s.position) AS kept
               FROM outbox_status s WHERE s.position = ANY (page.positions) AND s.position > coalesce(in_flight, 0)
@@ -241,6 +244,7 @@ BEGIN
                    'events', count(*) FILTER (WHERE NOT kept), 'legalHolds', count(*) FILTER (WHERE kept),
                    'undelivered', count(*) FILTER (WHERE NOT kept AND state IN ('READY', 'EXHAUSTED', 'HOLD'))))
           INTO gone, job.offsets, job.erased FROM event;
+
         DELETE FROM outbox_waiting w USING outbox_event_lane e
          WHERE e.position = ANY (gone) AND (w.part, w.lane, w.position) = (e.position >> 16 & 7, e.lane, e.position);
         GET DIAGNOSTICS pending = ROW_COUNT;
@@ -249,12 +253,15 @@ BEGIN
         DELETE FROM outbox_cdc_pending WHERE connector = ANY (ARRAY(SELECT id FROM outbox_cdc_connector)) AND position = ANY (gone);
         DELETE FROM outbox_delivery WHERE position = ANY (gone);
         DELETE FROM outbox_placement WHERE position = ANY (gone);
+
         -- A legal hold that is placed meanwhile fails this statement, and the step is repeated.
         DELETE FROM outbox_event WHERE position = ANY (gone);
+
         -- Stops a worker from sending an event that it has already fetched (L6).
         UPDATE outbox_lane SET revision = revision + 1 WHERE pending > 0 OR keys IS NOT NULL;
         PERFORM release_scope(key) FROM unnest(keys) AS key WHERE EXISTS (SELECT FROM outbox_parked WHERE partition_key_text = key);
     END IF;
+
     job.next_position := coalesce(in_flight + 1, page.next);
     IF in_flight IS NOT NULL THEN
         job.waiting_for := 'the relay to finish sending one of its events';
@@ -280,6 +287,7 @@ BEGIN
             job.phase := 'RECORDS';
             RETURN;
         END IF;
+
         WITH batch AS MATERIALIZED (
             SELECT o.*
               FROM (SELECT destination, array_agg(position) AS positions FROM outbox_erased_event WHERE position = ANY (page) GROUP BY 1) AS m
@@ -309,6 +317,7 @@ BEGIN
                               ORDER BY incarnation DESC LIMIT 1) AS t ON true
          WHERE m.erasure_id = job.erasure_id;
         GET DIAGNOSTICS listed = ROW_COUNT;
+
         job.offsets := job.offsets + listed;
         job.next_position := page[cardinality(page)] + 1;
     END LOOP;
@@ -334,10 +343,12 @@ BEGIN
                                              = (place.record_offset, place.partition, coalesce(h.original_topic, h.topic))
                                         OFFSET 0) AS known WHERE erasure_id = job.erasure_id);
         GET DIAGNOSTICS listed = ROW_COUNT;
+
         job.offsets := job.offsets + listed;
         PERFORM discard_record(h);
         erased := erased + 1;
     END LOOP;
+
     job.erased := add_counts(job.erased, jsonb_build_object('heldRecords', erased));
     IF erased < 5000 THEN
         job.phase := 'SOURCES';
@@ -386,6 +397,7 @@ BEGIN
     ELSIF job.phase = 'RECORDS' THEN
         job := erase_records(job);
     END IF;
+
     UPDATE outbox_erasure
        SET (state, phase, next_position, batches_to, waiting_for, advanced_at, matches, preview, erased, offsets)
          = (job.state, job.phase, job.next_position, job.batches_to, job.waiting_for, clock_timestamp(), job.matches, job.preview,
@@ -414,6 +426,7 @@ BEGIN
                    AND o.envelope_bytes <> 'erased'
                    AND NOT EXISTS (SELECT FROM outbox_event e JOIN outbox_legal_hold USING (position) WHERE e.event_id = o.event_id COLLATE "C")
             $query$, old) INTO event_ids USING job.aggregate_id, job.aggregate_type, job.tenant_scope;
+
             CONTINUE WHEN event_ids IS NULL;
             -- Other tables of layout 1 refer to these rows, so they stay without their envelopes.
             EXECUTE format('ALTER TABLE %s DISABLE TRIGGER outbox_event_insert_only', old);
@@ -425,13 +438,16 @@ BEGIN
                                      old, SQLSTATE);
         END;
     END LOOP;
+
     IF (job.erased ->> 'legalHolds')::bigint > 0 THEN
         notes := notes || format('Events under a legal hold were kept: %s. Remove their holds and request another erasure.',
                                  job.erased ->> 'legalHolds');
     END IF;
+
     IF job.offsets > 0 THEN
         notes := notes || format('Kafka keeps the records that were sent, until their topics'' retention deletes them: %s.', job.offsets);
     END IF;
+
     SELECT string_agg(DISTINCT d.consumer_id, ', ') INTO consumers
       FROM inbox_dead_letter d JOIN outbox_erased_event m USING (position) WHERE m.erasure_id = id;
     IF consumers IS NOT NULL THEN
@@ -440,13 +456,16 @@ BEGIN
     IF EXISTS (SELECT FROM command_session WHERE session <> 'operators') OR EXISTS (SELECT FROM interaction_operation) THEN
         notes := notes || 'Command sessions and NATS operations keep their own inputs and results. They name no aggregate or tenant, so they were not changed.'::text;
     END IF;
+
     IF EXISTS (SELECT FROM outbox_bulk WHERE filter::json ->> 'aggregate' = job.aggregate_id) THEN
         notes := notes || 'A bulk action selected this aggregate by its id. That action and its audit rows keep the id, but no payload.'::text;
     END IF;
+
     UPDATE outbox_erasure
        SET state = 'DONE', aggregate_id = NULL, finished_at = clock_timestamp(), remaining = notes,
            erased = add_counts(erased, jsonb_build_object('sourceRows', source_rows))
      WHERE erasure_id = id RETURNING * INTO job;
+
     PERFORM set_config('lock_timeout', '0', true);
     INSERT INTO outbox_audit (operator, permission, reference, command_id, act, subject, details)
     VALUES (job.applied_by, 'outbox:disposition:destructive', job.reference, id, 'finish_erasure', id, jsonb_strip_nulls(job.erased || jsonb_build_object(
@@ -476,6 +495,7 @@ BEGIN
         RETURN EXISTS (SELECT FROM outbox_erasure
                         WHERE state IN ('COUNTING', 'RUNNING') AND waiting_for IS NULL AND coalesce(erasure_id = id, true));
     END IF;
+
     FOR adopted IN SELECT * FROM outbox_adoption WHERE erasure_row_key(job) IS NOT NULL ORDER BY name LOOP
         BEGIN
             view := adopted.mapping -> 'view';
@@ -497,6 +517,7 @@ BEGIN
                                          adopted.name, SQLSTATE, adopted.mapping #>> '{key,column}');
         END;
     END LOOP;
+
     PERFORM finish_erasure(job.erasure_id, total, notes);
     RETURN true;
 END $$;

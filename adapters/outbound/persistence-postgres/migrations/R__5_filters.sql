@@ -41,6 +41,7 @@ BEGIN
         UPDATE inbox_filter f SET until_offsets = next_offsets
          WHERE (f.consumer_id, f.topic) = (consumer, topic_name) AND f.until_offsets IS NULL
            AND (f.cluster_id = cluster) IS NOT FALSE AND (f.topic_id = id) IS NOT FALSE AND seconds_from_now(f.last_seen_at) > 60;
+
         -- A replica of 0.1.2 or earlier does not wait. What it filtered out is no longer owed once no replica accepts it.
         IF FOUND THEN
             DELETE FROM outbox_discrepancy d USING outbox_event e

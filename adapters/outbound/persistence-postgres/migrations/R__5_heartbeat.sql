@@ -80,6 +80,7 @@ BEGIN
         INSERT INTO inbox_hold_count (consumer_id, effect_generation, topic, partition, records, changes)
         SELECT consumer_id, effect_generation, topic, partition, sum(records), sum(changes) FROM merged GROUP BY 1, 2, 3, 4;
     END IF;
+
     RETURN QUERY
     WITH retrying AS MATERIALIZED (
         SELECT DISTINCT consumer_id, concat_ws('/', effect_generation, partition, topic) AS name

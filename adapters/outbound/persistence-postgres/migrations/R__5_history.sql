@@ -51,29 +51,35 @@ BEGIN
                 WHERE indexed_below >= coalesce(complete, 0) AND swept_at > clock_timestamp() - interval '10 minutes') THEN
         RETURN false;
     END IF;
+
     INSERT INTO outbox_history_progress DEFAULT VALUES ON CONFLICT DO NOTHING;
     SELECT * INTO progress FROM outbox_history_progress FOR UPDATE SKIP LOCKED;
     IF NOT FOUND THEN
         RETURN false;
     END IF;
+
     before := progress;
     IF progress.indexed_below >= progress.closed_below AND complete > progress.closed_below THEN
         progress.closed_below := complete;
         progress.writers := open_writers();
     END IF;
+
     IF writers_ended(progress.writers) THEN
         progress.writers := '{}';
     END IF;
+
     -- An import of layout 1 draws its positions in one transaction and fills them in later ones.
     IF progress.writers <> '{}' OR EXISTS (SELECT FROM layout1_plan) THEN
         most := 0;
     END IF;
+
     FOR step IN 1..most LOOP
         SELECT min(position) / 960 * 960 INTO start FROM outbox_event WHERE position >= progress.indexed_below;
         IF start < progress.closed_below IS NOT TRUE THEN
             progress.indexed_below := progress.closed_below;
             EXIT;
         END IF;
+
         -- Offsets count from 1, so that no entry equals a hash.
         INSERT INTO outbox_history_index
         SELECT start, bit_or(contract_bit(contract_id)),
@@ -86,17 +92,20 @@ BEGIN
            SET contracts = excluded.contracts, earliest = excluded.earliest, latest = excluded.latest, entries = excluded.entries;
         progress.indexed_below := start + 960;
     END LOOP;
+
     IF progress.swept_at <= clock_timestamp() - interval '10 minutes' THEN
         DELETE FROM outbox_history_index i
          WHERE (SELECT min(position) FROM outbox_event WHERE position >= i.first_position) < i.first_position + 960 IS NOT TRUE;
         DELETE FROM inbox_dead_letter d WHERE NOT EXISTS (SELECT FROM outbox_event e WHERE e.position = d.position);
         progress.swept_at := clock_timestamp();
     END IF;
+
     IF progress <> before THEN
         UPDATE outbox_history_progress
            SET indexed_below = progress.indexed_below, closed_below = progress.closed_below, writers = progress.writers,
                swept_at = progress.swept_at;
     END IF;
+
     -- Delivery comes first: beside a backlog, the caller pauses between steps.
     RETURN most > 0 AND progress.indexed_below < greatest(progress.closed_below, complete)
        AND NOT EXISTS (SELECT FROM outbox_waiting OFFSET 10000);
@@ -143,6 +152,7 @@ BEGIN
            AND (contract IS NULL OR e.contract_id = contract)
            AND (term IS NULL OR e.event_id = event OR envelope_term(e.envelope_bytes) = term)
          ORDER BY e.position);
+
     IF filter ->> 'destinations' IS NOT NULL OR filter ->> 'tenants' IS NOT NULL THEN
         matches := ARRAY(
             SELECT e.position FROM outbox_event e, LATERAL (SELECT head(e.envelope_bytes)::json OFFSET 0) AS parsed (header)
@@ -151,6 +161,7 @@ BEGIN
                AND (filter ->> 'tenants' IS NULL OR filter -> 'tenants' ? coalesce(header ->> 'tenantId', 'system'))
              ORDER BY e.position);
     END IF;
+
     IF filter ->> 'state' IS NOT NULL THEN
         matches := ARRAY(SELECT s.position FROM outbox_status s
                           WHERE s.position = ANY (matches) AND s.state = filter ->> 'state' ORDER BY s.position);
@@ -189,6 +200,7 @@ BEGIN
             high + 1, (SELECT min(position) FROM outbox_parked WHERE position > 0),
             (SELECT min((SELECT min(w.position) FROM outbox_waiting w WHERE w.lane = l.lane)) FROM outbox_lane l)));
     END IF;
+
     -- Each round reads one range of 960 positions, and skips those that cannot match.
     WHILE low <= high LOOP
         IF tracked AND newest_first THEN
@@ -201,6 +213,7 @@ BEGIN
             SELECT min(position) INTO start FROM outbox_event WHERE position BETWEEN low AND high;
         END IF;
         EXIT WHEN start IS NULL;
+
         start := start / 960 * 960;
         hits := NULL;
         IF start < indexed AND newest_first THEN
@@ -218,6 +231,7 @@ BEGIN
              ORDER BY first_position LIMIT 1;
             start := coalesce(start, indexed);
         END IF;
+
         IF tracked THEN
             batch := ARRAY(SELECT position FROM outbox_delivery WHERE state = wanted AND position BETWEEN start AND start + 959);
         ELSIF hits IS NOT NULL THEN
@@ -225,6 +239,7 @@ BEGIN
         ELSE
             batch := ARRAY(SELECT generate_series(start, start + 959));
         END IF;
+
         batch := matching_events(ARRAY(SELECT one FROM unnest(batch) AS one
                                         WHERE one BETWEEN greatest(low, start) AND least(high, start + 959)), filter);
         IF newest_first THEN
@@ -234,6 +249,7 @@ BEGIN
             positions := positions || batch;
             low := start + 960;
         END IF;
+
         -- One match beyond the page shows that another page exists.
         IF cardinality(positions) > most THEN
             positions := positions[:most];

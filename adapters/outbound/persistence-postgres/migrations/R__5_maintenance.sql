@@ -98,6 +98,7 @@ BEGIN
             CONTINUE WHEN pg_relation_size(part) = 0;
             EXECUTE format('SELECT NOT EXISTS (SELECT FROM %s)', part) INTO empty;
             SELECT last_value INTO latest FROM outbox_position;
+
             IF number <> latest >> 16 & 7 THEN
                 CONTINUE WHEN NOT empty;
                 PERFORM lock_unless_pinned(part);
@@ -107,6 +108,7 @@ BEGIN
                 END IF;
                 EXIT;
             END IF;
+
             -- This partition receives the appends. Once it holds a few thousand dead rows, or a long transaction pins
             -- it, the sequence skips to the next empty partition so that this one can be truncated later.
             IF pg_relation_size(part) > 1 << 18 AND (empty OR EXISTS (
@@ -172,6 +174,7 @@ BEGIN
             EXIT WHEN budget <= 0;
         END LOOP;
     END IF;
+
     DELETE FROM outbox_worker WHERE lease_until < clock_timestamp() - interval '1 day';
     IF coalesce(may_truncate, NOT has_standby()) THEN
         PERFORM truncate_drained();
@@ -263,6 +266,7 @@ BEGIN
     IF orphans = '{}' THEN
         RETURN orphans;
     END IF;
+
     PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
     UPDATE outbox_lane SET revision = revision + 1;
     WITH pending AS (
@@ -279,6 +283,7 @@ BEGIN
            ARRAY(TABLE pending UNION SELECT position FROM parked
                  UNION SELECT position FROM deliveries WHERE state IN ('EXHAUSTED', 'HOLD', 'LEGACY_RECORDED_UNVERIFIED') ORDER BY 1)
       INTO keys, unresolved;
+
     PERFORM release_scope(key) FROM unnest(keys) AS key WHERE EXISTS (SELECT FROM outbox_parked WHERE partition_key_text = key);
     RETURN unresolved;
 END $$;
@@ -309,6 +314,7 @@ BEGIN
             event_ids := ARRAY(SELECT event_id FROM deleted WHERE position = ANY (unresolved[:100]) ORDER BY position);
         END IF;
     END IF;
+
     PERFORM audit_deleted_events(unresolved, event_ids);
     RETURN NULL;
 END $$;

@@ -32,11 +32,13 @@ BEGIN
     ELSIF NOT has_schema_privilege((SELECT relnamespace FROM pg_class WHERE oid = (plan ->> 'table')::regclass), 'CREATE') THEN
         RETURN NEXT format('the database user needs CREATE on the schema of %s, for the trigger''s function', plan ->> 'table');
     END IF;
+
     RETURN QUERY EXECUTE format($query$
         SELECT format('view %%s has %%s rows with the unknown status %%s; map them to PENDING, FAILED, DEAD, PUBLISHED or IN_FLIGHT',
                       $1, count(*), coalesce(to_json(left(status, 64))::text, 'null'))
           FROM %1$s v WHERE (status IN ('PENDING', 'FAILED', 'DEAD', 'PUBLISHED', 'IN_FLIGHT')) IS NOT TRUE GROUP BY status LIMIT 5
     $query$, polled_view(plan)) USING view ->> 'name';
+
     RETURN QUERY EXECUTE format($query$
         SELECT format('view %%s has %%s rows for the topic %%s, which is not in the plan; add it with `adopt plan --topic`, or change the view',
                       $1, sum(count), coalesce(to_json(left(topic, 249))::text, 'null'))
@@ -45,6 +47,7 @@ BEGIN
          WHERE ($4 ? topic) IS NOT TRUE GROUP BY topic LIMIT 5
     $query$, polled_view(plan), route #>> '{field,column}')
     USING view ->> 'name', route ->> 'pattern', route ->> 'replacement', plan #> '{mapping,topics}';
+
     RETURN QUERY EXECUTE format($query$
         SELECT format('each row of view %%s must be one row of %%s, which is not so for the id %%s', $1, $2, quote_nullable(v.row_id))
           FROM %1$s v LEFT JOIN %2$s t ON t.%3$I = v.row_key GROUP BY v.row_id HAVING count(t.%3$I) <> 1 LIMIT 1
@@ -71,6 +74,7 @@ BEGIN
         PERFORM refuse('its id must be unique among all events, with 1 to 96 characters of A-Z a-z 0-9 . _ : -; '
                        'give the view another id, and the table''s as row_id');
     END IF;
+
     SELECT * INTO event FROM outbox_event WHERE event_id = id;
     DELETE FROM outbox_waiting WHERE part = event.position >> 16 & 7 AND lane = event.lane AND position = event.position;
     IF NOT FOUND THEN
@@ -79,6 +83,7 @@ BEGIN
     IF status <> 'PUBLISHED' THEN
         INSERT INTO outbox_parked (partition_key_text, position, blocks) VALUES (event.partition_key_text, event.position, true);
     END IF;
+
     IF state <> 'READY' THEN
         header := head(event.envelope_bytes);
         INSERT INTO outbox_delivery (position, state, certainty, failure_class, reason, contract_id, destination, tenant_scope, aggregate_id)
@@ -134,6 +139,7 @@ BEGIN
                  GROUP BY batch) AS batches
         $query$, polled_view(plan));
     END IF;
+
     DELETE FROM outbox_polled_plan;
     EXECUTE format($query$
         INSERT INTO outbox_polled_plan
@@ -163,6 +169,7 @@ BEGIN
     SELECT array_agg(attname), string_agg(format('CASE num_nulls((whole).%1$I) WHEN 0 THEN concat((whole).%1$I) END', attname), ',')
       INTO names, texts
       FROM pg_attribute WHERE attrelid = (mapping #>> '{view,name}')::regclass AND attnum > 0 AND NOT attisdropped;
+
     FOR source IN EXECUTE format($query$
         SELECT p.row_id, v.row_sha256, jsonb_object($4, ARRAY[%s]) AS columns FROM outbox_polled_plan p
          CROSS JOIN LATERAL (SELECT * FROM %s v WHERE v.row_key = p.row_id::%s OFFSET 0) AS v
@@ -177,6 +184,7 @@ BEGIN
     END LOOP;
 EXCEPTION WHEN SQLSTATE 'CS001' OR data_exception OR program_limit_exceeded THEN
     GET STACKED DIAGNOSTICS failure = PG_EXCEPTION_DETAIL, code = RETURNED_SQLSTATE;
+
     -- The server's own messages may quote a value.
     RAISE EXCEPTION '% of view % cannot be imported', coalesce('row ' || quote_literal(left(row_id, 256)), 'a row'), mapping #>> '{view,name}'
         USING ERRCODE = 'CS001', DETAIL = CASE code WHEN 'CS001' THEN failure
@@ -264,9 +272,11 @@ BEGIN
     PERFORM countersign.capture_polled_row(TG_ARGV[0], countersign_id, countersign_columns ->> %5$L, countersign_columns, countersign_code);
     RETURN NULL;
 END$body$, (view ->> 'name')::regclass, view ->> 'rowColumn', adopted::regclass, view ->> 'tableColumn', plan #>> '{mapping,key,column}'));
+
     EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', function);
     EXECUTE format('CREATE OR REPLACE TRIGGER countersign_fence BEFORE UPDATE OR DELETE ON %s '
                    'FOR EACH ROW EXECUTE FUNCTION fence_poller(''fence'', %L)', adopted::regclass, adopted);
+
     IF NOT EXISTS (SELECT FROM adoption_triggers(adopted) WHERE relation = adopted::regclass AND NOT inherited) THEN
         PERFORM remove_capture(adopted);
         EXECUTE format('CREATE CONSTRAINT TRIGGER countersign_adopt AFTER INSERT ON %s DEFERRABLE INITIALLY DEFERRED '
@@ -325,6 +335,7 @@ BEGIN
     IF (SELECT bool_and(enabled) FROM adoption_triggers(adopted)) IS NOT TRUE THEN
         RAISE EXCEPTION 'the trigger on % was removed or disabled during the import', adopted USING ERRCODE = 'CS001';
     END IF;
+
     EXECUTE format($query$
         SELECT count(v.row_id) AS in_view, count(i.row_id) AS imported,
                min(coalesce(v.row_id, i.row_id)) FILTER (WHERE v.row_sha256 IS DISTINCT FROM i.row_sha256) AS differs
@@ -332,12 +343,14 @@ BEGIN
                  WHERE NOT EXISTS (SELECT FROM outbox_adopted_row q WHERE q.adoption = $1 AND q.row_id = v.row_id COLLATE "default")) AS v
           FULL JOIN outbox_polled_row i ON i.row_id = v.row_id
     $query$, polled_view(plan)) INTO compared USING adopted;
+
     IF compared.differs IS NOT NULL OR compared.in_view <> compared.imported THEN
         RAISE EXCEPTION 'view % has % rows and % were imported; row % differs', plan #>> '{mapping,view,name}',
                         compared.in_view, compared.imported, quote_nullable(compared.differs)
             USING ERRCODE = 'CS001', DETAIL = 'the view must return the same values each time, and the table must not change '
                                               'behind the fence. Run `countersign cutover abort`, fix the cause and apply again';
     END IF;
+
     PERFORM release_polled_rows(adopted);
     UPDATE outbox_adoption SET state = 'ACTIVE' WHERE name = adopted;
     RETURN (SELECT coalesce(jsonb_object_agg(status, count), '{}') FROM (SELECT status, count(*) FROM outbox_polled_row GROUP BY 1) AS counted);

@@ -276,6 +276,7 @@ BEGIN
     IF rest = '{}' THEN
         RETURN;
     END IF;
+
     -- A connector reports no offsets, so its events have no evidence once it has confirmed them.
     WITH event AS MATERIALIZED (
         SELECT u.position, u.external, u.pending OR d.position IS NOT NULL OR u.external AND EXISTS (
@@ -288,9 +289,11 @@ BEGIN
     SELECT array_agg(position) FILTER (WHERE external AND NOT pending), array_agg(position) FILTER (WHERE pending),
            array_agg(position) FILTER (WHERE NOT external AND NOT pending)
       INTO unknown, waiting, rest FROM event;
+
     waiting := waiting || stored_events(consumer, rest || unknown);
     rest := positions_except(rest, waiting);
     unknown := positions_except(unknown, waiting);
+
     -- The cheap lookup settles the usual cases: a consumer that lags, and history from before its start.
     WITH progress AS MATERIALIZED (
         SELECT p.position, bool_and(p.passed) AS passed, bool_or(p.expected) AS expected
@@ -299,9 +302,11 @@ BEGIN
     SELECT waiting || ARRAY(SELECT position FROM progress WHERE NOT passed),
            positions_except(rest, ARRAY(SELECT position FROM progress WHERE NOT (passed AND expected)))
       INTO waiting, rest;
+
     RETURN QUERY SELECT unnest(waiting), 'IN_TRANSIT', NULL::text, NULL::integer, NULL::bigint
                   UNION ALL SELECT unnest(unknown), 'UNDECIDABLE', NULL, NULL, NULL;
     forgotten := (SELECT f.before FROM inbox_forgotten f WHERE f.consumer_id = consumer AND f.effect_generation = 0);
+
     RETURN QUERY
     SELECT DISTINCT ON (p.position) p.position,
            CASE WHEN NOT p.passed THEN 'IN_TRANSIT'

@@ -81,10 +81,12 @@ BEGIN
     ELSIF account.in_transit = '{}' THEN
         RETURN;
     END IF;
+
     IF account.consumer_id <> '' THEN
         wanted := ARRAY(SELECT DISTINCT w.contract FROM unnest(wanted) AS w (contract), inbox_filter f
                          WHERE f.consumer_id = account.consumer_id AND filter_accepts(f.contracts, w.contract));
     END IF;
+
     events := ARRAY(SELECT e.position FROM outbox_event e
                      WHERE e.position >= low AND e.position < account.checked_below AND e.contract_id = ANY (wanted));
     IF account.consumer_id <> '' THEN
@@ -102,6 +104,7 @@ BEGIN
           INTO account.in_transit, account.undecidable;
         RETURN;
     END IF;
+
     -- The range's batches account for nearly all of its events. Only the others are looked up one by one.
     IF events <> '{}' THEN
         events := positions_except(events, ARRAY(
@@ -110,6 +113,7 @@ BEGIN
                  WHERE b.lane = l.lane AND b.last_position >= low AND b.last_position < account.checked_below OFFSET 0) AS b
              WHERE l.destination = account.destination));
     END IF;
+
     verdict := judge_publication(account.in_transit[:most] || events);
     account.in_transit := later || ARRAY(SELECT unnest(verdict.in_transit) ORDER BY 1);
     INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id)
@@ -166,12 +170,14 @@ BEGIN
                (array_agg(highest ORDER BY tick DESC))[1] AS highest, max(highest) AS peak,
                min(lowest) FILTER (WHERE lowest <= previous) AS reused
           INTO seen FROM ordered;
+
         lost_from := seen.reused;
         -- Only a batch from an earlier call is certain to be older than the end offsets.
         IF known.tick > first_tick AND end_offsets[known.partition + 1] <= known.highest THEN
             lost_from := least(lost_from, end_offsets[known.partition + 1]);
             seen.highest := NULL;
         END IF;
+
         IF lost_from IS NOT NULL THEN
             -- The last surviving batch is found by reading the lost ones, so after a large loss everything is verified.
             lost_since := least(lost_since, coalesce(
@@ -182,6 +188,7 @@ BEGIN
                      ORDER BY b.last_position DESC LIMIT 1)),
                 (SELECT r.expired_before FROM outbox_reconciliation r)));
         END IF;
+
         lanes := array_append(lanes, known.lane::text);
         new_ends := array_append(new_ends, jsonb_build_object('position', seen.position, 'tick', seen.tick, 'highest', seen.highest));
     END LOOP;
@@ -207,6 +214,7 @@ BEGIN
     IF NOT pg_try_advisory_xact_lock('outbox_account'::regclass::oid::integer, hashtext(name)) OR is_retired(name) THEN
         RETURN false;
     END IF;
+
     INSERT INTO outbox_account (destination, consumer_id, checked_below)
     SELECT name, '', 0 FROM outbox_destination d WHERE shared AND d.destination = name ON CONFLICT DO NOTHING;
     UPDATE outbox_account a SET shared_topic = shared WHERE (a.destination, a.consumer_id) = (name, '') AND a.shared_topic <> shared;
@@ -215,6 +223,7 @@ BEGIN
     IF (starts <> '{}' AND account.incarnation = latest.incarnation AND is_incarnation(latest, topic_name, cluster, id)) IS NOT TRUE THEN
         RETURN false;
     END IF;
+
     FOR young, moved IN
         -- The minute allows for the difference between the database's clock and the brokers'.
         SELECT greatest(expiry, explained_until(latest, l.partition, starts[l.partition + 1])) + interval '1 minute', array_agg(l.lane)
@@ -223,6 +232,7 @@ BEGIN
     LOOP
         low := greatest(position_at(young), (SELECT min(position) FROM outbox_event), (SELECT start_position FROM outbox_reconciliation),
                         CASE WHEN latest.incarnation > 1 THEN latest.after_position + 1 END);
+
         -- A lost prefix includes the oldest young batch. It is found by position or, if its events were sent late or again, by time.
         UPDATE outbox_account a SET lost_start = true, log_starts = starts
          WHERE (a.destination, a.consumer_id) = (name, '') AND EXISTS (
@@ -240,6 +250,7 @@ BEGIN
              WHERE (latest.incarnation = 1 OR b.sent_tick > latest.first_seen_tick) AND b.sent_at > young
                AND b.first_offset BETWEEN 0 AND starts[l.partition + 1] - 1);
     END LOOP;
+
     -- Another process may have followed later batches since the offsets were read.
     RETURN account.followed_at NOT BETWEEN now() - age AND clock_timestamp();
 END $$;
@@ -263,6 +274,7 @@ BEGIN
     IF NOT FOUND THEN
         RETURN false;
     END IF;
+
     items := ARRAY(SELECT i.position FROM outbox_verification_item i
                     WHERE i.report_id = report.report_id AND i.position > report.imported_to ORDER BY i.position LIMIT most);
     INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id, topic, partition, record_offset, generation, found_tick)
@@ -280,6 +292,7 @@ BEGIN
         ON CONFLICT (position, destination, consumer_id, kind, event_id) DO UPDATE
        SET generation = excluded.generation, topic = excluded.topic, found_at = excluded.found_at,
            found_tick = greatest(outbox_discrepancy.found_tick, excluded.found_tick);
+
     UPDATE outbox_verification v SET imported_to = items[most] WHERE v.report_id = report.report_id;
     RETURN unimported_report(name) IS NOT NULL;
 END $$;
@@ -308,6 +321,7 @@ BEGIN
         DELETE FROM outbox_changed_destination c WHERE c.destination = account.destination;
         whole := true;
     END IF;
+
     SELECT * INTO report FROM outbox_verification v WHERE v.report_id = account.report_id;
     -- The last condition holds if retention has deleted a report that kept failing.
     IF whole OR account.server <> server OR lost_since IS NOT NULL OR account.report_id IS NOT NULL AND report.report_id IS NULL THEN
@@ -316,9 +330,11 @@ BEGIN
              WHERE t.destination = account.destination AND t.incarnation >= coalesce(account.incarnation, 1) AND account.server <> server
                AND NOT EXISTS (SELECT FROM outbox_former_store f WHERE f.detached_tick > t.last_seen_tick)
              UNION SELECT unnest(account.former_topics || report.topic) EXCEPT VALUES (current), (NULL) ORDER BY 1);
+
         -- An unfinished verification is replaced by one that includes its range.
         UPDATE outbox_verification v SET state = 'FAILED', run = NULL, error = 'a later verification has replaced it'
          WHERE v.report_id = report.report_id AND v.state <> 'DONE';
+
         account.report_id := request_verification(account.destination, current, coalesce((SELECT max(position) FROM outbox_event), 0),
             CASE WHEN whole OR account.report_id IS NOT NULL AND report.since IS NULL THEN NULL ELSE least(report.since,
                   least(clock_timestamp(), lost_since, (SELECT e.created_at FROM outbox_event e WHERE e.position < account.checked_below
@@ -340,9 +356,11 @@ BEGIN
         account.report_id := NULL;
         account.topic_checked_at := coalesce(report.finished_at, clock_timestamp());
     END IF;
+
     IF account.incarnation <> latest THEN
         account.log_starts := '{}';
     END IF;
+
     account.lost_start := false;
     account.server := server;
     account.incarnation := latest;
@@ -368,6 +386,7 @@ BEGIN
        OR is_retired(name) THEN
         RETURN false;
     END IF;
+
     WITH current (consumer_id) AS MATERIALIZED (
         SELECT '' COLLATE "C" FROM outbox_destination d WHERE d.destination = name
          UNION ALL
@@ -395,15 +414,18 @@ BEGIN
             IF account.lane_ends <> before.lane_ends THEN
                 account.followed_at := clock_timestamp();
             END IF;
+
             -- The bound is one call behind the writers, so that most events have arrived when they are examined.
             IF writers_ended(account.writers) THEN
                 account.closed_below := account.closing_below;
                 account.closing_below := coalesce((SELECT max(position) + 1 FROM outbox_event), 0);
                 account.writers := CASE WHEN account.closing_below > account.closed_below THEN open_writers() ELSE '{}' END;
             END IF;
+
             bound := account.closed_below;
             account.unexplained_to := clear_unexplained(account, most);
         END IF;
+
         step := clear_discrepancies(account, most);
         account := advance_account(step.account, bound, compacted, most);
         more := more OR step.cleared AND account.rechecked_to > 0
@@ -412,9 +434,11 @@ BEGIN
         IF account.consumer_id = '' THEN
             bound := account.checked_below;
         END IF;
+
         IF (account.checked_below, account.closing_below) <> (before.checked_below, before.closing_below) THEN
             account.advanced_at := clock_timestamp();
         END IF;
+
         IF account IS DISTINCT FROM before THEN
             UPDATE outbox_account a
                SET (checked_below, in_transit, rechecked_to, undecidable, closed_below, closing_below, writers, server, incarnation,
@@ -426,6 +450,7 @@ BEGIN
              WHERE (a.destination, a.consumer_id) = (name, account.consumer_id);
         END IF;
     END LOOP;
+
     PERFORM merge_discrepancy_counts(name);
     RETURN more;
 END $$;
@@ -462,16 +487,19 @@ BEGIN
     IF positions <> '{}' IS NOT TRUE THEN
         RETURN;
     END IF;
+
     -- The minute allows for the difference between the database's clock and the relay's.
     UPDATE outbox_reconciliation SET expired_before = greatest(expired_before, cutoff + interval '1 minute');
     affected := ARRAY(
         SELECT DISTINCT d.destination FROM outbox_destination d LEFT JOIN outbox_account a USING (destination)
          WHERE (a.destination IS NULL OR a.checked_below <= (SELECT max(one) FROM unnest(positions) AS one)
                 OR EXISTS (SELECT unnest(a.in_transit) INTERSECT SELECT unnest(positions))) AND NOT is_retired(d.destination) ORDER BY 1);
+
     -- Excludes `reconcile`. Ordered row locks would not prevent a deadlock with it, because a transaction calls this repeatedly.
     PERFORM pg_advisory_xact_lock('outbox_account'::regclass::oid::integer, hashtext(name)) FROM unnest(affected) AS name;
     INSERT INTO outbox_account (destination, consumer_id, checked_below)
     SELECT name, '', r.start_position FROM unnest(affected) AS name, outbox_reconciliation r ON CONFLICT DO NOTHING;
+
     UPDATE outbox_account a SET expired = a.expired + counted.events
       FROM (SELECT a.destination, a.consumer_id, (
                 SELECT count(*) FROM outbox_event e JOIN outbox_contract c USING (contract_id, payload_version)

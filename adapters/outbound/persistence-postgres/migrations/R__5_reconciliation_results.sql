@@ -202,6 +202,7 @@ BEGIN
            greatest(count(*) FILTER (WHERE allowed AND fresh) - most, 0), count(*) FILTER (WHERE NOT allowed),
            (SELECT count(*) FROM page WHERE position = 0)
       INTO positions, remaining, past_horizon, unexplained FROM event;
+
     selected := cardinality(positions);
     resent := 0;
     IF positions <> '{}' THEN

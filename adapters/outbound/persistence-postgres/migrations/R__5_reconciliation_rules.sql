@@ -18,9 +18,11 @@ BEGIN
     IF is_incarnation(latest, topic_name, cluster, id) IS NOT TRUE THEN
         RETURN;
     END IF;
+
     PERFORM pg_advisory_xact_lock('outbox_cleanup_rule'::regclass::oid::integer, hashtext(name));
     INSERT INTO outbox_cleanup_rule (destination, incarnation, kind, setting)
     SELECT name, latest.incarnation, key, value::bigint FROM jsonb_each_text(settings) WHERE value IS NOT NULL ON CONFLICT DO NOTHING;
+
     FOR rule IN SELECT ctid AS place, * FROM outbox_cleanup_rule r WHERE (r.destination, r.incarnation) = (name, latest.incarnation) LOOP
         holds := rule.kind <> 'UNKNOWN' AND coalesce(settings -> rule.kind = to_jsonb(rule.setting), rule.in_force);
         CONTINUE WHEN NOT (holds OR rule.in_force);

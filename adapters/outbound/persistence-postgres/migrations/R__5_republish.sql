@@ -31,6 +31,7 @@ BEGIN
     IF low < indexed IS NOT TRUE THEN
         RETURN NULL;
     END IF;
+
     positions := ARRAY(
         SELECT i.first_position + (entry & 1023) - 1 FROM outbox_history_index i, unnest(i.entries) AS entry
          WHERE i.first_position > low - 960 AND i.first_position < indexed AND (entry & ~1023 NOT IN (SELECT unnest(hashes))) IS FALSE
@@ -56,6 +57,7 @@ BEGIN
         IF clock_timestamp() > deadline OR cardinality(chunk.events) > 50000 THEN
             RETURN (SELECT coalesce(jsonb_object_agg(consumer_id, NULL::bigint), '{}') FROM outbox_subscriber) || counts;
         END IF;
+
         WITH reader AS MATERIALIZED (
             SELECT s.consumer_id, c.contract_id, c.payload_version,
                    (SELECT bool_or(filter_accepts(f.contracts, c.contract_id)) FROM inbox_filter f
@@ -121,6 +123,7 @@ BEGIN
             complete := candidates;
         END IF;
     END IF;
+
     IF report IS NOT NULL THEN
         IF NOT EXISTS (SELECT FROM outbox_verification v WHERE v.report_id = report AND v.finished_at IS NOT NULL) THEN
             RETURN;
@@ -128,6 +131,7 @@ BEGIN
         candidates := ARRAY(SELECT i.position FROM outbox_verification_item i
                              WHERE i.report_id = report AND (candidates IS NULL OR i.position = ANY (candidates)));
     END IF;
+
     IF complete IS NULL THEN
         sample := coalesce(candidates, ARRAY(
             SELECT e.position FROM outbox_event e
@@ -163,6 +167,7 @@ BEGIN
      WHERE e.position BETWEEN (SELECT min(k.first_position) FROM chosen k) AND latest
        AND (complete IS NULL OR e.position = ANY (complete))
        AND NOT EXISTS (SELECT FROM undelivered u WHERE u.position = e.position);
+
     IF matched = 0 THEN
         selected := 0;
         RETURN;
@@ -173,10 +178,12 @@ BEGIN
     SELECT bulk, g.epoch, selected, past_horizon, horizon, earliest, latest,
            CASE WHEN complete IS NULL THEN earliest - 1 ELSE latest END, started
       FROM outbox_gate g;
+
     PERFORM add_republish_items(bulk, complete);
     IF matched > scopes THEN
         UPDATE outbox_republish r SET out_of_order = republish_reordering(resent, resent_keys, started + interval '10 s') WHERE r.bulk_id = bulk;
     END IF;
+
     UPDATE outbox_bulk b SET matched = matched, scopes = scopes WHERE b.bulk_id = bulk;
 EXCEPTION WHEN query_canceled THEN
     selected := -1;
@@ -212,6 +219,7 @@ BEGIN
                batches_to = now()
          WHERE r.bulk_id = bulk RETURNING * INTO job;
     END IF;
+
     IF job.scanned_to < job.last_position THEN
         positions := ARRAY(SELECT e.position FROM outbox_event e
                             WHERE e.position > job.scanned_to AND e.position <= job.last_position ORDER BY e.position LIMIT 20000);
@@ -221,12 +229,14 @@ BEGIN
             RETURN false;
         END IF;
     END IF;
+
     -- The relay writes a batch under its lane's lock, so none can appear later with an earlier time.
     PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
     SELECT written_at INTO cutoff FROM (
         SELECT w.written_at, sum(octet_length(w.positions)) OVER (ORDER BY w.written_at ROWS UNBOUNDED PRECEDING) AS bytes
           FROM outbox_window w WHERE w.written_at > job.batches_to AND w.phase = 'OPENED') AS opened
      WHERE bytes > 10000 LIMIT 1;
+
     PERFORM add_republish_items(bulk, ARRAY(
         SELECT unnest(numbers(w.positions)) FROM outbox_window w
          WHERE w.written_at > job.batches_to AND w.written_at <= coalesce(cutoff, 'infinity') AND w.phase = 'OPENED'));
@@ -272,6 +282,7 @@ BEGIN
     SELECT array_agg(first_position), array_agg(position), max(first_position) INTO item_keys, items, reached
       FROM (SELECT * FROM outbox_republish_item i WHERE i.bulk_id = bulk AND i.first_position <= last_key
              ORDER BY i.bulk_id, i.first_position, i.position LIMIT most) AS next;
+
     -- An event in flight would reach the topic before its predecessors, so its key stops there until it has a result.
     busy := ARRAY(SELECT e.position FROM outbox_event e JOIN outbox_contract c USING (contract_id, payload_version)
                    WHERE e.position = ANY (ARRAY(SELECT in_flight(items))) AND c.ordered);
@@ -279,9 +290,11 @@ BEGIN
       FROM (SELECT *, bool_or(position = ANY (busy)) OVER (PARTITION BY key ORDER BY position) AS stopped
               FROM unnest(item_keys, items) AS item (key, position)) AS item
      WHERE NOT stopped;
+
     DELETE FROM outbox_republish_item WHERE ctid = ANY (ARRAY(
         SELECT (SELECT ctid FROM outbox_republish_item i WHERE (i.bulk_id, i.first_position, i.position) = (bulk, item.key, item.position))
           FROM unnest(item_keys, items) AS item (key, position)));
+
     handed := ARRAY(SELECT e.position FROM outbox_event_lane e
                      WHERE e.position = ANY (items) AND NOT EXISTS (
                             SELECT FROM outbox_waiting w
@@ -297,6 +310,7 @@ BEGIN
         RETURNING partition_key_text, barrier
     )
     SELECT array_agg(partition_key_text) FILTER (WHERE barrier IS NOT NULL) INTO released FROM done;
+
     UPDATE outbox_republish_key k
        SET next_position = taken.positions[cardinality(taken.positions)] + 1, barrier = coalesce((
             SELECT max(s.position) FROM outbox_status s JOIN outbox_contract c USING (contract_id, payload_version)
@@ -338,10 +352,12 @@ BEGIN
         SELECT step.queued, step.processed, greatest(step.reached, action.done_to), min(position), max(position)
           INTO queued, work, started_to, first_position, last_position FROM unnest(step.handed) AS position;
     END IF;
+
     finished := NOT EXISTS (SELECT FROM outbox_republish_key k WHERE k.bulk_id = bulk);
     IF finished AND action.state <> 'CANCELLED' THEN
         dropped := greatest(action.matched - action.applied - queued, 0);
     END IF;
+
     UPDATE outbox_bulk b SET matched = b.applied + queued WHERE b.bulk_id = bulk AND b.matched < b.applied + queued;
     -- Leaves the lanes to the relay for half as long as this transaction took.
     UPDATE outbox_republish r SET finished = finished, next_batch_at = clock_timestamp() + (clock_timestamp() - now()) / 2
@@ -369,10 +385,12 @@ BEGIN
             ON CONFLICT (partition_key_text, bulk_id) DO UPDATE
            SET first_position = excluded.first_position, next_position = excluded.next_position;
     END IF;
+
     SELECT r.* INTO job FROM outbox_republish r JOIN outbox_bulk b USING (bulk_id) WHERE bulk_id = bulk AND b.state = 'PREVIEWED';
     IF NOT (FOUND AND last) THEN
         RETURN;
     END IF;
+
     -- Beyond this many events, the republish itself finds out.
     IF NOT EXISTS (SELECT FROM outbox_event e WHERE e.position > job.first_position
                    OFFSET least(100000, 2000 + 10 * (SELECT count(*) FROM outbox_republish_key k WHERE k.bulk_id = bulk) + cardinality(positions))) THEN
@@ -387,6 +405,7 @@ BEGIN
             RETURN;
         END IF;
     END IF;
+
     UPDATE outbox_republish r SET last_position = (SELECT max(position) FROM outbox_event), batches_to = now() WHERE r.bulk_id = bulk;
     UPDATE outbox_bulk b
        SET state = 'RUNNING', paced_to = now(), scopes = (SELECT count(*) FROM outbox_republish_key k WHERE k.bulk_id = bulk)

@@ -64,6 +64,7 @@ BEGIN
     IF positions IS NULL THEN
         RETURN '{}';
     END IF;
+
     PERFORM note_expiry(positions, cutoff);
     WITH resolved AS MATERIALIZED (
         SELECT * FROM unnest(positions, placed) AS given (position, placed_at)
@@ -108,23 +109,27 @@ BEGIN
     IF removed >= most THEN
         RETURN;
     END IF;
+
     progress.rechecked_to := CASE WHEN cardinality(events) = page THEN events[page] ELSE 0 END;
 
     -- A long transaction or an import can commit events below the cursor, so it starts over if that is cheap, and else daily.
     IF (SELECT position FROM outbox_event ORDER BY position OFFSET page / 10 LIMIT 1) < start IS NOT TRUE THEN
         start := 0;
     END IF;
+
     SELECT CASE WHEN count(*) = page THEN max(e.position) + 1 ELSE greatest(start, bound) END,
            array_agg(e.position ORDER BY e.position) FILTER (WHERE coalesce(r.period, '0') = progress.period)
       INTO progress.next_position, events
       FROM (SELECT position, contract_id, payload_version FROM outbox_event WHERE position >= start AND position < bound
              ORDER BY position LIMIT page) AS e
       LEFT JOIN outbox_contract_retention r USING (contract_id, payload_version);
+
     gone := expire_events(events, cutoff, most - removed);
     removed := removed + cardinality(gone);
     IF removed >= most THEN
         progress.next_position := gone[cardinality(gone)] + 1;
     END IF;
+
     INSERT INTO outbox_retention_due
     SELECT progress.period, one FROM unnest(positions_except(events, gone)) AS one WHERE one < progress.next_position ON CONFLICT DO NOTHING;
     IF progress.next_position >= bound AND progress.started_at < clock_timestamp() - interval '1 day' THEN
@@ -201,23 +206,27 @@ BEGIN
         DELETE FROM outbox_retention_cursor;
         DELETE FROM outbox_retention_due;
     END IF;
+
     INSERT INTO outbox_retention_cursor (period, default_period, next_position)
     SELECT period, '0', 0 FROM (SELECT period FROM outbox_contract_retention UNION SELECT '0') AS periods ON CONFLICT DO NOTHING;
     removed := 0;
     more := trim_retired_inboxes(clock_timestamp() - older_than, page) = page;
     more := trim_contract_uses(page) = page OR more;
+
     FOR progress IN SELECT * FROM outbox_retention_cursor ORDER BY coalesce(nullif(period, '0'), older_than) LOOP
         IF progress.period = '0' THEN
             step := expire_history(progress.batches_to, clock_timestamp() - 2 * older_than, page);
             progress.batches_to := step.after;
             more := more OR step.more;
         END IF;
+
         IF removed < most THEN
             step := expire_period(progress, clock_timestamp() - coalesce(nullif(progress.period, '0'), older_than), most - removed, page);
             progress := step.progress;
             removed := removed + step.removed;
             more := more OR step.more OR removed >= most;
         END IF;
+
         UPDATE outbox_retention_cursor c
            SET (next_position, started_at, rechecked_to, batches_to)
              = (progress.next_position, progress.started_at, progress.rechecked_to, progress.batches_to)

@@ -38,6 +38,7 @@ BEGIN
     SELECT consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash FROM inbox_hold
      WHERE consumer_id = consumer AND event_id IS NOT NULL
         ON CONFLICT DO NOTHING;
+
     DELETE FROM inbox_hold h
      WHERE consumer_id = consumer
        AND (effect_generation > 0 OR topic NOT IN (SELECT topic FROM inbox_subscription WHERE consumer_id = successor)
@@ -48,6 +49,7 @@ BEGIN
                         WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id) = (successor, 0, h.tenant_scope, h.event_id)
                        OFFSET 0));
     GET DIAGNOSTICS discarded = ROW_COUNT;
+
     FOR source IN SELECT a.topic, b.cluster_id, b.topic_id,
                          -- Another incarnation of the topic may have fewer partitions, so its records go to the first.
                          ((a.topic_id = b.topic_id) IS TRUE)::integer AS same
@@ -65,15 +67,18 @@ BEGIN
         GET DIAGNOSTICS moved = ROW_COUNT;
         transferred := transferred + moved;
     END LOOP;
+
     WITH cancelled AS (
         UPDATE inbox_replay SET state = 'CANCELLED', trouble = 'the subscription was retired'
          WHERE consumer_id = consumer AND state NOT IN ('DONE', 'CANCELLED') RETURNING replay_id
     )
     SELECT coalesce(array_agg(replay_id ORDER BY replay_id), '{}') INTO replays FROM cancelled;
+
     -- A handover would wait for its group for ever.
     UPDATE outbox_handover
        SET groups = ARRAY(SELECT name FROM unnest(groups) AS name
                            WHERE name NOT IN (SELECT group_id FROM inbox_subscription GROUP BY group_id HAVING bool_and(consumer_id = consumer)));
+
     DELETE FROM inbox_pause WHERE consumer_id = consumer;
     DELETE FROM inbox_incident WHERE consumer_id = consumer;
     DELETE FROM inbox_delivery_count WHERE consumer_id = consumer;

@@ -26,19 +26,23 @@ BEGIN
             due := deliver_at;
         END IF;
     END IF;
+
     IF due < '10000-01-01Z' IS NOT TRUE THEN
         PERFORM refuse('deliver_at: must be a time with a zone, such as 2030-01-31T09:00:00Z, before the year 10000');
     ELSIF (SELECT r.requires_sequence FROM outbox_route r WHERE (r.contract_id, r.payload_version) = (contract, version)) THEN
         PERFORM refuse('contract: requires the aggregate''s version as its sequence, so it cannot be scheduled');
     END IF;
+
     due := greatest(due, clock_timestamp());
     built := build_event(contract, aggregate_id, payload, NULL, 1 << 30, version, event_id, coalesce(occurred_at, due),
                          correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256, NULL);
+
     IF built.lane IS NULL THEN
         -- The event is not in the outbox yet, so it is not unverified.
         DELETE FROM outbox_delivery WHERE position = built.place;
         PERFORM refuse_unvalidated() FROM outbox_cdc_connector JOIN outbox_gate USING (epoch) WHERE schema_sha256 IS NULL AND NOT allow_unvalidated;
     END IF;
+
     INSERT INTO outbox_scheduled (schedule_key, number, due_at, attempt_at, payload_version, event_id, contract_id, destination,
         tenant_scope, aggregate_type, aggregate_id, traceparent, tracestate, schema_sha256, envelope_bytes, envelope_sha256)
     SELECT key, built.place, due, due, version, built.event_id, contract, r.destination, coalesce(tenant_id, 'system'), r.aggregate_type,
@@ -50,6 +54,7 @@ BEGIN
            aggregate_type = excluded.aggregate_type, aggregate_id = excluded.aggregate_id, traceparent = excluded.traceparent,
            tracestate = excluded.tracestate, schema_sha256 = excluded.schema_sha256, envelope_bytes = excluded.envelope_bytes,
            envelope_sha256 = excluded.envelope_sha256, created_by = excluded.created_by, failure = NULL;
+
     INSERT INTO outbox_contract_use (contract_id, payload_version, used_at) VALUES (contract, version, built.now);
     -- The id must not be in the outbox. This comes after the insert, which waits for a concurrent move of the same id.
     IF event_id IS NULL THEN
@@ -141,6 +146,7 @@ BEGIN
     SELECT 0, 'infinity', 0, '', '', '', '', '', '', ''
       INTO locked.number, locked.due_at, locked.payload_version, locked.contract_id, locked.destination, locked.aggregate_type,
            locked.aggregate_id, locked.envelope_bytes, locked.envelope_sha256, locked.created_by;
+
     IF key IS NULL THEN
         INSERT INTO outbox_scheduled AS s VALUES (locked.*) ON CONFLICT (event_id) DO UPDATE SET number = s.number
         RETURNING ctid, tenant_scope, number INTO place, tenant, locked.number;
@@ -149,6 +155,7 @@ BEGIN
             ON CONFLICT (schedule_key, tenant_scope) WHERE schedule_key IS NOT NULL DO UPDATE SET number = s.number
         RETURNING ctid, tenant_scope, number INTO place, tenant, locked.number;
     END IF;
+
     IF locked.number = 0 THEN
         DELETE FROM outbox_scheduled WHERE ctid = place;
         place := NULL;
@@ -209,6 +216,7 @@ BEGIN
     IF tenants IS NULL AND size_limit IS NULL AND validation IS NOT TRUE THEN
         RETURN NULL;
     END IF;
+
     RETURN (
         SELECT format('%s of its scheduled events would fail when due, because they %s; wait until they are sent, or cancel or '
                       'replace them. One is %s, and `countersign scheduled list` shows the others',
@@ -249,6 +257,7 @@ BEGIN
         RETURNING s.event_id
     )
     SELECT ARRAY(SELECT unnest(ids) EXCEPT TABLE deferred) INTO ids;
+
     FOR due IN WITH moved AS (DELETE FROM outbox_scheduled WHERE event_id = ANY (ids) RETURNING *) TABLE moved ORDER BY due_at, number LOOP
         event := build_event_row(due.contract_id, due.aggregate_id, envelope_payload(due.envelope_bytes), due.event_id, NULL,
                                  due.payload_version, due.number, 1 << 30, nullif(due.tenant_scope, 'system'), due.schema_sha256);
@@ -297,6 +306,7 @@ BEGIN
     ELSIF NOT pg_try_advisory_xact_lock('outbox_scheduled'::regclass::oid::integer, 0) THEN
         RETURN 0;
     END IF;
+
     -- The sequence lock comes before the row locks, and keeps the outbox from being frozen until this transaction ends.
     PERFORM nextval('outbox_position');
     ids := ARRAY(

@@ -46,6 +46,7 @@ BEGIN
     ELSIF room > free THEN
         RETURN 'FULL';
     END IF;
+
     INSERT INTO command_update (session, sequence, command_id, kind, name, data)
     SELECT of_session, last + place, command, kind, name, data
       FROM unnest(kinds, names, documents) WITH ORDINALITY AS saved (kind, name, data, place);

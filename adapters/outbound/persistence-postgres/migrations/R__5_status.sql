@@ -20,10 +20,12 @@ BEGIN
     IF NOT is_blocked AND EXISTS (SELECT FROM outbox_process p WHERE p.token = own_token AND NOT p.blocked AND p.findings = own_findings) THEN
         RETURN;
     END IF;
+
     INSERT INTO outbox_process (token, name, version, blocked, findings, ages, reported_at)
     VALUES (own_token, own_name, own_version, is_blocked, own_findings, seconds, clock_timestamp())
         ON CONFLICT (token) DO UPDATE
        SET blocked = excluded.blocked, findings = excluded.findings, ages = excluded.ages, reported_at = excluded.reported_at;
+
     DELETE FROM outbox_process p
      WHERE p.reported_at < clock_timestamp() - interval '1 minute'
        AND NOT EXISTS (SELECT FROM outbox_worker w WHERE w.token = p.token AND w.lease_until > clock_timestamp() - interval '1 minute');

@@ -22,10 +22,12 @@ BEGIN
             SELECT DISTINCT h.destination FROM outbox_handover h JOIN inbox_subscription s ON s.group_id = ANY (h.groups)
              WHERE s.consumer_id = consumer ORDER BY 1));
     END IF;
+
     UPDATE inbox_pause SET resumed_at = clock_timestamp() WHERE consumer_id = consumer AND resumed_at IS NULL;
     IF NOT FOUND THEN
         RETURN NULL;
     END IF;
+
     -- As for `subscriptions retry`, the schedules start again.
     UPDATE inbox_hold SET retry_at = least(retry_at, clock_timestamp()), attempts = 0
      WHERE (consumer_id, effect_generation, topic, partition, record_offset) IN (
@@ -102,6 +104,7 @@ BEGIN
     IF wanted IS NULL AND NOT EXISTS (SELECT FROM inbox_group_prefix WHERE consumer_id = consumer AND prefix IS NOT NULL) THEN
         RETURN NULL;
     END IF;
+
     PERFORM FROM inbox_subscription WHERE consumer_id = consumer FOR NO KEY UPDATE;
     former := (SELECT min(group_id) FROM inbox_subscription WHERE consumer_id = consumer AND group_id <> group_name AND moved_to IS NULL);
     IF former IS NOT NULL THEN
@@ -112,12 +115,14 @@ BEGIN
         ) THEN
             RETURN former;
         END IF;
+
         UPDATE outbox_handover SET groups = array_replace(groups, former, group_name) WHERE former = ANY (groups);
         UPDATE inbox_subscription SET group_id = group_name WHERE consumer_id = consumer;
         UPDATE inbox_partition SET group_id = group_name, reported_at = clock_timestamp() WHERE (consumer_id, group_id) = (consumer, former);
         INSERT INTO outbox_audit (operator, act, subject, details)
         VALUES ('local:' || session_user, 'group_changed', consumer, json_build_object('from', former, 'to', group_name));
     END IF;
+
     INSERT INTO inbox_group_prefix VALUES (consumer, wanted) ON CONFLICT (consumer_id) DO UPDATE SET prefix = wanted;
     RETURN NULL;
 END $$;

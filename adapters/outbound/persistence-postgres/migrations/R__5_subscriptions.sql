@@ -19,6 +19,7 @@ BEGIN
            AND h.record_offset BETWEEN new.record_offset AND new.record_offset ORDER BY h.record_offset LIMIT 1) IS NOT TRUE THEN
         RETURN new;
     END IF;
+
     UPDATE inbox_hold h
        SET record_offset = -came, original_partition = partition, original_offset = record_offset,
            scope = CASE WHEN record_key IS NULL THEN convert_to(partition || '/' || -came, 'UTF8') ELSE scope END

@@ -15,12 +15,14 @@ BEGIN
         RAISE EXCEPTION 'a relay has run on this database, so it is not treated as a test database; use one for tests only'
             USING ERRCODE = 'CS001';
     END IF;
+
     DELETE FROM outbox_event;
     DELETE FROM outbox_waiting;
     DELETE FROM outbox_scheduled;
     DELETE FROM outbox_contract_use;
     DELETE FROM inbox_receipt;
     DELETE FROM inbox_receipt_horizon;
+
     FOR file IN
         SELECT name[1] || '.toml' AS toml, name[2] AS contract, name[3]::integer AS version, ltrim(value, E'\uFEFF') AS schema
           FROM json_each_text(files), regexp_match(key, '^((.+)\.v([0-9]+))\.schema\.json$') AS name
@@ -34,10 +36,12 @@ BEGIN
         IF (settings ?& '{destination,aggregate}') IS NOT TRUE THEN
             RAISE EXCEPTION '% is missing, or does not set destination and aggregate', file.toml USING ERRCODE = 'CS001';
         END IF;
+
         IF NOT EXISTS (SELECT FROM outbox_destination WHERE destination = settings ->> 'destination') THEN
             PERFORM publish_binding(settings ->> 'destination', settings ->> 'destination', 1, 1000000, 'optional', NULL, NULL,
                                     '{"normalizesRequestIds": true}');
         END IF;
+
         PERFORM publish_contract(file.contract, file.version, settings ->> 'destination', settings ->> 'aggregate',
                                  settings ->> 'ordering' IS DISTINCT FROM 'none', '7 days', 'internal', file.schema);
         PERFORM require_sequence(file.contract, file.version, settings ->> 'sequence' IS NOT DISTINCT FROM 'required');

@@ -1,4 +1,10 @@
--- Current definitions of the functions that applications append with. Rule numbers refer to docs/internals/protocol.md.
+-- Current definitions of the functions that applications append with. Rule numbers refer to
+-- docs/internals/protocol.md.
+--
+-- Start at `append`, which inserts the row that `build_event` computes. A position is an event's
+-- number in the outbox, and a lane is the queue of one topic partition. `position >> 16 & 7` is the
+-- partition of `outbox_waiting` that holds a position; see `truncate_drained` in
+-- R__5_maintenance.sql.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Kafka's `positive(murmur2(key))` for a key of any length.
@@ -49,6 +55,7 @@ BEGIN
         RETURN (~hash)::bit(32)::integer;
     END IF;
 
+    -- 32-bit FNV-1a, with its offset basis and prime.
     hash := 2166136261;
     FOR place IN 0..octet_length(key) - 1 LOOP
         hash := (hash # get_byte(key, place)) * 16777619 & 4294967295;
@@ -247,6 +254,8 @@ BEGIN
         END IF;
     END IF;
 
+    -- One condition accepts a valid event. Only a rejected one pays for `findings`, which lists the
+    -- reasons.
     IF (known.open AND invalid IS NOT TRUE AND countersign.is_visible(aggregate_id)
         AND known.tenants <> CASE WHEN tenant_id IS NULL THEN 'required' ELSE 'forbidden' END
         -- The size comes first. A short payload cannot exhaust the parser's stack, and saves the exception block.
@@ -288,6 +297,8 @@ BEGIN
         END IF;
     END IF;
 
+    -- The ordering key: a hash of the tenant, destination, aggregate type and aggregate id, each
+    -- preceded by its length.
     key := encode(sha256(coalesce(scope, 'ca-skeleton.messaging.partition-key.v1\000\000\000\000\006system')
         || known.key_part || int4send(octet_length(aggregate_id)) || convert_to(aggregate_id, 'UTF8')), 'hex');
 
@@ -300,6 +311,8 @@ BEGIN
         to_char(coalesce(occurred_at, now) AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"'),
         coalesce(correlation_id, event_id), members, payload), 'UTF8');
 
+    -- Choose the lane. `first_lane` is null if the relay is not the publisher, and `key_source` is
+    -- null if records are keyed by the ordering key.
     IF known.first_lane IS NOT NULL AND known.key_source IS NULL THEN
         -- `partition_of`, specialized for 64 characters to speed up appends. Reversing the key lets its little-endian words be
         -- read as bit strings. An array is cheaper than a range loop, whose three expressions would be initialized in every transaction.

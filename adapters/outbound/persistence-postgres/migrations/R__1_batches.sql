@@ -1,4 +1,7 @@
 -- Current definitions of the functions that append several events in one call.
+--
+-- `position >> 16 & 7` is the partition of `outbox_waiting` that holds a position; see
+-- `truncate_drained` in R__5_maintenance.sql.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Stores the events of `append_many` with one statement, because starting an INSERT costs more than building an event.

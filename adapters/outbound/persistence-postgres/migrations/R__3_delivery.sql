@@ -1,5 +1,9 @@
--- Current definitions of the functions that assign stored events to lanes. None of them updates `outbox_event`: a
--- change of lane is recorded in `outbox_placement`.
+-- Current definitions of the functions that assign stored events to lanes. None of them updates
+-- `outbox_event`: a change of lane is recorded in `outbox_placement`.
+--
+-- A position is an event's number in the outbox, and a lane is the queue of one topic partition.
+-- `position >> 16 & 7` is the partition of `outbox_waiting` that holds a position; see
+-- `truncate_drained` in R__5_maintenance.sql.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Invalidates earlier fetches from a lane when its owner changes (L6).
@@ -31,6 +35,8 @@ DECLARE
     seen_to bigint;
     free    bigint[];
 BEGIN
+    -- Find the key's destination and current lane. Earlier calls have examined the events up to
+    -- `done_to`.
     SELECT d.destination, d.first_lane + partition_of_event(key, e.key_hash, d.partitions) INTO name, target
       FROM outbox_parked p JOIN outbox_event e ON e.position = p.position
       JOIN outbox_contract c ON c.contract_id = e.contract_id AND c.payload_version = e.payload_version
@@ -45,6 +51,9 @@ BEGIN
 
     -- Stops a worker from parking events on the basis of an earlier fetch (L6).
     UPDATE outbox_lane SET revision = revision + 1 WHERE lane = target;
+
+    -- Collect the events that are `free` to move. An ordered event (`blocks`) is not free if an
+    -- earlier ordered one stays parked, in this page or in a previous one (`behind`).
     behind := EXISTS (SELECT FROM outbox_parked p
                        WHERE p.partition_key_text = key AND p.position BETWEEN 1 AND done_to AND p.blocks);
 
@@ -60,6 +69,7 @@ BEGIN
       INTO seen, seen_to, free
       FROM parked CROSS JOIN trouble;
 
+    -- Move them, unless a row at position 0 marks the key as paused.
     IF EXISTS (SELECT FROM outbox_parked p WHERE p.partition_key_text = key AND p.position = 0) THEN
         seen := 0;
     ELSE
@@ -81,6 +91,7 @@ BEGIN
          WHERE e.position = ANY (free);
     END IF;
 
+    -- After a full page, save the place from which `maintain` continues.
     IF seen = most THEN
         INSERT INTO outbox_release VALUES (key, name, seen_to)
             ON CONFLICT (partition_key_text) DO UPDATE SET done_to = excluded.done_to;

@@ -1,5 +1,10 @@
--- The statements of a relay's cycle. As functions they keep their plans, although the relay calls them without preparing a
--- statement, in one message with BEGIN or COMMIT. They run with the caller's privileges and planner settings.
+-- The statements of a relay's cycle. As functions they keep their plans, although the relay calls
+-- them without preparing a statement, in one message with BEGIN or COMMIT. They run with the
+-- caller's privileges and planner settings.
+--
+-- The relay fetches with `fetch_short_queue`, or with `read_lanes` and `relay_events`. It records
+-- batches with `lock_lanes` and `write_batches`. A position is an event's number in the outbox, and
+-- a lane is the queue of one topic partition.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Whether any event is pending. It forces an index scan, because a partition that is vacuumed but
@@ -135,6 +140,7 @@ END $$;
 CREATE OR REPLACE FUNCTION write_batches(worker_token bytea, batches json, settled bigint[]) RETURNS void LANGUAGE plpgsql
 AS $$
 DECLARE
+    -- The queue partitions of the settled positions; see `truncate_drained`.
     parts integer[] := ARRAY(SELECT DISTINCT unnest(settled) >> 16 & 7);
 BEGIN
     WITH given AS MATERIALIZED (
@@ -147,6 +153,7 @@ BEGIN
                       OR EXISTS (SELECT FROM given o WHERE o.window_id = given.window_id AND o.phase = 'OPENED')) AS settles
           FROM given
     ), worker AS MATERIALIZED (
+        -- The running total of events that this worker has sent, for the throughput chart.
         SELECT number, coalesce((SELECT w.sent FROM countersign.outbox_window w WHERE w.worker = number AND w.sent IS NOT NULL
                                   ORDER BY w.written_at DESC, w.sent DESC LIMIT 1), 0) AS sent
           FROM countersign.outbox_worker WHERE token = worker_token

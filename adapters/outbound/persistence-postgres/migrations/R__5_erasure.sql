@@ -1,5 +1,9 @@
--- Current definitions of the functions that erase an aggregate or a tenant. A `job` is a row of `outbox_erasure`. It
--- advances in bounded steps, one per transaction, through the phases START, EVENTS, OFFSETS, RECORDS and SOURCES.
+-- Current definitions of the functions that erase an aggregate or a tenant. A `job` is a row of
+-- `outbox_erasure`. It advances in bounded steps, one per transaction, through the phases START,
+-- EVENTS, OFFSETS, RECORDS and SOURCES.
+--
+-- `position >> 16 & 7` is the partition of `outbox_waiting` that holds a position; see
+-- `truncate_drained` in R__5_maintenance.sql.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Adds two objects of counts, member by member.

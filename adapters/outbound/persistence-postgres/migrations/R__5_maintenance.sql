@@ -1,4 +1,10 @@
--- Current definitions of the functions for consistency checks and background maintenance.
+-- Consistency checks, queue maintenance, lookups in the batch history, and the cleanup after
+-- deleted events. The relay's background job enters through `maintain`.
+--
+-- A position is an event's number in the outbox, and a lane is the queue of one topic partition.
+-- `outbox_waiting` holds the pending events, `outbox_parked` the failed and blocked ones, and
+-- `outbox_window` a record of each batch. Rule numbers, such as L9, refer to
+-- docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- The number that a sequence issued last.
@@ -74,6 +80,7 @@ BEGIN
         holders := lock_holders(target);
         EXIT WHEN holders = '{}';
         PERFORM pg_sleep(0.015);
+        -- True if none of the earlier holders is left; `&&` tests arrays for overlap.
         passing := NOT holders && lock_holders(target);
         EXIT WHEN passing;
     END LOOP;
@@ -82,6 +89,9 @@ END $$;
 
 -- Truncates one drained partition of `outbox_waiting`. This removes dead rows even while an old snapshot keeps them
 -- from vacuum. A partition that is in use is skipped and tried again later.
+--
+-- The queue is a ring of eight partitions. Each takes 65,536 (2^16) consecutive positions in turn,
+-- so a position's partition is (position / 65536) % 8, written `position >> 16 & 7`.
 CREATE OR REPLACE FUNCTION truncate_drained() RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
@@ -99,6 +109,8 @@ BEGIN
             EXECUTE format('SELECT NOT EXISTS (SELECT FROM %s)', part) INTO empty;
             SELECT last_value INTO latest FROM outbox_position;
 
+            -- Appends go to another partition, so truncate this one if it is still empty under the
+            -- lock.
             IF number <> latest >> 16 & 7 THEN
                 CONTINUE WHEN NOT empty;
                 PERFORM lock_unless_pinned(part);
@@ -111,6 +123,8 @@ BEGIN
 
             -- This partition receives the appends. Once it holds a few thousand dead rows, or a long transaction pins
             -- it, the sequence skips to the next empty partition so that this one can be truncated later.
+            -- `1 << 18` is 256 KiB. A long transaction is one that has drawn a position and is over
+            -- 1,000 transactions old.
             IF pg_relation_size(part) > 1 << 18 AND (empty OR EXISTS (
                 SELECT FROM pg_locks drawn JOIN pg_locks own USING (virtualtransaction)
                  WHERE drawn.database = (SELECT oid FROM pg_database WHERE datname = current_database())
@@ -118,7 +132,11 @@ BEGIN
             )) THEN
                 -- Skipping ahead would hide a sequence that lags.
                 PERFORM check_consistency();
-                -- PERFORM keeps every result row in memory, and so does a function in FROM.
+
+                -- Draw all positions up to that partition. `latest & 65535` is the place within the
+                -- current partition, and `ahead << 16` the start of the one that is `ahead` steps
+                -- further round the ring.
+                -- `count` saves memory: PERFORM keeps every result row, as does a function in FROM.
                 PERFORM count(nextval('outbox_position')) FROM (SELECT generate_series(latest & 65535, (
                     SELECT (min(ahead) << 16) - 1 FROM generate_series(1, 7) AS ahead
                      WHERE pg_relation_size(format('outbox_waiting_%s', number + ahead & 7)) = 0))) AS skipped;
@@ -139,9 +157,11 @@ DECLARE
     deadline timestamptz := clock_timestamp() + interval '1 second';
     changed  record;
 BEGIN
+    -- The analyzed tables of this schema in which over 200 rows have changed since.
     FOR changed IN SELECT c.oid::regclass AS name, c.reltuples FROM pg_depend d JOIN pg_class c ON c.oid = d.objid
                     WHERE (d.refclassid, d.refobjid, d.classid) = ('pg_namespace'::regclass, 'countersign'::regnamespace, 'pg_class'::regclass)
                       AND pg_stat_get_mod_since_analyze(d.objid) > 200 AND c.relkind = 'r' AND NOT c.relispartition AND c.reltuples >= 0 LOOP
+        -- Analyze it if its rows, or the 8 KiB pages of a partial index, have quadrupled.
         -- The row count notices a table that refills its free pages.
         IF pg_stat_get_live_tuples(changed.name) > 4 * changed.reltuples + 200 OR EXISTS (
             SELECT FROM pg_index i WHERE i.indrelid = changed.name AND i.indpred IS NOT NULL
@@ -165,6 +185,9 @@ DECLARE
 BEGIN
     PERFORM refresh_statistics();
     PERFORM prune_delivery_counts();
+
+    -- Return more parked events to the queue, for ordering keys that had too many to release at
+    -- once. `budget` counts events.
     IF EXISTS (SELECT FROM outbox_release) THEN
         PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
         FOR scope IN SELECT * FROM outbox_release r
@@ -205,6 +228,8 @@ BEGIN
 END $$;
 
 -- A lane's batch records whose range of positions overlaps `low` to `high`. It has no settings, so that it is inlined.
+-- A batch that spans at most 128 positions is found by its last position. Wider ones have the range
+-- index `outbox_window_wide`. `OFFSET 0` keeps the planner from merging the subqueries.
 CREATE OR REPLACE FUNCTION batches_between(of_lane integer, low bigint, high bigint) RETURNS SETOF outbox_window LANGUAGE sql STABLE
 AS $$
     SELECT * FROM (
@@ -220,6 +245,7 @@ $$;
 
 -- The ids of a lane's batches with a record of this phase whose range includes one of the positions. Neighbouring positions
 -- share a lookup, and `width_bucket` is a binary search.
+-- A batch includes a wanted position if more of them lie at or below its end than below its start.
 CREATE OR REPLACE FUNCTION batches_around(of_lane integer, of_phase text, wanted bigint[]) RETURNS SETOF bytea LANGUAGE sql STABLE
 AS $$
     SELECT DISTINCT b.window_id
@@ -241,7 +267,10 @@ $$;
 
 -- Where a scan by time must end to include every batch from before `moment`. That is later if the clock was set back.
 CREATE OR REPLACE FUNCTION batch_scan_end(moment timestamptz) RETURNS timestamptz LANGUAGE sql STRICT SET search_path FROM CURRENT
-AS $$ SELECT CASE WHEN newest > clock_timestamp() THEN greatest(newest, moment) ELSE moment END FROM (SELECT max(written_at) FROM outbox_window) AS w (newest) $$;
+AS $$
+    SELECT CASE WHEN newest > clock_timestamp() THEN greatest(newest, moment) ELSE moment END
+      FROM (SELECT max(written_at) FROM outbox_window) AS w (newest)
+$$;
 
 -- The positions after `after` and up to `last` whose events are recorded as delivered.
 CREATE OR REPLACE FUNCTION delivered_positions(after bigint, last bigint) RETURNS SETOF bigint
@@ -267,6 +296,7 @@ BEGIN
         RETURN orphans;
     END IF;
 
+    -- Invalidate the relays' earlier fetches, which may include these events (L6).
     PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
     UPDATE outbox_lane SET revision = revision + 1;
     WITH pending AS (
@@ -288,6 +318,7 @@ BEGIN
     RETURN unresolved;
 END $$;
 
+-- Writes an audit entry for unresolved events that were deleted, and lists the first 100.
 CREATE OR REPLACE FUNCTION audit_deleted_events(positions bigint[], event_ids text[]) RETURNS void LANGUAGE sql SET search_path FROM CURRENT
 AS $$
     INSERT INTO outbox_audit (operator, act, subject, details)
@@ -305,8 +336,10 @@ DECLARE
     event_ids  text[];
 BEGIN
     IF TG_OP = 'TRUNCATE' THEN
+        -- All positions, up to the largest bigint.
         unresolved := remove_orphans(1, 9223372036854775807);
     ELSE
+        -- `contracts retire` still needs to know when each version was last used.
         INSERT INTO outbox_contract_use (contract_id, payload_version, used_at)
         SELECT contract_id, payload_version, max(created_at) FROM deleted GROUP BY contract_id, payload_version;
         SELECT remove_orphans(min(position), max(position)) INTO unresolved FROM deleted HAVING count(*) > 0;

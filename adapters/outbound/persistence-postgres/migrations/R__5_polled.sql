@@ -1,6 +1,10 @@
--- Current definitions of the functions that adopt a polled table through a view. A `plan` is the JSON form of
--- `application_core::adopt::Plan`. A view can run any code, so no function that reads one has our owner's privileges.
--- Those that join whole tables forbid nested loops, because the working tables have no statistics yet.
+-- Current definitions of the functions that adopt a polled table through a view. A `plan` is the
+-- JSON form of `application_core::adopt::Plan`. A view can run any code, so no function that reads
+-- one has our owner's privileges. Those that join whole tables forbid nested loops, because the
+-- working tables have no statistics yet.
+--
+-- `position >> 16 & 7` is the partition of `outbox_waiting` that holds a position; see
+-- `truncate_drained` in R__5_maintenance.sql.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- A subquery for the view's rows, with their identity and hash.

@@ -1,4 +1,13 @@
--- The reconciliation job.
+-- The reconciliation job, which checks that every event reached its topic and its subscriptions.
+-- Start at `reconcile`.
+--
+-- An account (`outbox_account`) is the progress of one check: of a subscription, or of the
+-- destination's publication if `consumer_id` is empty. Events below its watermark, `checked_below`,
+-- have been examined. Those that may still arrive are `in_transit`, and a missing one becomes a
+-- discrepancy. A verification reads the topic itself and produces a report.
+--
+-- An incarnation is one lifetime of a topic, and a tick is a value of the logical clock. `OFFSET 0`
+-- forces an index lookup per row.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- The subscriptions that read, or have read, a topic of each destination.
@@ -82,6 +91,7 @@ BEGIN
         RETURN;
     END IF;
 
+    -- Find the new events. A subscription expects only the contracts that its filter accepts.
     IF account.consumer_id <> '' THEN
         wanted := ARRAY(SELECT DISTINCT w.contract FROM unnest(wanted) AS w (contract), inbox_filter f
                          WHERE f.consumer_id = account.consumer_id AND filter_accepts(f.contracts, w.contract));
@@ -89,6 +99,8 @@ BEGIN
 
     events := ARRAY(SELECT e.position FROM outbox_event e
                      WHERE e.position >= low AND e.position < account.checked_below AND e.contract_id = ANY (wanted));
+
+    -- A subscription's events must have been consumed. The rest of the function checks publication.
     IF account.consumer_id <> '' THEN
         WITH judged AS MATERIALIZED (
             SELECT * FROM judge_consumption(account.destination, account.consumer_id, compacted, account.in_transit[:most] || events)
@@ -387,6 +399,7 @@ BEGIN
         RETURN false;
     END IF;
 
+    -- Open an account for the destination and for each subscription, and delete the other accounts.
     WITH current (consumer_id) AS MATERIALIZED (
         SELECT '' COLLATE "C" FROM outbox_destination d WHERE d.destination = name
          UNION ALL
@@ -428,6 +441,9 @@ BEGIN
 
         step := clear_discrepancies(account, most);
         account := advance_account(step.account, bound, compacted, most);
+
+        -- Continue at once if discrepancies or events in transit are clearing, or new events
+        -- remain.
         more := more OR step.cleared AND account.rechecked_to > 0
              OR cardinality(before.in_transit) > greatest(most, cardinality(account.in_transit) + most / 2)
              OR account.checked_below < bound AND cardinality(account.in_transit) < 10000;

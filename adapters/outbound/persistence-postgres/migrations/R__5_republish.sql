@@ -1,5 +1,8 @@
--- Current definitions of the functions that republish ordering keys, each from a given event through its latest (T8).
--- They queue events with `resend`.
+-- Current definitions of the functions that republish ordering keys, each from a given event
+-- through its latest (T8). They queue events with `resend`.
+--
+-- `position >> 16 & 7` is the partition of `outbox_waiting` that holds a position; see
+-- `truncate_drained` in R__5_maintenance.sql.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Positions of the events that `resend` leaves alone. A preview subtracts them, which is much cheaper than a lookup in

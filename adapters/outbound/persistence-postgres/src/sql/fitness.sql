@@ -1,4 +1,5 @@
--- What decides whether this database, asked as this user, can carry an outbox.
+-- The facts that decide whether this database and user can run an outbox: the server's version,
+-- clock and durability, and the user's roles.
 SELECT current_setting('server_version_num')::integer AS version,
        (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS clock,
        pg_is_in_recovery() AS standby,

@@ -1,5 +1,5 @@
--- Every window that left with an event, and how it ended. Windows outlive events, so only the first thousands
--- around it are looked at.
+-- The latest $2 batches that contained the event at position $1, and their results. Batch rows
+-- outlive events, so only the 10,000 nearest are examined.
 SELECT o.written_at AS sent_at, e.phase, e.certainty, e.failure_class, e.reason,
        (SELECT offset.value FROM json_each(e.positions) p JOIN json_each(e.offsets) offset ON offset.key = p.key
          WHERE p.value = $1) AS at_offset,

@@ -1,4 +1,5 @@
--- Counts no further than asked.
+-- The outbox's backlog: its unresolved and failed events, each counted up to $1, and its blocked
+-- ordering keys, oldest event and size on disk.
 SELECT (SELECT now FROM outbox_clock) AS at,
        (SELECT count(*) FROM (SELECT position FROM outbox_waiting
                                UNION ALL SELECT position FROM outbox_parked WHERE position > 0

@@ -1,4 +1,5 @@
--- The selection's scopes, and who else stands still in them.
+-- Stores and returns the preview of bulk action $1: its selected events (`matched`), their ordering
+-- keys (`scopes`), and the other events that are parked under those keys (`waiting`).
 UPDATE outbox_bulk AS b SET matched = effect.matched, scopes = effect.scopes, waiting = effect.waiting
   FROM (SELECT coalesce(sum(events), 0) AS matched, count(*) AS scopes,
                coalesce(sum((SELECT count(*) FROM outbox_parked p

@@ -1,5 +1,6 @@
--- Writes a decision down: who is held leaves the lane, who is resolved is kept back no more, and what was read
--- of the lane before does not hold (L6).
+-- Saves an operator's decision, which puts the event at position $1 into state $2. A held event
+-- leaves the queue and is parked, and a resolved one stops blocking its ordering key. The new lane
+-- revision invalidates the relay's earlier fetches (protocol rule L6).
 INSERT INTO outbox_delivery AS d (position, state, delivery_generation, row_version,
                                   contract_id, destination, tenant_scope, aggregate_id)
 VALUES ($1, $2, $3, $4, $7, $8, $9, $10)

@@ -1,5 +1,10 @@
--- Events that are or were in trouble, in their order. Ten thousand are looked at in one call; `further` tells where
--- to go on when there may be more.
+-- A page of the events that have failed or that an operator has acted on, by position. One call
+-- examines up to 10,000 rows; `further` is the position to continue from if there may be more.
+--
+-- $1: the states
+-- $2 to $7: filters, where null matches all
+-- $8, $9: the position to start after, and the page size
+-- $10: the limit for `blocks`, the number of events parked behind each one
 WITH looked AS MATERIALIZED (
     SELECT * FROM (
         SELECT * FROM outbox_delivery

@@ -1,4 +1,5 @@
--- The first ten thousand events in trouble by what they have in common; `more` tells when there may be others.
+-- Groups up to 10,000 failed events by cause, destination and contract, within destinations $1 and
+-- tenants $2. Returns the 100 largest groups; `more` is true if there may be others.
 WITH looked AS MATERIALIZED (
     SELECT * FROM outbox_delivery
      WHERE state IN ('EXHAUSTED', 'HOLD')

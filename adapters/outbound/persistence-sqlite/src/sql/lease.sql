@@ -1,8 +1,10 @@
--- The worker keeps the lane, or takes it if nobody has it; who leaves takes none, and reads nothing new. A lease is at most ten minutes
--- long: one that ends later is from before the clock was set back.
+-- Renews the lease of the worker with token $1 for $3 microseconds, or takes the lane if it is
+-- free. Returns the lane if the worker may fetch. A leaving worker ($4) neither takes the lane nor
+-- fetches. A lease lasts at most ten minutes, so one that ends later predates a clock that was set
+-- back.
 UPDATE outbox_lane
    SET owned_since = CASE WHEN owner IS $1 THEN owned_since ELSE clock.now END,
-       -- What somebody read before another had the lane says nothing any more.
+       -- A change of owner invalidates earlier fetches.
        revision = revision + (owner IS NOT $1),
        owner = $1, worker = $2, lease_until = clock.now + $3
   FROM outbox_clock AS clock

@@ -1,6 +1,6 @@
--- What was sent in each minute of the last hour, counted from now backwards. A window tells what had been sent by then,
--- so the last one of a minute is enough, and the index is leapt through from one to the next. How long it took is that
--- of the oldest event in these windows.
+-- The events sent in each minute of the last hour, where minute 0 ends now. A batch row
+-- (`outbox_window`) has a running total, so `last` skips through the index to the last batch of
+-- each minute. `took` is the latency of that batch's oldest event.
 WITH RECURSIVE last (id, minute) AS (
     SELECT w.rowid, max((now - w.written_at) / 60000000, 0) FROM outbox_clock JOIN outbox_window w ON w.rowid = (
         SELECT rowid FROM outbox_window WHERE sent IS NOT NULL ORDER BY written_at DESC, sent DESC LIMIT 1)

@@ -1,4 +1,5 @@
--- The last statement finds the contract if it stands as it was given.
+-- Publishes a contract version and its destination. A published version never changes, so the last
+-- statement returns a row only if the stored one equals the given one.
 INSERT INTO outbox_destination VALUES ($3, $10, $11)
     ON CONFLICT DO UPDATE SET maximum_envelope_bytes = excluded.maximum_envelope_bytes, tenants = excluded.tenants;
 INSERT INTO outbox_contract VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9) ON CONFLICT DO NOTHING;

@@ -1,8 +1,9 @@
--- The first events that wait. Sizes are summed before a document is touched.
+-- The first $2 pending events, except those in flight ($1), up to about $3 bytes. Sizes are summed
+-- before any envelope is loaded.
 SELECT l.revision, e.position, e.event_id, e.partition_key_text, e.envelope_bytes, e.envelope_sha256,
        e.traceparent, e.tracestate, e.vouched,
        (SELECT now FROM outbox_clock) - coalesce(first.since, e.created_at) AS age,
-       -- A fenced scope has a row before its first event, and keeps back unordered events too.
+       -- A paused key has a parked row at position 0, which blocks unordered events too.
        EXISTS (SELECT 1 FROM outbox_parked p
                 WHERE p.partition_key_text = e.partition_key_text AND p.position < e.position AND p.blocks
                   AND (p.position = 0 OR coalesce((SELECT c.ordered FROM outbox_contract c

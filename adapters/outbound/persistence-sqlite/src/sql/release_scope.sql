@@ -1,6 +1,9 @@
--- Lets the parked events of a scope wait again, up to its first one in trouble, or none while it is fenced.
--- Their time begins anew. One that was sent before must not be sent again once its horizon has passed, which is when its
--- age is three quarters of it. A requeue that was approved after the horizon gets a full deadline.
+-- Returns the parked events of ordering key $1 to the queue, up to its first failed event. Nothing
+-- moves while the key is paused, which a parked row at position 0 marks.
+--
+-- The delivery deadline restarts: an event expires three quarters of its requeue horizon after
+-- `since`. For a requeued event, `since` is capped so that it expires with its original horizon,
+-- unless the requeue was approved after that had passed.
 INSERT INTO outbox_waiting (position, since)
 SELECT p.position, min(clock.now, coalesce((
            SELECT e.created_at + c.requeue_horizon / 4 FROM outbox_event e

@@ -1,5 +1,6 @@
--- Events that were appended and resolved before `cutoff`, oldest first. When an event was acknowledged follows
--- from the windows around it; one that was in trouble has a time of its own.
+-- Deletes up to $2 events that were appended and resolved over $1 microseconds ago, oldest first.
+-- The nearest settled batch gives the time of an acknowledgement. An event that has failed has its
+-- own time in `outbox_delivery`.
 DELETE FROM outbox_event WHERE position IN (
     SELECT e.position
       FROM (SELECT now - $1 AS cutoff FROM outbox_clock) CROSS JOIN outbox_event e

@@ -1,5 +1,10 @@
--- The first event of each ordering scope that stands still, in their order: in trouble, or kept back with its scope.
--- Ten thousand parked events are looked at in one call; `further` tells where to go on when there may be more.
+-- A page of the blocked ordering keys, each with its first event, which has failed or whose key is
+-- paused. A parked row at position 0 marks a paused key. One call examines up to 10,000 parked
+-- events; `further` is the position to continue from if there may be more.
+--
+-- $1, $2: the destinations and tenants, where null matches all
+-- $3, $4: the position to start after, and the page size
+-- $5: the limit for `blocks`, the number of events parked behind each one
 WITH looked AS MATERIALIZED (
     SELECT partition_key_text, position FROM outbox_parked WHERE position > $3 AND blocks ORDER BY position LIMIT 10000
 ), still AS MATERIALIZED (

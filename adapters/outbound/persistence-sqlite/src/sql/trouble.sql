@@ -1,4 +1,4 @@
--- An event that has left the lane already changes nothing.
+-- Records the failure of the pending event at position $1. Does nothing if it has left the queue.
 INSERT INTO outbox_delivery AS d (position, state, certainty, failure_class, reason,
                                   contract_id, destination, tenant_scope, aggregate_id)
 SELECT e.position, $2, $3, $4, $5, e.contract_id,

@@ -1,4 +1,4 @@
--- The first event in trouble before a parked one, in its scope.
+-- The failed event that blocks the parked event at position $1: the first one of its ordering key.
 SELECT e.event_id
   FROM outbox_parked p
   JOIN outbox_parked before ON before.partition_key_text = p.partition_key_text AND before.position < p.position

@@ -1,4 +1,5 @@
--- A window stands once in each phase, and never LATE beside SETTLED.
+-- Records phase $2 of batch $1, at most once. A LATE result, from a worker that has lost its lease,
+-- is dropped if the batch is SETTLED. `sent` is the running total of acknowledged events.
 INSERT INTO outbox_window (window_id, phase, first_position, last_position, positions,
                            offsets, producer, certainty, failure_class, reason, sent)
 SELECT $1, $2, $3, $4, $5, $6, $7, $8, $9, $10,

@@ -1,4 +1,5 @@
--- Release 0.1.2 cannot decode another kind of stall, so `reconciliation_status` does not return this one.
+-- The reconciliation status of each destination and subscription. `is_behind` is joined here
+-- because release 0.1.2 also calls `reconciliation_status`, and cannot decode that kind of stall.
 WITH stalled AS MATERIALIZED (SELECT * FROM countersign.stalled_accounts())
 SELECT a.*, s.writers, s.destination IS NOT NULL AS is_behind
   FROM countersign.reconciliation_status() WITH ORDINALITY AS a

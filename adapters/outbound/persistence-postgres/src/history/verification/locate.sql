@@ -1,5 +1,8 @@
--- Applies the acknowledgements of the next batches after time $3, and returns the time of the last; null if there is
--- none before the time $4. The latest send of each event remains.
+-- A step of a verification, which compares a topic with the delivered events that it should
+-- contain. $1 is the report and $2 the run. `OFFSET 0` forces an index lookup per row.
+--
+-- Applies the acknowledgements of the next batches after time $3, and returns the time of the last;
+-- null if there is none before the time $4. The latest send of each event remains.
 WITH page AS MATERIALIZED (
     SELECT after, countersign.batch_page_end(after, timestamptz 'epoch' + $4::bigint * interval '1 microsecond') AS last
       FROM (SELECT timestamptz 'epoch' + $3::bigint * interval '1 microsecond' AS after) AS given

@@ -1,5 +1,8 @@
--- Removes one expected event per identical record: events of the `record` format have no id and may be identical. A
--- record that matches none marks the expected event with its id, if there is one.
+-- A step of a verification, which compares a topic with the delivered events that it should
+-- contain. $1 is the report and $2 the run. `OFFSET 0` forces an index lookup per row.
+--
+-- Removes one expected event per identical record: events of the `record` format have no id and may
+-- be identical. A record that matches none marks the expected event with its id, if there is one.
 WITH record AS MATERIALIZED (
     SELECT content_hash, count(*) AS copies, min(event_id) AS event_id
       FROM unnest($3::bytea[], $4::text[]) AS given (content_hash, event_id) GROUP BY content_hash

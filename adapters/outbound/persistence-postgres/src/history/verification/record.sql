@@ -1,4 +1,8 @@
--- Moves absent events from the expected set to the report. One that was deleted during the run is no longer counted.
+-- A step of a verification, which compares a topic with the delivered events that it should
+-- contain. $1 is the report and $2 the run. `OFFSET 0` forces an index lookup per row.
+--
+-- Moves absent events from the expected set to the report. One that was deleted during the run is
+-- no longer counted.
 WITH absent AS MATERIALIZED (
     SELECT x.ctid AS row_id, given.position, x.partition, x.record_offset, e.event_id,
            CASE WHEN e.event_id IS NOT NULL THEN given.absence END AS absence

@@ -1,3 +1,5 @@
+-- The latest 100 topic verifications with id $1 and a destination in $2. Null matches all. Times
+-- are in Unix microseconds.
 SELECT report_id, state, destination, topic, topic_exists, requested_by, error,
        (extract(epoch FROM since) * 1000000)::bigint AS since,
        (extract(epoch FROM requested_at) * 1000000)::bigint AS requested_at,

@@ -1,5 +1,9 @@
--- Marks the expected events whose key has a record, and those that a later one has made eligible for compaction. Offsets compare only
--- within an incarnation, so a record is also placed by its event or, if it has none, by its time.
+-- A step of a verification, which compares a topic with the delivered events that it should
+-- contain. $1 is the report and $2 the run. `OFFSET 0` forces an index lookup per row.
+--
+-- Marks the expected events whose key has a record, and those that a later one has made eligible
+-- for compaction. Offsets compare only within an incarnation, so a record is also placed by its
+-- event or, if it has none, by its time.
 WITH latest AS MATERIALIZED (
     SELECT coalesce(max(t.first_seen_tick) FILTER (WHERE t.incarnation > 1), 0) AS since_tick
       FROM countersign.outbox_verification v JOIN countersign.outbox_topic t USING (destination) WHERE v.report_id = $1

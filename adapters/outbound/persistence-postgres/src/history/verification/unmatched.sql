@@ -1,6 +1,10 @@
--- The next expected events, each with the topic incarnation that was current when it was sent. The first incarnation
--- covers all earlier sends. An event that the verified topic owes gets that topic's name and no cluster. It owes those since the
--- oldest incarnation that it mirrors, and those that went to another cluster after it had first been used.
+-- A step of a verification, which compares a topic with the delivered events that it should
+-- contain. $1 is the report and $2 the run. `OFFSET 0` forces an index lookup per row.
+--
+-- The next expected events, each with the topic incarnation that was current when it was sent. The
+-- first incarnation covers all earlier sends. An event that the verified topic owes gets that
+-- topic's name and no cluster. It owes those since the oldest incarnation that it mirrors, and
+-- those that went to another cluster after it had first been used.
 WITH incarnation AS MATERIALIZED (
     SELECT t.*, v.topic AS verified_topic,
            t.incarnation >= oldest.incarnation AND (t.topic = v.topic OR oldest.topic <> v.topic)

@@ -1,5 +1,8 @@
--- The next stored records of each key whose first record is due, up to about 4 MiB. Every key's first record comes
--- before any second one, longest overdue first, so that no key hides the others.
+-- The next stored records of each key whose first record is due, up to about 4 MiB. Every key's
+-- first record comes before any second one, longest overdue first, so that no key hides the others.
+--
+-- $5 lists the ordering keys (`scope`) to leave out, and $6 limits the rows. `came` numbers the
+-- records by arrival, and `trouble` is the failure of a held one.
 WITH head AS MATERIALIZED (
     SELECT scope, coalesce(retry_at, stored_at) AS due_at FROM countersign.inbox_hold h
      WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4

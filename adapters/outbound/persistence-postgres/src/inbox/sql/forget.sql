@@ -1,6 +1,8 @@
--- Old rows go, and it is noted until when: whoever sees an event as new because of this sees the note too. The clocks of
--- those who write records differ from this one, by less than an hour.
--- The time is asked for once, so that it bounds what is read of the index.
+-- Deletes up to $3 inbox rows of consumer $1 that are older than $2 seconds, and records the
+-- cutoff. Both commit together, so a transaction that takes an old event for new also sees the
+-- cutoff. The added hour allows for the producers' clocks.
+--
+-- The subquery reads the clock once, so that the time bounds the index scan.
 WITH gone AS (
     DELETE FROM countersign.inbox_consumption
      WHERE ctid = ANY (ARRAY(SELECT ctid FROM countersign.inbox_consumption

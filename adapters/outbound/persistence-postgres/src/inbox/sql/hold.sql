@@ -1,5 +1,7 @@
--- Stores a record if there is room. One that is there already keeps its place; a new trouble replaces the old one.
--- `stored_at` restarts when a retrying or blocked record becomes held, because operators read it as "held since".
+-- Stores a failed or blocked record, unless its partition has reached the limit of $16 records. A
+-- record that is already stored keeps its place, and a new failure (`trouble`) replaces its old
+-- one. `stored_at` restarts when a retrying or blocked record becomes held, because operators read
+-- it as "held since". $19 is the database epoch in which the consumer resumed.
 INSERT INTO countersign.inbox_hold AS h (consumer_id, effect_generation, topic, partition, record_offset, scope, record_key,
     record_value, envelope_sha256, tenant_scope, event_id, contract_id, payload_version, traceparent, tracestate, trouble, reason, twin_hash)
 SELECT $1, $2, $3, $4, $5, $6, $7, $8, $17, $18, $9, $10, $11, $12, $13, $14, $15, $20

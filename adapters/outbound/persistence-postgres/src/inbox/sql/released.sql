@@ -1,5 +1,7 @@
--- Stored records with nothing in trouble before them, or at their place: the first of every scope, then the second ones, so
--- that none is hidden behind many of another. It returns up to about 1 MiB.
+-- The stored records of a partition that can be retried, up to about 1 MiB: those that are neither
+-- held nor behind a held record of their ordering key (`scope`). Every key's first record comes
+-- before any second one, so that a long key does not hide the others. `came` numbers the records by
+-- arrival, and `trouble` is the failure of a held one.
 WITH next AS (
     SELECT h.*, row_number() OVER (PARTITION BY scope ORDER BY came) AS rank
       FROM countersign.inbox_hold h

@@ -1,5 +1,6 @@
--- The one that was asked for first. Where everything was read, and operators have to decide about what is held, others
--- go first.
+-- The oldest running replay of subscription $1 on topics $2, unless the subscription is paused. A
+-- replay goes last if it has read all its records and only waits for operators to resolve the held
+-- ones.
 SELECT r.* FROM countersign.inbox_replay r
  WHERE r.consumer_id = $1 AND r.topic = ANY ($2) AND r.state = 'RUNNING'
    AND NOT EXISTS (SELECT FROM countersign.inbox_pause u WHERE u.consumer_id = $1 AND u.resumed_at IS NULL)

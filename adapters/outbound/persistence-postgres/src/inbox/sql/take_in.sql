@@ -1,4 +1,9 @@
--- Inserted before anything is known, so that two transactions which see an event for the first time meet here.
+-- Inserts the inbox rows of a batch, and returns the events that are new. It skips an event whose
+-- ordering key (`scope`) has a stored record. Inserting before the handlers run makes two
+-- transactions with the same new event wait for each other here.
+--
+-- $1 and $2 are the consumer and its effect generation, $3 is the topic, and $8 is the database
+-- epoch in which the consumer resumed. The arrays have one element per event.
 INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash)
 SELECT $1, $2, given.tenant, given.event, given.sha256, given.twin
   FROM unnest($4::text[], $5::text[], $6::bytea[], $7::bytea[], $9::bytea[]) WITH ORDINALITY AS given (tenant, event, sha256, scope, twin, place)

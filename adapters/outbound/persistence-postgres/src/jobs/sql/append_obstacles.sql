@@ -1,5 +1,8 @@
--- The user who appended last stands for the applications. ALTER DATABASE and ALTER ROLE affect only new sessions, so
--- their settings are read from the catalog, most specific first, and only the server's is read from this session.
+-- Finds what would make appends fail: no published contract, or read-only transactions.
+--
+-- The user who appended last stands for the applications. ALTER DATABASE and ALTER ROLE affect only
+-- new sessions, so their settings are read from the catalog, most specific first, and only the
+-- server's is read from this session.
 SELECT writer, EXISTS (SELECT FROM countersign.outbox_contract) AS is_published,
        coalesce(
            (SELECT split_part(entry, '=', 2) FROM pg_db_role_setting, unnest(setconfig) AS entry

@@ -1,5 +1,5 @@
--- How many events wait for one before them, among the first that do not wait in their lane; and how many were in
--- trouble, and sent again because somebody said so.
+-- Counts the events that are parked behind a failure or pause, and the events that were requeued.
+-- Each count reads at most $1 rows. Position 0 marks a paused key and is no event.
 SELECT (SELECT count(*)
           FROM (SELECT position FROM countersign.outbox_parked WHERE position > 0 ORDER BY position LIMIT $1) AS p
          -- By position alone: a sample of a large table can miss every failed event, and their index then looks empty.

@@ -1,5 +1,9 @@
--- Extends a destination's latest incarnation or starts the next. A broker with stale metadata can report a topic id that
--- has been replaced already; that is ignored, and so is a cluster that the destination is not served on.
+-- Records that destination $1 uses topic $2, with cluster id $3 and topic id $4. An incarnation is
+-- one lifetime of a topic, so a recreated topic starts another.
+--
+-- Extends a destination's latest incarnation or starts the next. A broker with stale metadata can
+-- report a topic id that has been replaced already; that is ignored, and so is a cluster that the
+-- destination is not served on.
 WITH latest AS MATERIALIZED (
     SELECT incarnation, topic = $2 AND (cluster_id = $3) IS NOT FALSE AS same_place, (topic_id = $4) IS NOT FALSE AS same_id
       FROM countersign.outbox_topic WHERE destination = $1 ORDER BY incarnation DESC LIMIT 1

@@ -1,5 +1,5 @@
--- Events that wait for a person, by destination and cause. So many are read of each state, in no order: another index
--- would have to be read whole for that.
+-- Counts the events that need an operator, by destination, state and cause. It reads at most $1
+-- events of each state, unsorted, because an order would need a full scan of another index.
 SELECT t.destination, t.state, coalesce(t.failure_class, '') AS class, count(*) AS events
   FROM unnest(ARRAY['EXHAUSTED', 'HOLD', 'LEGACY_RECORDED_UNVERIFIED']) AS trouble (state)
  CROSS JOIN LATERAL (

@@ -1,5 +1,8 @@
--- Counts up to $1 events of each kind. Each lane's oldest event has its own lookup, because a skip scan over the queue's
--- partitions would pass the same dead rows once for every lane.
+-- The outbox's backlog: its unresolved and failed events, blocked ordering keys, oldest event and
+-- size on disk.
+--
+-- Counts up to $1 events of each kind. Each lane's oldest event has its own lookup, because a skip
+-- scan over the queue's partitions would pass the same dead rows once for every lane.
 WITH RECURSIVE waiting_lane (lane, position) AS MATERIALIZED (
     SELECT l.lane, first.position FROM countersign.outbox_lane l CROSS JOIN LATERAL (
         SELECT w.position FROM countersign.outbox_waiting w WHERE w.lane = l.lane ORDER BY w.position LIMIT 1

@@ -1,4 +1,5 @@
--- The selection's scopes, and who else stands still in them.
+-- Stores and returns the preview of bulk action $1: its selected events (`matched`), their ordering
+-- keys (`scopes`), and the other events that are parked under those keys (`waiting`).
 WITH selected AS MATERIALIZED (
     SELECT e.partition_key_text AS key, count(*) AS events
       FROM countersign.outbox_bulk_item i JOIN countersign.outbox_event e USING (position)

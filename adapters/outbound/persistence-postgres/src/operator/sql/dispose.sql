@@ -1,5 +1,6 @@
--- Writes a decision down: who is held leaves its lane, who is resolved is kept back no more, and what was read
--- of the lane before does not hold (L6).
+-- Saves an operator's decision, which puts the event at position $2 into state $3. A held event
+-- leaves the queue and is parked, and a resolved one stops blocking its ordering key. The new lane
+-- revision invalidates the relay's earlier fetches (protocol rule L6).
 WITH delivery AS (
     INSERT INTO countersign.outbox_delivery AS d (position, delivery_generation, row_version, state,
                                                   contract_id, destination, tenant_scope, aggregate_id)
@@ -19,7 +20,7 @@ WITH delivery AS (
      WHERE $3 NOT IN ('HOLD', 'READY') AND partition_key_text = $6 AND position = $2
 )
 UPDATE countersign.outbox_lane SET revision = revision + 1
- -- Later events of the scope may be in another lane by now.
+ -- Later events of the key may be in another lane by now.
  WHERE lane = ANY (ARRAY[$1, (SELECT d.first_lane + countersign.partition_of_event($6, e.key_hash, d.partitions)
                                 FROM countersign.outbox_destination d, countersign.outbox_event e
                                WHERE d.destination = $9 AND e.position = $2)])

@@ -1,4 +1,5 @@
--- The widest fence that keeps an event back.
+-- The widest pause (`fence`) that covers the event at position $1: that of the outbox, of its
+-- destination, or of its ordering key (`SCOPE`).
 SELECT f.kind, f.name
   FROM countersign.outbox_event_lane e
   JOIN countersign.outbox_lane l USING (lane)

@@ -1,5 +1,6 @@
--- Events in trouble by what they have in common. The index is leapt through, from the first event of one kind to that
--- of the next. Ten thousand kinds of each tenant's own are looked at; `more` tells when there may be others.
+-- The 100 largest groups of failed events by cause, destination and contract, within destinations
+-- $1 and tenants $2. `kind` is a skip scan of the index, which finds each combination of a group
+-- and a tenant. Up to 10,000 of those are examined; `more` is true if there may be others.
 WITH RECURSIVE kind AS (
     (SELECT coalesce(failure_class, '') AS class, destination, contract_id, tenant_scope, written_at AS first
        FROM countersign.outbox_delivery WHERE state IN ('EXHAUSTED', 'HOLD')

@@ -1,4 +1,5 @@
--- What consumers hold. Whether all of it or one record is meant, and in which order, follows.
+-- Consumers' held records, each with the number of records behind it in its ordering key (`scope`),
+-- up to 1,000. The caller appends further conditions and the order.
 SELECT consumer_id, effect_generation, topic, partition, record_offset, event_id, trouble, reason, released, row_version,
        (extract(epoch FROM stored_at) * 1000000)::bigint AS since,
        (SELECT count(*) FROM (

@@ -1,6 +1,7 @@
--- What was sent in each minute of the last hour, counted from now backwards. A window tells how much its worker had sent
--- by then, so the last one of a minute is enough, and the index is leapt through from one to the next. How long it took
--- is that of the oldest events in a few windows of the minute, in the middle.
+-- The events sent in each minute of the last hour, where minute 0 ends now. A batch row
+-- (`outbox_window`) has its worker's running total, so `last` skips through the index to the last
+-- batch of each minute. `took` is the median latency of the oldest events in a few of the minute's
+-- batches.
 WITH RECURSIVE clock AS MATERIALIZED (
     SELECT clock_timestamp() AS now
 ), last AS (

@@ -1,4 +1,5 @@
--- The next events of a selection. Lanes are locked in one order, as everybody does: any may be one that events go to.
+-- The next $3 events of bulk action $1 after position $2. It locks every lane, because the events
+-- may move to any of them, and does so in ascending order to prevent deadlocks.
 WITH next AS MATERIALIZED (
     SELECT i.position, i.delivery_generation, i.row_version, e.event_id
       FROM countersign.outbox_bulk_item i LEFT JOIN countersign.outbox_event e USING (position)

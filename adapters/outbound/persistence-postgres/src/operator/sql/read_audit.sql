@@ -1,5 +1,5 @@
--- Whoever may do everything can write an instant that is none, such as infinity: the first or last that a text can tell
--- stands for it.
+-- Reads audit entries; the caller completes the condition on `number`. A superuser can store a time
+-- such as infinity, so times are clamped to the years 1 to 9999.
 SELECT *, least(greatest(extract(epoch FROM acted_at) * 1000000, -62135596800000000), 253402300799999999)::bigint
               AS acted_micros
   FROM countersign.outbox_audit

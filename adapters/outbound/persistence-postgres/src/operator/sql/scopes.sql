@@ -1,13 +1,18 @@
--- The first event of each ordering scope that stands still, in their order: in trouble, or kept back with its scope.
--- Ten thousand parked events are looked at in one call; `further` tells where to go on when there may be more.
+-- A page of the blocked ordering keys, each with its first event, which has failed or whose key is
+-- paused. A parked row at position 0 marks a paused key. One call examines up to 10,000 parked
+-- events; `further` is the position to continue from if there may be more.
+--
+-- $1, $2: the destinations and tenants, where null matches all
+-- $3, $4: the position to start after, and the page size
+-- $5: the limit for `blocks`, the number of events parked behind each one
 WITH still AS MATERIALIZED (
     SELECT l.*, d.state, d.certainty, d.failure_class, d.reason, d.delivery_generation, d.row_version, d.written_at,
            coalesce(d.destination, head.says ->> 'logicalDestination') AS destination,
            coalesce(d.tenant_scope, head.says ->> 'tenantId', 'system') AS tenant_scope
-      -- Read in their order, so that it ends with the page.
+      -- Read by position, so that the scan stops when the page is full.
       FROM (SELECT partition_key_text AS key, position FROM countersign.outbox_parked
              WHERE position > $3 AND blocks ORDER BY position LIMIT 10000) AS l
-     -- One row each, so that the planner has one way to go.
+     -- One row each, so that the planner has only one possible plan.
      CROSS JOIN LATERAL (
             SELECT min(p.position) AS fence, min(p.position) FILTER (WHERE p.position > 0) AS first FROM (
                 SELECT position FROM countersign.outbox_parked p

@@ -1,4 +1,5 @@
--- What is seen now of each event that fits.
+-- Adds the events that match filters $1 to $7 to bulk action $8. It stores their current versions,
+-- so that a change after the preview is noticed. Unverified events match only if $9 is true.
 INSERT INTO countersign.outbox_bulk_item (bulk_id, position, delivery_generation, row_version)
 SELECT $8, position, delivery_generation, row_version FROM countersign.outbox_delivery
  WHERE state = ANY ($1::text[])

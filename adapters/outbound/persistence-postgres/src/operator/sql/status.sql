@@ -1,4 +1,5 @@
--- One event as operators see it, and what a decision about it has to know.
+-- The status of the event with id $1, and the facts that an operator's decision is checked against.
+-- `blocks` counts the events parked behind it, up to 1,000.
 SELECT s.position, s.lane, s.head, s.partition_key_text, s.created_by,
        (SELECT partition FROM countersign.outbox_lane l WHERE l.lane = s.lane) AS partition,
        (extract(epoch FROM least(s.created_at, d.appended_at)) * 1000000)::bigint AS created_at,

@@ -1,5 +1,8 @@
--- Members report every 2 seconds, and less often while their requests to the brokers time out. A member without
--- partitions cannot report, so the findings of the relays that run webhook subscriptions count too. Reason $1 confirms a pause.
+-- The state and backlog of each subscription, by topic.
+--
+-- Members report every 2 seconds, and less often while their requests to the brokers time out. A
+-- member without partitions cannot report, so the findings of the relays that run webhook
+-- subscriptions count too. Reason $1 confirms a pause.
 WITH stalled AS MATERIALIZED (
     SELECT finding ->> 'subscription' AS consumer_id, min(finding ->> 'text') AS reason
       FROM countersign.live_relays() AS r, jsonb_array_elements(r.findings) AS finding

@@ -1,3 +1,6 @@
+-- Parks the events at positions $2: moves them out of lane $1's queue, because their ordering key
+-- has a failed event or is paused. An event of an ordered or deleted contract `blocks` the later
+-- events of its key.
 WITH gone AS (
     DELETE FROM countersign.outbox_waiting WHERE lane = $1 AND position = ANY ($2) RETURNING position
 )

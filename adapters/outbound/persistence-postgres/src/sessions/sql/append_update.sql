@@ -1,4 +1,5 @@
--- The session's next update, if there is room for it. A second admission or outcome of a command is none.
+-- Appends an update to session $1, if its capacity has room for $6 more, and returns the update's
+-- sequence number. A command's second admission or outcome inserts nothing.
 WITH session AS (
     UPDATE countersign.command_session SET head = head + 1, taken = taken + $6
      WHERE session = $1 AND taken + $6 <= capacity RETURNING head

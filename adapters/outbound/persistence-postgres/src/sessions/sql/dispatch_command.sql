@@ -1,4 +1,5 @@
--- The first command that nobody works on is the worker's from now on.
+-- Leases the first unleased command of session $1 to worker $2 for $3 seconds. `again` is true if
+-- an earlier lease has expired.
 WITH next AS MATERIALIZED (
     SELECT sequence, owner IS NOT NULL AS again FROM countersign.command_pending
      WHERE session = $1 AND (owner IS NULL OR owned_until <= clock_timestamp())

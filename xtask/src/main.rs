@@ -200,11 +200,14 @@ fn perform(task: Task) -> Result<bool> {
                 Tier::Default
             };
             let selection = Selection { tier, package, binary, filter };
-            let suites = match suite.is_empty() {
-                true if selection.is_whole_tier() => tier.suites(),
-                true if selection.package == ["xtask"] => vec![Suite::Xtask],
-                true => vec![Suite::Rust],
-                false => suite,
+            let suites = if !suite.is_empty() {
+                suite
+            } else if selection.is_whole_tier() {
+                tier.suites()
+            } else if selection.package == ["xtask"] {
+                vec![Suite::Xtask]
+            } else {
+                vec![Suite::Rust]
             };
 
             let report = run::suites(&suites, &selection)?;

@@ -131,12 +131,12 @@ pub(crate) async fn prepare(
 ) -> anyhow::Result<(Publication, Formats)> {
     project(profile).check_destinations(contracts)?;
     let formats = formats(profile, contracts)?;
-    let known = match offline {
-        _ if profile.uses_jetstream() => {
-            Some(jetstream::partitions(profile, store, offline).await?)
-        }
-        true => Some(offline_partitions(profile, store).await?),
-        false => crate::brokers::kafka::cdc::partitions(profile, store).await?,
+    let known = if profile.uses_jetstream() {
+        Some(jetstream::partitions(profile, store, offline).await?)
+    } else if offline {
+        Some(offline_partitions(profile, store).await?)
+    } else {
+        crate::brokers::kafka::cdc::partitions(profile, store).await?
     };
 
     let partitions = match known {

@@ -103,7 +103,8 @@ impl SqliteInbox {
                 self.commit_warning.call_once(|| {
                     tracing::warn!(
                         subscription = %self.consumer,
-                        "a handler commits its own transaction, so its later writes are lost if it fails; leave the commit to the inbox"
+                        "a handler commits its own transaction, so its later writes are lost if it \
+                         fails; leave the commit to the inbox"
                     );
                 });
                 return Ok(Some(tx));

@@ -82,7 +82,8 @@ async fn run(
                 CHECK,
                 format!(
                     "the schema of {name}.v{version} has {rules}, which the relay does not run, \
-                     so its events are sent unchanged and unchecked; serialize them in the application instead"
+                     so its events are sent unchanged and unchecked; \
+                     serialize them in the application instead"
                 ),
             ),
             Some(None) => {}

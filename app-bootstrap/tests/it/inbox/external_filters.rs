@@ -32,10 +32,12 @@ async fn assert_outcomes(settings: &str, cases: &[Case<'_>]) {
     let bodies = bodies.lock().unwrap();
 
     for (offset, (_, headers, expected)) in cases.iter().enumerate() {
-        let outcome = match bodies.iter().any(|body| body["aggregate"]["sequence"] == offset) {
-            true => Delivered,
-            false if held.contains(&offset.to_string()) => Held,
-            false => Skipped,
+        let outcome = if bodies.iter().any(|body| body["aggregate"]["sequence"] == offset) {
+            Delivered
+        } else if held.contains(&offset.to_string()) {
+            Held
+        } else {
+            Skipped
         };
         assert_eq!(outcome, *expected, "record {offset} with {headers:?}");
     }

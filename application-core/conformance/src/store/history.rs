@@ -20,16 +20,18 @@ impl FakeStore {
         let mut attempts: Vec<_> = batches
             .map(|batch| Attempt {
                 sent_at: batch.opened_at,
-                end: match batch.acknowledged.contains(position) {
-                    true => AttemptEnd::Acknowledged {
+                end: if batch.acknowledged.contains(position) {
+                    AttemptEnd::Acknowledged {
                         offset: tables.offsets.get(position).copied(),
                         late: batch.late,
-                    },
-                    false if batch.ended => AttemptEnd::NotAcknowledged {
+                    }
+                } else if batch.ended {
+                    AttemptEnd::NotAcknowledged {
                         failure: batch.failure.clone(),
                         others: (batch.events.len() - batch.acknowledged.len() - 1) as u64,
-                    },
-                    false => AttemptEnd::Unknown,
+                    }
+                } else {
+                    AttemptEnd::Unknown
                 },
             })
             .collect();

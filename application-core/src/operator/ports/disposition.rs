@@ -111,10 +111,11 @@ impl DispositionRequest {
         if self.disposition == Disposition::Requeue && horizon_passed {
             // An unverified event may never have been sent, so an approval can override the
             // horizon.
-            match self.is_resend(current.state) {
-                true if approved => {}
-                true => return Err(Refusal::NoApproval),
-                false => return Err(Refusal::HorizonPassed),
+            if !self.is_resend(current.state) {
+                return Err(Refusal::HorizonPassed);
+            }
+            if !approved {
+                return Err(Refusal::NoApproval);
             }
         }
 

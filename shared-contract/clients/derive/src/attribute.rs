@@ -21,14 +21,14 @@ impl Declared {
     /// Finds the attribute of a type.
     pub(crate) fn of(name: &Ident, attributes: &[Attribute]) -> syn::Result<Self> {
         let attribute = attributes.iter().find(|attribute| attribute.path().is_ident("event"));
-        attribute.map_or_else(
-            || {
-                let form = r#"#[event("shop.order.placed", version = 1, to = "shop-events", aggregate = "order")]"#;
-                Err(syn::Error::new(name.span(), format!("missing attribute that names the \
-                                                          event's contract; add one such as {form}")))
-            },
-            Attribute::parse_args,
-        )
+        let Some(attribute) = attribute else {
+            let form = r#"#[event("shop.order.placed", version = 1, to = "shop-events", aggregate = "order")]"#;
+            let message = format!(
+                "missing attribute that names the event's contract; add one such as {form}"
+            );
+            return Err(syn::Error::new(name.span(), message));
+        };
+        attribute.parse_args()
     }
 
     /// `NAME.vN`, which the contract's files are named after.

@@ -152,7 +152,8 @@ impl UserStep {
                 self.commit_warning.call_once(|| {
                     tracing::warn!(
                         name,
-                        "a handler commits its own transaction, so a crash repeats its writes; leave the commit to the service"
+                        "a handler commits its own transaction, so a crash repeats its writes; \
+                         leave the commit to the service"
                     );
                 });
             }
@@ -160,11 +161,18 @@ impl UserStep {
         };
 
         let span = tracing::info_span!("handle_command", name, command);
-        checked.instrument(span).await.or_else(|error| if error.is::<Ended>() {
-            tracing::error!(command, name, reason = %Ended::ByHandler, "a command's effect is unknown");
+        checked.instrument(span).await.or_else(|error| {
+            if error.is::<Ended>() {
+                tracing::error!(
+                    command,
+                    name,
+                    reason = %Ended::ByHandler,
+                    "a command's effect is unknown"
+                );
                 Ok(Evidence::Unknown)
-        } else {
-            Err(classify(&error))
+            } else {
+                Err(classify(&error))
+            }
         })
     }
 }

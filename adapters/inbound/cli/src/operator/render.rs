@@ -262,10 +262,12 @@ pub(crate) fn outbox_status(status: &OutboxStatus) -> String {
 
     let mut lines: Vec<_> = findings.collect();
     let stalled = (status.findings.iter()).any(|finding| finding.code == "CUTOVER_STALLED");
-    let appends = match status.frozen {
-        true if stalled => "frozen; see `countersign cutover status`",
-        true => "frozen by an operator; rejected until `countersign outbox unfreeze`",
-        false => "accepted",
+    let appends = if !status.frozen {
+        "accepted"
+    } else if stalled {
+        "frozen; see `countersign cutover status`"
+    } else {
+        "frozen by an operator; rejected until `countersign outbox unfreeze`"
     };
 
     lines.push(format!(

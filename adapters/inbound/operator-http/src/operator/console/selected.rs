@@ -122,10 +122,16 @@ pub(crate) async fn records(
             id: id.to_owned(),
             seen: seen.to_owned(),
             version: json!({ "rowVersion": number(seen) }),
-            current: held.as_ref().is_some_and(|held| (word == "retry" || !held.released) && held.row_version == number(seen)),
+            current: held.as_ref().is_some_and(|held| {
+                (word == "retry" || !held.released) && held.row_version == number(seen)
+            }),
             cells: html! {
                 td.name { span.id title=(id) { (id) } }
-                td.event { @if let Some(event) = held.and_then(|held| held.event_id) { (event_link(&event)) } }
+                td.event {
+                    @if let Some(event) = held.and_then(|held| held.event_id) {
+                        (event_link(&event))
+                    }
+                }
             },
             excluded: None,
         });

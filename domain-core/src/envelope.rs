@@ -81,11 +81,11 @@ impl<'a> Envelope<'a> {
         let document = std::str::from_utf8(head)
             .or_else(|error| std::str::from_utf8(&head[..error.valid_up_to()]))
             .ok()?;
+
         let mut rest = Rest { document, at: 0 };
         rest.expect(r#"{"envelopeVersion":1,"eventId":""#).ok()?;
         rest.text().ok()?;
         rest.expect(r#","contractId":""#).ok()?;
-
         let contract = rest.text().ok()?;
         rest.expect(r#","payloadVersion":"#).ok()?;
         let (version, _) = rest.left().split_once(',')?;
@@ -103,29 +103,29 @@ impl<'a> Envelope<'a> {
         rest.expect(r#","contractId":""#)?;
         let contract_id = rest.text()?;
         rest.expect(r#","payloadVersion":"#)?;
-
         let payload_version = rest.number()?;
         rest.expect(r#","logicalDestination":""#)?;
         let destination = rest.text()?;
+
         rest.expect(r#","aggregate":{"type":""#)?;
         let aggregate_type = rest.text()?;
         rest.expect(r#","id":""#)?;
-
         let aggregate_id = rest.escaped_text()?;
         rest.expect(r#","sequence":"#)?;
         let sequence = rest.number()?;
         rest.expect(r#","eventIndex":"#)?;
         let index = rest.number()?;
-        rest.expect(r#"},"occurredAt":""#)?;
 
+        rest.expect(r#"},"occurredAt":""#)?;
         let occurred_at = rest.text()?;
         rest.expect(r#","correlationId":""#)?;
         let correlation_id = rest.text()?;
         let causation_id = rest.optional(r#","causationId":""#)?;
         let tenant_id = rest.optional(r#","tenantId":""#)?;
-        rest.expect(r#","contentType":"application/json","payload":"#)?;
 
+        rest.expect(r#","contentType":"application/json","payload":"#)?;
         let payload = rest.payload()?;
+
         Ok(Self {
             event_id,
             contract_id,
@@ -167,12 +167,13 @@ impl<'a> Rest<'a> {
         &self.document[self.at..]
     }
 
+    /// Consumes `literal` if it comes next, and returns whether it did.
     fn starts_with(&mut self, literal: &str) -> bool {
-        let there = self.left().starts_with(literal);
-        if there {
+        let is_present = self.left().starts_with(literal);
+        if is_present {
             self.at += literal.len();
         }
-        there
+        is_present
     }
 
     fn expect(&mut self, literal: &str) -> Result<(), LayoutError> {
@@ -288,7 +289,7 @@ mod tests {
         for cut in 0..document.len() {
             if let Some(head) = document.get(..cut) {
                 // Truncation inside the payload can still parse. The envelope's hash detects it.
-                let inside = cut > document.find("payload\":").expect("there") + 10;
+                let inside = cut > document.find("payload\":").expect("is_present") + 10;
                 assert!(inside || Envelope::read(head).is_err(), "cut at {cut}");
             }
         }

@@ -109,13 +109,15 @@ pub(crate) fn findings(account: &Account) -> Vec<Finding> {
         account.unexplained
     );
 
-    let unverified = (account.topic_error.as_deref())
+    let unverified = account
+        .topic_error
+        .as_deref()
         .map(|error| Finding::verification_pending(about.clone(), Some(error)));
+
     let minutes = account.behind.unwrap_or_default().as_secs() / 60;
     let behind = format!(
         "the events of the last {minutes} minutes are not checked, so a loss would go unnoticed"
     );
-
     let stalled = account.stall.as_ref().map(|stall| match stall {
         Stall::Full => "too many events are pending, failed or unread, \
                         so newer ones are not checked and a loss would go unnoticed. \

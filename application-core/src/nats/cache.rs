@@ -184,7 +184,9 @@ impl Executor {
                     id: id.clone(),
                     name: admission.map(|admission| admission.name.clone()).unwrap_or_default(),
                     closure_digest: admission
-                        .map_or(&self.setup.contract.closure_digest, |it| &it.closure_digest)
+                        .map_or(&self.setup.contract.closure_digest, |admission| {
+                            &admission.closure_digest
+                        })
                         .clone(),
                     state: record
                         .decision()

@@ -29,11 +29,14 @@ impl Executor {
     /// respond: ten seconds more than the contract's longest request or in-memory interaction.
     pub fn shutdown_timeout(&self) -> Duration {
         let contract = &self.setup.contract;
-        let replies = contract.senders.values().filter_map(|it| it.reply.as_ref());
-        let in_memory = contract.interactions.values().filter(|it| !it.delivery.durable);
+        let replies = contract.senders.values().filter_map(|sender| sender.reply.as_ref());
+        let in_memory =
+            contract.interactions.values().filter(|interaction| !interaction.delivery.durable);
         let longest = replies
             .map(|reply| reply.timeout_ms)
-            .chain(in_memory.map(|it| it.deadline_ms + it.delivery.settlement_grace_ms))
+            .chain(in_memory.map(|interaction| {
+                interaction.deadline_ms + interaction.delivery.settlement_grace_ms
+            }))
             .max();
         MARGIN + Duration::from_millis(longest.unwrap_or_default())
     }
@@ -42,7 +45,7 @@ impl Executor {
     pub(super) fn awaits_response(&self, step: &Step) -> bool {
         match &step.action {
             Action::Interaction(name) => !self.is_durable(name),
-            Action::Send(name, _) => self.sender(name).is_ok_and(|it| it.reply.is_some()),
+            Action::Send(name, _) => self.sender(name).is_ok_and(|sender| sender.reply.is_some()),
         }
     }
 
@@ -50,10 +53,13 @@ impl Executor {
     pub(super) fn may_begin(&self, key: &Key, step: &Step) -> bool {
         let (supported, repeatable) = match &step.action {
             Action::Interaction(name) => (
-                self.interaction(name).is_ok_and(|it| self.check_adapters(it).is_ok()),
+                self.interaction(name)
+                    .is_ok_and(|interaction| self.check_adapters(interaction).is_ok()),
                 self.is_durable(name),
             ),
-            Action::Send(name, _) => (true, self.sender(name).is_ok_and(|it| it.stream.is_some())),
+            Action::Send(name, _) => {
+                (true, self.sender(name).is_ok_and(|sender| sender.stream.is_some()))
+            }
         };
 
         let transforms = &self.setup.adapters.transforms;
@@ -77,7 +83,7 @@ impl Executor {
         let filter = ListFilter { unsettled: true, limit: u32::MAX, ..ListFilter::default() };
         for row in self.setup.memory.list(&filter).await.unwrap_or_default() {
             let transaction = self.begin(&(Home::Memory, row.id)).await;
-            if transaction.is_ok_and(|it| !it.record.is_complete()) {
+            if transaction.is_ok_and(|loaded| !loaded.record.is_complete()) {
                 return true;
             }
         }

@@ -244,8 +244,9 @@ impl Executor {
     /// interaction, or a pipeline that contains one.
     pub fn is_durable(&self, name: &str) -> bool {
         let contract = &self.setup.contract;
-        let durable =
-            |name: &str| contract.interactions.get(name).is_none_or(|it| it.delivery.durable);
+        let durable = |name: &str| {
+            contract.interactions.get(name).is_none_or(|interaction| interaction.delivery.durable)
+        };
         let mut steps = contract.pipelines.get(name).into_iter().flatten();
         durable(name)
             && steps

@@ -75,15 +75,18 @@ impl Executor {
     /// How long the current connection had been in use when the transaction began.
     async fn connected_ms(&self, run: &Run<'_>) -> u64 {
         let connection = self.setup.transport.connections();
-        let contact = lock(&self.contact).filter(|it| it.connection == connection);
-        if let Some(elapsed) = contact.and_then(|it| run.context.now_ms.checked_sub(it.since_ms)) {
+        let contact = lock(&self.contact).filter(|contact| contact.connection == connection);
+        if let Some(elapsed) =
+            contact.and_then(|contact| run.context.now_ms.checked_sub(contact.since_ms))
+        {
             return elapsed;
         }
 
         // Loading the empty id reads the store's clock.
         // The transaction's own time may precede the reconnection.
         if let Ok(loaded) = self.store(run.interaction.home()).load("", 0).await {
-            let since_ms = contact.map_or(loaded.now_ms, |it| it.since_ms.min(loaded.now_ms));
+            let since_ms =
+                contact.map_or(loaded.now_ms, |contact| contact.since_ms.min(loaded.now_ms));
             *lock(&self.contact) = Some(Contact { connection, since_ms });
         }
         0

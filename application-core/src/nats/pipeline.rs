@@ -322,7 +322,7 @@ impl Executor {
         let awaits_reply = record.decision().is_none()
             && record.progress.steps.last().is_some_and(|step| {
                 step.operation.is_none()
-                    && self.sender(&step.name).is_ok_and(|it| it.reply.is_some())
+                    && self.sender(&step.name).is_ok_and(|sender| sender.reply.is_some())
             });
 
         let due = match &record.progress.attempt {

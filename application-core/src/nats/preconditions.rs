@@ -65,7 +65,8 @@ impl Executor {
     }
 
     async fn check_capacity(&self, streams: BTreeSet<&str>) -> Result<(), Error> {
-        let lookups = Vec::from_iter(streams.iter().map(|it| self.setup.transport.is_full(it)));
+        let lookups =
+            Vec::from_iter(streams.iter().map(|stream| self.setup.transport.is_full(stream)));
         let answers = join_all(lookups).await;
         match streams.iter().zip(answers).find(|(_, is_full)| *is_full) {
             Some((stream, _)) => Err(Error::Unavailable(format!(
@@ -82,8 +83,10 @@ impl Executor {
     /// The streams that need room.
     /// An interaction that only gathers needs none, because its results may be stored already.
     fn interaction_streams(&self, name: &str) -> Vec<&str> {
-        let Some((interaction, request)) =
-            self.interaction(name).ok().and_then(|it| Some((it, it.request.as_ref()?)))
+        let Some((interaction, request)) = self
+            .interaction(name)
+            .ok()
+            .and_then(|interaction| Some((interaction, interaction.request.as_ref()?)))
         else {
             return Vec::new();
         };
@@ -92,8 +95,8 @@ impl Executor {
             .results
             .iter()
             .filter(|_| interaction.delivery.durable)
-            .flat_map(|it| &it.receiver.consumer)
-            .map(|it| it.stream.as_str());
-        request.stream.iter().map(|it| it.name.as_str()).chain(results).collect()
+            .flat_map(|results| &results.receiver.consumer)
+            .map(|consumer| consumer.stream.as_str());
+        request.stream.iter().map(|stream| stream.name.as_str()).chain(results).collect()
     }
 }

@@ -358,8 +358,10 @@ impl Record {
     /// every publication was refused.
     pub(super) fn exhaust_unsent(&mut self) {
         self.apply_to_all(BranchEvent::Deadline);
-        if self.progress.batches.is_some_and(|it| it.recorded == it.begun) {
-            for index in self.select(|it| it.at.state == BranchState::Claimed && !it.sent) {
+        if self.progress.batches.is_some_and(|batches| batches.recorded == batches.begun) {
+            for index in
+                self.select(|branch| branch.at.state == BranchState::Claimed && !branch.sent)
+            {
                 self.apply(index, BranchEvent::Retry { max_attempts: 0 }).ok();
             }
         }

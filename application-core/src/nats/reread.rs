@@ -113,7 +113,7 @@ impl Executor {
                     }
                 };
                 let dispositions = self.admit_batch(&[*route], &page.messages).await;
-                if dispositions.iter().any(|it| *it != Disposition::Acknowledge) {
+                if dispositions.iter().any(|disposition| *disposition != Disposition::Acknowledge) {
                     return Some(false);
                 }
 

@@ -70,9 +70,64 @@ struct Matched {
     fence: u64,
 }
 
-/// For each candidate, `Ok` if it counted, or the reason why not.
-/// `None` if the operation is unknown.
-type Verdicts = Option<Vec<Result<(), &'static str>>>;
+/// `Ok` if a message counted.
+type Judgement = Result<(), IgnoreReason>;
+
+/// A batch's messages by route number and operation: their positions in the batch, and their
+/// contents.
+type Groups<'a> = BTreeMap<(usize, Key), (Vec<usize>, Vec<Candidate<'a>>)>;
+
+/// Why a message does not count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum IgnoreReason {
+    /// It is not JSON, violates its schema or lacks a correlation field.
+    Invalid,
+    /// Its operation does not exist, and the message cannot be kept for it.
+    UnknownOperation,
+    /// The operation has no such branch.
+    UnknownBranch,
+    /// Its publisher is not the peer that it names, or never had the branch.
+    WrongPeer,
+    /// It was stored after the deadline.
+    Late,
+    /// It does not answer the current attempt.
+    Stale,
+    /// The branch already has a result, or the same message is already kept.
+    Duplicate,
+    /// The branch has ended without a result.
+    BranchEnded,
+    /// The peer is no longer authorized.
+    Revoked,
+    /// The interaction's verifier rejected it.
+    Rejected,
+}
+
+impl IgnoreReason {
+    /// The name that observers see and that the operation's record stores.
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Invalid => "invalid",
+            Self::UnknownOperation => "unknown-operation",
+            Self::UnknownBranch => "unknown-branch",
+            Self::WrongPeer => "wrong-peer",
+            Self::Late => "late",
+            Self::Stale => "stale",
+            Self::Duplicate => "duplicate",
+            Self::BranchEnded => "branch-ended",
+            Self::Revoked => "revoked",
+            Self::Rejected => "rejected",
+        }
+    }
+}
+
+impl From<Ignored> for IgnoreReason {
+    fn from(ignored: Ignored) -> Self {
+        match ignored {
+            Ignored::Terminal => Self::Duplicate,
+            Ignored::Stale | Ignored::Inapplicable => Self::Stale,
+        }
+    }
+}
 
 impl Route<'_> {
     /// Where the route's messages are read. An in-memory operation is known only to its own
@@ -113,8 +168,8 @@ impl Executor {
             };
             routes.push(route);
 
-            routes.extend(results.cancellation.iter().map(|it| Route {
-                receiver: &it.result,
+            routes.extend(results.cancellation.iter().map(|cancellation| Route {
+                receiver: &cancellation.result,
                 cancel: true,
                 ..route
             }));
@@ -137,11 +192,61 @@ impl Executor {
         batch: &[Incoming],
     ) -> Vec<Disposition> {
         let parsed: Vec<_> = batch.iter().map(|message| parse(&message.payload)).collect();
-        let reports = !routes.iter().any(|route| route.reread);
+        let should_report = !routes.iter().any(|route| route.reread);
 
-        let mut verdicts = vec![Err("invalid"); batch.len()];
-        let mut groups: BTreeMap<(usize, Key), (Vec<usize>, Vec<Candidate<'_>>)> = BTreeMap::new();
-        for (position, (message, parsed)) in batch.iter().zip(&parsed).enumerate() {
+        let (groups, mut judgements) =
+            self.group_by_operation(routes, batch, &parsed, should_report);
+
+        let mut admissions = Vec::new();
+        for ((number, key), (positions, candidates)) in &groups {
+            admissions.push(async move {
+                (positions, self.admit_group(routes[*number], key, candidates).await)
+            });
+        }
+        let admitted: Vec<_> =
+            futures_util::stream::iter(admissions).buffer_unordered(CONCURRENCY).collect().await;
+
+        // A message counts if any route accepted it. It is redelivered if any of its groups failed.
+        let mut dispositions = vec![Disposition::Acknowledge; batch.len()];
+        for (positions, outcome) in admitted {
+            match outcome {
+                Ok(judged) => {
+                    for (position, judgement) in positions.iter().zip(judged.into_iter().flatten())
+                    {
+                        judgements[*position] = judgements[*position].or(judgement);
+                    }
+                }
+                Err(error) => {
+                    self.observe(Event::Failed(&error));
+                    for position in positions {
+                        dispositions[*position] = Disposition::Redeliver(REDELIVERY);
+                    }
+                }
+            }
+        }
+
+        for (judgement, disposition) in judgements.into_iter().zip(&dispositions) {
+            if let (Err(reason), Disposition::Acknowledge) = (judgement, disposition)
+                && should_report
+            {
+                self.observe(Event::Ignored(reason.as_str()));
+            }
+        }
+        dispositions
+    }
+
+    /// Finds each message's operation on every route that its subject matches. Also returns each
+    /// message's judgement for the case that no operation accepts it.
+    fn group_by_operation<'a>(
+        &self,
+        routes: &[Route<'a>],
+        batch: &'a [Incoming],
+        parsed: &'a [Option<(&'a str, Value)>],
+        should_report: bool,
+    ) -> (Groups<'a>, Vec<Judgement>) {
+        let mut judgements = vec![Err(IgnoreReason::Invalid); batch.len()];
+        let mut groups = Groups::new();
+        for (position, (message, parsed)) in batch.iter().zip(parsed).enumerate() {
             let mut violation = None;
             for (number, route) in routes.iter().enumerate() {
                 let Receiver { address, peer_parameter, .. } = route.receiver;
@@ -163,7 +268,7 @@ impl Executor {
                     continue;
                 };
 
-                verdicts[position] = Err("unknown-operation");
+                judgements[position] = Err(IgnoreReason::UnknownOperation);
                 let key = self.key_of(route.name, route.interaction, id);
                 if domain_core::subject::is_token(&key.1) {
                     let (positions, candidates) = groups.entry((number, key)).or_default();
@@ -178,65 +283,34 @@ impl Executor {
                 }
             }
 
-            if let (Some((peer, violation)), Err("invalid")) = (violation, verdicts[position])
-                && reports
+            if let (Some((peer, violation)), Err(IgnoreReason::Invalid)) =
+                (violation, judgements[position])
+                && should_report
             {
                 self.report_invalid(peer, &violation);
             }
         }
 
-        let mut admissions = Vec::new();
-        for ((number, key), (positions, candidates)) in &groups {
-            admissions.push(async move {
-                (positions, self.admit_group(routes[*number], key, candidates).await)
-            });
-        }
-
-        let admitted: Vec<_> =
-            futures_util::stream::iter(admissions).buffer_unordered(CONCURRENCY).collect().await;
-
-        let mut dispositions = vec![Disposition::Acknowledge; batch.len()];
-        for (positions, outcome) in admitted {
-            match outcome {
-                Ok(judged) => {
-                    for (position, verdict) in positions.iter().zip(judged.into_iter().flatten()) {
-                        verdicts[*position] = verdicts[*position].or(verdict);
-                    }
-                }
-                Err(error) => {
-                    self.observe(Event::Failed(&error));
-                    for position in positions {
-                        dispositions[*position] = Disposition::Redeliver(REDELIVERY);
-                    }
-                }
-            }
-        }
-
-        for (verdict, disposition) in verdicts.into_iter().zip(&dispositions) {
-            if let (Err(reason), Disposition::Acknowledge) = (verdict, disposition)
-                && reports
-            {
-                self.observe(Event::Ignored(reason));
-            }
-        }
-        dispositions
+        (groups, judgements)
     }
 
+    /// Judges one operation's messages and commits, starting again after a conflict. Returns `None`
+    /// if the route has no such operation to judge them for. `admission` describes how the
+    /// operation was started, and is absent until then.
     async fn admit_group(
         &self,
         route: Route<'_>,
         key: &Key,
         candidates: &[Candidate<'_>],
-    ) -> Result<Verdicts, Error> {
+    ) -> Result<Option<Vec<Judgement>>, Error> {
         loop {
             let mut transaction = self.begin(key).await?;
-            let (committed, verdicts) = match transaction.record.admission.clone() {
+            let (committed, judgements) = match transaction.record.admission.clone() {
                 Some(admission) if admission.pipeline => return Ok(None),
                 Some(admission) if self.check_can_judge(route, &transaction).is_err() => {
                     if route.reread || transaction.record.is_settled() {
                         return Ok(None);
                     }
-
                     if !admission.rereads {
                         self.check_can_judge(route, &transaction)?;
                     }
@@ -245,7 +319,7 @@ impl Executor {
                     // them to reread. Redelivery could keep returning them here until the consumer
                     // drops them.
                     let span = &mut transaction.record.progress.reread;
-                    for time in candidates.iter().filter_map(|it| it.stored_ms) {
+                    for time in candidates.iter().filter_map(|candidate| candidate.stored_ms) {
                         let (first, last) = span.unwrap_or((time, time));
                         *span = Some((first.min(time), last.max(time)));
                     }
@@ -257,27 +331,27 @@ impl Executor {
                 Some(admission) if admission.name != route.name => return Ok(None),
                 Some(admission) => {
                     let run = self.resume(admission, &mut transaction)?;
-                    let verdicts =
+                    let judgements =
                         self.judge(&run, route, &mut transaction.record, candidates).await?;
                     let committed = self.finish(&run, &mut transaction).await?;
                     if run.due_ms(&transaction.record).is_some_and(|due| due <= transaction.now_ms)
                     {
                         self.wake(key.clone());
                     }
-                    (committed, verdicts)
+                    (committed, judgements)
                 }
                 None if !route.cancel
                     && !route.reread
                     && matches!(route.interaction.dispatch, Dispatch::None(_)) =>
                 {
-                    let verdicts = self.keep_early(route, &mut transaction, candidates)?;
-                    (self.commit(&mut transaction, None).await?, verdicts)
+                    let judgements = self.keep_early(route, &mut transaction, candidates)?;
+                    (self.commit(&mut transaction, None).await?, judgements)
                 }
                 None => return Ok(None),
             };
 
             if committed == Committed::Saved {
-                return Ok(Some(verdicts));
+                return Ok(Some(judgements));
             }
         }
     }
@@ -299,11 +373,11 @@ impl Executor {
         route: Route<'_>,
         transaction: &mut Transaction,
         candidates: &[Candidate<'_>],
-    ) -> Result<Vec<Result<(), &'static str>>, Error> {
+    ) -> Result<Vec<Judgement>, Error> {
         let early = &mut transaction.record.early;
         let now = transaction.now_ms;
 
-        let mut verdicts = Vec::new();
+        let mut judgements = Vec::new();
         for Candidate { subject, peer, payload, value, stored_ms } in candidates {
             self.setup
                 .evidence
@@ -311,27 +385,24 @@ impl Executor {
                 .map_err(Error::Evidence)?;
 
             let same_peer = || early.iter().filter(|other| other.subject == *subject);
-            verdicts.push(
-                if let Err(violation) = self.validate(Some(&route.receiver.payload), value) {
-                    self.report_invalid(peer, &violation);
-                    Err("invalid")
-                } else if same_peer().any(|other| other.payload == *payload) {
-                    Err("duplicate")
-                } else if same_peer().count() >= MAX_BRANCHES {
-                    Err("unknown-operation")
-                } else {
-                    let subject = (*subject).to_owned();
-                    let payload = (*payload).to_owned();
-                    early.push(EarlyResult {
-                        subject,
-                        payload,
-                        stored_ms: stored_ms.unwrap_or(now),
-                    });
-                    Ok(())
-                },
-            );
+            let judgement = if let Err(violation) =
+                self.validate(Some(&route.receiver.payload), value)
+            {
+                self.report_invalid(peer, &violation);
+                Err(IgnoreReason::Invalid)
+            } else if same_peer().any(|other| other.payload == *payload) {
+                Err(IgnoreReason::Duplicate)
+            } else if same_peer().count() >= MAX_BRANCHES {
+                Err(IgnoreReason::UnknownOperation)
+            } else {
+                let subject = (*subject).to_owned();
+                let payload = (*payload).to_owned();
+                early.push(EarlyResult { subject, payload, stored_ms: stored_ms.unwrap_or(now) });
+                Ok(())
+            };
+            judgements.push(judgement);
         }
-        Ok(verdicts)
+        Ok(judgements)
     }
 
     /// Judges the results that were kept for an operation that is now being admitted.
@@ -374,22 +445,24 @@ impl Executor {
         self.judge(run, route, &mut transaction.record, &candidates).await.map(drop)
     }
 
+    /// Applies the messages that count to `record`, and counts the others there by reason.
     async fn judge(
         &self,
         run: &Run<'_>,
         route: Route<'_>,
         record: &mut Record,
         candidates: &[Candidate<'_>],
-    ) -> Result<Vec<Result<(), &'static str>>, Error> {
+    ) -> Result<Vec<Judgement>, Error> {
+        // Match each message to an attempt in flight.
         let mut matches = Vec::new();
         for candidate in candidates {
             let matched = match self.read_attempt(route, candidate.value) {
                 Ok(claimed) => correlate(run, route, record, candidate, claimed),
-                Err(_) if route.reread => Err("invalid"),
+                Err(_) if route.reread => Err(IgnoreReason::Invalid),
                 Err(violation) => {
                     record.progress.last_invalid_result =
                         Some(self.report_invalid(candidate.peer, &violation.to_string()));
-                    Err("invalid")
+                    Err(IgnoreReason::Invalid)
                 }
             };
 
@@ -406,26 +479,26 @@ impl Executor {
             matches.push(matched);
         }
 
+        // Check that the peers of those branches are still authorized.
         let action = if route.cancel { Access::Cancel } else { Access::Result };
         let branches = matches.iter().flatten().map(|matched| matched.index).collect();
         let mut authorized = self.keep_authorized(run, record, action, branches).await?;
         authorized.sort_unstable();
 
+        // Apply the messages in order. A result must also pass the verifier.
         let verifier = find(&self.setup.adapters.verifiers, &route.results.verifier)?;
-        let mut verdicts = Vec::new();
+        let mut judgements = Vec::new();
         for (candidate, matched) in candidates.iter().zip(matches) {
-            let verdict = matched.and_then(|Matched { index, attempt, fence }| {
-                authorized.binary_search(&index).map_err(|_| "revoked")?;
+            let judgement = matched.and_then(|Matched { index, attempt, fence }| {
+                authorized.binary_search(&index).map_err(|_| IgnoreReason::Revoked)?;
                 // An earlier message of this batch may have ended the attempt.
-                record.branches()[index].at.expects(attempt, fence).map_err(reason)?;
+                record.branches()[index].at.expects(attempt, fence)?;
 
                 if route.cancel {
                     let answer = candidate.value["state"].as_str().unwrap_or("unknown");
                     record.edit(index).cancellation = Some(answer.to_owned());
                     if answer == "stopped" {
-                        record
-                            .apply(index, BranchEvent::Stopped { attempt, fence })
-                            .map_err(reason)?;
+                        record.apply(index, BranchEvent::Stopped { attempt, fence })?;
                     }
                     return Ok(());
                 }
@@ -438,7 +511,7 @@ impl Executor {
                 });
 
                 match verdict {
-                    Verdict::Reject => return Err("rejected"),
+                    Verdict::Reject => return Err(IgnoreReason::Rejected),
                     Verdict::Retry => run.retry(record, index),
                     Verdict::Accept => {
                         let (field, expected) = &route.results.success;
@@ -447,22 +520,21 @@ impl Executor {
                             .pointer(field)
                             .is_some_and(|found| equal(found, expected));
                         let branch = record
-                            .apply(index, BranchEvent::Result { attempt, fence, successful })
-                            .map_err(reason)?;
+                            .apply(index, BranchEvent::Result { attempt, fence, successful })?;
                         branch.result = Some(candidate.payload.to_owned());
                     }
                 }
                 Ok(())
             });
 
-            if let Err(reason) = verdict
+            if let Err(reason) = judgement
                 && !route.reread
             {
-                *record.progress.ignored.entry(reason.to_owned()).or_default() += 1;
+                *record.progress.ignored.entry(reason.as_str().to_owned()).or_default() += 1;
             }
-            verdicts.push(verdict);
+            judgements.push(judgement);
         }
-        Ok(verdicts)
+        Ok(judgements)
     }
 
     /// Validates a message, and returns its correlation fields or the violation.
@@ -480,7 +552,7 @@ impl Executor {
         let field = |pointer| value.pointer(pointer).unwrap_or(&Value::Null);
         let expected =
             |pointer: &str, field| MessageError::Correlation { pointer: pointer.to_owned(), field };
-        let number = field(attempt).as_u64().and_then(|it| u32::try_from(it).ok());
+        let number = field(attempt).as_u64().and_then(|number| u32::try_from(number).ok());
         Ok(Attempt {
             branch: field(branch).as_str().ok_or_else(|| expected(branch, "branch id"))?,
             peer: field(peer),
@@ -505,43 +577,40 @@ fn correlate(
     record: &Record,
     candidate: &Candidate<'_>,
     Attempt { branch, peer, attempt, fence }: Attempt<'_>,
-) -> Result<Matched, &'static str> {
+) -> Result<Matched, IgnoreReason> {
     // The stream may still have the results of an earlier operation with the same id.
     let is_earlier = |stored_ms| stored_ms + CLOCK_SKEW_MS < run.admission.created_ms;
     if route.reread && candidate.stored_ms.is_some_and(is_earlier) {
-        return Err("stale");
+        return Err(IgnoreReason::Stale);
     }
 
-    let index = record.position(branch).ok_or("unknown-branch")?;
+    let index = record.position(branch).ok_or(IgnoreReason::UnknownBranch)?;
     let branch = &record.branches()[index];
     let assigned = branch.peer == candidate.peer;
     if peer != candidate.peer
         || !(assigned || branch.tried.iter().any(|peer| peer == candidate.peer))
     {
-        return Err("wrong-peer");
+        return Err(IgnoreReason::WrongPeer);
     }
 
     let limit_ms = match run.cancellation().filter(|_| route.cancel) {
-        Some(cancellation) => record.decision().ok_or("stale")?.at_ms + cancellation.timeout_ms,
+        Some(cancellation) => {
+            record.decision().ok_or(IgnoreReason::Stale)?.at_ms + cancellation.timeout_ms
+        }
         None => run.deadline_ms(),
     };
     if candidate.stored_ms.unwrap_or(run.context.now_ms) > limit_ms {
-        return Err("late");
+        return Err(IgnoreReason::Late);
     }
     if !assigned || (attempt, fence) != (branch.at.attempt, branch.at.fence) {
-        return Err("stale");
+        return Err(IgnoreReason::Stale);
     }
 
     match branch.at.expects(attempt, fence) {
-        Err(Ignored::Terminal) if branch.result.is_none() => Err("branch-ended"),
-        expected => expected.map(|()| Matched { index, attempt, fence }).map_err(reason),
-    }
-}
-
-fn reason(ignored: Ignored) -> &'static str {
-    match ignored {
-        Ignored::Terminal => "duplicate",
-        Ignored::Stale | Ignored::Inapplicable => "stale",
+        Err(Ignored::Terminal) if branch.result.is_none() => Err(IgnoreReason::BranchEnded),
+        expected => {
+            expected.map(|()| Matched { index, attempt, fence }).map_err(IgnoreReason::from)
+        }
     }
 }
 

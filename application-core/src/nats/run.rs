@@ -222,7 +222,7 @@ impl Executor {
             settled?;
             // Fetching during a store outage would use up the consumer's `max_deliver`.
             let deferred = matches!(source, Source::Consumer(_))
-                && dispositions.iter().any(|it| *it != Disposition::Acknowledge);
+                && dispositions.iter().any(|disposition| *disposition != Disposition::Acknowledge);
             while deferred && self.setup.store.load("", 0).await.is_err() {
                 if self.pause(BACKOFF, &mut stop).await.is_none() {
                     return Ok(());

@@ -37,22 +37,23 @@ enum IntegrityError {
 
 /// Validates one event. `None` when its contract is not known yet.
 pub(super) fn validate(
-    waiting: &PendingEvent,
+    pending: &PendingEvent,
     format: Option<&EventFormat>,
     contracts: &dyn Contracts,
 ) -> Option<Verdict> {
-    let envelope = match read(&waiting.event) {
+    let envelope = match read(&pending.event) {
         Ok(envelope) => envelope,
         Err(error) => return Some(hold(FailureClass::RecordIntegrity, error.to_string())),
     };
     let contract = envelope.contract_id;
     let version = envelope.payload_version;
+
     if format.is_some_and(EventFormat::lacks_pin) {
         return Some(hold(FailureClass::InvalidContract, UNPINNED.to_owned()));
     }
 
-    let rendered = format.map(|format| render(&waiting.event, &envelope, format));
-    let (record, scope) = match rendered {
+    let rendered = format.map(|format| render(&pending.event, &envelope, format));
+    let (record, ordering_key) = match rendered {
         None => (None, None),
         Some(Ok(rendered)) => (Some(rendered.record), rendered.scope),
         // Encoding with the registry schema (the pin) stops at the first bad field.
@@ -70,21 +71,22 @@ pub(super) fn validate(
         Some(Err(error)) => return Some(hold(FailureClass::InvalidPayload, error.to_string())),
     };
 
-    if scope.unwrap_or_else(|| aggregate_key(&envelope)).as_str() != waiting.event.key {
+    if ordering_key.unwrap_or_else(|| aggregate_key(&envelope)).as_str() != pending.event.key {
         let reason = "the stored ordering key does not match the envelope's aggregate";
         return Some(hold(FailureClass::RecordIntegrity, reason.to_owned()));
     }
 
+    // A payload that its writer has validated (`vouched`) is not checked again.
     let horizon = contracts.requeue_horizon(contract, version)?;
-    if !waiting.vouched
+    if !pending.vouched
         && let Err(reason) = contracts.check(contract, version, envelope.payload)
     {
         return Some(hold(FailureClass::InvalidPayload, reason));
     }
 
     let (numerator, denominator) = GIVE_UP_AFTER;
-    if waiting.age >= horizon * numerator / denominator {
-        return Some(Err((State::Exhausted, too_old(waiting.age))));
+    if pending.age >= horizon * numerator / denominator {
+        return Some(Err((State::Exhausted, too_old(pending.age))));
     }
     Some(Ok(record))
 }
@@ -159,7 +161,7 @@ mod tests {
         }
     }
 
-    fn waiting(version: u32, payload: &str) -> PendingEvent {
+    fn pending(version: u32, payload: &str) -> PendingEvent {
         let envelope = Envelope {
             event_id: "e-1",
             contract_id: "shop.order.placed",
@@ -194,16 +196,16 @@ mod tests {
         }
     }
 
-    fn verdict(waiting: &PendingEvent) -> Option<(State, FailureClass)> {
-        let verdict = validate(waiting, None, &One).expect("the contract is known");
+    fn verdict(pending: &PendingEvent) -> Option<(State, FailureClass)> {
+        let verdict = validate(pending, None, &One).expect("the contract is known");
         verdict.err().map(|(state, failure)| (state, failure.class))
     }
 
     #[test]
     fn accepts_an_unchanged_valid_event() {
-        let good = waiting(1, r#"{"total":1}"#);
+        let good = pending(1, r#"{"total":1}"#);
         assert_eq!(verdict(&good), None);
-        assert_eq!(validate(&waiting(2, "{}"), None, &One), None, "the version is not known yet");
+        assert_eq!(validate(&pending(2, "{}"), None, &One), None, "the version is not known yet");
     }
 
     #[test]
@@ -220,7 +222,7 @@ mod tests {
         ];
 
         for (number, damage) in damages.into_iter().enumerate() {
-            let mut damaged = waiting(1, r#"{"total":1}"#);
+            let mut damaged = pending(1, r#"{"total":1}"#);
             damage(&mut damaged.event);
             let held = Some((State::Hold, FailureClass::RecordIntegrity));
             assert_eq!(verdict(&damaged), held, "damage {number}");
@@ -229,7 +231,7 @@ mod tests {
 
     #[test]
     fn validates_a_payload_unless_it_was_prevalidated() {
-        let mut empty = waiting(1, "{}");
+        let mut empty = pending(1, "{}");
         assert_eq!(verdict(&empty), Some((State::Hold, FailureClass::InvalidPayload)));
         empty.vouched = true;
         assert_eq!(verdict(&empty), None);
@@ -237,7 +239,7 @@ mod tests {
 
     #[test]
     fn an_event_is_given_up_after_three_quarters_of_its_horizon() {
-        let mut old = waiting(1, r#"{"total":1}"#);
+        let mut old = pending(1, r#"{"total":1}"#);
         old.age = HORIZON * 3 / 4 - Duration::from_secs(1);
         assert_eq!(verdict(&old), None);
         old.age = HORIZON * 3 / 4;

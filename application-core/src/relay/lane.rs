@@ -124,10 +124,11 @@ impl ActiveLane {
         self.backlog && self.reported.is_none() && !self.state.is_lost()
     }
 
-    pub(super) fn fetched(&mut self, read: Option<&FetchedLane>) {
-        let full =
-            |read: &FetchedLane| read.events.len() >= self.batch_size() || !read.rest.is_empty();
-        self.backlog = read.is_some_and(full);
+    pub(super) fn fetched(&mut self, fetched: Option<&FetchedLane>) {
+        let is_full = |fetched: &FetchedLane| {
+            fetched.events.len() >= self.batch_size() || !fetched.rest.is_empty()
+        };
+        self.backlog = fetched.is_some_and(is_full);
     }
 
     /// Whether the lane sends through a producer that healthy lanes do not use, so that its
@@ -192,6 +193,7 @@ impl ActiveLane {
         let earlier = self.latest_fetch.filter(|_| self.sent_positions().next().is_some());
         let fetches = earlier.into_iter().chain([batch.revision]);
         self.latest_fetch = fetches.max_by_key(Position::last_fetched);
+
         let predecessor = self.in_flight.back().map(|(batch, _)| batch.id);
         self.in_flight.push_back((batch, None));
         predecessor

@@ -62,6 +62,7 @@ pub(crate) fn render(
         Format::Avro | Format::Protobuf | Format::JsonSchema if !tombstone => {
             let (id, encoder) =
                 format.destination.format.pin().ok_or(RenderError::Format(UNPINNED))?;
+            // The registry's framing: a zero byte and the schema id.
             let mut value = [&[0][..], &id.to_be_bytes()].concat();
             encoder.encode(envelope.payload, &mut value).map_err(RenderError::Encoder)?;
             (Some(value), plain(&fields))

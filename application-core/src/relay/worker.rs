@@ -102,7 +102,7 @@ impl<'r> Worker<'r> {
     pub(super) async fn run(mut self, stop: Stopped) {
         loop {
             let started = self.now();
-            let opened = self.batches_opened;
+            let opened_before = self.batches_opened;
             self.renew().await;
             while let Some(Some(outcome)) = self.in_flight.next().now_or_never() {
                 self.collect(outcome);
@@ -111,7 +111,6 @@ impl<'r> Worker<'r> {
             if !self.stopping {
                 self.fetch().await;
             }
-
             let progressed = self.flush().await;
             if self.stopping && self.in_flight.is_empty() {
                 break;
@@ -119,7 +118,7 @@ impl<'r> Worker<'r> {
 
             let took = started.until(self.now());
             if let Some(cadence) = &mut self.cadence
-                && self.batches_opened > opened
+                && self.batches_opened > opened_before
             {
                 cadence.record(took);
             }
@@ -139,6 +138,7 @@ impl<'r> Worker<'r> {
             }
         }
 
+        // The last renewal of a stopping worker releases its lanes.
         self.renew_at = None;
         self.renew().await;
     }
@@ -346,8 +346,8 @@ impl<'r> Worker<'r> {
             acknowledge: published.took.saturating_sub(published.send),
             record: Duration::ZERO,
         };
-
         let answered_at = batch.sent_at.plus(published.took);
+
         let events = batch.events.iter().take(acknowledged);
         let entry = LaneWrite::Settle {
             window: batch.id.0,
@@ -404,6 +404,7 @@ impl<'r> Worker<'r> {
         let Some(lane) = self.lanes.get_mut(&id) else {
             return;
         };
+
         lane.on(LaneEvent::RejectedAlone);
         let relay = self.relay;
         let lane = lane.lane.clone();

@@ -86,11 +86,11 @@ impl DeadLetters for DeadLetterTopic {
             .get(&record.partition)
             .copied()
             .filter(|(offset, _)| *offset == record.offset);
-
         let last = UNIX_EPOCH.elapsed().unwrap_or_default();
         let first =
             last.saturating_sub(failing_since.map_or(failing_for, |(_, since)| since.elapsed()));
         let [first, last] = [first, last].map(|time| time.as_millis().to_string());
+
         let explain = |reason: &str| format!("dead-letter topic {}: {reason}", self.topic);
         let cluster = self.session.stamp.identity.cluster_id.as_deref().ok_or_else(|| {
             explain(

@@ -82,6 +82,7 @@ impl Feed {
         let mut records = Vec::new();
         let mut bytes = 0;
 
+        // The byte budget, which is requested only once a record is ready.
         let mut granted = None;
         while records.len() < most && !shared.session.is_ended() {
             // The prefetcher must not wait while a record is decoded, so the record leaves the

@@ -201,18 +201,18 @@ impl Membership {
         let committed = committed.elements();
         if self.shared.checkpoints.is_none() {
             let state = lock(&session.state);
-            let offsets = committed.iter().map(|found| {
-                let partition = found.partition();
-                (partition, state.resume_at(partition, commit_of(found).as_ref()))
+            let offsets = committed.iter().map(|element| {
+                let partition = element.partition();
+                (partition, state.resume_at(partition, commit_of(element).as_ref()))
             });
             return Some(offsets.collect());
         }
 
-        let assigned = committed.iter().map(|found| {
-            let partition = found.partition();
+        let assigned = committed.iter().map(|element| {
+            let partition = element.partition();
             let offset =
-                commit_of(found).and_then(|commit| session.valid_offset(partition, &commit));
-            let commit = offset.map(|offset| (offset, origin_of(found.metadata())));
+                commit_of(element).and_then(|commit| session.valid_offset(partition, &commit));
+            let commit = offset.map(|offset| (offset, origin_of(element.metadata())));
             AssignedPartition { partition, commit }
         });
         let assigned: Vec<_> = assigned.collect();
@@ -245,7 +245,7 @@ impl Membership {
 /// A failed partition would otherwise look like one without a commit.
 fn is_complete(committed: &TopicPartitionList) -> bool {
     let elements = committed.elements();
-    elements.iter().all(|found| found.error().is_ok())
+    elements.iter().all(|element| element.error().is_ok())
 }
 
 impl ClientContext for Membership {
@@ -296,7 +296,8 @@ impl ConsumerContext for Membership {
         code: RDKafkaRespErr,
         partitions: &mut TopicPartitionList,
     ) {
-        let numbers: Vec<_> = partitions.elements().iter().map(|found| found.partition()).collect();
+        let numbers: Vec<_> =
+            partitions.elements().iter().map(|element| element.partition()).collect();
         let cooperative = matches!(client.rebalance_protocol(), RebalanceProtocol::Cooperative);
 
         let done = if code == RDKafkaRespErr::RD_KAFKA_RESP_ERR__ASSIGN_PARTITIONS {

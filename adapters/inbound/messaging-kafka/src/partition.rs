@@ -148,20 +148,25 @@ impl Partition {
 
         let mut poll = interval(POLL_INTERVAL);
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
-
         let mut polled_at = None;
         let mut pause = POLL_INTERVAL;
-        let has_none = |plan: &Arc<Plan>| plan.range(self.grant.partition).is_none();
-        let mut over = self.shared.replay.as_ref().is_some_and(has_none);
+
+        let has_no_range = |plan: &Arc<Plan>| plan.range(self.grant.partition).is_none();
+        let mut replay_finished = self.shared.replay.as_ref().is_some_and(has_no_range);
+
         while !self.is_stopping() {
-            let records = if over { Vec::new() } else { self.receive(self.shared.batch_records) };
+            let records =
+                if replay_finished { Vec::new() } else { self.receive(self.shared.batch_records) };
             let mut idle = records.is_empty();
             match &self.shared.replay {
                 None => self.shared.consume.take(records, self).await?,
-                Some(plan) => over |= plan.take(&self.shared.consume, records, self).await?,
+                Some(plan) => {
+                    replay_finished |= plan.take(&self.shared.consume, records, self).await?
+                }
             }
-
             lock(&self.feed).holds(0, 0);
+
+            // Between batches, retry the records that an operator has released.
             if matches!(self.shared.mode, Mode::Batched)
                 && polled_at.is_none_or(|polled_at: Instant| polled_at.elapsed() >= pause)
                 && let Ok(_permit) = timeout(RELEASE_WAIT, self.shared.releases.acquire()).await

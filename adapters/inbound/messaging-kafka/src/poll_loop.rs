@@ -168,8 +168,9 @@ impl Member {
         let (closing, closed) = oneshot::channel::<()>();
         let outdated =
             watch.outdated(Arc::downgrade(&client), Client::client, &self.configuration.topic);
-
         let cleanup = self.clean_up(Arc::downgrade(&client));
+
+        // Poll the group on a thread of its own.
         let status = Arc::clone(&self.status);
         std::thread::Builder::new()
             .name("kafka-consumer".to_owned())
@@ -186,6 +187,7 @@ impl Member {
             })
             .map_err(|error| ConsumerError::Client(error.to_string()))?;
 
+        // Run until the consumer stops or fails, or its client has to be replaced.
         let mut ended = pin!(ended);
         let mut is_replaced = false;
         let failure = tokio::select! {
@@ -202,6 +204,8 @@ impl Member {
             never = cleanup => match never {},
             never = shared.keep_checkpoints() => match never {},
         };
+
+        // Stop the thread, which first lets the partitions finish their batches.
         drop(stopping);
         let end = ended.await.unwrap_or(Err("the group membership thread panicked".to_owned()));
 
@@ -244,9 +248,9 @@ fn keep_membership(
 ) -> Result<(), String> {
     let membership = client.context();
     let subscribed = client.subscribe(&[&membership.shared.topic]);
-
     let mut end = subscribed.map_err(|error| error.to_string());
     let mut probed_at = Instant::now();
+
     while end.is_ok() && !stop.load(Ordering::Acquire) {
         match client.poll(POLL) {
             None => {}

@@ -1,4 +1,9 @@
-//! Connects the replay use case to Kafka.
+//! Connects the replay use case to Kafka. A *replay* is an operator's request to consume a range of
+//! a subscription's topic, or of its dead-letter topic, again.
+//!
+//! [`Replays`] decides what to do. For each request it opens a session here, which looks up the
+//! range's offsets, counts its records for the preview, and consumes them with a second [`Member`].
+//! The subscription's normal consumer, called *live*, keeps running meanwhile.
 //!
 //! Invariant: a replay uses its own consumer group, and no blocking call runs on the async runtime.
 
@@ -25,20 +30,25 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
 /// The use case's ports, on the connection of a live consumer.
-struct Ports<'a>(&'a Member);
+struct Ports<'a> {
+    live: &'a Member,
+}
 
+/// One replay's access to Kafka.
 struct KafkaSession<'a> {
     live: &'a Member,
     replay: Replay,
+    /// The live configuration, with the replay's topic and consumer group.
     configuration: Configuration,
     status: Arc<ConsumerStatus>,
+    /// The client for lookups and scans. Closing it blocks, so another thread drops it.
     reader: Mutex<DropOffThread<Reader>>,
 }
 
 impl Member {
     /// Serves operators' replay requests until the future is dropped.
     pub(crate) async fn serve_replays(&self) -> Infallible {
-        let ports = Ports(self);
+        let ports = Ports { live: self };
         let subscription = Arc::clone(&self.subscription);
         let mut topics = vec![self.configuration.topic.as_str()];
         topics.extend(self.configuration.dead_letter_topic.as_deref());
@@ -59,26 +69,28 @@ impl Member {
 #[async_trait::async_trait]
 impl Broker for Ports<'_> {
     async fn identify(&self, topic: &str) -> Result<TopicIdentity, String> {
-        let (identity, _partitions) = self.0.inspector(topic)?.identify().await?;
+        let (identity, _partitions) = self.live.inspector(topic)?.identify().await?;
         Ok(identity)
     }
 
     fn open(&self, replay: &Replay) -> Result<Box<dyn Session + '_>, String> {
-        let live = &self.0.configuration;
+        let live = &self.live.configuration;
         let configuration = Configuration {
             topic: replay.topic.clone(),
             // A prefixed ACL on the live group covers this one.
-            group: Some(format!("{}.replay.{}", self.0.group(), replay.id)),
-            dead_letter_topic: (live.dead_letter_topic.clone())
+            group: Some(format!("{}.replay.{}", self.live.group(), replay.id)),
+            dead_letter_topic: live
+                .dead_letter_topic
+                .clone()
                 .filter(|_| replay.may_dead_letter(&live.topic)),
             window_records: replay.batch_size(live.window_records),
             ..live.clone()
         };
-        let reader = Reader::new(&configuration, &self.0.consumer.id)
+        let reader = Reader::new(&configuration, &self.live.consumer.id)
             .map_err(|error| creation_failure(&error).reason)?;
 
         Ok(Box::new(KafkaSession {
-            live: self.0,
+            live: self.live,
             replay: replay.clone(),
             configuration,
             status: Arc::new(ConsumerStatus::named(replay.consumer.to_string())),
@@ -91,11 +103,11 @@ impl Observer for Ports<'_> {
     fn observe(&self, observation: Observation<'_>) {
         match observation {
             Observation::Started(id) => {
-                let subscription = self.0.consumer.id.as_str();
+                let subscription = self.live.consumer.id.as_str();
                 tracing::info!(subscription, replay = id.as_str(), "replay started");
             }
             Observation::Failed(id, error) => report!(
-                self.0.status,
+                self.live.status,
                 warn,
                 "CONSUMER_WAITS",
                 replay = id.as_str(),
@@ -151,14 +163,15 @@ impl Session for KafkaSession<'_> {
             replay: Some(plan),
             client_id: None,
         };
-        let result = member.consume(stop).await;
-        result.map_err(|error| chain(&error))
+        member.consume(stop).await.map_err(|error| chain(&error))
     }
 
     fn stall_reasons(&self) -> Vec<String> {
         self.status.stall_reasons()
     }
 
+    /// The replay's progress in each partition: its group's committed offset, limited to the
+    /// checkpoint that the database has saved.
     async fn committed(&self, partitions: Vec<i32>) -> Result<BTreeMap<i32, i64>, String> {
         let commits = self.blocking(move |reader| reader.committed(&partitions)).await?;
         let checkpoints = match store_of(&*self.live.inbox) {
@@ -183,16 +196,19 @@ impl Session for KafkaSession<'_> {
 }
 
 impl KafkaSession<'_> {
+    /// Runs `read` on a blocking thread.
+    /// If it fails and the client is outdated, replaces the client for the next call.
     async fn blocking<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Reader) -> KafkaResult<T> + Send + 'static,
     ) -> Result<T, String> {
         let reader = Arc::clone(&lock(&self.reader));
-        let read = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             let result = read(&reader);
             (result.is_err() && reader.is_outdated(), result)
         });
-        let (is_outdated, result) = read.await.map_err(|error| error.to_string())?;
+        let (is_outdated, result) = task.await.map_err(|error| error.to_string())?;
+
         if is_outdated && let Ok(new) = Reader::new(&self.configuration, &self.live.consumer.id) {
             *lock(&self.reader) = DropOffThread::new(Arc::new(new));
         }

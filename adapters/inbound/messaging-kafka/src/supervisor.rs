@@ -257,7 +257,6 @@ impl Member {
     async fn monitor(&self, session: &Session, inspector: &Inspector) -> Result<(), StoreError> {
         let mut filter_recorded = Instant::now();
         let mut changes = Changes::of(&*self.inbox);
-
         let mut reported = None::<(MemberReport, Instant)>;
         loop {
             Sleep.sleep(REPORT_INTERVAL).await;
@@ -310,6 +309,7 @@ impl Member {
                 self.save_delivery_counts().await;
             }
 
+            // Update each partition's progress and lag in this process's status.
             let state = lock(&session.state);
             for partition in &report.partitions {
                 if let Some((next, end)) = partition.offsets {

@@ -100,8 +100,7 @@ impl Configuration {
         let millis = |duration: Duration| duration.as_millis().to_string();
         let limits = self.destinations.values().map(|binding| binding.message_bytes);
         let smallest = limits.clone().min();
-        let largest = limits.max();
-        let largest = largest.unwrap_or(TopicBinding::MESSAGE_BYTES);
+        let largest = limits.max().unwrap_or(TopicBinding::MESSAGE_BYTES);
 
         // The broker rejects a whole batch that exceeds the topic's limit. 1 KiB is reserved for
         // framing.

@@ -84,8 +84,7 @@ impl Kafka {
         });
         parts.cluster.set_destinations(&parts.setup().configuration);
 
-        let started = parts.producer(Role::MAIN);
-        started.map_err(|failure| ConfigurationError(vec![failure.reason]))?;
+        parts.producer(Role::MAIN).map_err(|failure| ConfigurationError(vec![failure.reason]))?;
         let watch = tokio::spawn(watch(Arc::clone(&parts)));
         Ok(Self { parts, last_batches: Mutex::default(), watch })
     }
@@ -144,6 +143,7 @@ impl Kafka {
         let producer = self.parts.producer(Role::MAIN)?;
         let topic = topic.to_owned();
         let timeout = self.parts.cluster.probe_timeout(Duration::ZERO);
+
         let identify = move || {
             let (identity, _) = library_kafka::identify(producer.client(), &topic, timeout)?;
             producer.reports().watch.verify(producer.client())?;
@@ -214,6 +214,7 @@ impl Kafka {
     ) -> Result<(), Failure> {
         let refused = |reason| Failure::new(Certainty::NotAccepted, FailureClass::Unknown, reason);
         configuration.check().map_err(|error| refused(error.to_string()))?;
+
         let setup = Arc::new(Setup { configuration, options });
         let parts = &self.parts;
         let producer = Producer::start(&setup, Role::MAIN, &parts.cluster)?;

@@ -54,6 +54,7 @@ impl LogWatch {
         let mut starts = self.offsets(name, partitions, Offset::Beginning)?;
         let ends = self.offsets(name, partitions, Offset::End)?;
         self.consumer.verify(name, &Vec::from_iter(0..partitions)).ok()?;
+
         let cleanup = Cleanup::from_settings(&topic.settings);
         if !topic.settings.contains_key("retention.ms") {
             starts.fill(0);

@@ -71,6 +71,7 @@ impl Producer {
         let connection = &configuration.connection;
         let explain = |error| creation_failure(&error);
         let health = ClientWatch::new(connection, &mut config).map_err(explain)?;
+
         let reports = Reports::new(Arc::clone(cluster), Arc::clone(&health));
         let client = connection.create(&config, reports, BaseProducer::client).map_err(explain)?;
         poll_in_background(Arc::clone(&client)).map_err(explain)?;

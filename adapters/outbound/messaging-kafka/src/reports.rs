@@ -130,13 +130,13 @@ impl Reports {
     pub(crate) fn send_limit(&self, lane: i32, follows: Option<[u8; 16]>) -> usize {
         let tracker = self.tracker();
         let before = tracker.lanes.get(&lane);
-        let known = before
+        let has_recent_ack = before
             .and_then(|lane| lane.acknowledged)
             .is_some_and(|at| at.elapsed() < Self::PRODUCER_STATE_TTL);
         let complete = |batch| before.is_some_and(|lane| lane.complete && lane.last_batch == batch);
         match follows {
-            Some(batch) if !known || !complete(batch) => 0,
-            _ if known => usize::MAX,
+            Some(batch) if !has_recent_ack || !complete(batch) => 0,
+            _ if has_recent_ack => usize::MAX,
             _ => 1,
         }
     }
@@ -156,9 +156,9 @@ impl Reports {
             (state.last_batch, state.complete) = (batch, true);
             lane
         });
+
         let number = tracker.next;
         tracker.next = number.wrapping_add(1);
-
         let pending = SendState {
             lane,
             enqueued: None,

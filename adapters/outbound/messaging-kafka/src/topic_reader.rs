@@ -70,6 +70,7 @@ impl KafkaTopicReader {
         let name = topic.to_owned();
         let (opened, ends) = oneshot::channel();
         let (sender, batches) = mpsc::channel(1);
+
         tokio::task::spawn_blocking(move || {
             let open = Client::new(&connection, &name, COMMITTED).and_then(|client| {
                 let assigned = client.assign(from.as_ref());
@@ -302,10 +303,10 @@ impl Client {
     fn fill(&self, unread: &mut Offsets, cancelled: impl Fn() -> bool) -> Batch {
         let mut records = Vec::new();
         let mut bytes = 0;
+        let mut progressed_at = Instant::now();
 
-        let mut progressed = Instant::now();
         while !unread.is_empty() && records.len() < BATCH_RECORDS && bytes < BATCH_BYTES {
-            if cancelled() || progressed.elapsed() > self.timeout * 3 {
+            if cancelled() || progressed_at.elapsed() > self.timeout * 3 {
                 return Err(unavailable(&self.topic, "the brokers stopped responding"));
             }
 
@@ -315,7 +316,7 @@ impl Client {
                         continue;
                     };
 
-                    progressed = Instant::now();
+                    progressed_at = Instant::now();
                     if message.offset() < end {
                         bytes += message.key_len() + message.payload_len();
                         records.push(copy(&message));

@@ -89,6 +89,7 @@ impl Backlog {
         });
         let heads: Vec<_> = heads.collect();
         let (front, others) = heads.split_first()?;
+
         let same_contract = |event: &Received| event.contract_id == front.contract_id;
         let any_contract = self.working_contracts.contains(&front.contract_id)
             || !others.iter().any(|event| same_contract(event));

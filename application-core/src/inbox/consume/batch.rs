@@ -139,12 +139,13 @@ impl Consume {
             State::Released => &|_| (),
             _ => source,
         };
+
         let mut failures = 0;
         let mut backoffs = 0;
-
         // The store writes an inbox row for the whole batch, even if a slow handler finishes only
         // part of it. The next batch is then limited to twice that part.
         let mut limit = usize::MAX;
+
         while let Some(first) = backlog.front().filter(|_| !source.is_stopping()) {
             let first = match first {
                 Reading::Event(first) => Arc::clone(first),

@@ -52,11 +52,10 @@ impl Worker<'_> {
 
         let busy = self.lanes.values().filter(|lane| lane.is_busy()).count();
         let budget = u32::try_from(PREFETCH_BUDGET / busy.max(1)).unwrap_or_default();
-
         let mut requests = Vec::new();
-        let lanes = self.lanes.len();
+        let lane_count = self.lanes.len();
         for lane in self.lanes.values_mut() {
-            let Some(request) = lane.fetch_request(now, budget, lanes) else {
+            let Some(request) = lane.fetch_request(now, budget, lane_count) else {
                 continue;
             };
 
@@ -89,8 +88,8 @@ impl Worker<'_> {
         if let Some(cadence) = self.cadence.as_mut().filter(|_| fetched.is_empty()) {
             cadence.fast_polls.record_empty_poll(now.until(cycle.fetched_at));
         }
-
         self.report(Observation::Looked);
+
         let found: HashMap<_, _> = fetched.iter().map(|read| (read.lane, read)).collect();
         for request in &requests {
             let read = found.get(&request.lane).copied();
@@ -153,14 +152,15 @@ impl Worker<'_> {
         let revision = read.revision;
         let fetched = read.events.len();
         let batch_size = self.lanes.get(&id).map_or(0, ActiveLane::batch_size);
+
         let mut batch = Vec::new();
         let mut parked = Vec::new();
         let mut age = Duration::ZERO;
         let mut records = WireRecords::new();
-
         // Keys with an event that is not sent now.
         // A later fetch finds their other events again, and may park them.
         let mut deferred_keys = HashSet::new();
+
         for (index, pending) in read.events.into_iter().enumerate() {
             if index > 0 && self.now() > deadline {
                 break;

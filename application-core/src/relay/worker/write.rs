@@ -65,9 +65,9 @@ impl Worker<'_> {
         let (entries, follow_ups): (Vec<_>, Vec<_>) = self.queued.drain(..).unzip();
         let mut commit = Commit::Confirmed;
         let answers = self.write_until_answered(&entries, &mut commit).await;
+
         let mut progressed = false;
         let now = self.now();
-
         for ((entry, follow_up), written) in entries.into_iter().zip(follow_ups).zip(answers) {
             let id = LaneId(entry.lane());
             if let Some(lane) = self.lanes.get_mut(&id) {
@@ -181,8 +181,8 @@ impl Worker<'_> {
         let Some(lane) = self.lanes.get_mut(&id) else {
             return;
         };
-
         let predecessor = lane.start(batch, prepared.prefetched);
+
         // After a repeated commit, another owner or an operator may have acted on the lane. After a
         // change of routes, the broker may be connected to a cluster that the store has not
         // admitted. The batch is settled unsent.
@@ -199,6 +199,7 @@ impl Worker<'_> {
                 };
                 self.relay.broker.publish_formatted(batch, prepared.records)
             };
+
         let outcome = published.map(move |published| Outcome::Published(id, batch_id, published));
         self.in_flight.push(Box::pin(outcome));
     }

@@ -21,6 +21,7 @@ impl BestEffortBroker for Kafka {
     ) -> Result<i64, Failure> {
         let parts = &self.parts;
         parts.keep_isolated.store(true, Ordering::Relaxed);
+
         // A known outage fails at once instead of after the deadline.
         let prepared = parts
             .cluster
@@ -28,9 +29,9 @@ impl BestEffortBroker for Kafka {
             .and_then(|()| Ok((parts.topic(destination)?, parts.producer(Role::Isolated)?)));
         let (topic, producer) =
             prepared.map_err(|failure| Failure { certainty: Certainty::NotAccepted, ..failure })?;
+
         let mut sent = formatted_record(&topic, 0, record);
         sent.partition = None;
-
         // The client implements the default itself.
         let partitioner = parts.setup().options.partitioners.get(&topic).copied();
         if let Some((partitioner, key)) = partitioner

@@ -31,8 +31,8 @@ pub(super) async fn apply(
         None => None,
     };
 
-    let mut left = REPEATS;
-    let mut reconnects = RECONNECTS;
+    let mut retries_left = REPEATS;
+    let mut reconnects_left = RECONNECTS;
     loop {
         let Some(events) = inbox.pending_holds.screen(inbox, events).await? else {
             return Ok(vec![Answer::Stored]);
@@ -49,11 +49,13 @@ pub(super) async fn apply(
                 }
                 return Ok(answers);
             }
-            Err(BatchError::Fault(fault @ (Fault::Again(_) | Fault::Pooled(_)))) if left > 0 => {
+            Err(BatchError::Fault(fault @ (Fault::Again(_) | Fault::Pooled(_))))
+                if retries_left > 0 =>
+            {
                 if matches!(fault, Fault::Pooled(_)) {
                     inbox.pool.hosts().statements.stop_reusing();
                 }
-                left -= 1;
+                retries_left -= 1;
                 continue;
             }
             Err(BatchError::Fault(fault)) => return Err(ApplyError::Store(fault.into())),
@@ -62,6 +64,7 @@ pub(super) async fn apply(
             Err(BatchError::Handler(cause)) => cause,
         };
 
+        // The handler failed. If it had committed first, its inbox row has committed too.
         if let Some(transaction) = batch.guard.owned_transaction(&inbox.store)
             && !batch.unchecked.is_empty()
             && transaction.was_committed().await?
@@ -91,17 +94,18 @@ pub(super) async fn apply(
         }
 
         match code.as_deref() {
-            Some("40001" | "40P01") if left > 0 => left -= 1,
+            // A serialization failure or a deadlock.
+            Some("40001" | "40P01") if retries_left > 0 => retries_left -= 1,
             // A prepared statement is missing, or its name is taken.
             Some("26000" | "42P05") if batch.reused_statements => {
                 inbox.pool.hosts().statements.stop_reusing();
             }
             // After the limit, the server itself disconnects a handler that is too slow.
-            code if reconnects > 0
+            code if reconnects_left > 0
                 && started.elapsed() < transaction_limit(inbox)
                 && is_disconnect(&cause, code) =>
             {
-                reconnects -= 1;
+                reconnects_left -= 1;
             }
             _ => return Err(classify_handler_failure(inbox, describe_failure(&cause)).await),
         }
@@ -167,7 +171,8 @@ async fn classify_handler_failure(inbox: &PostgresInbox, reason: String) -> Appl
 
 /// Describes a handler's error without the values that the server or the driver may quote.
 fn describe_failure(cause: &Cause) -> String {
-    if let Some(answer) = guard::database_error(&**cause).and_then(|it| it.try_downcast_ref()) {
+    if let Some(answer) = guard::database_error(&**cause).and_then(|error| error.try_downcast_ref())
+    {
         let reason = describe_answer(answer);
         return match answer.code() {
             ABORTED => format!(

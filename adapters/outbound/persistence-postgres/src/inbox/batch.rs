@@ -85,6 +85,7 @@ impl<'e> Batch<'e> {
         let limit = transaction_limit(self.inbox);
         let mut tx = self.begin().await.map_err(BatchError::Fault)?;
         let new = insert_new(&mut tx, inbox, self.events).await?;
+
         let arm = self.guard.committable.map_or(guard::DECLARE, |_| "SELECT");
         let handled = self.handle_all(tx.into_transaction(arm).await?, new);
         let handled = timeout(inbox.batch_time() + limit, handled).await;
@@ -127,7 +128,6 @@ impl<'e> Batch<'e> {
 
         let mut answers = Vec::with_capacity(events.len());
         let begun = Instant::now();
-
         let mut checked_contracts = HashSet::new();
         for event in events {
             // With slow handlers a batch ends early, which bounds its transaction.
@@ -167,7 +167,6 @@ impl<'e> Batch<'e> {
             hex::encode(inbox.consumer.id.as_str()),
             inbox.consumer.effect_generation
         );
-
         let released =
             self.guard.release_before(&mut tx, &cutoff).await.map_err(BatchError::Handler)?;
         self.committed_early = released.committed;
@@ -227,6 +226,8 @@ impl<'e> Batch<'e> {
             .await?;
         let status = EventStatus::from_row(&status)?;
 
+        // If its key has stored records, the event proceeds only if it is the first of them and is
+        // not held. Otherwise it is stored behind them.
         let released = match status.partition {
             None => false,
             Some(partition) => {
@@ -248,9 +249,9 @@ impl<'e> Batch<'e> {
 
         // This precedes the handler, after which the transaction may have ended.
         if released {
-            let done = "DELETE FROM countersign.inbox_hold WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 \
+            let delete = "DELETE FROM countersign.inbox_hold WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 \
                         AND partition = $4 AND record_offset = $5 AND envelope_sha256 = $6";
-            sqlx::query(done)
+            sqlx::query(delete)
                 .bind(inbox.consumer.id.as_str())
                 .bind(inbox.consumer.effect_generation)
                 .bind(&*record.topic)
@@ -265,9 +266,9 @@ impl<'e> Batch<'e> {
             Some(true) => Answer::Duplicate,
             Some(false) => return Err(BatchError::Event(event.collision())),
             None => {
-                let take = "INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, \
+                let insert = "INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, \
                             envelope_sha256, twin_hash) VALUES ($1, $2, $3, $4, $5, $6) ON CONFLICT DO NOTHING";
-                let taken = sqlx::query(take)
+                let inserted = sqlx::query(insert)
                     .bind(inbox.consumer.id.as_str())
                     .bind(inbox.consumer.effect_generation)
                     .bind(event.tenant_scope())
@@ -276,7 +277,7 @@ impl<'e> Batch<'e> {
                     .bind(record.twin_hash())
                     .execute(&mut *tx)
                     .await?;
-                if taken.rows_affected() == 0 {
+                if inserted.rows_affected() == 0 {
                     // A concurrent transaction inserted the row. The retry will compare its hash.
                     return Err(BatchError::Fault(Fault::Again(
                         "another transaction is applying the same event".to_owned(),
@@ -323,6 +324,7 @@ async fn insert_new<'e>(
     let ids: Vec<&str> = column(|event| event.event_id.as_str());
     let hashes: Vec<&[u8]> = events.iter().map(|event| &event.envelope_sha256[..]).collect();
     let scopes: Vec<_> = events.iter().map(|event| event.record.scope()).collect();
+
     let insert = sqlx::query(include_str!("sql/take_in.sql"))
         .bind(inbox.consumer.id.as_str())
         .bind(inbox.consumer.effect_generation)

@@ -166,8 +166,8 @@ impl CheckpointStore for PostgresInbox {
         let column = |value: fn(&DeliveryCount) -> u64| {
             Vec::from_iter(counts.iter().map(|count| value(count).cast_signed()))
         };
-
         let ages = Vec::from_iter(counts.iter().map(|count| count.age.as_secs_f64()));
+
         let save = || {
             sqlx::query("SELECT countersign.save_delivery_counts($1, $2, $3, $4, $5, $6)")
                 .bind(self.consumer.id.as_str())
@@ -231,8 +231,8 @@ async fn resume(
         let commit = assigned.commit.map(|(offset, origin)| (offset, name(origin)));
         commit.unzip()
     };
-
     let (commits, origins): (Vec<_>, Vec<_>) = partitions.iter().map(commit).unzip();
+
     let resume = sqlx::query(include_str!("sql/resume.sql"))
         .bind(consumer)
         .bind(&owner.topic)

@@ -97,6 +97,7 @@ impl Forwarder {
             event.record.twin_hash().map(<[u8]>::to_vec),
         );
 
+        // An event that the endpoint has accepted is not sent again if only recording that failed.
         if !lock(&self.unrecorded).contains(&identity) {
             match self.submit(inbox, event, Step::Screen).await? {
                 Screening::Deliverable => self.endpoint.send(event).await?,

@@ -56,8 +56,8 @@ fn read(row: Columns<'_>, inbox: &PostgresInbox) -> Decoded<Replay> {
             "a replay's stored range (inbox_replay.scope) is invalid; cancel the replay".to_owned(),
         )
     };
-
     let json = |text: &str| serde_json::from_str::<Value>(text).map_err(|_| damaged());
+
     let parts = match row.get::<Option<&str>>("parts")? {
         None => None,
         Some(parts) => {

@@ -33,6 +33,7 @@ impl RetryStore for PostgresInbox {
             .run(async |mut tx| {
                 let hold = retry.is_none().then_some(failure);
                 let stored = tx.execute(holds::store(self, record, hold)).await?;
+
                 let note = self
                     .record_query(include_str!("sql/note_failure.sql"), record)
                     // After a hold, an operator's retry starts a new schedule.
@@ -66,8 +67,8 @@ impl RetryStore for PostgresInbox {
                 .bind(partition)
                 .bind(except)
                 .bind(i64::try_from(limit).unwrap_or(i64::MAX));
-
             let rows = tx.fetch_and_commit(due).await?;
+
             let topic: Arc<str> = topic.into();
             rows.each(|row| {
                 Ok(DueRecord {

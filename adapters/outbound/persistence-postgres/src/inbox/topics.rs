@@ -196,8 +196,8 @@ impl PostgresInbox {
             .unzip();
         let (next, end): (Vec<_>, Vec<_>) =
             report.partitions.iter().map(|partition| partition.offsets.unzip()).unzip();
-
         let reason = report.reason.as_ref().map(|reason| reason.replace('\0', "\u{fffd}"));
+
         self.store
             .run(async |mut tx| {
                 let save = subscription
@@ -244,8 +244,8 @@ impl Subscription<'_> {
         let row = rows.row()?;
         let known = identity(row)?;
         let replaced: Vec<Option<String>> = row.get("replaced_topic_ids")?;
-
         let accepted: Option<String> = row.get("accepted_cluster_id")?;
+
         let action = match known.change_to(observed) {
             None => None,
             Some(TopicChange::Recreated) if replaced.contains(&observed.topic_id) => {
@@ -302,8 +302,8 @@ impl Subscription<'_> {
         let Some(first) = rows.iter().next() else {
             return Ok(TopicState::default());
         };
-
         self.inbox.is_paused.store(first.get("paused")?, Ordering::Relaxed);
+
         let mut partitions = BTreeMap::new();
         for row in rows.iter() {
             if let Some(partition) = row.get::<Option<i32>>("partition")? {

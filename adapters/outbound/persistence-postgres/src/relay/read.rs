@@ -141,6 +141,8 @@ async fn load_batches(
 
     let formats = load_events(&mut tx, encoders, selected, &mut lanes).await?;
     tx.commit().await?;
+
+    // A lane without events is returned only if the byte limit kept its events out.
     lanes.retain(|lane| {
         !lane.events.is_empty() || (total >= MAX_TOTAL_BYTES && !lane.rest.is_empty())
     });
@@ -161,8 +163,8 @@ fn lane_heads<'a>(
         let (revision, events) = request.rest.clone()?;
         Some(LaneHead { request, revision, events })
     });
-
     let mut heads: Vec<_> = prefetched.collect();
+
     for row in rows {
         let row = LaneRow::from_row(row)?;
         if let Some(request) = requests.iter().find(|request| request.lane == row.lane) {

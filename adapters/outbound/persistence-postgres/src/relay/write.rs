@@ -1,4 +1,11 @@
 //! Applies the relay's writes: all lanes in one transaction, which normally takes two round trips.
+//!
+//! A *lane* is the queue of one topic partition. A write opens a batch before it is sent, settles
+//! it with the broker's result, marks an event as failed, or parks events behind a failure. The
+//! first round trip locks the lanes, [`super::entries`] decides which writes to accept, and the
+//! second stores them and commits.
+//!
+//! Invariant: a call can be repeated after its commit's reply was lost.
 
 use super::entries::{BatchRows, Locked, Phase, accept_repeats, evidence, fetch_revision, verdict};
 use super::literal::{bytes, integers, json};
@@ -12,6 +19,7 @@ use sqlx::FromRow as _;
 use sqlx::postgres::PgRow;
 use std::collections::{HashMap, HashSet};
 
+/// Returns one outcome per entry. `token` identifies the worker's lease.
 pub(super) async fn write(
     store: &PostgresStore,
     token: ClaimToken,
@@ -21,6 +29,7 @@ pub(super) async fn write(
     store.run_after(&lock_statement(token, entries), write).await
 }
 
+/// Continues the transaction in which [`lock_statement`] returned the rows `locked`.
 async fn write_locked(
     mut tx: Tx,
     locked: &[PgRow],
@@ -31,23 +40,24 @@ async fn write_locked(
         .iter()
         .map(|row| Locked::from_row(row).map(|lane| (lane.lane, lane)))
         .collect::<Result<_, _>>()?;
+    let mut outcomes: Vec<_> = entries.iter().map(|entry| verdict(entry, &lanes)).collect();
 
-    let mut verdicts: Vec<_> = entries.iter().map(|entry| verdict(entry, &lanes)).collect();
+    // A rejected write may repeat one that has committed, which its batch's row then proves.
     let possible_repeats: Vec<_> = entries
         .iter()
-        .zip(&verdicts)
-        .filter_map(|(entry, written)| evidence(entry, *written))
+        .zip(&outcomes)
+        .filter_map(|(entry, outcome)| evidence(entry, *outcome))
         .map(|(batch_id, _)| batch_id.to_vec())
         .collect();
     if !possible_repeats.is_empty() {
         let known = stored_batches(&mut tx, possible_repeats).await?;
-        accept_repeats(entries, &mut verdicts, &known);
+        accept_repeats(entries, &mut outcomes, &known);
     }
 
     let mut batches = BatchRows::default();
-    for (entry, written) in entries.iter().zip(&verdicts) {
-        batches.add(entry, *written);
-        if *written == WriteOutcome::Done {
+    for (entry, outcome) in entries.iter().zip(&outcomes) {
+        batches.add(entry, *outcome);
+        if *outcome == WriteOutcome::Done {
             fail_or_park(&mut tx, entry).await?;
         }
     }
@@ -59,13 +69,15 @@ async fn write_locked(
         integers(batches.settled),
     );
     tx.commit_after(&write).await?;
-    Ok(verdicts)
+    Ok(outcomes)
 }
 
+/// The call that locks the lanes, and checks that no failover has lost the last event of a fetch.
+/// Its arguments are literals, so that it can share a message with `BEGIN`.
 fn lock_statement(token: ClaimToken, entries: &[LaneWrite]) -> String {
     let lanes: HashSet<i32> = entries.iter().map(LaneWrite::lane).collect();
     // Writes from the same fetch share one check.
-    let seen: HashSet<_> = entries
+    let last_fetched: HashSet<_> = entries
         .iter()
         .filter_map(|entry| Some((entry.lane(), fetch_revision(entry)?.last)))
         .collect();
@@ -74,19 +86,21 @@ fn lock_statement(token: ClaimToken, entries: &[LaneWrite]) -> String {
         "SELECT * FROM countersign.lock_lanes({}, {}, {}, {}, {})",
         bytes(token.as_bytes()),
         integers(lanes),
-        integers(seen.iter().map(|(lane, _)| *lane)),
-        integers(seen.iter().map(|(_, (position, _))| *position)),
-        integers(seen.iter().map(|(_, (_, digest))| *digest)),
+        integers(last_fetched.iter().map(|(lane, _)| *lane)),
+        integers(last_fetched.iter().map(|(_, (position, _))| *position)),
+        integers(last_fetched.iter().map(|(_, (_, digest))| *digest)),
     )
 }
 
+/// The phases that are already stored for these batch ids.
 async fn stored_batches(
     tx: &mut Tx,
     batches: Vec<Vec<u8>>,
 ) -> Result<HashSet<([u8; 16], Phase)>, Fault> {
     let query = sqlx::query(include_str!("sql/known_windows.sql")).bind(batches);
-    let known = tx.fetch(query).await?;
-    let known = known.iter().map(|row| {
+    let rows = tx.fetch(query).await?;
+
+    let known = rows.iter().map(|row| {
         let batch_id: &[u8] = row.get("window_id")?;
         let phase = match row.get("phase")? {
             "OPENED" => Phase::Opened,

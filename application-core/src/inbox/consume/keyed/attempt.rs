@@ -43,10 +43,9 @@ impl Keyed {
                 }
 
                 self.consume.observer.observe(Observation::Applied(record.partition, &[answer]));
-                return Ok((
-                    if answer == Answer::Stored { Outcome::Stored } else { Outcome::Done },
-                    None,
-                ));
+                let outcome =
+                    if answer == Answer::Stored { Outcome::Stored } else { Outcome::Done };
+                return Ok((outcome, None));
             }
             Err(error) => error,
         };
@@ -62,8 +61,8 @@ impl Keyed {
             }
             ApplyError::Failed(failure) => (failure, FailureKind::Rejected),
         };
-
         self.consume.observer.attempt_failed();
+
         // Other classes describe the record itself: the receiver was not asked, and a retry cannot
         // help.
         let mut retry = None;
@@ -192,7 +191,7 @@ impl Keyed {
 
         match retry {
             Some(_) => {
-                (self.consume.observer).observe(Observation::Retried(record.partition, failure))
+                self.consume.observer.observe(Observation::Retried(record.partition, failure))
             }
             None => self.consume.report_held(record, failure).await,
         }

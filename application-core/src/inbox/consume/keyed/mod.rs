@@ -170,6 +170,7 @@ impl Keyed {
             alarm: None,
             stall: Stall::default(),
         };
+
         let mut stop = pin!(stop);
         poll_fn(|context| {
             if !run.draining && stop.as_mut().poll(context).is_ready() {
@@ -203,6 +204,7 @@ impl Run<'_> {
             .1
             .clone_from(context.waker());
 
+        // Collect the finished tasks.
         while let Poll::Ready(Some(ended)) = self.tasks.poll_next_unpin(context) {
             let ended = ended?;
             self.next_load = self.next_load.min(keyed.now() + ended.next_due);
@@ -213,11 +215,13 @@ impl Run<'_> {
             self.stall.is_reported |= self.tasks.is_empty();
         }
 
+        // Feed the scheduler. `|` polls both sources, even if the first has records.
         let bytes = |origin| keyed.shared().scheduler.bytes(self.assignment, origin);
         let is_crowded = self.feed.holds(bytes(Origin::Fetched), bytes(Origin::Stored));
         let mut progressed =
             !self.draining && self.poll_fetch(context) | self.poll_load(context)?;
 
+        // Dispatch the tasks of all partitions, and start this partition's.
         let mut shared = keyed.shared();
         let now = keyed.now();
         shared.scheduler.set_crowded(self.assignment, is_crowded);
@@ -249,6 +253,7 @@ impl Run<'_> {
             return Poll::Ready(Ok(()));
         }
 
+        // Set the alarm for the earliest deadline.
         if let Some(deadline) = [dispatch, load, store_check].into_iter().flatten().min()
             && self.alarm.as_ref().is_none_or(|(at, _)| deadline < *at)
         {
@@ -343,6 +348,7 @@ impl Run<'_> {
         let offset = record.offset;
         let bytes = record.memory();
         let reading = (self.keyed.consume.reader)(record);
+
         let scheduler = &mut self.keyed.shared().scheduler;
         if origin == Origin::Fetched && matches!(reading, Reading::NotSubscribed(_)) {
             return scheduler.skip(self.assignment, offset);

@@ -144,7 +144,7 @@ async fn wait(session: &Session, path: &str) -> anyhow::Result<Verification> {
         }
 
         polls += 1;
-        if polls % PROGRESS_POLLS == 0 {
+        if polls.is_multiple_of(PROGRESS_POLLS) {
             print_stderr(match report.state.as_str() {
                 "PENDING" => {
                     "waiting for a `countersign serve` process to start the verification".to_owned()

@@ -50,7 +50,7 @@ fn problem(mark: char, problem: &StatusProblem) -> String {
     for (index, step) in problem.next.iter().enumerate() {
         let label = if index == 0 { "next:" } else { "then:" };
         let group = step.command.split(' ').nth(1).unwrap_or_default();
-        let server = REMOTE.contains(&group).then(|| SERVER.to_string()).unwrap_or_default();
+        let server = if REMOTE.contains(&group) { SERVER.to_string() } else { String::new() };
         lines.push(format!("{label} {}{server}  # {}", step.command, step.purpose));
     }
 

@@ -36,6 +36,11 @@ impl Step {
 }
 
 impl Executor {
+    /// Stores a pipeline, passes its id to `admitted`, and runs steps until one has to wait. A
+    /// repeated invocation only returns the id.
+    ///
+    /// `waits` says that the caller will wait for the outcome. The pipeline then counts as this
+    /// process's own, so that even a short-lived process may begin its steps.
     pub(super) async fn start_pipeline(
         &self,
         mut draft: Admission,
@@ -53,6 +58,7 @@ impl Executor {
         let defers = self.awaits_response(&steps[0]) && (!waits || self.lifecycle.is_draining());
         let actions = Vec::from_iter(steps.iter().map(|step| &step.action));
 
+        // A failed precondition is reported later, because it must not reject a repeat.
         let mut rejection = self.check_preconditions(&draft.principal, &actions).await.err();
         let mut conflicts = 0;
         loop {
@@ -61,6 +67,8 @@ impl Executor {
                 admitted(&key.1);
                 return Ok(key.1);
             }
+
+            // The commit conflicted, yet this is no repeat, so another operation has the key.
             if conflicts > 0 {
                 return Err(key_reused());
             }
@@ -205,6 +213,7 @@ impl Executor {
         Admission { parent: Some(parent.invocation.clone()), ..draft }
     }
 
+    /// A step inherits the scope and the policy revision of the pipeline's last interaction.
     fn step_context(&self, admission: &Admission, record: &Record, now_ms: u64) -> Context {
         let mut context = self.context(admission, now_ms);
         if let Some(inherited) = &record.progress.inherited {
@@ -338,6 +347,7 @@ impl Executor {
 
     /// Runs steps until one has to wait. `begun` is the step that the caller has just committed.
     async fn run_steps(&self, key: &Key, mut begun: Option<usize>) -> Result<(), Error> {
+        // A shutdown waits until this reference is dropped.
         let _call = self.lifecycle.calls.clone();
         let scheduled = begun.is_none();
 

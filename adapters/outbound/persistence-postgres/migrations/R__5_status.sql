@@ -8,8 +8,9 @@ AS $$
      WHERE finding ->> 'code' = 'DESTINATION_CHANGED' AND finding ->> 'destination' IS NOT NULL
 $$;
 
--- Saves a process's findings if they have changed. A relay gives up its lease while it cannot reach Kafka (L7), so
--- a blocked one's report is saved every time, as a sign of life. An unchanged report is confirmed once a minute.
+-- Saves a process's findings if they have changed. A relay gives up its lease while it cannot reach
+-- Kafka (rule L7 of docs/internals/protocol.md), so a blocked one's report is saved every time, as
+-- a sign of life. An unchanged report is confirmed once a minute.
 CREATE OR REPLACE FUNCTION report_process(own_token bytea, own_name text, own_version text, is_blocked boolean, own_findings jsonb, seconds bigint[])
     RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -77,12 +78,20 @@ AS $$
         'report_ages', (
             SELECT coalesce(json_object_agg(p.name, greatest(extract(epoch FROM clock_timestamp() - p.confirmed_at), 0)::bigint), '{}')
               FROM outbox_process p JOIN outbox_worker w USING (token) WHERE w.lease_until > clock_timestamp()),
+
         'destinations', (
             SELECT coalesce(json_agg(d ORDER BY d.name), '[]') FROM (
                 SELECT d.destination AS name, d.topic, d.partitions,
                        CASE WHEN t.topic = d.topic COLLATE "C"
                             THEN greatest(extract(epoch FROM clock_timestamp() - t.last_seen_at), 0)::bigint END AS seconds_since_seen,
-                       -- The signs on which `watch_topic` starts a verification at its next call.
+
+                       -- `replaced` means that events may be lost, and that `watch_topic` will start
+                       -- a verification at its next call. The destination's own reconciliation
+                       -- account, which has no consumer id, remembers two values from its last call:
+                       -- - `incarnation`, which increases when the topic is replaced;
+                       -- - `server`, which changes with a restart or failover (the start time), with
+                       --   a restored dump (the file), and when a refusal of this database as a copy
+                       --   begins or ends.
                        EXISTS (SELECT FROM outbox_account a
                                 WHERE (a.destination, a.consumer_id) = (d.destination, '')
                                   AND (a.server IS NOT NULL AND coalesce(a.incarnation, 1) <> t.incarnation
@@ -93,6 +102,7 @@ AS $$
                   LEFT JOIN LATERAL (SELECT * FROM outbox_topic t WHERE t.destination = d.destination
                                       ORDER BY t.incarnation DESC LIMIT 1) AS t ON true
                  WHERE NOT is_retired(d.destination)) AS d),
+
         'schedule_stall', schedule_stall(),
         'retries', (
             SELECT coalesce(json_agg(r), '[]') FROM (
@@ -100,6 +110,7 @@ AS $$
                        greatest(extract(epoch FROM clock_timestamp() - min(stored_at)), 0)::bigint AS seconds
                   FROM inbox_stored_record WHERE effect_generation = 0 AND is_retrying
                  GROUP BY consumer_id, topic) AS r),
+
         'contracts', (
             SELECT coalesce(json_agg(c ORDER BY c.name, c.version), '[]') FROM (
                 SELECT contract_id AS name, payload_version AS version, c.destination, c.aggregate_type, ordered, sensitivity,

@@ -81,7 +81,11 @@ impl Libraries {
             let index = files.iter().position(is_linked).unwrap_or(0);
             (name, files.swap_remove(index))
         };
-        Self { files: built.into_iter().map(choose).collect(), search_paths }
+        let mut files: BTreeMap<_, _> = built.into_iter().map(choose).collect();
+
+        // Recorded programs name `BoxFuture` through this facade, which the build does not have.
+        files.insert("futures".to_owned(), files["futures_util"].clone());
+        Self { files, search_paths }
     }
 
     /// Replaces crates with released ones, which must be in dependency order.

@@ -17,6 +17,7 @@ mod dispatch;
 mod drain;
 mod error;
 mod executor;
+mod ignore_reason;
 mod lease;
 mod lifecycle;
 mod memory;

@@ -12,6 +12,7 @@ use super::bind::MessageError;
 use super::cache::{Key, Transaction};
 use super::contain::contain;
 use super::definition::{Dispatch, Interaction, Receiver, Results};
+use super::ignore_reason::IgnoreReason;
 use super::ports::{Committed, Disposition, Incoming, Source};
 use super::record::{EarlyResult, MAX_DEPTH, Record, is_shallow};
 use super::spans::CLOCK_SKEW_MS;
@@ -76,58 +77,6 @@ type Judgement = Result<(), IgnoreReason>;
 /// A batch's messages by route number and operation: their positions in the batch, and their
 /// contents.
 type Groups<'a> = BTreeMap<(usize, Key), (Vec<usize>, Vec<Candidate<'a>>)>;
-
-/// Why a message does not count.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum IgnoreReason {
-    /// It is not JSON, violates its schema or lacks a correlation field.
-    Invalid,
-    /// Its operation does not exist, and the message cannot be kept for it.
-    UnknownOperation,
-    /// The operation has no such branch.
-    UnknownBranch,
-    /// Its publisher is not the peer that it names, or never had the branch.
-    WrongPeer,
-    /// It was stored after the deadline.
-    Late,
-    /// It does not answer the current attempt.
-    Stale,
-    /// The branch already has a result, or the same message is already kept.
-    Duplicate,
-    /// The branch has ended without a result.
-    BranchEnded,
-    /// The peer is no longer authorized.
-    Revoked,
-    /// The interaction's verifier rejected it.
-    Rejected,
-}
-
-impl IgnoreReason {
-    /// The name that observers see and that the operation's record stores.
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Invalid => "invalid",
-            Self::UnknownOperation => "unknown-operation",
-            Self::UnknownBranch => "unknown-branch",
-            Self::WrongPeer => "wrong-peer",
-            Self::Late => "late",
-            Self::Stale => "stale",
-            Self::Duplicate => "duplicate",
-            Self::BranchEnded => "branch-ended",
-            Self::Revoked => "revoked",
-            Self::Rejected => "rejected",
-        }
-    }
-}
-
-impl From<Ignored> for IgnoreReason {
-    fn from(ignored: Ignored) -> Self {
-        match ignored {
-            Ignored::Terminal => Self::Duplicate,
-            Ignored::Stale | Ignored::Inapplicable => Self::Stale,
-        }
-    }
-}
 
 impl Route<'_> {
     /// Where the route's messages are read. An in-memory operation is known only to its own
@@ -615,8 +564,8 @@ fn correlate(
 }
 
 /// JSON equality, in which `1` and `1.0` are the same number.
-fn equal(one: &Value, other: &Value) -> bool {
-    one == other || ((one.is_f64() || other.is_f64()) && one.as_f64() == other.as_f64())
+fn equal(left: &Value, right: &Value) -> bool {
+    left == right || ((left.is_f64() || right.is_f64()) && left.as_f64() == right.as_f64())
 }
 
 pub(super) fn parse(payload: &[u8]) -> Option<(&str, Value)> {

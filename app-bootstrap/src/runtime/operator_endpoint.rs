@@ -20,6 +20,7 @@ use inbound_operator_http::{Authenticator, Installation, OperatorServer};
 use outbound_persistence_postgres::PostgresStore;
 use serde_json::json;
 use std::io::{self, Write as _};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// Starts the endpoint if the profile has `operators.listen`. It serves until it is dropped.
@@ -53,7 +54,7 @@ pub(crate) async fn start(
 
     if let Some(token) = token {
         // The token bypasses the log, which may be shipped elsewhere.
-        let address = server.address();
+        let address = local_address(server.address());
         writeln!(
             io::stderr(),
             "COUNTERSIGN_SERVER=http://{address} COUNTERSIGN_TOKEN={token}\n\
@@ -61,6 +62,15 @@ pub(crate) async fn start(
         )?;
     }
     Ok(Some(server))
+}
+
+/// Where a client on this host reaches a listener. Several browsers refuse `0.0.0.0` and `[::]`.
+fn local_address(listener: SocketAddr) -> String {
+    if listener.ip().is_unspecified() {
+        format!("localhost:{}", listener.port())
+    } else {
+        listener.to_string()
+    }
 }
 
 /// The same findings that `describe` shows.
@@ -123,4 +133,21 @@ fn authenticator(profile: &Profile) -> anyhow::Result<(Authenticator, Option<Str
     let token = uuid::Uuid::new_v4().simple().to_string();
     let developer = Principal::owner(OperatorId::parse("developer")?);
     Ok((Authenticator::for_one(&token, developer), Some(token)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_localhost_for_a_listener_on_every_interface() {
+        for (listener, expected) in [
+            ("0.0.0.0:8085", "localhost:8085"),
+            ("[::]:8085", "localhost:8085"),
+            ("127.0.0.1:8085", "127.0.0.1:8085"),
+            ("[::1]:8085", "[::1]:8085"),
+        ] {
+            assert_eq!(local_address(listener.parse().unwrap()), expected);
+        }
+    }
 }

@@ -26,7 +26,7 @@ pub fn surface(
     let api = router(operators).layer(Extension(findings));
     let console = console::router(api.clone().layer(from_fn(assign_request_id)), &guard, view);
     let paths = api.merge(crate::sessions::sessions(sessions));
-    behind(guard, paths).merge(console)
+    behind(guard, paths).merge(console).layer(from_fn(console::redirect_root))
 }
 
 /// A service's own sessions, open to any valid token.

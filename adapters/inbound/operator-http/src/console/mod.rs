@@ -28,9 +28,11 @@ use crate::operator::console::{
 };
 use application_core::operator::ports::OperatorView;
 use axum::Router;
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
-use axum::middleware::{from_fn, from_fn_with_state};
-use axum::response::IntoResponse;
+use axum::extract::Request;
+use axum::http::Method;
+use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{any, get, post};
 use std::sync::Arc;
 
@@ -102,6 +104,17 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>, view: Arc<dyn OperatorView
     });
     let pages = inside.merge(open).layer(from_fn(auth::frame));
     pages.layer(from_fn_with_state(view, banner::provide)).merge(files)
+}
+
+/// Leads a browser from `/` to the console. Any other client gets the API's answer.
+pub(crate) async fn redirect_root(request: Request, next: Next) -> Response {
+    let accept = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok());
+    let is_browser = accept.is_some_and(|accept| accept.contains("text/html"));
+
+    if is_browser && request.method() == Method::GET && request.uri().path() == "/" {
+        return Redirect::to("/console").into_response();
+    }
+    next.run(request).await
 }
 
 fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {

@@ -139,6 +139,20 @@ async fn pages_render_their_expected_content() {
 }
 
 #[tokio::test]
+async fn root_leads_only_browsers_to_the_console() {
+    let harness = ApiHarness::new().await;
+    let router = harness.authenticated();
+
+    let browser = Request::get("/").header("accept", "text/html,application/xml;q=0.9,*/*;q=0.8");
+    let response = respond(&router, browser, "").await;
+    assert_eq!(response.status(), StatusCode::SEE_OTHER);
+    assert_eq!(response.headers()["location"], "/console");
+
+    let response = respond(&router, Request::get("/").header("accept", "*/*"), "").await;
+    assert_eq!(response.status(), StatusCode::UNAUTHORIZED);
+}
+
+#[tokio::test]
 async fn requires_sign_in_and_returns_to_the_requested_page() {
     let harness = ApiHarness::new().await;
     let router = harness.authenticated();

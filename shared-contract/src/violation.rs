@@ -46,15 +46,18 @@ impl Describer {
         let parent = self.pointer(error.instance_path().as_str());
         let place = if parent.is_empty() { "payload" } else { &parent };
 
+        // The validator does not list the names if the schema has no `properties` at all.
+        if matches!(error.kind(), Kind::FalseSchema)
+            && let Some(object) = closed_object(error, payload)
+        {
+            let names = object.keys().take(limit);
+            return names.map(|name| self.unexpected(&parent, name)).collect();
+        }
+
         let finding = match error.kind() {
             Kind::AdditionalProperties { unexpected }
             | Kind::UnevaluatedProperties { unexpected } => {
                 let names = unexpected.iter().take(limit);
-                return names.map(|name| self.unexpected(&parent, name)).collect();
-            }
-            // The validator does not list the names if the schema has no `properties` at all.
-            Kind::FalseSchema if let Some(object) = closed_object(error, payload) => {
-                let names = object.keys().take(limit);
                 return names.map(|name| self.unexpected(&parent, name)).collect();
             }
             Kind::Required { property: Value::String(name) } => {

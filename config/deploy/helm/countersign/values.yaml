@@ -1,12 +1,15 @@
 # The image built from config/deploy/Dockerfile, with a tag or digest. Required: no image is published.
 image: ""
 imagePullSecrets: []
+# The name of the resources, and their app.kubernetes.io/instance label. The default is the release's name.
+fullnameOverride: ""
 
 # The replicas share the partitions. If one fails, the others take over within seconds.
 replicas: 2
 resources:
   requests: {cpu: 250m, memory: 256Mi}
   limits: {memory: 1Gi}
+deploymentAnnotations: {}
 podAnnotations: {}
 topologySpreadConstraints: []
 
@@ -27,23 +30,42 @@ extraVolumeMounts: []
 sidecars: []
 # For a cloud identity, such as the IAM role of an MSK client.
 serviceAccountName: default
+# Countersign does not call the Kubernetes API, but an injected Vault agent needs the token.
+automountServiceAccountToken: false
+# If set, it replaces {runAsNonRoot: true, runAsUser: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}.
+# The pods read their Secrets through fsGroup, so set one unless the cluster assigns it.
+podSecurityContext: {}
+# If set, it replaces the containers' {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}.
+securityContext: {}
 
+# The profile's `environment`. Use `development` only for a trial: it needs no TLS, and only one broker.
+environment: production
 # The profile's [kafka], [destinations] and other tables. Required. The chart adds the top-level keys, [metrics] and
 # [operators].
 profile: ""
-# An existing Secret with the key postgres.url and the profile's other secrets, mounted at /run/secrets/countersign.
+# An existing Secret with the profile's secrets, mounted at /run/secrets/countersign. Set it to "" if you need none.
 secret: countersign
-# The key in that Secret with the URL for `operators.database`, such as operator.url. Without it, operator commands
-# connect as the relay's user. A `database` in console.settings takes precedence.
+# The key with the relay's database URL, and its Secret if that is not `secret`.
+databaseUrlKey: postgres.url
+databaseUrlSecret: ""
+# The key with the URL for `operators.database`, such as operator.url, and its Secret if that is not `secret`. Without a
+# key, operator commands connect as the relay's user. A `database` in console.settings takes precedence.
 operatorUrlKey: ""
+operatorUrlSecret: ""
 # An existing ConfigMap with the files of the contracts folder.
 contracts: countersign-contracts
 
 # Before each install and upgrade, a job runs `countersign prepare`.
 migration:
   enabled: true
-  # An existing Secret whose postgres.url is the schema owner's. The relays do not get it.
+  # An existing Secret with the URL of the schema's owner, and that URL's key. The relays do not get this Secret.
   secret: countersign-owner
+  urlKey: postgres.url
+  # For the job and its ConfigMap, which must be in the same phase of a deployment. They override the chart's own.
+  annotations: {}
+  # The job's pod does not get the top-level podAnnotations. It does get the top-level podLabels, which these override.
+  podAnnotations: {}
+  podLabels: {}
 
 monitoring:
   # These two need the Prometheus Operator. Without it, scrape the port `metrics` and load alerts.yml yourself.

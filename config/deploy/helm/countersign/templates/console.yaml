@@ -2,7 +2,7 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}-proxy
+  name: {{ include "countersign.fullname" . }}-proxy
   labels: {{- include "countersign.labels" . | nindent 4 }}
 data:
   nginx.conf: |
@@ -38,7 +38,7 @@ data:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "countersign.fullname" . }}
   labels: {{- include "countersign.labels" . | nindent 4 }}
 spec:
   # Relays are unready during a Kafka outage, which is when operators need the console.
@@ -51,7 +51,7 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
-  name: {{ $.Release.Name }}
+  name: {{ include "countersign.fullname" $ }}
   labels: {{- include "countersign.labels" $ | nindent 4 }}
   annotations: {{ toJson .annotations }}
 spec:
@@ -65,7 +65,7 @@ spec:
         paths:
           - path: /
             pathType: Prefix
-            backend: {service: {name: {{ $.Release.Name }}, port: {name: console}}}
+            backend: {service: {name: {{ include "countersign.fullname" $ }}, port: {name: console}}}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -2,7 +2,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "countersign.fullname" . }}
   labels: {{ toJson .Values.monitoring.labels }}
 spec:
   selector:
@@ -14,7 +14,7 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "countersign.fullname" . }}
   labels: {{ toJson .Values.monitoring.labels }}
 spec: {{- .Files.Get "alerts.yml" | nindent 2 }}
 {{- end }}

@@ -1,7 +1,7 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "countersign.fullname" . }}
   labels: {{- include "countersign.labels" . | nindent 4 }}
 data:
   countersign.toml: | {{- include "countersign.profile" . | nindent 4 }}
@@ -9,8 +9,11 @@ data:
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "countersign.fullname" . }}
   labels: {{- include "countersign.labels" . | nindent 4 }}
+  {{- with .Values.deploymentAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
   replicas: {{ .Values.replicas }}
   selector:
@@ -58,11 +61,11 @@ spec:
         {{- end }}
       volumes:
         - name: profile
-          configMap: {name: {{ .Release.Name }}}
+          configMap: {name: {{ include "countersign.fullname" . }}}
         {{- include "countersign.volumes" . | nindent 8 }}
         {{- if .Values.console.enabled }}
         - name: proxy
-          configMap: {name: {{ .Release.Name }}-proxy}
+          configMap: {name: {{ include "countersign.fullname" . }}-proxy}
         - name: tls
           secret: {secretName: {{ .Values.console.tlsSecret | quote }}, defaultMode: 288}
         - name: proxy-tmp
@@ -72,7 +75,7 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "countersign.fullname" . }}
   labels: {{- include "countersign.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1

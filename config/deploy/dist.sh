@@ -43,7 +43,7 @@ fi
 name=countersign-$version-linux-$machine
 documents "$work/$name"
 install "$binary" "$work/$name/countersign"
-cp -r "$sbom" docs runbooks config/deploy/{systemd,prometheus,grafana} "$work/$name"
+cp -r "$sbom" docs runbooks config/deploy/{Dockerfile,systemd,prometheus,grafana} "$work/$name"
 tar --directory "$work" --sort=name --owner=0 --group=0 --mtime="@$SOURCE_DATE_EPOCH" -czf "$dist/$name.tar.gz" "$name"
 
 deb=$work/deb

@@ -9,6 +9,7 @@ mod admin;
 mod containers;
 mod count;
 mod demo;
+mod deploy_test;
 mod deployable;
 mod dist;
 mod evidence;
@@ -116,6 +117,8 @@ enum Task {
         #[arg(long)]
         binary: Option<PathBuf>,
     },
+    /// Run the deployment files on a private Docker engine, Kubernetes and systemd. Needs root.
+    DeployTest(deploy_test::DeployTest),
     /// Qualify this checkout's card, envelope schema and client versions by running the Rust tests
     /// of CI and the extended tier.
     Evidence {
@@ -219,6 +222,7 @@ fn perform(task: Task) -> Result<bool> {
         }
         Task::Matrix(matrix) => matrix.run(run::Report::default()),
         Task::Dist { binary } => dist::build_and_check(binary),
+        Task::DeployTest(test) => test.run(),
         Task::Evidence { no_run } => evidence::record(!no_run),
         Task::Stamp { result } => {
             let result = result.unwrap_or_else(|| root().join(evidence::RESULT));

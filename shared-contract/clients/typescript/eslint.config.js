@@ -2,7 +2,7 @@ import typescript from "typescript-eslint";
 
 export default [
   // The two countersign files are older than this check.
-  { ignores: ["src/countersign.ts", "test/countersign.test.ts", "test/generated"] },
+  { ignores: ["src/countersign.ts", "test/countersign.test.ts", "test/generated", "test-next/.next", "test-next/next-env.d.ts"] },
   ...typescript.configs.recommendedTypeChecked,
   {
     languageOptions: { parserOptions: { projectService: true } },

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Lints, type-checks and tests the client. The tests create their own databases and topics, and run the `countersign`
-# binary from target/debug, or else from PATH. `test.sh extended` runs the rest: packaging, and what needs Node.js 22.
+# binary from target/debug, or else from PATH. `test.sh extended` runs the rest: packaging, Next.js, and what needs Node.js 22.
 set -eu
 cd "$(dirname "$0")"
 : "${COUNTERSIGN_TEST_POSTGRES_URL:?names a PostgreSQL 16 where databases may be created}"
@@ -19,6 +19,13 @@ install_node22() {
     fi
 }
 
+install_next_application() {
+    npm ci --prefix test-next --ignore-scripts --no-audit --no-fund --prefer-offline --silent
+    mkdir -p test-next/node_modules/countersign/dist
+    cp package.json test-next/node_modules/countersign
+    cp -R dist/src test-next/node_modules/countersign/dist
+}
+
 npm ci --ignore-scripts --no-audit --no-fund --prefer-offline --silent
 # Generating a client does not use the schema engine. These settings turn off its download and Prisma's telemetry.
 PRISMA_SCHEMA_ENGINE_BINARY=/usr/bin/false CHECKPOINT_DISABLE=1 prisma generate --no-hints --schema test/schema.prisma
@@ -27,10 +34,11 @@ status=0
 if [ "${1-}" = extended ]; then
     [ -x "$node22/bin/node" ] || install_node22
     npm ci --prefix test-node22 --ignore-scripts --no-audit --no-fund --prefer-offline --silent
-    (tsc -p test-node22 && eslint --max-warnings 0 test-node22) &
+    install_next_application
+    (tsc -p test-node22 && eslint --max-warnings 0 test-node22 test-next) &
     lint=$!
     PATH="$node22/bin:$PATH" node --test --test-concurrency=1 test-node22/*.test.ts || status=$?
-    node --test dist/test/packaging.test.js || status=$?
+    node --test --test-concurrency=1 dist/test/packaging.test.js dist/test/next-build.js || status=$?
 else
     eslint --max-warnings 0 src test &
     lint=$!

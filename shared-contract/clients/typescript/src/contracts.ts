@@ -2,6 +2,7 @@
 
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
+import { recognizeAcrossCopies } from "./copies.js";
 import { runGuarded } from "./guard.js";
 import { AlreadyInTransaction } from "./handler-errors.js";
 import { evaluate, type Handle, transactionOf } from "./transactions.js";
@@ -10,10 +11,26 @@ const MAX_DEPTH = 6;
 
 /** The database would reject appends. Each of the `findings` names a contract version, the cause and the fix. */
 export class ContractMismatch extends Error {
+  static { recognizeAcrossCopies(this, "ContractMismatch"); }
+
   override readonly name = "ContractMismatch";
 
   constructor(readonly findings: readonly string[]) {
     super(["the contracts do not match the database:", ...findings].join("\n"));
+  }
+}
+
+/** The contracts directory does not exist. It has the `code`, `path` and other members of the file system's error. */
+export class ContractsNotFound extends Error {
+  static { recognizeAcrossCopies(this, "ContractsNotFound"); }
+
+  override readonly name = "ContractsNotFound";
+  readonly code = "ENOENT";
+
+  constructor(directory: string, cause: unknown) {
+    super(`ENOENT: no such file or directory: the contracts directory ${directory} is missing (the working directory is ${process.cwd()}).`
+      + " A bundler does not include it, so copy it into your build; in Next.js, list it in outputFileTracingIncludes", { cause });
+    Object.assign(this, cause);
   }
 }
 
@@ -24,6 +41,15 @@ export function contractsDirectory(root: string): string {
     throw new Error(`several directories have contracts; pass one of them: ${found.join(", ")}`);
   }
   return found[0] ?? root;
+}
+
+/** The names of a contracts directory's files. */
+export function contractFiles(directory: string): string[] {
+  try {
+    return readdirSync(directory);
+  } catch (error) {
+    throw (error as { code?: string }).code === "ENOENT" ? new ContractsNotFound(directory, error) : error;
+  }
 }
 
 function search(directory: string, depth: number): string[] {

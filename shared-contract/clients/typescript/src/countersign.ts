@@ -4,15 +4,16 @@
  * If an event is rejected, the transaction cannot commit, even if the caller ignores the error.
  */
 
-import { readdirSync, readFileSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { types } from "node:util";
-import { checkPublished, contractsDirectory } from "./contracts.js";
+import { checkPublished, contractFiles, contractsDirectory } from "./contracts.js";
+import { recognizeAcrossCopies } from "./copies.js";
 import { requestId, traceContext } from "./metadata.js";
 import { Schema, undeclaredHint } from "./schema.js";
 import { type Call, diagnostics, type Handle, invoke, parameter, preventCommit, toBoolean, transactionOf } from "./transactions.js";
 
-export { ContractMismatch } from "./contracts.js";
+export { ContractMismatch, ContractsNotFound } from "./contracts.js";
 export type { TransactionOf } from "./guard.js";
 export * from "./handler-errors.js";
 export * from "./inbox.js";
@@ -79,6 +80,8 @@ export interface NewEvent extends Options {
 
 /** The event failed validation. `findings` lists up to 20 offending fields and rules, without payload values. */
 export class Refused extends Error {
+  static { recognizeAcrossCopies(this, "Refused"); }
+
   override readonly name = "Refused";
 
   constructor(
@@ -104,7 +107,7 @@ export class Outbox {
    */
   constructor(directory: string, { newestVersion = false }: { newestVersion?: boolean } = {}) {
     const contracts = contractsDirectory(directory);
-    for (const file of readdirSync(contracts).filter((name) => name.endsWith(SCHEMA))) {
+    for (const file of contractFiles(contracts).filter((name) => name.endsWith(SCHEMA))) {
       const schema = readFileSync(join(contracts, file), "utf8").replace(/^\uFEFF/, "");
       try {
         this.#schemas.set(file.slice(0, -SCHEMA.length), new Schema(schema));

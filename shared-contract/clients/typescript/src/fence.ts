@@ -5,21 +5,17 @@
  * transaction. Knex, Kysely, MikroORM, Prisma and postgres.js 4 reject it themselves.
  */
 
+import type { EventEmitter } from "node:events";
 import { setImmediate } from "node:timers/promises";
 import { TransactionEnded } from "./handler-errors.js";
-import { type Handle, has } from "./transactions.js";
+import { type Method, type PgClient, StandIn } from "./stand-in.js";
+import { type Handle, has, type Transaction } from "./transactions.js";
 
 const SOCKET_ERRORS = ["CONNECTION_CLOSED", "ECONNRESET", "EPIPE", "ETIMEDOUT"];
 const ENDS_TRANSACTION = /^\s*(commit|end|rollback|abort)(\s+(work|transaction))?[\s;]*$/i;
 
 /** It is read at load time, so that an application's fake timers do not stop `handle`. */
 export const nextTurn: () => Promise<void> = setImmediate;
-
-type Method = (...values: unknown[]) => unknown;
-
-interface PgClient {
-  query: Method;
-}
 
 /** A query of postgres.js 3, which calls `handler` to send itself. */
 interface Query {
@@ -31,12 +27,13 @@ interface Query {
 /** The access of one `handle` call to its connection. */
 export class Fence {
   /** The number of statements that have passed. */
-  sent = 0;
+  #sent = 0;
   #isOpen = true;
   #isLost = false;
   #restore: (() => void) | undefined;
   /** The connection under TypeORM or Drizzle, whose own ROLLBACK cannot pass the closed fence. */
   #client: PgClient | undefined;
+  #standIn: StandIn | undefined;
 
   /** Returns the handle for the handler. It changes only objects that belong to this transaction. */
   enclose(tx: Handle, database: object): Handle {
@@ -46,7 +43,9 @@ export class Fence {
       if (drizzle.session === (database as typeof drizzle).session) {
         drizzle.session = copyWith(drizzle.session, {});
       }
-      this.#client = has(client, "setTypeParser") ? (client as PgClient) : undefined;
+      if (has(client, "setTypeParser")) {
+        this.#watchDrizzleOnPg(drizzle.session);
+      }
       drizzle.session.client = this.#driver(client);
     } else if (has(tx, "afterCommit")) {
       // Sequelize's savepoints copy the connection, and do not learn that their transaction has ended.
@@ -60,6 +59,24 @@ export class Fence {
       this.#restore = this.#replace(tx.queryRunner, "databaseConnection");
     }
     return this.#driver(tx);
+  }
+
+  /**
+   * Call it after a success, to send the last statement before COMMIT. Work that the handler left running joins the
+   * transaction for as long as it keeps the connection busy.
+   */
+  async finish(transaction: Transaction, lastStatement: string): Promise<void> {
+    let statement = lastStatement;
+    let expected: number;
+    do {
+      expected = this.#sent + 1;
+      // An application's wrapper of `query` may add statements, which would look like such work for ever.
+      await (this.#standIn ? this.#standIn.send(statement, []) : transaction.query(statement, []));
+      await nextTurn();
+      statement = "SELECT";
+    } while (this.#sent > expected);
+
+    this.#standIn?.release();
   }
 
   /** Call it after a failure, before the framework rolls back. */
@@ -78,6 +95,19 @@ export class Fence {
     this.#restore?.();
   }
 
+  #watchDrizzleOnPg(session: { client: object }): void {
+    const client = session.client as PgClient & EventEmitter;
+    const ignore = (): void => undefined; // without a listener, a lost connection ends the process
+    client.on("error", ignore);
+
+    this.#client = client;
+    this.#restore = () => {
+      client.off("error", ignore);
+      // The ended transaction must not share a stand-in with the next one.
+      session.client = new StandIn(client, this.#pgQuery(client)).proxy;
+    };
+  }
+
   #replace(owner: object, member: string): () => void {
     const connection = Reflect.get(owner, member) as object;
     Reflect.set(owner, member, this.#driver(connection));
@@ -86,15 +116,16 @@ export class Fence {
 
   #driver<Driver extends object>(driver: Driver): Driver {
     if (has(driver, "setTypeParser")) {
-      return this.#pg(driver as PgClient) as Driver;
+      this.#standIn = StandIn.acquire(driver as PgClient, this.#pgQuery(driver as PgClient));
+      return this.#standIn.proxy as Driver;
     }
     return has(driver, "unsafe") && !has(driver, "rollback") ? (this.#postgresJs(driver as Method) as Driver) : driver;
   }
 
-  #pg(client: PgClient): PgClient {
-    const query: Method = (...values) => {
+  #pgQuery(client: PgClient): Method {
+    return (...values) => {
       if (this.#isOpen) {
-        this.sent += 1;
+        this.#sent += 1;
         return client.query(...values);
       }
 
@@ -110,7 +141,6 @@ export class Fence {
       const isRollback = /^rollback$/i.test(typeof statement === "string" ? statement : statement.text ?? "");
       return isRollback ? Promise.resolve({ command: "ROLLBACK", rows: [] }) : Promise.reject(lateStatement());
     };
-    return new Proxy(client, { get: (_, name): unknown => (name === "query" ? query : Reflect.get(client, name)) });
   }
 
   #postgresJs(sql: Method): Method {
@@ -144,7 +174,7 @@ export class Fence {
         }
       };
 
-      this.sent += 1;
+      this.#sent += 1;
       (savepoint(...name, scope) as Promise<unknown>).then(resolve, reject);
     });
     return Object.assign(fenced(sql), sql, { unsafe: fenced(unsafe), file: fenced(file), savepoint: nest });
@@ -154,7 +184,7 @@ export class Fence {
     // After this statement, postgres.js 3 would lend the connection to another caller at once.
     this.#isOpen &&= !ENDS_TRANSACTION.test(query.strings.join("?"));
     if (this.#isOpen) {
-      this.sent += 1;
+      this.#sent += 1;
       const { reject } = query;
       query.reject = (error) => {
         // A write to the closing socket, even a ROLLBACK, can keep postgres.js 3 from reconnecting.

@@ -5,7 +5,9 @@
  * cursor has been closed, and CLOSE fails in an aborted transaction and in any other transaction.
  */
 
-import { copyWith, Fence, forever, nextTurn } from "./fence.js";
+import { types } from "node:util";
+import { sharedSet } from "./copies.js";
+import { copyWith, Fence, forever } from "./fence.js";
 import { AlreadyInTransaction, TransactionAborted, TransactionEnded } from "./handler-errors.js";
 import { diagnostics, type Handle, has, type Transaction, transactionOf } from "./transactions.js";
 
@@ -18,7 +20,7 @@ const ENDED_IN_FRAMEWORK = /^TRANSACTION_ROLLED_BACK|Transaction query already c
 const IS_FIRST = "SELECT 1 WHERE pg_catalog.transaction_timestamp() = pg_catalog.statement_timestamp()";
 
 /** The errors that kept a transaction from beginning. Whatever their SQLSTATE, the event did not cause them. */
-export const connectionErrors = new WeakSet<object>();
+export const connectionErrors = sharedSet("connectionErrors");
 
 /** The transaction that a pool or a framework's root object passes to a handler. Inference uses a method's last overload. */
 export type TransactionOf<Database> =
@@ -129,14 +131,7 @@ async function closeGuard(tx: Handle, fence: Fence): Promise<void> {
   }
 
   await transaction.flush?.();
-  // Work that the handler left running joins the transaction for as long as it keeps the connection busy.
-  let [statement, expected] = [CLOSE, 0];
-  do {
-    expected = fence.sent + 1;
-    await transaction.query(statement, []);
-    await nextTurn();
-    statement = "SELECT";
-  } while (fence.sent > expected);
+  await fence.finish(transaction, CLOSE);
 }
 
 function explain(error: unknown): unknown {
@@ -181,8 +176,9 @@ async function frameworkOf(database: object): Promise<Begin | undefined> {
     refuseIf(has(root, "rollback"));
     if (has(root.session.client, "setTypeParser")) {
       await requireIdle(root.session.client, IS_FIRST); // Drizzle on a single pg client
-    } else if ("totalCount" in root.session.client && !Object.hasOwn(root, "transaction")) {
-      // Drizzle does not listen for its client's errors, and does not release the client if BEGIN fails.
+    } else if ("totalCount" in root.session.client && !types.isProxy(root) && !Object.hasOwn(root, "transaction")) {
+      // Drizzle does not listen for its client's errors, and does not release the client if BEGIN fails. A copy would
+      // skip the `transaction` of an application's wrapper, so this is only for a plain Drizzle object.
       return (body) => withClient(root.session.client, (client) =>
         copyWith(root, { session: copyWith(root.session, { client }) }).transaction(body));
     }

@@ -1,7 +1,11 @@
 /** The errors for a handler, or a caller, that misuses the inbox's transaction. */
 
+import { recognizeAcrossCopies } from "./copies.js";
+
 /** `Inbox.handle` was given a transaction, or a connection with an open one, which it left untouched. */
 export class AlreadyInTransaction extends Error {
+  static { recognizeAcrossCopies(this, "AlreadyInTransaction"); }
+
   override readonly name = "AlreadyInTransaction";
 
   constructor() {
@@ -11,6 +15,8 @@ export class AlreadyInTransaction extends Error {
 
 /** The handler committed or rolled back. The event was not recorded, but later writes may have committed. */
 export class TransactionEnded extends Error {
+  static { recognizeAcrossCopies(this, "TransactionEnded"); }
+
   override readonly name = "TransactionEnded";
 
   constructor(options?: { cause?: unknown }) {
@@ -21,6 +27,8 @@ export class TransactionEnded extends Error {
 
 /** A statement failed without the handler throwing its error. Nothing was committed. */
 export class TransactionAborted extends Error {
+  static { recognizeAcrossCopies(this, "TransactionAborted"); }
+
   override readonly name = "TransactionAborted";
 
   constructor(options?: { cause?: unknown }) {

@@ -1,26 +1,35 @@
 /** Deduplicates received events in the consumer's own transaction. */
 
 import { types } from "node:util";
+import { recognizeAcrossCopies } from "./copies.js";
 import { connectionErrors, runGuarded, type TransactionOf } from "./guard.js";
 import { memberText } from "./json.js";
 import { runHandler } from "./returned-work.js";
 import { type Call, diagnostics, evaluate, type Handle, invoke, toBoolean, transactionOf } from "./transactions.js";
 
 /** The event cannot be applied, and retrying will not help. Set it aside for an operator. */
-export class InboxError extends Error {}
+export class InboxError extends Error {
+  static { recognizeAcrossCopies(this, "InboxError"); }
+}
 
 /** The record or request body is not an event in a known wire format. */
 export class MalformedEvent extends InboxError {
+  static { recognizeAcrossCopies(this, "MalformedEvent"); }
+
   override readonly name = "MalformedEvent";
 }
 
 /** The event id was already received with different content. */
 export class IdentityCollision extends InboxError {
+  static { recognizeAcrossCopies(this, "IdentityCollision"); }
+
   override readonly name = "IdentityCollision";
 }
 
 /** The event is older than the inbox's retention, so it may already have been applied. */
 export class TooOld extends InboxError {
+  static { recognizeAcrossCopies(this, "TooOld"); }
+
   override readonly name = "TooOld";
 }
 
@@ -94,7 +103,7 @@ export class Inbox {
    * resolves: to true if the event was applied now, and to false for a duplicate. It rejects with the handler's own error,
    * an `InboxError`, `AlreadyInTransaction`, `TransactionEnded` or `TransactionAborted`.
    *
-   * Promises and queries in the handler's result are awaited before the commit. A query that still needs `execute()` is a `TypeError`.
+   * Promises and queries in the handler's result are awaited before the commit. A write that still needs `execute()` is a `TypeError`.
    */
   async handle<Database extends object>(
     database: Database, event: ReceivedEvent, handler: (tx: TransactionOf<Database>) => unknown,

@@ -52,6 +52,7 @@ function useMikroOrm(): Framework {
   const work = (em: EntityManager): Work => ({
     handle: em,
     execute: (statement) => em.execute(statement),
+    select: () => em.qb(Order).select("*"),
     increment: () => em.qb(Order).update({ total: raw("total + 1") }),
     savepoint: (body) => em.transactional((nested) => body(work(nested))),
   });

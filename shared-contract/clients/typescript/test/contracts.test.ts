@@ -12,7 +12,7 @@ import { FRAMEWORKS } from "./frameworks.js";
 test("finds the contracts in one subdirectory", async (t) => {
   const root = temporaryDirectory(t);
   assert.doesNotThrow(() => new Outbox(root));
-  assert.throws(() => new Outbox(join(root, "missing")), { code: "ENOENT" });
+  assert.throws(() => new Outbox(join(root, "missing")), { code: "ENOENT", path: join(root, "missing"), message: /outputFileTracingIncludes/ });
   for (const name of ["messaging/contracts", ".git/copy", "node_modules/copy"]) {
     cpSync(CONTRACTS, join(root, name), { recursive: true });
   }

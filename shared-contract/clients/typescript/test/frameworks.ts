@@ -23,6 +23,8 @@ export interface Work {
   savepoint: (body: Body) => PromiseLike<unknown>;
   /** A query builder that adds 1 to every order's total. */
   increment?: () => object;
+  /** A query builder that reads the orders. */
+  select?: () => object;
 }
 export type Body = (work: Work) => Promise<unknown>;
 
@@ -146,6 +148,7 @@ function usePrisma(url: string): Framework {
   const work = (tx: Prisma.TransactionClient): Work => ({
     handle: tx,
     execute: (statement) => tx.$executeRawUnsafe(statement),
+    select: () => tx.order.findMany(),
     increment: () => tx.order.updateMany({ data: { total: { increment: 1 } } }),
     savepoint: (body) => tx.$transaction((nested) => body(work(nested))),
   });
@@ -168,6 +171,7 @@ function useDrizzle(db: PgDatabase<PgQueryResultHKT>, close: Framework["close"])
   const work = (tx: Parameters<Parameters<typeof db.transaction>[0]>[0]): Work => ({
     handle: tx,
     execute: (statement) => tx.execute(drizzleSql.raw(statement)),
+    select: () => tx.selectDistinct().from(orders),
     increment: () => tx.update(orders).set({ total: drizzleSql`total + 1` }).returning(),
     savepoint: (body) => tx.transaction((nested) => body(work(nested))),
   });
@@ -190,6 +194,7 @@ function useKnex(url: string): Framework {
   const work = (trx: Knex.Transaction): Work => ({
     handle: trx,
     execute: (statement) => trx.raw(statement),
+    select: () => trx("orders").select(),
     increment: () => trx("orders").increment("total"),
     savepoint: (body) => trx.transaction((nested) => body(work(nested))),
   });
@@ -212,6 +217,7 @@ function useKysely(url: string): Framework {
   const db = new Kysely<{ orders: { id: string; total: number } }>({ dialect, plugins: [new CamelCasePlugin(), new ParseJSONResultsPlugin()] });
   const work = (trx: typeof db): Work => ({
     ...withSqlSavepoints(trx, (statement) => trx.executeQuery(CompiledQuery.raw(statement))),
+    select: () => trx.selectFrom("orders").selectAll(),
     increment: () => trx.updateTable("orders").set((column) => ({ total: column("total", "+", 1) })),
   });
   return {
@@ -245,6 +251,7 @@ function useTypeOrm(url: string): Framework {
   const work = (manager: typeorm.EntityManager): Work => ({
     handle: manager,
     execute: (statement) => manager.query(statement),
+    select: () => manager.getRepository(Order).createQueryBuilder(),
     increment: () => manager.getRepository(Order).createQueryBuilder().update().set({ total: () => "total + 1" }),
     savepoint: (body) => manager.transaction((nested) => body(work(nested))),
   });
@@ -297,6 +304,7 @@ function useMikroOrm(url: string): Framework {
   const work = (em: EntityManager): Work => ({
     handle: em,
     execute: (statement) => em.execute(statement),
+    select: () => em.qb(Order).select("*"),
     increment: () => em.qb(Order).update({ total: raw("total + 1") }),
     savepoint: (body) => em.transactional((nested) => body(work(nested))),
   });

@@ -45,11 +45,11 @@ test("the examples work after init", async (t) => {
 
 test("each snippet in the guide is short and comes from a test", () => {
   const unindented = (text: string): string => text.replaceAll(/^ +/gm, "");
-  const files = ["test", "test-node22"].flatMap((folder) => readdirSync(join(CLIENT, folder)).map((name) => join(CLIENT, folder, name)));
+  const files = ["test", "test-node22", "test-next"].flatMap((folder) => readdirSync(join(CLIENT, folder)).map((name) => join(CLIENT, folder, name)));
   const tests = unindented(files.filter((file) => file.endsWith(".ts")).map((file) => readFileSync(file, "utf8")).join("\n"));
   // The first block only imports.
   const [, ...snippets] = readFileSync(join(ROOT, "docs/guides/nodejs.md"), "utf8").match(/(?<=```typescript\n)[^]*?(?=\n```)/g)!;
-  assert.equal(snippets.length, 10);
+  assert.equal(snippets.length, 11);
   for (const snippet of snippets) {
     const limit = /processRecord\(|app\.post/.test(snippet) ? 30 : 10; // the consumer recipes are longer
     assert.ok(snippet.split("\n").length <= limit && tests.includes(unindented(snippet)), snippet);

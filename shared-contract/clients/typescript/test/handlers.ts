@@ -7,6 +7,7 @@ import { setImmediate } from "node:timers/promises";
 import { AlreadyInTransaction, IdentityCollision, Inbox, isPermanentFailure, sqlstate, TransactionAborted, TransactionEnded } from "../src/countersign.js";
 import { type Database, waitUntil } from "./database.js";
 import type { Body, Framework, Work } from "./frameworks.js";
+import { INCREMENT, start, testWellBehavedHandlers } from "./well-behaved.js";
 
 const event = { id: "e-1", content: Buffer.from("content"), tenantId: "acme" };
 const write: Body = async ({ execute }) => execute("INSERT INTO orders VALUES ('effect', 1)");
@@ -50,9 +51,7 @@ const HANDLERS: [string, Body, assert.AssertPredicate?][] = [
   }, TransactionAborted],
 ];
 
-const INCREMENT = "UPDATE orders SET total = total + 1";
 const IDLE_TRANSACTIONS = "FROM pg_stat_activity WHERE datname = current_database() AND state = 'idle in transaction'";
-const start = (query: object): Promise<unknown> => Promise.resolve("then" in query ? query : (query as { execute(): unknown }).execute());
 
 /** Results that hold two statements, and whether the handler has started both. */
 const RESULTS: [string, (create: () => object) => unknown, boolean?][] = [
@@ -86,6 +85,8 @@ export function testHandlers(
     assert.equal(await framework.handle(event, write), !acknowledged);
     assert.deepEqual(await stored(), ["effect", "e-1"]);
   }
+
+  testWellBehavedHandlers(framework, column);
 
   for (const [title, handler, error] of HANDLERS) {
     test(`a handler that ${title}`, async (t) => {

@@ -1,0 +1,20 @@
+/** Lets the copies of this package in one process agree. Next.js, for one, bundles a copy for each of its layers. */
+
+/** Makes `instanceof type` true for every copy's instances. `name` is given because a minifier renames classes. */
+export function recognizeAcrossCopies(type: { prototype: Error }, name: string): void {
+  const brand = Symbol.for(`countersign.${name}`);
+  Object.defineProperty(type.prototype, brand, { value: true });
+
+  Object.defineProperty(type, Symbol.hasInstance, {
+    value(this: unknown, value: unknown): boolean {
+      // An application's subclass inherits this method.
+      return this === type ? brand in Object(value) : Function.prototype[Symbol.hasInstance].call(this, value);
+    },
+  });
+}
+
+/** Returns the same set to every copy. */
+export function sharedSet(name: string): WeakSet<object> {
+  const globals = globalThis as Record<symbol, WeakSet<object> | undefined>;
+  return (globals[Symbol.for(`countersign.${name}`)] ??= new WeakSet());
+}

@@ -1,5 +1,6 @@
 #!/bin/sh
-# Runs the Django tests again on Django 6.1. They need the same servers and binary as test.sh.
+# Runs the tests marked `extended`, the Django tests again on Django 6.1, and the handlers' tests on SQLAlchemy 2.0.
+# They need the same servers and binary as test.sh.
 set -eu
 cd "$(dirname "$0")"
 PATH="$PWD/../../../target/debug:$PATH"
@@ -23,6 +24,7 @@ create_django6_environment() {
 }
 
 [ -x "$django6/bin/python" ] || create_django6_environment
-sed -E 's/^Django==.*/Django==6.1.4/; /^(mypy|ruff)==/d' requirements-test.txt > "$django6/requirements.txt"
+sed -E 's/^Django==.*/Django==6.1.4/; s/^SQLAlchemy==.*/SQLAlchemy==2.0.44/; /^(mypy|ruff)==/d' \
+    requirements-test.txt > "$django6/requirements.txt"
 "$django6/bin/python" -m pip install --quiet --no-compile -r "$django6/requirements.txt"
-exec "$django6/bin/python" -m pytest -k 'django or test_misuse or test_project_setup'
+exec "$django6/bin/python" -m pytest -k 'extended or django or test_misuse or test_project_setup or test_handlers or test_well_behaved'

@@ -11,4 +11,4 @@ PATH="$PWD/../../../target/debug:$PATH"
 .venv/bin/python -m pip install --quiet --no-compile -r requirements-test.txt
 .venv/bin/python -m ruff check --no-cache
 .venv/bin/python -m mypy
-exec .venv/bin/python -m pytest "$@"
+exec .venv/bin/python -m pytest -m 'not extended' "$@"

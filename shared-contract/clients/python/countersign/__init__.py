@@ -63,6 +63,9 @@ class _Dataclass(Protocol):
 
 Payload = Mapping[str, Any] | str | _Model | _Dataclass
 
+# The default of a payload, which follows the optional sequence.
+_REQUIRED: Any = object()
+
 
 class Options(TypedDict, total=False):
     """Optional event metadata."""
@@ -82,8 +85,10 @@ class NewEvent:
     """An event for `append_many`. It takes the arguments of `append`."""
 
     def __init__(
-        self, contract: str, aggregate_id: Id, sequence: int | None, payload: Payload, **options: Unpack[Options],
+        self, contract: str, aggregate_id: Id, sequence: int | None = None, payload: Payload = _REQUIRED,
+        **options: Unpack[Options],
     ) -> None:
+        _require_payload(payload)
         self.contract = contract
         self.aggregate_id = aggregate_id
         self.sequence = sequence
@@ -130,7 +135,8 @@ class Outbox:
     def check_contracts(self, connection: Handle) -> None:
         """Raises `ContractMismatch` if a contract is not published, has another schema there, or is retired.
 
-        Call it at startup, with a handle that `append` takes, in a transaction or not. It changes nothing.
+        Call it at startup, with a handle that `append` takes, in a transaction or not. It changes nothing, and
+        closes a Django connection that it had to open. Close a pool yourself before the process forks.
         """
         check_published(connection, self._schemas)
 
@@ -139,15 +145,17 @@ class Outbox:
         await check_published_async(connection, self._schemas)
 
     def append(
-        self, connection: Handle, contract: str, aggregate_id: Id, sequence: int | None,
-        payload: Payload, **options: Unpack[Options],
+        self, connection: Handle, contract: str, aggregate_id: Id, sequence: int | None = None,
+        payload: Payload = _REQUIRED, **options: Unpack[Options],
     ) -> str:
         """Appends an event in the connection's transaction and returns its id.
 
         `connection` is Django's `connection`, a SQLAlchemy `Session` or `Connection`, or a psycopg 2 or 3 connection.
 
-        `sequence` is the aggregate's version; `None` leaves the order to the outbox. Append after the statement
-        that locks or changes the aggregate's row. A `str` payload is treated as JSON and sent unchanged.
+        `sequence` is the aggregate's version; omit it and name the `payload` to leave the order to the outbox. Append
+        after the statement that locks or changes the aggregate's row.
+
+        A `str` payload is treated as JSON and sent unchanged.
 
         Raises `Refused`, or the framework's error: its `sqlstate()` is CS002 while appends are frozen, and 23505 when
         the event, or one with its sequence and index, exists already.
@@ -157,8 +165,8 @@ class Outbox:
             lambda error: _told(error, contract), appends=True))
 
     async def append_async(
-        self, connection: AsyncHandle, contract: str, aggregate_id: Id, sequence: int | None,
-        payload: Payload, **options: Unpack[Options],
+        self, connection: AsyncHandle, contract: str, aggregate_id: Id, sequence: int | None = None,
+        payload: Payload = _REQUIRED, **options: Unpack[Options],
     ) -> str:
         """`append` on a SQLAlchemy `AsyncSession` or `AsyncConnection`, or an asyncpg or psycopg 3 connection."""
         return str(await run_async(
@@ -282,6 +290,7 @@ class Outbox:
         tenant_id: Id | None = None, **unknown: object,
     ) -> tuple[str, list[Any]]:
         """The append statement and its parameters. Raises `Refused`."""
+        _require_payload(payload)
         if version is None:
             version = self._default_versions.get(contract, 1)
         if f"{contract}.v{version}" not in self._schemas:
@@ -308,6 +317,11 @@ class Outbox:
              request_id(_text(correlation_id)), request_id(_text(causation_id)),
              *trace_context(traceparent, tracestate), _text(tenant_id), schema.sha256],
         )
+
+
+def _require_payload(payload: Payload) -> None:
+    if payload is _REQUIRED:
+        raise TypeError("the payload is missing: without a sequence, pass it by name, as payload=...")
 
 
 def _text(value: Id | None) -> Id | None:

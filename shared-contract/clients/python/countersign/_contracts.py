@@ -4,9 +4,10 @@ import json
 import re
 import warnings
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from os import PathLike
 from pathlib import Path
+from typing import Any
 
 from ._guard import AlreadyInTransaction, run_guarded, run_guarded_async
 from ._schema import Schema
@@ -50,7 +51,7 @@ def check_published(connection: Handle, schemas: Mapping[str, Schema]) -> None:
     def check() -> bool:
         return _require_match(run(connection, _statement(schemas), lambda _: None))
 
-    with suppress(AlreadyInTransaction):
+    with suppress(AlreadyInTransaction), _closing_new_connection(connection):
         run_guarded(connection, check)
         return
     check()
@@ -65,6 +66,18 @@ async def check_published_async(connection: AsyncHandle, schemas: Mapping[str, S
         await run_guarded_async(connection, check)
         return
     await check()
+
+
+@contextmanager
+def _closing_new_connection(handle: Any) -> Iterator[None]:
+    """Django connects on demand and keeps the connection, which the workers of a forking server would then share."""
+    is_django = hasattr(handle, "in_atomic_block")
+    original = handle.connection if is_django else None
+    try:
+        yield
+    finally:
+        if is_django and handle.connection is not original:
+            handle.close()
 
 
 def _statement(schemas: Mapping[str, Schema]) -> Prepare:

@@ -8,10 +8,11 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, nullcontext
 from contextvars import ContextVar
-from functools import cache
+from functools import cache, partial
 from inspect import iscoroutine
 from typing import Any
 
+from ._checkouts import has_borrowed, watch_checkouts
 from ._guard import TransactionEnded
 from ._transactions import _is, _is_psycopg
 
@@ -33,7 +34,8 @@ async def fenced(handle: Any) -> AsyncIterator[Any]:
     token = _revoked.set(revoked)
 
     try:
-        yield proxy or handle
+        with watch_checkouts(handle):
+            yield proxy or handle
     except BaseException:
         revoked.append(connection)
         # asyncpg would reject the ROLLBACK while a statement is in flight.
@@ -59,8 +61,9 @@ def _check(connection: object, *_: object) -> None:
         raise TransactionEnded(_LATE)
 
 
-def _check_execution(state: Any) -> None:
-    _check(state.session)
+def _call_checked(session: object, method: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
+    _check(session)
+    return method(*arguments, **options)
 
 
 def _install_check(handle: Any) -> object:
@@ -73,16 +76,19 @@ def _install_check(handle: Any) -> object:
 
     if _is(handle, "sqlalchemy.ext.asyncio", "async_scoped_session"):
         handle = handle()
-    listeners: dict[str, Callable[..., None]]
-    if hasattr(handle, "sync_session"):
-        target, listeners = handle.sync_session, {"do_orm_execute": _check_execution, "before_attach": _check}
-    else:
-        target, listeners = handle.sync_connection, {"begin": _check, "before_cursor_execute": _check}
+    if not hasattr(handle, "sync_session"):
+        for name in ("begin", "before_cursor_execute"):
+            if not event.contains(handle.sync_connection, name, _check):
+                event.listen(handle.sync_connection, name, _check)
+        return handle.sync_connection
 
-    for name, listener in listeners.items():
-        if not event.contains(target, name, listener):
-            event.listen(target, name, listener)
-    return target
+    session = handle.sync_session
+    if not event.contains(session, "before_attach", _check):
+        event.listen(session, "before_attach", _check)
+        # In SQLAlchemy 2.0.44, any `do_orm_execute` listener breaks `yield_per` with `selectinload`.
+        for name in ("execute", "scalar", "scalars"):
+            setattr(session, name, partial(_call_checked, session, getattr(session, name)))
+    return session
 
 
 class _CheckedLock:
@@ -95,7 +101,8 @@ class _CheckedLock:
         return getattr(self._lock, name)
 
     async def __aenter__(self) -> None:
-        _check(self)  # the lock is fair, so a statement that passes precedes the ROLLBACK
+        if not has_borrowed(self):
+            _check(self)  # the lock is fair, so a statement that passes precedes the ROLLBACK
         await self._lock.acquire()
 
     async def __aexit__(self, *_: object) -> None:

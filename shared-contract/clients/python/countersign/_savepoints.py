@@ -83,10 +83,15 @@ def watch_session(session: Any) -> Iterator[Savepoints]:
     from sqlalchemy.util import await_only
 
     async def error_of_task() -> BaseException | None:
-        return sys.exc_info()[1]  # the listeners' greenlet has an exception state of its own
+        return sys.exc_info()[1]
+
+    def current_error() -> BaseException | None:
+        """The listeners' greenlet has an exception state of its own, which only code under `run_sync` shares."""
+        error = sys.exc_info()[1]
+        return await_only(error_of_task()) if error is None else error
 
     connection = session.connection()
-    savepoints = Savepoints(lambda: await_only(error_of_task())) if connection.dialect.is_async else Savepoints()
+    savepoints = Savepoints(current_error) if connection.dialect.is_async else Savepoints()
 
     def observe(_connection: object, cursor: Any, sql: str, *_: object) -> None:
         savepoints.record(sql, cursor.rowcount)

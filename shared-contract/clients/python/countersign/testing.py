@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 from uuid import uuid4
 
-from . import AsyncHandle, Handle, Id, NewEvent, Options, Outbox, Payload, _pydantic_json, _text, _to_json
+from . import _REQUIRED, AsyncHandle, Handle, Id, NewEvent, Options, Outbox, Payload, _pydantic_json, _text, _to_json
 from ._contracts import contracts_directory
 from ._transactions import Prepare, require_atomic_block, run, run_async, sqlstate
 
@@ -53,8 +53,8 @@ class RecordingOutbox(Outbox):
         """Does nothing."""
 
     def append(
-        self, connection: object, contract: str, aggregate_id: Id, sequence: int | None, payload: Payload,
-        **options: Unpack[Options],
+        self, connection: object, contract: str, aggregate_id: Id, sequence: int | None = None,
+        payload: Payload = _REQUIRED, **options: Unpack[Options],
     ) -> str:
         """Records the event and returns its id. Raises `Refused`."""
         self._check_handle(connection)
@@ -62,8 +62,8 @@ class RecordingOutbox(Outbox):
         return self._record(NewEvent(contract, aggregate_id, sequence, payload, **options), text)
 
     async def append_async(
-        self, connection: object, contract: str, aggregate_id: Id, sequence: int | None, payload: Payload,
-        **options: Unpack[Options],
+        self, connection: object, contract: str, aggregate_id: Id, sequence: int | None = None,
+        payload: Payload = _REQUIRED, **options: Unpack[Options],
     ) -> str:
         """The same as `append`."""
         return self.append(connection, contract, aggregate_id, sequence, payload, **options)

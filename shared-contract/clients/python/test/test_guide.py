@@ -62,7 +62,7 @@ def test_django(outbox: Outbox, is_stored: Callable[[], bool]) -> None:
 
     with transaction.atomic():
         order = Order.objects.create(id="order-1", total=placed["total"])
-        outbox.append(connection, "shop.order.placed", order.id, None, placed)
+        outbox.append(connection, "shop.order.placed", order.id, payload=placed)
     connection.close()
     assert is_stored()
 
@@ -71,7 +71,7 @@ def test_sqlalchemy(url: str, outbox: Outbox, is_stored: Callable[[], bool]) -> 
     engine = create_engine(sqlalchemy_url(url, "psycopg"))
     with Session(engine) as session, session.begin():
         session.add(Order(id="order-1", total=placed["total"]))
-        outbox.append(session, "shop.order.placed", "order-1", None, placed)
+        outbox.append(session, "shop.order.placed", "order-1", payload=placed)
     engine.dispose()
     assert is_stored()
 
@@ -81,7 +81,7 @@ def test_sqlalchemy_async(url: str, outbox: Outbox, is_stored: Callable[[], bool
         engine = create_async_engine(sqlalchemy_url(url, "asyncpg"))
         async with AsyncSession(engine) as session, session.begin():
             session.add(Order(id="order-1", total=placed["total"]))
-            await outbox.append_async(session, "shop.order.placed", "order-1", None, placed)
+            await outbox.append_async(session, "shop.order.placed", "order-1", payload=placed)
         await engine.dispose()
 
     asyncio.run(main())
@@ -93,7 +93,7 @@ def test_asyncpg(url: str, outbox: Outbox, is_stored: Callable[[], bool]) -> Non
         pool = await asyncpg.create_pool(url, min_size=1)
         async with pool.acquire() as connection, connection.transaction():
             await connection.execute("INSERT INTO orders VALUES ($1, $2)", "order-1", placed["total"])
-            await outbox.append_async(connection, "shop.order.placed", "order-1", None, placed)
+            await outbox.append_async(connection, "shop.order.placed", "order-1", payload=placed)
         await pool.close()
 
     asyncio.run(main())
@@ -103,14 +103,14 @@ def test_asyncpg(url: str, outbox: Outbox, is_stored: Callable[[], bool]) -> Non
 def test_psycopg(url: str, outbox: Outbox, is_stored: Callable[[], bool]) -> None:
     with psycopg.connect(url) as connection:
         connection.execute("INSERT INTO orders VALUES (%s, %s)", ["order-1", placed["total"]])
-        outbox.append(connection, "shop.order.placed", "order-1", None, placed)
+        outbox.append(connection, "shop.order.placed", "order-1", payload=placed)
     assert is_stored()
 
 
 def test_psycopg2(url: str, outbox: Outbox, is_stored: Callable[[], bool]) -> None:
     with psycopg2.connect(url) as connection, connection.cursor() as cursor:
         cursor.execute("INSERT INTO orders VALUES (%s, %s)", ["order-1", placed["total"]])
-        outbox.append(connection, "shop.order.placed", "order-1", None, placed)
+        outbox.append(connection, "shop.order.placed", "order-1", payload=placed)
     connection.close()
     assert is_stored()
 
@@ -146,13 +146,13 @@ def test_own_deserializer(url: str, query: Callable[..., list[Any]], after_selec
 def test_append_many(url: str, outbox: Outbox, query: Callable[..., list[Any]]) -> None:
     with psycopg.connect(url) as connection:
         ids = outbox.append_many(connection, [
-            NewEvent("shop.order.placed", order_id, None, placed) for order_id in ("order-2", "order-3")])
+            NewEvent("shop.order.placed", order_id, payload=placed) for order_id in ("order-2", "order-3")])
     assert query("SELECT event_id FROM countersign.outbox_event ORDER BY position") == ids
 
 
 def test_recording(outbox: Outbox) -> None:
     with recording(outbox) as events:
-        outbox.append(None, "shop.order.placed", "order-1", None, placed)
+        outbox.append(None, "shop.order.placed", "order-1", payload=placed)
     assert [event.payload for event in events] == [placed]
 
 
@@ -160,8 +160,17 @@ def test_recording_outbox(url: str) -> None:
     from countersign.testing import RecordingOutbox
 
     outbox = RecordingOutbox("messaging/contracts")
-    outbox.append(None, "shop.order.placed", "order-1", None, placed)
+    outbox.append(None, "shop.order.placed", "order-1", payload=placed)
     assert [event.payload for event in outbox.events] == [placed]
+
+
+def test_a_payload_in_place_of_the_sequence_names_the_remedy(url: str, outbox: Outbox) -> None:
+    with psycopg.connect(url) as connection, pytest.raises(TypeError, match="payload="):
+        outbox.append(connection, "shop.order.placed", "order-1", placed)
+    with recording(outbox), pytest.raises(TypeError, match="payload="):
+        asyncio.run(outbox.append_async(None, "shop.order.placed", "order-1", placed))
+    with pytest.raises(TypeError, match="payload="):
+        NewEvent("shop.order.placed", "order-1", placed)
 
 
 def test_every_snippet_is_short_and_comes_from_a_test() -> None:

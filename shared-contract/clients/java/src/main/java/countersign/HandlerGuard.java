@@ -43,12 +43,21 @@ final class HandlerGuard {
                 throw new HandlerTransactionException(Reason.ABORTED);
             }
             if (INVALID_CURSOR_NAME.equals(error.getSQLState())) {
-                // Spring would not roll back a transaction that the handler began behind its back.
-                rollBack(connection);
-                throw new HandlerTransactionException(Reason.ENDED);
+                throw ended(connection);
             }
             throw error;
         }
+    }
+
+    /** Spring would not roll back a transaction that the handler began behind its back. */
+    private static HandlerTransactionException ended(Connection connection) {
+        var ended = new HandlerTransactionException(Reason.ENDED);
+        try {
+            rollBack(connection);
+        } catch (SQLException error) {
+            ended.addSuppressed(error); // under JTA, only the transaction manager may roll back
+        }
+        return ended;
     }
 
     /** Also works if the handler has turned auto-commit on. */

@@ -22,13 +22,13 @@ public final class HandlerTransactionException extends RuntimeException {
         /** The handler caught an SQL error without rolling back to a savepoint. */
         ABORTED("the handler caught an SQL error, which had aborted its transaction. Let the error propagate, avoid it"
                 + " with ON CONFLICT, or roll back to a savepoint. PostgreSQL's log has the failed statement."),
-        /** The Spring transaction was marked rollback-only. */
+        /** The Spring or JTA transaction was marked rollback-only. */
         ROLLBACK_ONLY("the handler returned, but its transaction is marked rollback-only. If it caught an exception"
                 + " from JPA or from a @Transactional method, let that exception propagate."),
         /** The handler returned with the thread's interrupt flag set. */
         INTERRUPTED("the handler's thread was interrupted, so its work may be incomplete and was rolled back."
                 + " Retry the event."),
-        /** A callback that ran during Spring's commit turned it into a rollback. */
+        /** A callback that ran during Spring's or JTA's commit turned it into a rollback. */
         ROLLED_BACK_DURING_COMMIT("a callback rolled back or caught an SQL error while the handler's transaction was"
                 + " committing. Move its SQL into the handler." + MAY_REPEAT);
 

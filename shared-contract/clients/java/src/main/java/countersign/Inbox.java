@@ -12,7 +12,10 @@ import org.postgresql.core.BaseConnection;
 import org.postgresql.core.TransactionState;
 import org.postgresql.util.PSQLException;
 
-/** Deduplicates received events. It is immutable and thread-safe. With Spring, wrap it in a {@link SpringInbox}. */
+/**
+ * Deduplicates received events. It is immutable and thread-safe. With Spring, wrap it in a {@link SpringInbox}, and with
+ * JTA in a {@link JtaInbox}.
+ */
 public final class Inbox {
     private static final String RECEIVE =
             "SELECT countersign.receive(?, ?, ?, ?, ?::timestamptz, make_interval(secs => ?))::text";
@@ -44,13 +47,12 @@ public final class Inbox {
      *
      * @return true if the handler ran, and false for a duplicate
      * @throws InboxException if the event can never be applied
-     * @throws HandlerTransactionException if the connection or Spring is already in a transaction, or the handler
+     * @throws HandlerTransactionException if the connection, Spring or JTA is already in a transaction, or the handler
      *     interfered with its own
      */
     public <E extends Exception> boolean handle(Connection connection, Event event, Handler<E> handler)
             throws SQLException, E {
-        if (Transactions.inSpringTransaction() || connection.isWrapperFor(BaseConnection.class)
-                && connection.unwrap(BaseConnection.class).getTransactionState() != TransactionState.IDLE) {
+        if (Transactions.inSpringTransaction() || isInTransaction(connection)) {
             throw new HandlerTransactionException(Reason.ALREADY_IN_TRANSACTION);
         }
 
@@ -73,6 +75,26 @@ public final class Inbox {
         } catch (Exception error) {
             HandlerGuard.throwIfMisuse(error);
             throw error;
+        }
+    }
+
+    private static boolean isInTransaction(Connection connection) throws SQLException {
+        if (!connection.isWrapperFor(BaseConnection.class)) {
+            return false; // receive rejects it
+        }
+        if (connection.unwrap(BaseConnection.class).getTransactionState() != TransactionState.IDLE) {
+            return true;
+        }
+        if (connection.getAutoCommit()) {
+            return false;
+        }
+
+        // JDBC forbids this call on a connection that JTA has enlisted. On any other idle one, it sends nothing.
+        try {
+            connection.commit();
+            return false;
+        } catch (SQLException refused) {
+            return true;
         }
     }
 

@@ -52,6 +52,7 @@ final class Jackson2 extends ValueSerializerModifier {
             return new NodeSerializer();
         }
         warnOfIgnoredAnnotations(bean, asBean ? bean.get().findProperties() : List.of());
+        PayloadWarnings.check(config, bean, serializer);
         return serializer;
     }
 

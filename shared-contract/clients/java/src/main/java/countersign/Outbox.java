@@ -89,6 +89,10 @@ public final class Outbox {
         return new Outbox(contracts, serializer, said, events);
     }
 
+    boolean isRecording() {
+        return recorded != null;
+    }
+
     /** Serializes payloads with this instead of Jackson 3. A {@code String} payload is still sent unchanged. */
     public Outbox serializer(Serializer serializer) {
         return new Outbox(contracts, Objects.requireNonNull(serializer, "serializer"), said, recorded);

@@ -7,7 +7,6 @@ import java.sql.SQLException;
 import java.util.List;
 import java.util.function.BooleanSupplier;
 import javax.sql.DataSource;
-import org.hibernate.engine.spi.SharedSessionContractImplementor;
 import org.postgresql.core.BaseConnection;
 import org.springframework.dao.DataIntegrityViolationException;
 import org.springframework.dao.InvalidDataAccessApiUsageException;
@@ -206,15 +205,8 @@ final class Spring {
 
     /** Loaded only if the application has spring-orm and JPA. */
     private static final class Jpa {
-        /** Writes pending changes, so that their row locks order the events of an aggregate. */
         static void flush() {
-            for (EntityManager entityManager : joined()) {
-                if (inEntityCallback()) {
-                    Hibernate.executeBatch(entityManager);
-                } else {
-                    entityManager.flush();
-                }
-            }
+            joined().forEach(JpaFlush::flush);
         }
 
         static void rollBack() {
@@ -236,7 +228,7 @@ final class Spring {
             // JPA reports a reference to an unsaved entity as an IllegalStateException.
             boolean fromJpa = error instanceof PersistenceException
                     || error instanceof IllegalStateException && error.getCause() instanceof PersistenceException;
-            if (!fromJpa || inEntityCallback()) {
+            if (!fromJpa || JpaFlush.inEntityCallback()) {
                 return error;
             }
 
@@ -253,22 +245,6 @@ final class Spring {
                     ? new ObjectOptimisticLockingFailureException(
                             stale.getPersistentClassName(), stale.getIdentifier(), stale.getMessage(), error)
                     : translated;
-        }
-
-        /** A flush from a callback such as {@code @PostUpdate} would recurse, and JPA has no API to detect one. */
-        private static boolean inEntityCallback() {
-            return StackWalker.getInstance().walk(frames -> frames.map(StackWalker.StackFrame::getClassName).anyMatch(
-                    name -> name.startsWith("org.hibernate.event.")));
-        }
-    }
-
-    /** Loaded only in a callback from Hibernate. */
-    private static final class Hibernate {
-        /** With JDBC batching, {@code @PostUpdate} runs while the UPDATE is still queued and holds no row lock. */
-        static void executeBatch(EntityManager entityManager) {
-            if (entityManager.getDelegate() instanceof SharedSessionContractImplementor session) {
-                session.getJdbcCoordinator().executeBatch();
-            }
         }
     }
 }

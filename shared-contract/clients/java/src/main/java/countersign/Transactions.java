@@ -39,7 +39,8 @@ final class Transactions {
 
     static <T> T runInSpring(DataSource dataSource, Work<T> work) {
         if (!SPRING) {
-            throw new IllegalArgumentException("a DataSource needs spring-jdbc on the class path; " + SUPPORTED);
+            throw new IllegalArgumentException("a DataSource needs spring-jdbc on the class path; " + SUPPORTED
+                    + "; with JTA, use JtaOutbox or JtaInbox");
         }
         return Spring.withConnection(dataSource, work);
     }

@@ -39,15 +39,22 @@ final class Database implements AutoCloseable {
             kafka.brokers = ["%s"]
             """.formatted(System.getenv("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP"));
     private static final URI SERVER = URI.create(System.getenv("COUNTERSIGN_TEST_POSTGRES_URL"));
-    private static final String[] USER = SERVER.getUserInfo().split(":", 2);
 
     final String name = "client_java_" + UUID.randomUUID().toString().replace("-", "");
     final Path directory;
     final Path contracts;
     final HikariDataSource pool;
     final JdbcTemplate jdbc;
+    private final URI server;
+    private final String[] user;
 
     Database(Path directory, String profile) throws Exception {
+        this(directory, profile, SERVER);
+    }
+
+    Database(Path directory, String profile, URI server) throws Exception {
+        this.server = server;
+        user = server.getUserInfo().split(":", 2);
         this.directory = directory;
         contracts = Files.createDirectories(directory.resolve("contracts"));
         Files.writeString(directory.resolve("countersign.toml"), profile);
@@ -99,24 +106,24 @@ final class Database implements AutoCloseable {
                 "SELECT max(pid) FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid))") != null));
     }
 
-    private static String url(String database) {
-        return "jdbc:postgresql://%s:%d/%s".formatted(SERVER.getHost(), SERVER.getPort(), database);
+    private String url(String database) {
+        return "jdbc:postgresql://%s:%d/%s".formatted(server.getHost(), server.getPort(), database);
     }
 
-    private static JdbcTemplate admin() {
-        return new JdbcTemplate(new DriverManagerDataSource(url("postgres"), USER[0], USER[1]));
+    private JdbcTemplate admin() {
+        return new JdbcTemplate(new DriverManagerDataSource(url("postgres"), user[0], user[1]));
     }
 
     /** The JDBC URL, with credentials. */
     String url() {
-        return url(name) + "?user=" + USER[0] + "&password=" + USER[1];
+        return url(name) + "?user=" + user[0] + "&password=" + user[1];
     }
 
     HikariDataSource pool(boolean autoCommit) {
         var created = new HikariDataSource();
         created.setJdbcUrl(url(name));
-        created.setUsername(USER[0]);
-        created.setPassword(USER[1]);
+        created.setUsername(user[0]);
+        created.setPassword(user[1]);
         created.setAutoCommit(autoCommit);
         created.setMinimumIdle(0);
         created.addDataSourceProperty("options", "-c lock_timeout=60s");
@@ -125,7 +132,7 @@ final class Database implements AutoCloseable {
 
     ProcessBuilder command(String arguments) {
         var command = new ProcessBuilder(("countersign " + arguments).split(" ")).directory(directory.toFile());
-        command.environment().put("DATABASE_URL", SERVER.resolve("/" + name).toString());
+        command.environment().put("DATABASE_URL", server.resolve("/" + name).toString());
         return command;
     }
 

@@ -15,6 +15,8 @@ import countersign.Shop.Order;
 import countersign.Shop.Placed;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
+import jakarta.transaction.RollbackException;
+import jakarta.transaction.TransactionManager;
 import java.io.IOException;
 import java.nio.file.Path;
 import java.sql.Connection;
@@ -38,6 +40,7 @@ import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.Arguments;
 import org.junit.jupiter.params.provider.MethodSource;
+import org.postgresql.core.BaseConnection;
 import org.springframework.dao.DataIntegrityViolationException;
 import org.springframework.dao.QueryTimeoutException;
 import org.springframework.jdbc.datasource.DataSourceUtils;
@@ -68,6 +71,7 @@ class HandleTest {
     private static EntityManager entityManager;
     private static PlatformTransactionManager jdbcManager;
     private static PlatformTransactionManager jpaManager;
+    private static Narayana narayana;
 
     private interface Action {
         void run(Connection connection) throws Exception;
@@ -79,7 +83,7 @@ class HandleTest {
 
     /**
      * A place where the application's code runs. Its delivery writes effects 1 and 2, and runs an action in that place.
-     * {@code manager} is null for plain JDBC. The guard is already closed in a place that is not {@code guarded}.
+     * {@code manager} is null outside Spring. The guard is already closed in a place that is not {@code guarded}.
      */
     private record Place(String name, PlatformTransactionManager manager, boolean guarded, Delivery delivery) {
         @Override
@@ -105,6 +109,7 @@ class HandleTest {
         entityManager = SharedEntityManagerCreator.createSharedEntityManager(factory);
         jdbcManager = new JdbcTransactionManager(database.pool);
         jpaManager = new JpaTransactionManager(factory);
+        narayana = new Narayana(database);
     }
 
     @AfterEach
@@ -115,6 +120,7 @@ class HandleTest {
 
     @AfterAll
     static void stop() {
+        narayana.close();
         manualPool.close();
         database.close();
     }
@@ -177,11 +183,11 @@ class HandleTest {
         });
     }
 
-    private interface SpringHandler {
+    private interface FrameworkHandler {
         void run(Action action) throws Exception;
     }
 
-    private static Place spring(String name, PlatformTransactionManager manager, boolean guarded, SpringHandler handler) {
+    private static Place spring(String name, PlatformTransactionManager manager, boolean guarded, FrameworkHandler handler) {
         return new Place(name, manager, guarded,
                 action -> new SpringInbox(INBOX, manager).handle(EVENT, () -> handler.run(action)));
     }
@@ -235,6 +241,81 @@ class HandleTest {
                 }),
                 spring("Spring JDBC beforeCompletion", jdbcManager, false, HandleTest::inBeforeCompletion),
                 spring("Spring JPA beforeCompletion", jpaManager, false, HandleTest::inBeforeCompletion));
+    }
+
+    private static Place jta(String name, boolean guarded, FrameworkHandler handler) {
+        return new Place(name, null, guarded, action -> narayana.inbox.handle(EVENT, () -> handler.run(action)));
+    }
+
+    private static Runnable jtaCallback(Action action) {
+        return () -> narayana.withConnection(action::run);
+    }
+
+    private static Stream<Place> jtaPlaces() {
+        return Stream.of(
+                jta("JTA handler", true, action -> {
+                    narayana.persist(1);
+                    narayana.entityManager.flush();
+                    jtaCallback(action).run();
+                    narayana.persist(2);
+                }),
+                jta("JTA entity callback", true, action -> {
+                    Order order = narayana.persist(0);
+                    narayana.entityManager.flush();
+                    order.afterUpdate = jtaCallback(thenWrite(action));
+                    order.total = 1;
+                }),
+                jta("JTA beforeCompletion", true, action -> {
+                    narayana.persist(1);
+                    narayana.manager.getTransaction().registerSynchronization(
+                            Narayana.beforeCompletion(jtaCallback(thenWrite(action))));
+                }),
+                jta("JTA interposed beforeCompletion", false, action -> {
+                    narayana.persist(1);
+                    narayana.persist(2);
+                    narayana.registry.registerInterposedSynchronization(Narayana.beforeCompletion(jtaCallback(action)));
+                }));
+    }
+
+    /** Agroal itself rejects JDBC's transaction methods, so those also run on the driver's connection. */
+    private static Stream<Behavior> onAgroal(Behavior behavior) {
+        var unwrapped = new Behavior(behavior.name + " on the driver's connection", behavior.expected,
+                connection -> behavior.action.run(connection.unwrap(BaseConnection.class)));
+        return switch (behavior.name) {
+            case "uses savepoints", "commits", "turns auto-commit on", "rolls back" ->
+                    Stream.of(unwrapped, new Behavior(behavior.name, SQLException.class, behavior.action));
+            case "commits and ignores the error" -> Stream.of(unwrapped, new Behavior(behavior.name, null, behavior.action));
+            default -> Stream.of(behavior);
+        };
+    }
+
+    /** The ways in which a handler can use the transaction manager. */
+    private static Stream<Behavior> jtaBehaviors() {
+        TransactionManager manager = narayana.manager;
+        return Stream.of(
+                new Behavior("suspends and resumes", null, connection -> manager.resume(manager.suspend())),
+                new Behavior("suspends", Reason.ENDED, connection -> manager.suspend()),
+                new Behavior("commits", RollbackException.class, connection -> manager.commit()),
+                new Behavior("rolls back", Reason.ENDED, connection -> manager.rollback()),
+                new Behavior("rolls back and begins", Reason.ENDED, connection -> {
+                    manager.rollback();
+                    manager.begin();
+                    narayana.persist(9);
+                }),
+                new Behavior("sets rollback-only", Reason.ROLLBACK_ONLY, connection -> manager.setRollbackOnly()),
+                new Behavior("swallows a rejected append", Reason.ROLLBACK_ONLY, connection -> assertThrows(
+                        JtaException.class, () -> narayana.outbox.append("shop.order.placed", "a", new Placed(-1)))));
+    }
+
+    static Stream<Arguments> jtaTable() {
+        Place lastStep = jta("JTA handler, through JTA,", true, action -> {
+            narayana.persist(1);
+            narayana.persist(2);
+            action.run(null);
+        });
+        return Stream.concat(
+                jtaPlaces().flatMap(place -> behaviors(place).flatMap(HandleTest::onAgroal).map(one -> Arguments.of(place, one))),
+                jtaBehaviors().map(behavior -> Arguments.of(lastStep, behavior)));
     }
 
     private static Stream<Behavior> behaviors(Place place) {
@@ -314,7 +395,7 @@ class HandleTest {
     }
 
     @ParameterizedTest(name = "{0} {1}")
-    @MethodSource("table")
+    @MethodSource({"table", "jtaTable"})
     void acknowledgesOnlyCommittedEffects(Place place, Behavior behavior) throws Exception {
         Throwable failure = null;
         try {
@@ -325,6 +406,7 @@ class HandleTest {
             Thread.interrupted();
         }
         assertEquals(0, database.pool.getHikariPoolMXBean().getActiveConnections(), "leaked connections");
+        narayana.assertIdle();
         boolean committed = hasReceipt();
         assertTrue(committed || failure != null, "acknowledged without a receipt");
         assertEquals(committed ? ALL_EFFECTS : List.of(), effects());

@@ -22,6 +22,8 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.core.env.MapPropertySource;
@@ -34,6 +36,7 @@ import org.springframework.kafka.config.ConcurrentKafkaListenerContainerFactory;
 import org.springframework.kafka.core.DefaultKafkaConsumerFactory;
 import org.springframework.kafka.core.DefaultKafkaProducerFactory;
 import org.springframework.kafka.core.KafkaTemplate;
+import org.springframework.kafka.listener.BatchListenerFailedException;
 import org.springframework.kafka.listener.DeadLetterPublishingRecoverer;
 import org.springframework.kafka.listener.DeadLetterPublishingRecoverer.HeaderNames.HeadersToAdd;
 import org.springframework.kafka.listener.DefaultErrorHandler;
@@ -90,6 +93,20 @@ class KafkaListenerTest {
         }
     }
 
+    record BatchShipping(SpringInbox inbox, JdbcTemplate jdbc) {
+        @KafkaListener(topics = "${shop.topic}", batch = "true")
+        void onRecords(List<ConsumerRecord<byte[], byte[]>> records) {
+            for (var record : records) {
+                try {
+                    Event event = KafkaEvents.from(record);
+                    inbox.handle(event, () -> jdbc.update("INSERT INTO shipments VALUES (?)", event.aggregateId()));
+                } catch (Exception error) {
+                    throw new BatchListenerFailedException("cannot apply the record", error, record);
+                }
+            }
+        }
+    }
+
     @BeforeEach
     void start(@TempDir Path directory) throws Exception {
         admin.createTopics(topics.stream().map(name -> new NewTopic(name, 1, (short) 1)).toList()).all().get();
@@ -118,8 +135,7 @@ class KafkaListenerTest {
             return factory;
         });
         context.registerBean(Recipe.class);
-        context.registerBean(Shipping.class, () -> new Shipping(context.getBean(SpringInbox.class), database.jdbc));
-        context.refresh();
+        context.registerBean(JdbcTemplate.class, () -> database.jdbc);
     }
 
     @AfterEach
@@ -139,10 +155,13 @@ class KafkaListenerTest {
     }
 
     /** Sends the values during an outage, which ends after that many refused writes, and waits for their offsets. */
-    private void consumeThroughAnOutage(int refusals, List<String> values) throws Exception {
+    private void consumeThroughAnOutage(Class<?> listener, int refusals, List<String> values) throws Exception {
         for (String value : values) {
             template.send(topic, value.getBytes(UTF_8)).get();
         }
+
+        context.registerBean(listener); // only now, so that the first batch has all the records
+        context.refresh();
         Database.waitUntil(() -> committedOffset() > 0
                 || database.jdbc.queryForObject("SELECT last_value FROM refusals", Long.class) >= refusals);
         assertEquals(0, committedOffset(), "records were skipped during the outage");
@@ -155,11 +174,12 @@ class KafkaListenerTest {
     }
 
     /** The third attempt shows that the record is retried after the back-off is exhausted. */
-    @Test
-    void waitsOutAnOutageAndDeadLettersOnlyBadRecords() throws Exception {
+    @ParameterizedTest
+    @ValueSource(classes = {Shipping.class, BatchShipping.class})
+    void waitsOutAnOutageAndDeadLettersOnlyBadRecords(Class<?> listener) throws Exception {
         var values = List.of(ConsumersTest.envelope("e-1", "a"), "not JSON", ConsumersTest.envelope("e-2", "hunter2"),
                 ConsumersTest.envelope("e-1", "a"), ConsumersTest.envelope("e-3", "b"));
-        consumeThroughAnOutage(3, values);
+        consumeThroughAnOutage(listener, 3, values);
         assertEquals(List.of("a", "b"), shipments());
 
         List<String> letters = new ArrayList<>();
@@ -183,7 +203,7 @@ class KafkaListenerTest {
     @Tag("extended")
     void waitsOutALongOutage() throws Exception {
         var aggregates = List.of("a", "b", "c", "d", "e");
-        consumeThroughAnOutage(30, aggregates.stream().map(id -> ConsumersTest.envelope("e-" + id, id)).toList());
+        consumeThroughAnOutage(Shipping.class, 30, aggregates.stream().map(id -> ConsumersTest.envelope("e-" + id, id)).toList());
         assertEquals(aggregates, shipments());
     }
 }

@@ -19,6 +19,8 @@ import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
@@ -132,16 +134,20 @@ class PackagingTest {
         }
     }
 
-    @Test
-    void guideExamplesAreShortAndComeFromTheTests() throws Exception {
+    @ParameterizedTest
+    @CsvSource({"java.md, src/test, 21", "quarkus.md, test-quarkus/src, 7"})
+    void guideExamplesAreShortAndComeFromTheTests(String guide, String directory, int count) throws Exception {
         var sources = new StringBuilder();
-        for (String name : List.of("GuideTest", "ConsumersTest", "KafkaListenerTest")) {
-            sources.append(Files.readString(Path.of("clients/java/src/test/java/countersign", name + ".java")));
+        try (var files = Files.walk(Path.of("clients/java", directory))) {
+            for (Path file : files.filter(Files::isRegularFile).toList()) {
+                sources.append(Files.readString(file));
+            }
         }
+
         String tests = sources.toString().replaceAll("\\s+", " ");
-        List<String> examples = Pattern.compile("```java\n(.*?)\n```", Pattern.DOTALL)
-                .matcher(Files.readString(Path.of("../docs/guides/java.md"))).results().map(m -> m.group(1)).toList();
-        assertEquals(17, examples.size());
+        List<String> examples = Pattern.compile("```(?:java|kotlin|properties)\n(.*?)\n```", Pattern.DOTALL)
+                .matcher(Files.readString(Path.of("../docs/guides", guide))).results().map(m -> m.group(1)).toList();
+        assertEquals(count, examples.size());
         for (String example : examples) {
             int limit = example.contains("Record") || example.contains("Kafka") ? 25 : 10; // the Kafka recipes are longer
             assertTrue(example.lines().count() <= limit && tests.contains(example.replaceAll("\\s+", " ")), example);

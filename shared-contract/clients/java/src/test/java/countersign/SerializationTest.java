@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.fasterxml.jackson.annotation.JsonRawValue;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.PropertyNamingStrategies.SnakeCaseStrategy;
@@ -21,6 +22,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.logging.Logger;
+import org.jooq.JSON;
+import org.jooq.JSONB;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
@@ -121,6 +124,24 @@ class SerializationTest {
         }
         assertEquals(List.of("Currency @JsonSerialize", "Invoice @JsonSerialize", "Line @JsonNaming"), WARNINGS.stream()
                 .map(warning -> warning.replaceAll(".*\\$(\\w+) has .* ignores: (@\\w+)\\..*", "$1 $2")).sorted().toList());
+    }
+
+    @Test
+    void warnsOncePerClassThatIsWrittenWithoutItsData() throws Exception {
+        record Empty() {}
+        record Raw(@JsonRawValue String item) {}
+        JSONB tea = JSONB.valueOf("{\"sku\":\"tea\"}");
+
+        for (Outbox one : List.of(outbox, new Outbox(database.contracts))) {
+            assertEquals("{}", stored(one, tea));
+            assertEquals("{\"item\":{}}", stored(one, Map.of("item", JSON.valueOf("1"))));
+            assertEquals("{}", stored(one, new Empty()));
+        }
+        assertEquals(tea.data(), stored(outbox, tea.data()));
+        assertEquals("{\"item\":{\"sku\":\"tea\"}}", stored(outbox, new Raw(tea.data())));
+
+        assertEquals(List.of("org.jooq.JSONB", "org.jooq.JSON"),
+                WARNINGS.stream().map(warning -> warning.replaceAll("the payload class (\\S+) is written as.*", "$1")).toList());
     }
 
     @Test

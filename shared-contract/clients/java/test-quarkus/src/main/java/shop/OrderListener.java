@@ -1,0 +1,63 @@
+package shop;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import countersign.Event;
+import countersign.Inbox;
+import countersign.JtaInbox;
+import countersign.KafkaEvents;
+import io.quarkus.logging.Log;
+import io.smallrye.reactive.messaging.MutinyEmitter;
+import io.smallrye.reactive.messaging.annotations.Blocking;
+import jakarta.enterprise.context.ApplicationScoped;
+import jakarta.inject.Inject;
+import org.apache.kafka.clients.consumer.ConsumerRecord;
+import org.apache.kafka.clients.producer.ProducerRecord;
+import org.eclipse.microprofile.reactive.messaging.Channel;
+import org.eclipse.microprofile.reactive.messaging.Incoming;
+
+/** The guide's recipe for SmallRye Reactive Messaging. */
+@ApplicationScoped
+class OrderListener {
+    @Inject
+    JtaInbox inbox;
+
+    @Inject
+    Shipments shipments;
+
+    @Channel("dead-letters")
+    MutinyEmitter<ProducerRecord<byte[], byte[]>> deadLetters;
+
+    private void process(ConsumerRecord<byte[], byte[]> record, String source) {
+        try {
+            Event event = KafkaEvents.from(record);
+            inbox.handle(event, () -> shipments.ship(event));
+        } catch (Exception error) {
+            if (!Inbox.isPermanentFailure(error)) {
+                throw error;
+            }
+
+            String reason = error.getClass().getSimpleName();
+            var letter = new ProducerRecord<>(record.topic() + "-dlt", record.key(), record.value());
+            record.headers().forEach(letter.headers()::add);
+            letter.headers().add("dead-letter-source", source.getBytes(UTF_8)).add("dead-letter-reason", reason.getBytes(UTF_8));
+            deadLetters.sendAndAwait(letter);
+            Log.warnf("dead-lettered %s: %s", source, reason);
+        }
+    }
+
+    @Incoming("orders")
+    @Blocking
+    void onRecord(ConsumerRecord<byte[], byte[]> record) throws InterruptedException {
+        String source = record.topic() + "/" + record.partition() + "/" + record.offset();
+        while (true) {
+            try {
+                process(record, source);
+                return;
+            } catch (Exception error) {
+                Log.warnf("will retry %s: %s", source, error);
+                Thread.sleep(1000);
+            }
+        }
+    }
+}

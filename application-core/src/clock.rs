@@ -7,6 +7,12 @@ use std::time::Duration;
 pub trait Clock: Send + Sync {
     /// The current time.
     fn now(&self) -> MonotonicInstant;
+
+    /// The date and time after `delay`, for a message. `None` if the clock has no calendar.
+    #[doc(hidden)]
+    fn date_after(&self, _delay: Duration) -> Option<String> {
+        None
+    }
 }
 
 /// An async timer that is independent of the runtime.

@@ -30,6 +30,10 @@ pub(crate) struct Checkpoints {
     /// The saved offset of each owned partition, and whether Kafka has it.
     pub(crate) saved: Mutex<Ownership>,
     grants: Mutex<BTreeMap<i32, Grant>>,
+    /// The offsets that Kafka has committed for the owned partitions.
+    committed: Mutex<BTreeMap<i32, i64>>,
+    /// Those offsets when the decisions before them were last deleted.
+    forgotten: Mutex<BTreeMap<i32, i64>>,
     /// Identifies the database as of the first assignment.
     /// The lock also keeps a save from overlapping an assignment.
     epoch: tokio::sync::Mutex<Option<DatabaseEpoch>>,
@@ -53,6 +57,8 @@ impl Checkpoints {
             owner,
             saved: Mutex::default(),
             grants: Mutex::default(),
+            committed: Mutex::default(),
+            forgotten: Mutex::default(),
             epoch: tokio::sync::Mutex::default(),
             conflict: AtomicBool::new(false),
         })
@@ -87,6 +93,29 @@ impl Checkpoints {
     pub(crate) fn revoke(&self, partition: i32) {
         lock(&self.grants).remove(&partition);
         lock(&self.saved).revoke(partition);
+        lock(&self.committed).remove(&partition);
+    }
+
+    /// Notes Kafka's committed offset. One beyond the checkpoint is left from before a restore or a
+    /// reset.
+    pub(crate) fn note_commit(&self, partition: i32, offset: i64) {
+        let checkpoint = lock(&self.saved).next(partition);
+        if offset > 0 && Some(offset) <= checkpoint {
+            lock(&self.committed).insert(partition, offset);
+        }
+    }
+
+    /// Deletes the dead letters and skips that no owner will fetch again. A checkpoint is not
+    /// enough for that, because a partition resumes at Kafka's offset if that is lower.
+    pub(crate) async fn forget_decisions(&self) -> Result<(), CheckpointError> {
+        let committed = lock(&self.committed).clone();
+        if self.owner.replay.is_some() || committed == *lock(&self.forgotten) {
+            return Ok(());
+        }
+
+        self.store()?.forget_decisions(&self.owner.topic, &committed).await?;
+        *lock(&self.forgotten) = committed;
+        Ok(())
     }
 
     /// Whether any partition has finished records beyond its checkpoint.

@@ -260,6 +260,10 @@ impl ClientContext for Membership {
             // The client does not report a rejected asynchronous commit, which is common during a
             // rebalance.
             self.shared.committable().committed(partition.partition, partition.committed_offset);
+            if let Some(checkpoints) = &self.shared.checkpoints {
+                checkpoints.note_commit(partition.partition, partition.committed_offset);
+            }
+
             let status = &self.shared.status;
             status.watermarks(partition.partition, partition.ls_offset, partition.hi_offset);
             // A rejected fetch carries no high watermark.

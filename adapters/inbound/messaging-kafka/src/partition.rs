@@ -12,7 +12,7 @@ use crate::mode::Mode;
 use crate::shared::Shared;
 use crate::sync::lock;
 use application_core::inbox::consume::{self, Source};
-use application_core::inbox::ports::Record;
+use application_core::inbox::ports::{Decisions, Record};
 use application_core::inbox::replay::Plan;
 use application_core::store::StoreError;
 use domain_core::inbox::Grant;
@@ -79,7 +79,8 @@ impl Worker {
             // It is dropped last, after the records.
             let _ending: Sender<()> = ending;
             let _on_panic = FailOnPanic(failed.clone());
-            let partition = Partition { shared, grant, feed, stopped };
+            let mut partition =
+                Partition { shared, grant, feed, stopped, decisions: Decisions::default() };
             if let Err(error) = partition.work(&more).await {
                 // Without a receiver the consumer is ending anyway.
                 let _ = failed.send(ConsumerError::Store(error));
@@ -113,6 +114,8 @@ struct Partition {
     grant: Grant,
     feed: Mutex<Feed>,
     stopped: watch::Receiver<()>,
+    /// The fetched records that batches leave out. A replay has none.
+    decisions: Decisions,
 }
 
 impl Source for Partition {
@@ -128,13 +131,17 @@ impl Source for Partition {
         self.shared.admit(record).is_ok()
     }
 
+    fn is_decided(&self, record: &Record) -> bool {
+        self.decisions.contains(record)
+    }
+
     fn is_stopping(&self) -> bool {
         self.stopped.has_changed().is_err()
     }
 }
 
 impl Partition {
-    async fn work(&self, more: &Notify) -> Result<(), StoreError> {
+    async fn work(&mut self, more: &Notify) -> Result<(), StoreError> {
         let mut stopped = self.stopped.clone();
         if self.shared.session.is_paused {
             let _ = stopped.changed().await;
@@ -146,6 +153,18 @@ impl Partition {
             return keyed.run(&self.shared.topic, self.grant.partition, &feed, stop).await;
         }
 
+        if self.shared.replay.is_none() {
+            let Shared { consume, topic, .. } = &*self.shared;
+            self.decisions = tokio::select! {
+                decisions = consume.decisions(topic, self.grant.partition) => decisions?,
+                _ = stopped.changed() => return Ok(()),
+            };
+        }
+        self.apply_batches(more).await
+    }
+
+    async fn apply_batches(&self, more: &Notify) -> Result<(), StoreError> {
+        let mut stopped = self.stopped.clone();
         let mut poll = interval(POLL_INTERVAL);
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut polled_at = None;

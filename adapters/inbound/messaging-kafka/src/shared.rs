@@ -27,6 +27,8 @@ use tokio::sync::{Semaphore, mpsc};
 
 /// The interval of checkpoints, and therefore of commits, while records are being finished.
 const SAVE_INTERVAL: Duration = Duration::from_millis(250);
+/// How often the dead letters and skips before the committed offsets are forgotten.
+const FORGET_INTERVAL: Duration = Duration::from_secs(10);
 /// How often, at most, an idle member verifies that the database still has its checkpoints.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -133,6 +135,7 @@ impl Shared {
         };
 
         let mut saved_at = Instant::now();
+        let mut forgot_at = Instant::now();
         let mut changes = Changes::of(&*self.consume.inbox);
         loop {
             Sleep.sleep(SAVE_INTERVAL).await;
@@ -142,6 +145,13 @@ impl Shared {
                     changes.polled();
                 }
                 saved_at = Instant::now();
+            }
+
+            if forgot_at.elapsed() >= FORGET_INTERVAL {
+                if let Err(error) = checkpoints.forget_decisions().await {
+                    self.checkpoint_failed(error);
+                }
+                forgot_at = Instant::now();
             }
         }
     }

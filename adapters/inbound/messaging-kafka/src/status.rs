@@ -9,7 +9,9 @@ use crate::sync::lock;
 use crate::topic_status::TopicStatus;
 use application_core::health::Finding;
 use application_core::inbox::consume::{Observation, Observer};
-use domain_core::inbox::Answer;
+use application_core::inbox::ports::Record;
+use domain_core::identity::EventId;
+use domain_core::inbox::{Answer, Trouble};
 use library_kafka::Throttle;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -308,6 +310,24 @@ impl ConsumerStatus {
         self.state().fetch_errors.remove(&partition);
     }
 
+    fn report_retry(&self, partition: i32, event_id: Option<&str>, failure: &Trouble) {
+        if self.state().by_key {
+            report!(
+                self,
+                warn,
+                "DELIVERY_RETRIED",
+                partition,
+                event_id,
+                reason = %failure,
+                "delivery failed and will be retried"
+            );
+        } else if let Some(event_id) = event_id {
+            self.stall(partition, &format!("event {event_id}: {failure}"));
+        } else {
+            self.stall(partition, &failure.to_string());
+        }
+    }
+
     fn resume(&self, partition: i32) {
         if let Some(reason) = self.state().partitions.get_mut(&partition) {
             *reason = None;
@@ -319,7 +339,16 @@ impl ConsumerStatus {
     }
 }
 
+/// The id for a log line. An unreadable record's header can hold any text, so it must be valid.
+fn event_id(record: &Record) -> Option<&str> {
+    record.headers.id.as_deref().filter(|id| EventId::parse(*id).is_ok())
+}
+
 impl Observer for ConsumerStatus {
+    fn retried(&self, record: &Record, failure: &Trouble) {
+        self.report_retry(record.partition, event_id(record), failure);
+    }
+
     fn attempt_failed(&self) {
         lock(&self.deliveries).add(Instant::now(), 0, 1);
     }
@@ -347,12 +376,7 @@ impl Observer for ConsumerStatus {
                 self.fetched(partition);
                 self.resume(partition);
             }
-            Observation::Retried(partition, failure) if self.state().by_key => {
-                report!(self, warn, "DELIVERY_RETRIED", partition, reason = %failure, "delivery failed and will be retried");
-            }
-            Observation::Retried(partition, failure) => {
-                self.stall(partition, &failure.to_string());
-            }
+            Observation::Retried(partition, failure) => self.report_retry(partition, None, failure),
             Observation::Waits(partition, reason) => self.stall(partition, reason),
             Observation::DeadLettered(record, failure) => {
                 self.resume(record.partition);
@@ -368,6 +392,7 @@ impl Observer for ConsumerStatus {
                     topic,
                     partition,
                     offset,
+                    event_id = event_id(record),
                     reason = %failure,
                     "record could not be applied and was sent to the dead-letter topic"
                 );
@@ -385,6 +410,7 @@ impl Observer for ConsumerStatus {
                     topic = &*record.topic,
                     partition,
                     offset,
+                    event_id = event_id(record),
                     reason = %failure,
                     "record held; later records of its key are blocked until it is retried or skipped (`countersign inbox list`)"
                 );
@@ -399,7 +425,7 @@ mod tests {
 
     #[test]
     fn a_retry_stalls_only_a_batched_partition() {
-        use domain_core::inbox::{Trouble, TroubleClass};
+        use domain_core::inbox::TroubleClass;
         let (batched, keyed) = (ConsumerStatus::default(), ConsumerStatus::default());
         keyed.deliver_by_key(None);
         for (status, reasons) in [(batched, 1), (keyed, 0)] {

@@ -3,6 +3,8 @@
 use application_core::clock::{Clock, Timer};
 use domain_core::instant::MonotonicInstant;
 use std::time::{Duration, Instant};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// A monotonic clock that starts at zero.
 pub(crate) struct Uptime(Instant);
@@ -16,6 +18,10 @@ impl Uptime {
 impl Clock for Uptime {
     fn now(&self) -> MonotonicInstant {
         MonotonicInstant::since_origin(self.0.elapsed())
+    }
+
+    fn date_after(&self, delay: Duration) -> Option<String> {
+        (OffsetDateTime::now_utc() + delay).replace_nanosecond(0).ok()?.format(&Rfc3339).ok()
     }
 }
 

@@ -6,6 +6,17 @@ use application_core::operator::ports::{PendingRetry, RetryDetails};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// Replaces the time of a next attempt that has passed. The record then waits for an open circuit
+/// breaker, a pause or a free request slot.
+#[doc(hidden)]
+pub const OVERDUE: &str = "as soon as possible";
+
+/// When a next attempt is made, for a line of text.
+#[doc(hidden)]
+pub fn next_attempt(retry_at: &str) -> String {
+    if timestamp::is_past(retry_at) { OVERDUE.to_owned() } else { format!("at {retry_at}") }
+}
+
 /// Records that will be retried automatically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]

@@ -369,7 +369,7 @@ impl fmt::Display for SubscriptionDelivery {
         })?;
 
         if let Some(retry_at) = &self.retry_at {
-            write!(out, ", next attempt due at {retry_at}")?;
+            write!(out, ", next attempt due {}", crate::attempts::next_attempt(retry_at))?;
         }
 
         match &self.reason {

@@ -16,3 +16,9 @@ pub fn parse(text: &str) -> Option<DatabaseInstant> {
     let micros = i64::try_from(at.unix_timestamp_nanos() / 1_000).ok()?;
     Some(DatabaseInstant::from_epoch_micros(micros))
 }
+
+/// Whether a timestamp is before the present.
+#[doc(hidden)]
+pub fn is_past(text: &str) -> bool {
+    OffsetDateTime::parse(text, &Rfc3339).is_ok_and(|at| at < OffsetDateTime::now_utc())
+}

@@ -206,7 +206,7 @@ impl Endpoint for Callback {
                     if failure.is_none() {
                         return Ok(());
                     }
-                    (format!("responded with {status}"), failure)
+                    (response::explain(status), failure)
                 }
                 Ok(Err(error)) if error.is_tls() => (tls::explain(&error), None),
                 Ok(Err(library_http::Error::Connect(error))) => {

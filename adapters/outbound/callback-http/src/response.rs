@@ -3,7 +3,7 @@
 use application_core::inbox::ports::Response;
 use domain_core::inbox::schedule::FailureKind;
 use http_body_util::BodyExt as _;
-use library_http::{Incoming, header};
+use library_http::{Incoming, StatusCode, header};
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::timeout;
 
@@ -33,6 +33,21 @@ pub(crate) async fn read(
     let _ = timeout(EXCERPT.1, read).await;
     let excerpt = String::from_utf8_lossy(&excerpt).replace('\0', "\u{fffd}");
     Response { status, kind, excerpt }
+}
+
+/// Describes a status, with its usual remedy if retries alone cannot help. The caller prepends the
+/// receiver's host name.
+pub(crate) fn explain(status: StatusCode) -> String {
+    let remedy = match status.as_u16() {
+        401 | 403 => {
+            "Check that the receiver has the subscription's `secret`, \
+             and any `headers` or `basic-auth` that a gateway needs"
+        }
+        404 => "Check the subscription's `url`, and that the receiver is deployed",
+        413 => "Raise the request size limit of the receiver and its proxies",
+        _ => return format!("responded with {status}"),
+    };
+    format!("responded with {status}. {remedy}")
 }
 
 /// `Retry-After` is a number of seconds or an HTTP date (RFC 9110, section 10.2.3); `now` is the

@@ -114,6 +114,11 @@ BEGIN
     VALUES (consumer, topic_name, part, group_name, resumed, false, true)
         ON CONFLICT (consumer_id, topic, partition) DO UPDATE SET group_id = group_name, next_offset = resumed, checkpointed = true;
     PERFORM track_skipped_range(consumer, topic_name, part, checkpoint, resumed, action = 'offset_skipped');
+
+    -- A rewind with Kafka's tools asks for the finished records again, however recent they are.
+    PERFORM forget_decisions(consumer, topic_name, part,
+                             CASE WHEN origin = 'OTHER_CLIENT' THEN greatest(resumed, checkpoint) ELSE resumed END);
+
     IF action IS NOT NULL THEN
         PERFORM audit_offset_change(action, consumer, json_build_object(
             'topic', topic_name, 'partition', part, 'checkpoint', checkpoint, 'committed', commit_offset));

@@ -180,7 +180,9 @@ GRANT EXECUTE ON FUNCTION subscription_health TO countersign_relay, countersign_
 GRANT EXECUTE ON FUNCTION note_incident, change_group_prefix TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION save_delivery_counts TO countersign_consumer;
 GRANT SELECT ON inbox_delivery_count TO countersign_reader, countersign_operator;
-GRANT EXECUTE ON FUNCTION set_subscription_pause, hold_record TO countersign_operator;
+GRANT EXECUTE ON FUNCTION set_subscription_pause, hold_record, skip_record TO countersign_operator;
+GRANT SELECT ON inbox_decision TO countersign_consumer;
+GRANT EXECUTE ON FUNCTION remember_decision, forget_decisions TO countersign_consumer;
 
 -- Cutovers. The relay reads them to report one whose runner has died.
 GRANT SELECT ON cutover TO countersign_relay, countersign_reader, countersign_operator;

@@ -3,7 +3,8 @@
 
 use crate::spans::Spans;
 use application_core::inbox::ports::{
-    ApplyError, FailedAttempt, HoldOutcome, Inbox, Received, Record, Replay, ReplayReport,
+    ApplyError, Decisions, FailedAttempt, HoldOutcome, Inbox, Received, Record, Replay,
+    ReplayReport,
 };
 use application_core::store::StoreError;
 use domain_core::identity::CommandId;
@@ -75,6 +76,10 @@ impl Inbox for TracedInbox {
 
     async fn dead_lettered(&self, record: &Record, failure: &Trouble) -> Result<(), StoreError> {
         self.inbox.dead_lettered(record, failure).await
+    }
+
+    async fn decisions(&self, topic: &str, partition: i32) -> Result<Decisions, StoreError> {
+        self.inbox.decisions(topic, partition).await
     }
 
     async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {

@@ -1,7 +1,9 @@
 //! The inbox: consuming, delivery by key and replays.
 
+mod advice;
 mod consumer_only;
 pub(crate) mod copies;
+mod decisions;
 mod deploys;
 mod erased;
 pub(crate) mod external;

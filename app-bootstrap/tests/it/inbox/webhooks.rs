@@ -182,11 +182,16 @@ async fn applies_the_rate_limit_and_basic_authentication_of_the_profile() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_after_pauses_every_key() {
-    let (app, receiver) = subscribed("concurrency = 1").await;
+    let (app, receiver) = subscribed("concurrency = 8").await;
     receiver.answer(|_, number| if number == 0 { "429 Slow\r\nretry-after: 4" } else { "200 OK" });
-    append(&app, "order", 20, 20).await;
+    append(&app, "first", 1, 1).await;
     let _relay = app.serve();
+
+    // The other keys arrive during the pause, and find every request slot free.
+    wait_for_stored(&app, "true", 1).await;
+    append(&app, "order", 19, 19).await;
     receiver.accepts(20).await;
+
     let requests = receiver.requests();
     assert!(requests[1].at - requests[0].at >= Duration::from_secs(4));
 }

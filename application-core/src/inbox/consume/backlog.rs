@@ -29,12 +29,13 @@ impl Backlog {
         Self { readings: [reading].into(), ..Self::default() }
     }
 
-    /// Decodes and appends records, dropping those of unsubscribed contracts.
-    pub(super) fn extend(&mut self, records: Vec<Record>, reader: &Reader) {
+    /// Decodes and appends records, dropping decided ones and those of unsubscribed contracts.
+    pub(super) fn extend(&mut self, records: Vec<Record>, reader: &Reader, source: &dyn Source) {
         if let Some(last) = records.last() {
             self.end = last.offset + 1;
         }
-        let readings = records.into_iter().map(reader);
+
+        let readings = records.into_iter().filter(|record| !source.is_decided(record)).map(reader);
         let subscribed = readings.filter(|reading| !matches!(reading, Reading::NotSubscribed(_)));
         self.readings.extend(subscribed);
     }

@@ -10,7 +10,7 @@ use super::ports::{
 };
 use super::state::{Action, State};
 use crate::clock::Timer;
-use crate::inbox::ports::{ApplyError, HoldOutcome, Inbox, Record};
+use crate::inbox::ports::{ApplyError, Decisions, HoldOutcome, Inbox, Record};
 use crate::store::StoreError;
 use domain_core::inbox::{Answer, Tries, Trouble, TroubleClass};
 use std::collections::HashSet;
@@ -53,13 +53,36 @@ impl Consume {
         };
 
         let mut backlog = Backlog::default();
-        backlog.extend(records, &*self.reader);
+        backlog.extend(records, &*self.reader, source);
         self.drain(&mut backlog, State::Batching, source).await?;
         if backlog.front().is_none() {
             source.passed(backlog.end());
             self.observer.observe(Observation::Passed(partition));
         }
         Ok(())
+    }
+
+    /// Reads which records of a newly assigned partition must not be processed again. Waits for an
+    /// unavailable store.
+    ///
+    /// # Errors
+    /// As [`Self::take`].
+    #[doc(hidden)]
+    pub async fn decisions(&self, topic: &str, partition: i32) -> Result<Decisions, StoreError> {
+        let mut waited = 0;
+        let decisions = loop {
+            match self.inbox.decisions(topic, partition).await {
+                Ok(decisions) => break decisions,
+                Err(error @ StoreError::Refused { .. }) => return Err(error),
+                Err(error) => self.wait(partition, &chain(&error), &mut waited).await,
+            }
+        };
+
+        // An idle partition has no batch that would clear the reported stall.
+        if waited > 0 {
+            self.observer.observe(Observation::Applied(partition, &[]));
+        }
+        Ok(decisions)
     }
 
     /// Retries the stored records that an operator released. Returns whether any was finished.
@@ -186,7 +209,7 @@ impl Consume {
                 Action::Retry(failure) => {
                     failures += 1;
                     if let Some(delay) = self.tries.wait_after(failures, &failure) {
-                        self.observer.observe(Observation::Retried(partition, &failure));
+                        self.observer.retried(&first.record, &failure);
                         self.timer.sleep(delay).await;
                         continue;
                     }
@@ -232,7 +255,7 @@ impl Consume {
     async fn probe(&self, backlog: &mut Backlog, source: &dyn Source) -> Result<bool, StoreError> {
         let mut probe = backlog.next_probe();
         if probe.is_none() && backlog.len() < MAX_LOOKAHEAD {
-            backlog.extend(source.more(), &*self.reader);
+            backlog.extend(source.more(), &*self.reader, source);
             probe = backlog.next_probe();
         }
 
@@ -312,8 +335,8 @@ impl Consume {
             match topic.send_after(record, failure, failing_for).await {
                 Ok(()) => {
                     self.observer.observe(Observation::DeadLettered(record, failure));
-                    // Only event timelines use this database entry, so its rejection does not stop
-                    // the consumer.
+                    // Without this entry the record is at worst delivered again, so its rejection
+                    // does not stop the consumer.
                     while let Err(error) = self.inbox.dead_lettered(record, failure).await
                         && !matches!(error, StoreError::Refused { .. })
                     {

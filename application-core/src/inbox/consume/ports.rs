@@ -63,6 +63,12 @@ pub trait Source: Send + Sync {
         true
     }
 
+    /// Whether a fetched record was dead-lettered, skipped or stored before this assignment.
+    #[doc(hidden)]
+    fn is_decided(&self, _record: &Record) -> bool {
+        false
+    }
+
     /// Whether to start no further batch.
     /// The records that are left are fetched again by the partition's next owner.
     #[doc(hidden)]
@@ -107,6 +113,12 @@ pub trait Observer: Send + Sync {
     /// dead-lettered.
     #[doc(hidden)]
     fn attempt_failed(&self) {}
+
+    /// Reports [`Observation::Retried`] together with its record.
+    #[doc(hidden)]
+    fn retried(&self, record: &Record, failure: &Trouble) {
+        self.observe(Observation::Retried(record.partition, failure));
+    }
 }
 
 /// Forwards to both observers.
@@ -124,6 +136,11 @@ impl<A: Observer + ?Sized, B: Observer + ?Sized> Observer for (Arc<A>, Arc<B>) {
     fn attempt_failed(&self) {
         self.0.attempt_failed();
         self.1.attempt_failed();
+    }
+
+    fn retried(&self, record: &Record, failure: &Trouble) {
+        self.0.retried(record, failure);
+        self.1.retried(record, failure);
     }
 }
 

@@ -198,6 +198,16 @@ pub trait CheckpointStore: Send + Sync {
         filtered: u64,
     ) -> Result<SaveOutcome, StoreError>;
 
+    /// Forgets the dead letters and skips before these offsets, which Kafka has committed for their
+    /// partitions.
+    async fn forget_decisions(
+        &self,
+        _topic: &str,
+        _committed: &BTreeMap<i32, i64>,
+    ) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Saves a member's status and returns the current state. The report's offsets are the bounds
     /// of each log; the start becomes the checkpoint of a partition that has none, and no other
     /// checkpoint changes.

@@ -11,6 +11,7 @@
 //! backoff, or behind such a record.
 
 mod checkpoints;
+mod decisions;
 mod groups;
 mod handler;
 mod moves;
@@ -25,6 +26,8 @@ pub use checkpoints::{
     AssignedPartition, CheckpointOwner, CheckpointStore, CheckpointUpdate, CommitOrigin,
     DatabaseEpoch, DeliveryCount, IGNORES_ID_HEADER, PAUSED, ResumePoints, SaveOutcome, StartState,
 };
+#[doc(hidden)]
+pub use decisions::{Decisions, Fingerprint};
 pub use groups::{CopyRefusal, GroupCheck, GroupRole, GroupStore, RankedMember};
 pub use handler::{
     ApplyError, Consumer, Endpoint, FailedAttempt, Handler, Later, Response, call_handler,
@@ -32,9 +35,9 @@ pub use handler::{
 pub use moves::{PreviousTopic, TopicMoveStore};
 pub use record::{Headers, Received, Record};
 pub use replay::{OffsetRange, Replay, ReplayReport, ReplayRequest, ReplayScope, ReplayStatus};
-#[doc(hidden)]
-pub use retry::Outstanding;
 pub use retry::{DueRecord, HoldOutcome, RetryStore};
+#[doc(hidden)]
+pub use retry::{Outstanding, THROTTLED};
 pub use store::Inbox;
 pub use topic_state::{MemberReport, PartitionReport, PartitionState, TopicState};
 #[doc(hidden)]

@@ -4,6 +4,7 @@
 //! commit in one transaction. A held record blocks only its own key: later records of that key are
 //! stored behind it.
 
+use super::decisions::Decisions;
 use super::groups::GroupStore;
 use super::handler::{ApplyError, FailedAttempt};
 use super::record::{Received, Record};
@@ -58,13 +59,23 @@ pub trait Inbox: Send + Sync {
     /// [`StoreError`].
     async fn forget(&self, older_than: Duration, limit: u32) -> Result<u64, StoreError>;
 
-    /// Records in the event's timeline that a record was sent to the dead-letter topic.
-    /// A wrapper MUST forward it.
+    /// Records that the dead-letter topic has acknowledged a record, for the event's timeline and
+    /// so that a restart does not deliver it again. A wrapper MUST forward it.
     ///
     /// # Errors
     /// [`StoreError`].
     async fn dead_lettered(&self, _record: &Record, _failure: &Trouble) -> Result<(), StoreError> {
         Ok(())
+    }
+
+    /// The records at or after a partition's checkpoint that are dead-lettered, skipped or stored.
+    /// A wrapper MUST forward it.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    async fn decisions(&self, _topic: &str, _partition: i32) -> Result<Decisions, StoreError> {
+        Ok(Decisions::default())
     }
 
     /// Whether each record, in the order given, is a copy of an event that an operator has erased

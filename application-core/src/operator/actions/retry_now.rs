@@ -2,6 +2,7 @@
 
 use super::{Descriptor, Format, Parameter};
 use domain_core::permission::Permission;
+use serde_json::Value;
 
 pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     name: "retry_now",
@@ -21,6 +22,19 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
         required: false,
     }],
     success: |subscription, outcome| {
-        format!("{subscription}: records queued for retry: {}", outcome["records"])
+        let records = &outcome["records"];
+        format!("{subscription}: records queued for retry: {records}{}", retry_warning(outcome))
     },
 };
+
+/// The line to append to a retry's result if it sends nothing yet.
+#[doc(hidden)]
+pub fn retry_warning(outcome: &Value) -> &'static str {
+    if outcome["throttled"] != true {
+        return "";
+    }
+
+    "\nwarning: the receiver's Retry-After still applies, so nothing is sent until the time that \
+     `countersign status` shows. To end the wait, pause the subscription, and unpause it once it \
+     is PAUSED"
+}

@@ -121,6 +121,18 @@ impl ResumeRequest {
             "recordSha256": sha256.to_hex(),
         })
     }
+
+    /// Adds a record's contract and the hash of its key to the outcome of a skip. The record is
+    /// deleted, so only the audit log can say later where the consumer has a gap.
+    #[doc(hidden)]
+    pub fn describe_skipped(
+        outcome: &mut Value,
+        contract_id: Option<&str>,
+        key_sha256: Option<String>,
+    ) {
+        outcome["contractId"] = contract_id.into();
+        outcome["keySha256"] = key_sha256.into();
+    }
 }
 
 #[cfg(test)]

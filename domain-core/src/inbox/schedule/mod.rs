@@ -405,6 +405,12 @@ impl<T> Scheduler<T> {
         self.make_ready(id);
     }
 
+    /// When the longest pause that the receiver has asked for ends.
+    #[doc(hidden)]
+    pub fn paused_until(&self) -> Duration {
+        self.paused_until
+    }
+
     /// Why the partition is paused.
     pub fn pause(&self, assignment: Assignment, now: Duration) -> Option<Pause> {
         if now < self.paused_until {

@@ -5,7 +5,7 @@ use crate::Exit;
 use crate::operator::action::{Justification, apply_to_each, with_retry_hint};
 use crate::operator::bulk;
 use crate::operator::session::{Session, segment};
-use application_core::operator::actions::ActionKind;
+use application_core::operator::actions::{ActionKind, retry_warning};
 use application_core::operator::ports::HeldRecord;
 use clap::{Args, Subcommand};
 use domain_core::inbox::Resume;
@@ -141,7 +141,8 @@ impl RecordAction {
         let path = ActionKind::RetryNow.descriptor().path(&segment(record.consumer.id.as_str()));
         let outcome = session.post(path.trim_start_matches('/'), key, &request).await;
         let outcome = with_retry_hint(outcome, Some(&id), key)?;
-        session.print(&outcome, |_| format!("{id}: queued for retry"))
+        session
+            .print(&outcome, |outcome| format!("{id}: queued for retry{}", retry_warning(outcome)))
     }
 
     async fn apply(

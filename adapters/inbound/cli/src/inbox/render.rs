@@ -4,7 +4,7 @@
 use crate::operator::render::{INDENT, approval, one_line, plural, prefixed};
 use crate::operator::suggestion::AUDIT_FLAGS;
 use domain_core::bulk::BulkState;
-use library_operator_api::attempts::{FailedAttempt, RetryLine};
+use library_operator_api::attempts::{FailedAttempt, RetryLine, next_attempt};
 use library_operator_api::inbox::HeldDetails;
 use library_operator_api::records::RecordCounts;
 use library_operator_api::replay::ReplayLine;
@@ -71,8 +71,12 @@ pub(super) fn held_details(held: &HeldDetails) -> String {
 }
 
 pub(super) fn retrying_record(retry: &RetryLine) -> String {
-    let mut line =
-        format!("{}  {} failed attempts  next at {}", retry.record, retry.attempts, retry.retry_at);
+    let mut line = format!(
+        "{}  {} failed attempts  next {}",
+        retry.record,
+        retry.attempts,
+        next_attempt(&retry.retry_at)
+    );
     if let Some(details) = &retry.details {
         let cause = details.failures.last().map(|latest| &latest.reason);
         for text in details.aggregate.iter().chain(&details.contract).chain(cause) {
@@ -141,9 +145,9 @@ pub(super) fn subscription(one: &SubscriptionLine) -> String {
         let latest = retry.details.as_ref().and_then(|details| details.failures.last());
         let cause = latest.map(|failure| format!(" ({})", failure.reason.escape_debug()));
         format!(
-            "retrying {}, next attempt at {}{}",
+            "retrying {}, next attempt {}{}",
             retry.record,
-            retry.retry_at,
+            next_attempt(&retry.retry_at),
             cause.unwrap_or_default()
         )
     }));

@@ -149,6 +149,23 @@ impl CheckpointStore for PostgresInbox {
             .await
     }
 
+    async fn forget_decisions(
+        &self,
+        topic: &str,
+        committed: &BTreeMap<i32, i64>,
+    ) -> Result<(), StoreError> {
+        let forget = "SELECT countersign.forget_decisions($1, $2, part, before) \
+                        FROM unnest($3::integer[], $4::bigint[]) AS committed (part, before)";
+        let forget = || {
+            sqlx::query(forget)
+                .bind(self.consumer.id.as_str())
+                .bind(topic)
+                .bind(Vec::from_iter(committed.keys().copied()))
+                .bind(Vec::from_iter(committed.values().copied()))
+        };
+        self.store.run_query(forget).await.map(drop)
+    }
+
     async fn report_status(
         &self,
         topic: &str,

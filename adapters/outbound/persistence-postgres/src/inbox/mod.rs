@@ -8,6 +8,7 @@
 mod apply;
 mod batch;
 mod checkpoints;
+mod decisions;
 mod endpoint;
 mod erased;
 mod forgotten;
@@ -24,7 +25,8 @@ pub(crate) use replays::discard_cancelled_holds;
 
 use crate::history::search::record_dead_letter;
 use application_core::inbox::ports::{
-    ApplyError, FailedAttempt, HoldOutcome, Inbox, Received, Record, Replay, ReplayReport,
+    ApplyError, Decisions, FailedAttempt, HoldOutcome, Inbox, Received, Record, Replay,
+    ReplayReport,
 };
 use application_core::store::StoreError;
 use domain_core::identity::CommandId;
@@ -74,8 +76,16 @@ impl Inbox for PostgresInbox {
 
     async fn dead_lettered(&self, record: &Record, failure: &Trouble) -> Result<(), StoreError> {
         let event_id = record.headers.id.as_deref();
-        let note = async |tx| record_dead_letter(tx, &self.consumer, event_id, failure).await;
-        self.store.run(note).await
+        self.store
+            .run(async |mut tx| {
+                tx.execute(decisions::remember(self, record)).await?;
+                record_dead_letter(tx, &self.consumer, event_id, failure).await
+            })
+            .await
+    }
+
+    async fn decisions(&self, topic: &str, partition: i32) -> Result<Decisions, StoreError> {
+        self.store.run(async |tx| decisions::read(tx, self, topic, partition).await).await
     }
 
     async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 impl PostgresInbox {
     /// A statement whose first five parameters identify a stored record.
-    fn record_query(&self, sql: &'static str, record: &Record) -> Statement<'static> {
+    pub(super) fn record_query(&self, sql: &'static str, record: &Record) -> Statement<'static> {
         self.query(sql).bind(&*record.topic).bind(record.partition).bind(record.offset)
     }
 }

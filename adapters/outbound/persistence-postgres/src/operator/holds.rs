@@ -32,7 +32,7 @@ pub(super) async fn list(tx: Tx, only: Option<&HeldRecord>, limit: u32) -> Resul
 #[async_trait::async_trait]
 impl InboxTransaction for Tx {
     async fn resume(&mut self, request: &ResumeRequest, approved: bool) -> Result<Applied> {
-        let held = "SELECT scope, envelope_sha256, twin_hash, event_id, coalesce(trouble, 'HANDLER_FAILED') AS trouble, row_version \
+        let held = "SELECT envelope_sha256, event_id, contract_id, coalesce(trouble, 'HANDLER_FAILED') AS trouble, row_version \
                       FROM countersign.inbox_hold \
                      WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 AND record_offset = $5 \
                        AND (trouble IS NOT NULL AND (NOT released OR $6 OR row_version = $7) OR retry_at IS NOT NULL AND $6) FOR UPDATE";
@@ -47,47 +47,28 @@ impl InboxTransaction for Tx {
         }
 
         let held = held.row()?;
-        let sha256: &[u8] = held.get("envelope_sha256")?;
+        let class = held.variant("trouble", TroubleClass::from_name)?;
+        let sha256 = Sha256Digest::from_slice(held.get("envelope_sha256")?).map_err(|error| {
+            Fault::Refused(format!("inbox_hold.envelope_sha256 is invalid: {error}"))
+        })?;
+        let mut outcome = request.outcome(held.get("event_id")?, class, sha256);
 
-        let change = match request.how {
+        match request.how {
             Resume::Retry => {
                 // A record that was released before may be in backoff.
                 let release = "UPDATE countersign.inbox_hold SET released = true, row_version = row_version + 1, attempts = 0, \
                                       retry_at = CASE WHEN retry_at > clock_timestamp() THEN clock_timestamp() ELSE retry_at END \
                                 WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 \
                                   AND record_offset = $5";
-                named(release, &request.record).bind(request.record.offset)
+                self.execute(named(release, &request.record).bind(request.record.offset)).await?;
             }
             Resume::Skip => {
-                // Duplicates of the record are skipped too, including any that arrive later.
-                let skip = "WITH gone AS ( \
-                                DELETE FROM countersign.inbox_hold \
-                                 WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 \
-                                   AND scope = $5 AND envelope_sha256 = $6 AND event_id IS NOT DISTINCT FROM $7 \
-                                   AND NOT countersign.are_twins(twin_hash, $8) \
-                             RETURNING tenant_scope, event_id \
-                            ) \
-                            INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, \
-                                                                       envelope_sha256, twin_hash, skipped) \
-                            SELECT DISTINCT $1, $2, tenant_scope, event_id, $6, $8, true FROM gone WHERE event_id IS NOT NULL \
-                                ON CONFLICT DO NOTHING";
-
-                let scope: &[u8] = held.get("scope")?;
-                let event: Option<&str> = held.get("event_id")?;
-                named(skip, &request.record)
-                    .bind(scope)
-                    .bind(sha256)
-                    .bind(event)
-                    .bind(held.get::<Option<&[u8]>>("twin_hash")?)
+                let skip = "SELECT encode(countersign.skip_record($1, $2, $3, $4, $5), 'hex')";
+                let skip = named(skip, &request.record).bind(request.record.offset);
+                let key_sha256 = self.scalar(skip).await?;
+                ResumeRequest::describe_skipped(&mut outcome, held.get("contract_id")?, key_sha256);
             }
-        };
-        self.execute(change).await?;
-
-        let class = held.variant("trouble", TroubleClass::from_name)?;
-        let sha256 = Sha256Digest::from_slice(sha256).map_err(|error| {
-            Fault::Refused(format!("inbox_hold.envelope_sha256 is invalid: {error}"))
-        })?;
-        let outcome = request.outcome(held.get("event_id")?, class, sha256);
+        }
         Ok(Ok(Some(outcome)))
     }
 

@@ -4,6 +4,7 @@
 use super::holds::named;
 use crate::errors::Result;
 use crate::store::Tx;
+use application_core::inbox::ports::THROTTLED;
 use application_core::operator::actions::{Invocation, Rejection};
 use application_core::operator::ports::HeldRecord;
 use serde_json::{Value, json};
@@ -39,9 +40,10 @@ pub(super) async fn retry_now(
         .bind(record.map(|record| record.consumer.effect_generation))
         .bind(record.map(|record| &record.topic))
         .bind(record.map(|record| record.partition))
-        .bind(record.map(|record| record.offset));
+        .bind(record.map(|record| record.offset))
+        .bind(THROTTLED);
 
-    let (records, is_known): (i64, bool) = tx.one(retry).await?;
+    let (records, is_known, is_throttled): (i64, bool, bool) = tx.one(retry).await?;
     Ok(match records {
         0 if record.is_some() => Err(no_record()),
         0 if is_known => Err(Rejection::Unchanged(
@@ -52,6 +54,8 @@ pub(super) async fn retry_now(
         0 => Err(Rejection::NotFound(
             "No subscription has this name. Check `countersign subscriptions list`.".to_owned(),
         )),
-        _ => Ok(json!({ "records": records, "record": action.option("record") })),
+        _ => Ok(
+            json!({ "records": records, "record": action.option("record"), "throttled": is_throttled }),
+        ),
     })
 }

@@ -8,6 +8,7 @@ mod concurrency;
 mod conformance;
 mod connection;
 mod crash;
+mod decisions;
 mod delivery_counts;
 mod depth;
 mod gate;

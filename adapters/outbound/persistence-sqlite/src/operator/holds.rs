@@ -10,6 +10,7 @@ use application_core::operator::ports::rows::Row as _;
 use application_core::operator::ports::{
     Applied, HeldRecord, Hold, InboxTransaction, ResumeRequest,
 };
+use domain_core::hashing::Sha256Digest;
 use domain_core::inbox::{Resume, TroubleClass};
 use sqlx::{QueryBuilder, Row as _};
 
@@ -84,7 +85,13 @@ impl InboxTransaction for Tx<'_> {
         self.change(change).await?;
 
         let class = Columns(&held).variant("trouble", TroubleClass::from_name)?;
-        Ok(Ok(Some(request.outcome(held.try_get("event_id")?, class, sha256))))
+        let mut outcome = request.outcome(held.try_get("event_id")?, class, sha256);
+        if request.how == Resume::Skip {
+            let key: Option<&[u8]> = held.try_get("record_key")?;
+            let key_sha256 = key.map(|key| Sha256Digest::of(key).to_hex());
+            ResumeRequest::describe_skipped(&mut outcome, held.try_get("contract_id")?, key_sha256);
+        }
+        Ok(Ok(Some(outcome)))
     }
 }
 

@@ -283,3 +283,37 @@ async fn a_recreated_schema_delivers_nothing_again() {
     terminal.verify_recovery("database.md").await;
     receiver.assert_each_once_in_order();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn discarding_a_backlog_delivers_only_later_events() {
+    let app = TestApp::ready().await;
+    let mut terminal = Terminal::open(&app).await;
+    let billing = Billing::subscribe(&app, "").await;
+    billing.respond(|_| 500);
+    append_orders(&app, &["a-retrying", "a-blocked"]).await;
+    let serving = app.serve_fast();
+    await_row_count(&app, "inbox_hold", 2).await;
+
+    let steps = steps("consumers.md", "Discard a backlog");
+    let listed: Value = serde_json::from_slice(&terminal.paste(&steps[0].block).stdout).unwrap();
+    terminal.set("GROUP", listed["group"].as_str().unwrap());
+    serving.stop().await;
+
+    let relay = app.serve_profile(RELAY_ONLY);
+    append_orders(&app, &["a-unread"]).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
+    relay.stop().await;
+
+    sql(&app, "UPDATE countersign.inbox_partition SET reported_at = now() - interval '2 min'")
+        .await;
+    for step in &steps[1..] {
+        terminal.assert_exit(0, &step.block);
+    }
+
+    billing.respond(|_| 200);
+    append_orders(&app, &["a-new"]).await;
+    let _serving = app.serve_fast();
+    billing.receives(1).await;
+    assert_eq!(Vec::from_iter(billing.ids()), ["a-new"]);
+    assert!(!audit_details(&app, "offset_skipped").await.is_empty());
+}

@@ -9,6 +9,7 @@ use std::process::{Command, Output};
 const PRELUDE: &str = r#"exec < /dev/null
 countersign() { "$0" "$@"; }
 kafka-topics.sh() { java -XX:TieredStopAtLevel=1 -cp "$COUNTERSIGN_TEST_KAFKA_CLASSPATH" org.apache.kafka.tools.TopicCommand "$@"; }
+kafka-consumer-groups.sh() { java -XX:TieredStopAtLevel=1 -cp "$COUNTERSIGN_TEST_KAFKA_CLASSPATH" org.apache.kafka.tools.consumer.group.ConsumerGroupCommand "$@"; }
 "#;
 
 /// A code block, with the text between it and the previous one.

@@ -81,6 +81,8 @@ fn notices_each_missing_rule() {
         (Bug::HeldKeysAreNotFailing, "Widespread"),
         (Bug::PagesWithoutWork, "PagesEnd"),
         (Bug::WaitsForAHungProbe, "Recovery"),
+        (Bug::ForgetsDeadLetters, "Finality"),
+        (Bug::RefetchesStoredRecords, "Backoff"),
     ] {
         let found = (0..SEEDS_FOR_A_BUG).find(|seed| {
             let history = play(Plan { bug: Some(bug), ..Plan::random(*seed) }, false);

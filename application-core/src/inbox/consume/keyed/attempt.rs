@@ -4,17 +4,24 @@
 //! Invariant: a task finishes only after its record is applied, stored or acknowledged by the
 //! dead-letter topic.
 
+use super::stall::Blocker;
 use super::{BUSY_POLL, Ended, IDLE_POLL, Item, Keyed};
-use crate::inbox::consume::ports::{Observation, Reading, chain, unsubscribed};
+use crate::inbox::consume::ports::{DeadLetters, Observation, Reading, chain, unsubscribed};
 use crate::inbox::ports::{ApplyError, FailedAttempt, HoldOutcome, Record, Response};
 use crate::store::StoreError;
-use domain_core::inbox::schedule::{FailureKind, Origin, Outcome, Retry, Task};
+use domain_core::inbox::schedule::{FailureKind, Origin, Outcome, Pause, Retry, Task, Verdict};
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use std::time::Duration;
 
 /// The only status that blames the event beyond doubt.
 /// A receiver with the wrong secret responds with 400 or 401.
 const UNPROCESSABLE: u16 = 422;
+
+fn is_poison(response: Option<&Response>) -> bool {
+    response.is_some_and(|response| {
+        response.status == UNPROCESSABLE && response.kind == FailureKind::Rejected
+    })
+}
 
 impl Keyed {
     pub(super) async fn execute(&self, task: Task<Item>) -> Result<Ended, StoreError> {
@@ -38,6 +45,7 @@ impl Keyed {
                         let mut shared = self.shared();
                         shared.scheduler.succeeded(task, self.now());
                         shared.unanswered.clear();
+                        shared.blocker = None;
                     }
                     Answer::Duplicate | Answer::Stored => self.shared().scheduler.not_attempted(),
                 }
@@ -68,29 +76,13 @@ impl Keyed {
         let mut retry = None;
         if failure.class == TroubleClass::HandlerFailed {
             let kind = response.as_ref().map_or(kind, |response| response.kind);
-            let verdict = {
-                let mut shared = self.shared();
-                let verdict = shared.scheduler.failed(task, kind, &failure, self.now());
-                let is_current = !shared.scheduler.is_leftover(task);
-
-                // A leftover started before the last outage ended, so its failure is reported only
-                // if it throttles.
-                if is_current || matches!(kind, FailureKind::Throttled(_)) {
-                    shared.last_failure.clone_from(&failure.reason);
-                    shared.is_rejecting = kind == FailureKind::Rejected;
-                }
-
-                if is_current && response.is_none() && verdict.retry.is_some() {
-                    shared.unanswered.insert(task.assignment());
-                } else if is_current {
-                    shared.unanswered.remove(&task.assignment());
-                }
-                verdict
-            };
-
+            let verdict = self.note_failure(task, kind, &failure, response.as_ref());
             if let Some(outage) = verdict.outage {
                 self.persist(record.partition, || self.retries.reopen(&record.topic, outage))
                     .await?;
+            }
+            if kind == FailureKind::Rejected {
+                self.note_blocker(task, response.as_ref()).await?;
             }
             retry = verdict.retry;
         }
@@ -101,6 +93,82 @@ impl Keyed {
 
         let outcome = self.store(record, &failure, response.as_ref(), retry).await?;
         Ok((outcome, retry))
+    }
+
+    /// Tells the scheduler of a failed request, and keeps the facts that a stall's text needs.
+    fn note_failure(
+        &self,
+        task: &Task<Item>,
+        kind: FailureKind,
+        failure: &Trouble,
+        response: Option<&Response>,
+    ) -> Verdict {
+        let now = self.now();
+        let mut shared = self.shared();
+        let verdict = shared.scheduler.failed(task, kind, failure, now);
+
+        let is_throttled = matches!(kind, FailureKind::Throttled(_));
+        if is_throttled {
+            let wait = shared.scheduler.paused_until().saturating_sub(now);
+            shared.throttled_until = self.clock.date_after(wait);
+        }
+
+        // A leftover started before the last outage ended, so its failure is reported only if it
+        // throttles.
+        let is_current = !shared.scheduler.is_leftover(task);
+        if is_current || is_throttled {
+            shared.last_failure.clone_from(&failure.reason);
+            shared.is_rejecting = kind == FailureKind::Rejected;
+        }
+
+        if is_current && response.is_none() && verdict.retry.is_some() {
+            shared.unanswered.insert(task.assignment());
+        } else if is_current {
+            shared.unanswered.remove(&task.assignment());
+        }
+        verdict
+    }
+
+    /// Notes whether skipping a rejected record could close the open circuit. The advice stays with
+    /// one key until that key has no later record.
+    async fn note_blocker(
+        &self,
+        task: &Task<Item>,
+        response: Option<&Response>,
+    ) -> Result<(), StoreError> {
+        let item = &task.entry.item;
+        let record = item.reading.record();
+        let key = record.scope();
+
+        let pause = self.shared().scheduler.pause(task.assignment(), self.now());
+        let has_other = self.shared().blocker.as_ref().is_some_and(|blocker| blocker.key != key);
+        if pause != Some(Pause::CircuitOpen) || has_other {
+            return Ok(());
+        }
+
+        let will_be_given_up = self.dead_letter_topic(item).is_some() && is_poison(response);
+        let skip_helps = !will_be_given_up && self.has_successor(task).await?;
+        self.shared().blocker = skip_helps.then_some(Blocker {
+            key,
+            partition: record.partition,
+            offset: record.offset,
+        });
+        Ok(())
+    }
+
+    /// Whether a later record of the task's key is buffered or stored.
+    async fn has_successor(&self, task: &Task<Item>) -> Result<bool, StoreError> {
+        if self.shared().scheduler.has_successor(task) {
+            return Ok(true);
+        }
+
+        let record = task.entry.item.reading.record();
+        self.persist(record.partition, || self.retries.has_successor(record)).await
+    }
+
+    /// `None` for a record that an operator released, which is held again instead.
+    fn dead_letter_topic(&self, item: &Item) -> Option<&dyn DeadLetters> {
+        self.consume.dead_letters.as_deref().filter(|_| !item.released)
     }
 
     async fn attempt(
@@ -134,8 +202,7 @@ impl Keyed {
     ) -> Result<bool, StoreError> {
         let item = &task.entry.item;
         let record = item.reading.record();
-        // A record that an operator released is held again instead.
-        let Some(topic) = self.consume.dead_letters.as_deref().filter(|_| !item.released) else {
+        let Some(topic) = self.dead_letter_topic(item) else {
             return Ok(false);
         };
         if retry.is_some() && !self.gives_up_probe(task, response).await? {
@@ -162,17 +229,11 @@ impl Keyed {
         task: &Task<Item>,
         response: Option<&Response>,
     ) -> Result<bool, StoreError> {
-        let is_poison = response.is_some_and(|response| {
-            response.status == UNPROCESSABLE && response.kind == FailureKind::Rejected
-        });
-        if !is_poison || !self.shared().scheduler.may_give_up(task) {
+        if !is_poison(response) || !self.shared().scheduler.may_give_up(task) {
             return Ok(false);
         }
 
-        let record = task.entry.item.reading.record();
-        let is_buffered = self.shared().scheduler.has_successor(task);
-        let has_successor = is_buffered
-            || self.persist(record.partition, || self.retries.has_successor(record)).await?;
+        let has_successor = self.has_successor(task).await?;
         Ok(has_successor && self.shared().scheduler.give_up(task, self.now()))
     }
 
@@ -190,9 +251,7 @@ impl Keyed {
         }
 
         match retry {
-            Some(_) => {
-                self.consume.observer.observe(Observation::Retried(record.partition, failure))
-            }
+            Some(_) => self.consume.observer.retried(record, failure),
             None => self.consume.report_held(record, failure).await,
         }
         Ok(Outcome::Stored)

@@ -11,14 +11,14 @@ mod stall;
 use super::batch::Consume;
 use super::ports::Reading;
 use crate::clock::Clock;
-use crate::inbox::ports::{DueRecord, Record, RetryStore};
+use crate::inbox::ports::{Decisions, DueRecord, Record, RetryStore};
 use crate::store::StoreError;
 use domain_core::inbox::schedule::{Assignment, Entry, Origin, Policy, Scheduler, Task};
 use domain_core::instant::MonotonicInstant;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either, select};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use stall::Stall;
+use stall::{Blocker, Stall};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::pin::pin;
@@ -85,6 +85,9 @@ struct Shared {
     last_failure: String,
     /// Whether `last_failure` was the receiver's rejection of an event.
     is_rejecting: bool,
+    blocker: Option<Blocker>,
+    /// When the receiver's `Retry-After` ends, as the stall's text gives it.
+    throttled_until: Option<String>,
     /// Partitions with an attempt that got no response since the last success. They are reported as
     /// stalled even if too few keys have failed to open the circuit.
     unanswered: BTreeSet<Assignment>,
@@ -115,6 +118,7 @@ struct Run<'a> {
     topic: &'a str,
     partition: i32,
     feed: &'a dyn Feed,
+    decisions: Decisions,
     draining: bool,
     fetch: Option<BoxFuture<'a, Vec<Record>>>,
     load: Option<BoxFuture<'a, Result<Vec<DueRecord>, StoreError>>>,
@@ -138,6 +142,8 @@ impl Keyed {
             mailboxes: BTreeMap::new(),
             last_failure: String::new(),
             is_rejecting: false,
+            blocker: None,
+            throttled_until: None,
             unanswered: BTreeSet::new(),
             store_failed_at: BTreeMap::new(),
         });
@@ -155,6 +161,13 @@ impl Keyed {
         feed: &dyn Feed,
         stop: impl Future<Output = ()>,
     ) -> Result<(), StoreError> {
+        let mut stop = pin!(stop);
+        let decisions = self.consume.decisions(topic, partition).boxed();
+        let decisions = match select(decisions, stop.as_mut()).await {
+            Either::Left((decisions, _)) => decisions?,
+            Either::Right(_) => return Ok(()),
+        };
+
         let assignment = self.shared().scheduler.assign();
         let mut run = Run {
             keyed: self,
@@ -162,6 +175,7 @@ impl Keyed {
             topic,
             partition,
             feed,
+            decisions,
             draining: false,
             fetch: None,
             load: None,
@@ -171,7 +185,6 @@ impl Keyed {
             stall: Stall::default(),
         };
 
-        let mut stop = pin!(stop);
         poll_fn(|context| {
             if !run.draining && stop.as_mut().poll(context).is_ready() {
                 (run.draining, run.fetch, run.load) = (true, None, None);
@@ -295,6 +308,11 @@ impl Run<'_> {
     fn push_fetched(&mut self, records: Vec<Record>) {
         self.fetch = None;
         for record in records {
+            if self.decisions.contains(&record) {
+                self.keyed.shared().scheduler.skip(self.assignment, record.offset);
+                continue;
+            }
+
             let untried =
                 DueRecord { record, attempts: None, failing_for: Duration::ZERO, released: false };
             self.push(Origin::Fetched, untried);
@@ -366,6 +384,8 @@ impl Drop for Run<'_> {
         shared.scheduler.revoke(self.assignment);
         shared.mailboxes.remove(&self.assignment);
         shared.unanswered.remove(&self.assignment);
+        shared.blocker.take_if(|blocker| blocker.partition == self.partition);
+
         // The other partitions take over the freed capacity and the next deadline.
         shared.mailboxes.values().for_each(|(_, waker)| waker.wake_by_ref());
     }

@@ -6,7 +6,7 @@
 
 use super::{Run, Shared};
 use crate::inbox::consume::ports::Observation;
-use crate::inbox::ports::Outstanding;
+use crate::inbox::ports::{Outstanding, THROTTLED};
 use crate::store::StoreError;
 use domain_core::inbox::schedule::{Origin, Pause};
 use futures_util::FutureExt as _;
@@ -28,6 +28,14 @@ pub(super) struct Stall<'a> {
     outstanding: Option<Outstanding>,
     query: Option<BoxFuture<'a, Result<Outstanding, StoreError>>>,
     next_query: Duration,
+}
+
+/// A rejected record with later records of its key behind it. Only a skip lets the open circuit
+/// breaker try those.
+pub(super) struct Blocker {
+    pub(super) key: Vec<u8>,
+    pub(super) partition: i32,
+    pub(super) offset: i64,
 }
 
 impl Stall<'_> {
@@ -114,14 +122,25 @@ impl Run<'_> {
 fn explain(pause: Pause, shared: &Shared) -> String {
     let last_failure = &shared.last_failure;
     match pause {
-        Pause::Throttled => format!(
-            "the receiver asked for a pause ({last_failure}); delivery resumes automatically"
-        ),
-        Pause::CircuitOpen if shared.is_rejecting => format!(
-            "the circuit breaker is open ({last_failure}); fix the receiver or, if it is right to reject these events, \
-             skip one so that the next event of its key is sent (`countersign inbox list --retrying`, then \
-             `countersign inbox skip`)"
-        ),
+        Pause::Throttled => {
+            let end = shared.throttled_until.as_deref().unwrap_or("its end");
+            format!(
+                "{THROTTLED} ({last_failure}); delivery resumes automatically at {end}, \
+                 or sooner if you pause and then unpause the subscription"
+            )
+        }
+        Pause::CircuitOpen if shared.is_rejecting => match &shared.blocker {
+            Some(Blocker { partition, offset, .. }) => format!(
+                "the circuit breaker is open ({last_failure}); fix the receiver or, if it is right \
+                 to reject these events, skip the record at offset {offset} of partition \
+                 {partition} so that the next event of its key is sent \
+                 (`countersign inbox list --retrying`, then `countersign inbox skip`)"
+            ),
+            None => format!(
+                "the circuit breaker is open ({last_failure}); fix the receiver if it should \
+                 accept these events. Delivery resumes automatically once it accepts any event"
+            ),
+        },
         Pause::CircuitOpen => format!(
             "the circuit breaker is open ({last_failure}); \
              delivery resumes automatically once that is fixed"

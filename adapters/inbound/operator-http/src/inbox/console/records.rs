@@ -101,7 +101,7 @@ async fn find(context: &Context, id: &str) -> Result<Failed, ErrorPage> {
             let summary = html! { p.why {
                 (badge("RETRYING")) " "
                 @if let Some(event) = &retry.event_id { "event " (retries::event(event, retry.details.as_ref())) ", " }
-                "next attempt due " (timestamp(&retry.retry_at))
+                "next attempt due " (retries::next_attempt(&retry.retry_at, timestamp))
             } };
             return Ok(Failed {
                 state: RecordState::Retrying,

@@ -8,7 +8,8 @@ use crate::console::page::{command, timestamp};
 use crate::console::table::{aggregate_link, event_link, table, time};
 use application_core::operator::Principal;
 use application_core::operator::ports::HeldRecord;
-use library_operator_api::attempts::{FailedAttempt, RecordDetails, RetryLine, RetryList};
+use library_operator_api::attempts::{FailedAttempt, OVERDUE, RecordDetails, RetryLine, RetryList};
+use library_operator_api::timestamp::is_past;
 use maud::{Markup, html};
 
 /// A page of the matching records in backoff; nothing if there are none.
@@ -27,6 +28,11 @@ pub(crate) fn section(who: &Principal, params: &Params, list: &RetryList) -> Mar
 /// status.
 pub(crate) fn attempts(failures: &[FailedAttempt]) -> Markup {
     html! { @for failure in failures.iter().rev() { p.attempt { (time(&failure.at)) " " (failure.reason) } } }
+}
+
+/// When a record is attempted next. `show` renders a time that has not passed yet.
+pub(crate) fn next_attempt(retry_at: &str, show: fn(&str) -> Markup) -> Markup {
+    html! { @if is_past(retry_at) { (OVERDUE) } @else { (show(retry_at)) } }
 }
 
 /// A stored record's event id. Another service's event has no page here, so it is not a link.
@@ -62,10 +68,10 @@ fn row(who: &Principal, retry: &RetryLine) -> Markup {
         td.line { details {
             summary { (details.failures.last().map_or("Details", |latest| latest.reason.as_str())) }
             (attempts(&details.failures))
-            p.fine { "Attempts counted against the retry schedule: " (retry.attempts) ". The next is due " (timestamp(&retry.retry_at)) }
+            p.fine { "Attempts counted against the retry schedule: " (retry.attempts) ". The next is due " (next_attempt(&retry.retry_at, timestamp)) }
             p.fine { @if let Some(contract) = &details.contract { (contract) ", " } "record " code { (retry.record) } }
         } }
-        td.wide { (time(&retry.retry_at)) }
+        td.wide { (next_attempt(&retry.retry_at, time)) }
         td.actions { @for (form, action) in &actions { @if action.unavailable.is_none() { a href=(form) { (action.name) } } } }
     } }
 }

@@ -6,6 +6,7 @@ use crate::console::page::timestamp;
 use crate::console::table::table;
 use crate::history::console::search::{consumer, outcome};
 use crate::inbox::console::record_actions::{RecordState, remedies};
+use crate::inbox::console::retries::next_attempt;
 use application_core::operator::Principal;
 use domain_core::consumption::Consumption;
 use domain_core::trouble::State;
@@ -62,7 +63,7 @@ fn row(one: &SubscriptionDelivery) -> Markup {
             @if let Some(at) = &one.retry_at {
                 // Only the timeline counts the attempts.
                 // `attempts` omits those during an outage, so it can be lower.
-                "Next attempt due " (timestamp(at))
+                "Next attempt due " (next_attempt(at, timestamp))
             } @else if let Some(at) = &one.at { (timestamp(at)) }
         }
     } }

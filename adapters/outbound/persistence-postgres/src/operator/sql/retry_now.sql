@@ -9,4 +9,9 @@ WITH due AS (
                FOR NO KEY UPDATE SKIP LOCKED)
     RETURNING 1
 )
-SELECT (SELECT count(*) FROM due), EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1)
+SELECT (SELECT count(*) FROM due) AS records,
+       EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1) AS is_known,
+       -- A member that waits for a `Retry-After` has the words $6 in its report.
+       EXISTS (SELECT FROM countersign.inbox_partition
+                WHERE consumer_id = $1 AND strpos(reason, $6) > 0
+                  AND reported_at > clock_timestamp() - interval '1 minute') AS is_throttled

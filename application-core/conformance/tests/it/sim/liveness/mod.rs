@@ -188,6 +188,7 @@ impl Simulation {
                 let failed = state.store.heads().filter(|row| row.state != RecordState::Queued);
                 for event in Vec::from_iter(failed.take(count).map(|row| row.event)) {
                     state.store.applied.insert(event, now);
+                    state.decided.insert(event);
                     state.finish(plan, event);
                 }
             }

@@ -46,6 +46,8 @@ pub(crate) enum Bug {
     HeldKeysAreNotFailing,
     PagesWithoutWork,
     WaitsForAHungProbe,
+    ForgetsDeadLetters,
+    RefetchesStoredRecords,
 }
 
 #[derive(Debug, Clone)]

@@ -10,7 +10,8 @@ use super::{MINUTE, RETRY_AFTER, SECOND, Simulation};
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::{DeadLetters, Observation, Observer};
 use application_core::inbox::ports::{
-    ApplyError, FailedAttempt, HoldOutcome, Inbox, Later, Received, Record, Response,
+    ApplyError, Decisions, FailedAttempt, Fingerprint, HoldOutcome, Inbox, Later, Received, Record,
+    Response,
 };
 use application_core::store::StoreError;
 use domain_core::inbox::schedule::FailureKind;
@@ -58,6 +59,12 @@ impl Simulation {
         let (key, process) = (plan.events[event].key, state.owner(plan, event));
         let is_next = state.unfinished[&key].first().is_none_or(|first| event <= *first);
         state.require(is_next, || format!("order: event {event} overtook another"));
+
+        // A restart must undo neither a dead letter nor a backoff.
+        let is_unfinished = state.unfinished[&key].contains(&event);
+        state.require(is_unfinished, || format!("Finality: event {event} was sent again"));
+        let retry_at = state.store.keys.get(&key).and_then(|rows| rows[0].retry_at);
+        state.require(retry_at <= Some(now), || format!("Backoff: event {event} was sent early"));
 
         let own = &state.processes[process];
         let is_parallel = own.streak.open_since.is_some()
@@ -159,6 +166,37 @@ impl Inbox for Simulation {
             error: ApplyError::Later(Later("failed".to_owned())),
             response: self.response(failure),
         })
+    }
+
+    async fn dead_lettered(&self, record: &Record, _: &Trouble) -> Result<(), StoreError> {
+        self.reach_database().await?;
+        let (plan, _, mut state) = self.parts();
+        let event = record.offset as usize;
+        state.decided.insert(event);
+
+        // A stored record is finished only when it is discarded.
+        if !state.store.contains(plan.events[event].key, event) {
+            state.finish(plan, event);
+        }
+        Ok(())
+    }
+
+    async fn decisions(&self, _: &str, partition: i32) -> Result<Decisions, StoreError> {
+        self.reach_database().await?;
+        let (plan, _, state) = self.parts();
+        let number = partition as usize;
+
+        let mut events = Vec::new();
+        if !plan.has(Bug::ForgetsDeadLetters) {
+            events.extend(state.decided.iter().copied());
+        }
+        if !plan.has(Bug::RefetchesStoredRecords) {
+            events.extend(state.store.keys_of(number).flatten().map(|row| row.event));
+        }
+
+        events.retain(|event| *event >= state.partitions[number].committed);
+        let records = events.into_iter().map(|event| self.record(event));
+        Ok(records.map(|record| (record.offset, Fingerprint::of(&record))).collect())
     }
 
     async fn apply(&self, _: &[Arc<Received>]) -> Result<Vec<Answer>, ApplyError> {

@@ -28,6 +28,8 @@ pub(super) struct State {
     pub(super) store: Store,
     /// Each key's events that are neither accepted, dead-lettered nor skipped.
     pub(super) unfinished: BTreeMap<usize, BTreeSet<usize>>,
+    /// The events whose dead letter or skip the store has recorded.
+    pub(super) decided: BTreeSet<usize>,
     pub(super) failed_events: BTreeSet<usize>,
     pub(super) failed_keys: BTreeSet<usize>,
     pub(super) partitions: Vec<Partition>,

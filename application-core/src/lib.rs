@@ -8,6 +8,8 @@
 mod advice;
 mod audit;
 mod borrowing;
+#[doc(hidden)]
+pub mod catalog;
 pub mod clock;
 pub mod debezium;
 mod deprecated;

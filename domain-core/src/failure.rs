@@ -3,17 +3,18 @@
 //! Invariant: a reason has a bounded length and contains no payload or secret, so it can be stored,
 //! logged and displayed unchanged.
 
+use crate::severity::code;
 use std::time::Duration;
 
 /// The code of a failure that a broker quota caused. It is not a [`FailureClass`], because released
 /// programs match that enum exhaustively and reject stored names that they do not know.
-pub const THROTTLED: &str = "THROTTLED";
+pub const THROTTLED: &str = code::THROTTLED;
 /// The start of such a failure's reason.
 const QUOTA_REASON: &str = "a broker quota delays requests";
 
 /// Declares an enum with conversions to and from the stable names that are stored and displayed.
 macro_rules! named {
-    ($(#[$meta:meta])* $name:ident { $($(#[$variant_meta:meta])* $variant:ident = $text:literal,)+ }) => {
+    ($(#[$meta:meta])* $name:ident { $($(#[$variant_meta:meta])* $variant:ident = $text:expr,)+ }) => {
         $(#[$meta])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum $name {
@@ -63,39 +64,39 @@ named!(
     /// Why a record was not delivered.
     FailureClass {
         /// The contract or its version is not known here.
-        InvalidContract = "INVALID_CONTRACT",
+        InvalidContract = code::INVALID_CONTRACT,
         /// The payload does not satisfy its schema.
-        InvalidPayload = "INVALID_PAYLOAD",
+        InvalidPayload = code::INVALID_PAYLOAD,
         /// The broker refused the record's content.
-        RecordRefused = "RECORD_REFUSED",
+        RecordRefused = code::RECORD_REFUSED,
         /// The stored row contradicts itself: hash, key or identity differs.
-        RecordIntegrity = "RECORD_INTEGRITY",
+        RecordIntegrity = code::RECORD_INTEGRITY,
         /// The record exceeds a size limit.
-        RecordTooLarge = "RECORD_TOO_LARGE",
+        RecordTooLarge = code::RECORD_TOO_LARGE,
         /// The event is too old to be sent automatically, so an operator must decide.
-        TooOld = "TOO_OLD",
+        TooOld = code::TOO_OLD,
         /// The destination does not exist.
-        DestinationMissing = "DESTINATION_MISSING",
+        DestinationMissing = code::DESTINATION_MISSING,
         /// The destination no longer matches its binding.
-        DestinationChanged = "DESTINATION_CHANGED",
+        DestinationChanged = code::DESTINATION_CHANGED,
         /// The acknowledgement names another destination.
-        DestinationMismatch = "DESTINATION_MISMATCH",
+        DestinationMismatch = code::DESTINATION_MISMATCH,
         /// The principal lacks permission for the destination.
-        Unauthorized = "UNAUTHORIZED",
+        Unauthorized = code::UNAUTHORIZED,
         /// The broker rejected the credentials.
-        AuthenticationFailed = "AUTHENTICATION_FAILED",
+        AuthenticationFailed = code::AUTHENTICATION_FAILED,
         /// The TLS handshake failed.
-        TlsFailed = "TLS_FAILED",
+        TlsFailed = code::TLS_FAILED,
         /// The provisioning evidence has expired or does not match the cluster.
-        EvidenceRefused = "EVIDENCE_REFUSED",
+        EvidenceRefused = code::EVIDENCE_REFUSED,
         /// The broker cannot be reached or cannot serve now.
-        BrokerUnavailable = "BROKER_UNAVAILABLE",
+        BrokerUnavailable = code::BROKER_UNAVAILABLE,
         /// The deadline expired.
-        DeadlineExceeded = "DEADLINE_EXCEEDED",
+        DeadlineExceeded = code::DEADLINE_EXCEEDED,
         /// The client was closed or replaced.
-        ClientClosed = "CLIENT_CLOSED",
+        ClientClosed = code::CLIENT_CLOSED,
         /// An unclassified error.
-        Unknown = "UNKNOWN_PROVIDER_FAILURE",
+        Unknown = code::UNKNOWN_PROVIDER_FAILURE,
     }
 );
 

@@ -1,8 +1,7 @@
-//! The severity of each code that operators see.
+//! The problem codes that operators see, each with its severity.
 //!
 //! Invariant: `countersign status`, the console and the alert rules all follow [`SEVERITIES`].
-//! `xtask/tests/operations.rs` checks that it has every code, and generates the rules' lists from
-//! it.
+//! `xtask/tests/operations.rs` checks that each code has a runbook, and generates the rules' lists.
 
 use crate::failure::named;
 use Severity::{Notice, Page, Ticket};
@@ -20,87 +19,102 @@ named!(
     }
 );
 
-/// Every code. A failure class is a finding only when it stalls a partition; single failed events
-/// are `TROUBLE`.
-pub const SEVERITIES: &[(&str, Severity)] = &[
-    ("ADOPTION_QUARANTINE", Page),
-    ("ADOPTION_STALLED", Page),
-    ("ADOPTION_TRIGGER", Page),
-    ("AUTHENTICATION_FAILED", Page),
-    ("BACKLOG_AGE", Page),
-    ("BACKLOG_BYTES", Page),
-    ("BACKLOG_EVENTS", Page),
-    ("BACKLOG_GROWTH", Page),
-    ("BROKER_UNAVAILABLE", Page),
-    ("CDC_CONNECTOR_DOWN", Page),
-    ("CDC_DRIFT", Page),
-    ("CDC_LAG", Page),
-    ("CDC_SHADOW_FAILED", Ticket),
-    ("CDC_WAL_RETAINED", Page),
-    ("CERTIFICATE_EXPIRING", Ticket),
-    ("CITUS_UNGUARDED", Page),
-    ("CLIENT_CLOSED", Page),
-    ("CLUSTER_CHANGED", Page),
-    ("CONSUMER_LAG", Ticket),
-    ("CONSUMER_WAITS", Page),
-    ("CONTRACT_FAILING", Page),
-    ("CUTOVER_STALLED", Page),
-    ("DATABASE_COPY", Page),
-    ("DATABASE_READ_ONLY", Page),
-    ("DATA_GAP_SUSPECTED", Page),
-    ("DEADLINE_EXCEEDED", Page),
-    ("DEAD_LETTER", Ticket),
-    ("DELIVERY_RETRIED", Ticket),
-    ("DELIVERY_STALLED", Page),
-    ("DESTINATION_CHANGED", Page),
-    ("DESTINATION_MISMATCH", Page),
-    ("DESTINATION_MISSING", Page),
-    ("DOWN", Page),
-    ("EVENTS_MISSING", Page),
-    ("EVIDENCE_REFUSED", Page),
-    ("FENCED", Ticket),
-    ("FROZEN", Ticket),
-    ("HANDOVER_WAITS", Page),
-    ("INBOX_KEEPS_ALL", Ticket),
-    ("INDETERMINATE", Ticket),
-    ("INVALID_CONTRACT", Page),
-    ("INVALID_PAYLOAD", Page),
-    ("JOB_STALLED", Ticket),
-    ("LEASE_LAPSED", Ticket),
-    ("LOG_TRUNCATED", Page),
-    ("NOTHING_PUBLISHED", Page),
-    ("NO_SOCKET", Ticket),
-    ("NO_TOKEN", Notice),
-    ("OPEN_TRANSACTION", Ticket),
-    ("PAUSE_NEARS_RETENTION", Ticket),
-    ("RECONCILIATION_STALLED", Page),
-    ("RECORDS_HELD", Ticket),
-    ("RECORD_INTEGRITY", Page),
-    ("RECORD_REFUSED", Page),
-    ("RECORD_TOO_LARGE", Page),
-    ("RELAY_STARTING", Notice),
-    ("SCHEMA_MISSING", Page),
-    ("SECRETS_REFUSED", Ticket),
-    ("SILENT", Page),
-    ("STORE_AWAY", Page),
-    ("STORE_REFUSED", Ticket),
-    ("SUBSCRIPTION_FAILING", Page),
-    ("SUBSCRIPTION_PAUSED", Ticket),
-    ("SUBSCRIPTION_UNSERVED", Ticket),
-    ("TASK_FAILED", Page),
-    ("THROTTLED", Notice),
-    ("TLS_FAILED", Page),
-    ("TOKEN_KEYS_AWAY", Ticket),
-    ("TOO_OLD", Page),
-    ("TOPIC_NOT_DURABLE", Notice),
-    ("TOPIC_RECREATED", Ticket),
-    ("TROUBLE", Ticket),
-    ("UNAUTHORIZED", Page),
-    ("UNEXPLAINED_RECORDS", Page),
-    ("UNKNOWN_PROVIDER_FAILURE", Page),
-    ("UNVERIFIED_EVENTS", Ticket),
-    ("VERIFICATION_PENDING", Ticket),
-];
+/// Defines a constant for each code, and lists them all in [`SEVERITIES`].
+macro_rules! codes {
+    ($($code:ident: $severity:ident,)+) => {
+        /// The problem codes. Each is also the name of its runbook.
+        pub mod code {
+            $(
+                #[doc = concat!("See `runbooks/", stringify!($code), ".md`.")]
+                pub const $code: &str = stringify!($code);
+            )+
+        }
+
+        /// Every code. A failure class is a finding only when it stalls a partition; single failed
+        /// events are `TROUBLE`.
+        pub const SEVERITIES: &[(&str, Severity)] = &[$((code::$code, $severity)),+];
+    };
+}
+
+codes! {
+    ADOPTION_QUARANTINE: Page,
+    ADOPTION_STALLED: Page,
+    ADOPTION_TRIGGER: Page,
+    AUTHENTICATION_FAILED: Page,
+    BACKLOG_AGE: Page,
+    BACKLOG_BYTES: Page,
+    BACKLOG_EVENTS: Page,
+    BACKLOG_GROWTH: Page,
+    BROKER_UNAVAILABLE: Page,
+    CDC_CONNECTOR_DOWN: Page,
+    CDC_DRIFT: Page,
+    CDC_LAG: Page,
+    CDC_SHADOW_FAILED: Ticket,
+    CDC_WAL_RETAINED: Page,
+    CERTIFICATE_EXPIRING: Ticket,
+    CITUS_UNGUARDED: Page,
+    CLIENT_CLOSED: Page,
+    CLUSTER_CHANGED: Page,
+    CONSUMER_LAG: Ticket,
+    CONSUMER_WAITS: Page,
+    CONTRACT_FAILING: Page,
+    CUTOVER_STALLED: Page,
+    DATABASE_COPY: Page,
+    DATABASE_READ_ONLY: Page,
+    DATA_GAP_SUSPECTED: Page,
+    DEADLINE_EXCEEDED: Page,
+    DEAD_LETTER: Ticket,
+    DELIVERY_RETRIED: Ticket,
+    DELIVERY_STALLED: Page,
+    DESTINATION_CHANGED: Page,
+    DESTINATION_MISMATCH: Page,
+    DESTINATION_MISSING: Page,
+    DOWN: Page,
+    EVENTS_MISSING: Page,
+    EVIDENCE_REFUSED: Page,
+    FENCED: Ticket,
+    FROZEN: Ticket,
+    HANDOVER_WAITS: Page,
+    INBOX_KEEPS_ALL: Ticket,
+    INDETERMINATE: Ticket,
+    INVALID_CONTRACT: Page,
+    INVALID_PAYLOAD: Page,
+    JOB_STALLED: Ticket,
+    LEASE_LAPSED: Ticket,
+    LOG_TRUNCATED: Page,
+    NOTHING_PUBLISHED: Page,
+    NO_SOCKET: Ticket,
+    NO_TOKEN: Notice,
+    OPEN_TRANSACTION: Ticket,
+    PAUSE_NEARS_RETENTION: Ticket,
+    RECONCILIATION_STALLED: Page,
+    RECORDS_HELD: Ticket,
+    RECORD_INTEGRITY: Page,
+    RECORD_REFUSED: Page,
+    RECORD_TOO_LARGE: Page,
+    RELAY_STARTING: Notice,
+    SCHEMA_MISSING: Page,
+    SECRETS_REFUSED: Ticket,
+    SILENT: Page,
+    STORE_AWAY: Page,
+    STORE_REFUSED: Ticket,
+    SUBSCRIPTION_FAILING: Page,
+    SUBSCRIPTION_PAUSED: Ticket,
+    SUBSCRIPTION_UNSERVED: Ticket,
+    TASK_FAILED: Page,
+    THROTTLED: Notice,
+    TLS_FAILED: Page,
+    TOKEN_KEYS_AWAY: Ticket,
+    TOO_OLD: Page,
+    TOPIC_NOT_DURABLE: Notice,
+    TOPIC_RECREATED: Ticket,
+    TROUBLE: Ticket,
+    UNAUTHORIZED: Page,
+    UNEXPLAINED_RECORDS: Page,
+    UNKNOWN_PROVIDER_FAILURE: Page,
+    UNVERIFIED_EVENTS: Ticket,
+    VERIFICATION_PENDING: Ticket,
+}
 
 impl Severity {
     /// The severity of a code. An unknown code, which a later release may report, is a ticket.

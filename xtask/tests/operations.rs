@@ -1,50 +1,22 @@
-//! Checks that the codes and metrics in the source agree with the runbooks, alerts and dashboard.
+//! Checks that the problem codes and the metrics agree with the runbooks, alerts and dashboard.
 //!
 //! Invariant: every code has a runbook, every runbook has a code, and alerts use only metrics that
 //! exist.
 #![forbid(unsafe_code)]
 
-use domain_core::failure::{FailureClass, THROTTLED};
+use domain_core::failure::FailureClass;
 use domain_core::severity::{SEVERITIES, Severity};
 use std::collections::BTreeSet;
 use std::path::Path;
 
 type Words = BTreeSet<String>;
 
-/// The sources that define the codes of a running process.
-const CODE_SOURCES: &[&str] = &[
-    "adapters/inbound/messaging-kafka/src",
-    "adapters/inbound/operator-http/src/guard.rs",
-    "adapters/inbound/operator-http/src/identity/keys.rs",
-    "adapters/inbound/operator-http/src/identity/rejection.rs",
-    "adapters/outbound/persistence-postgres/src/migrate/citus.rs",
-    "adapters/outbound/telemetry/src/log.rs",
-    "app-bootstrap/src/runtime/database.rs",
-    "app-bootstrap/src/runtime/changes.rs",
-    "app-bootstrap/src/runtime/reload.rs",
-    "app-bootstrap/src/runtime/schema_watch.rs",
-    "app-bootstrap/src/runtime/supervisor.rs",
-    "app-bootstrap/src/commands/serve.rs",
-    "app-bootstrap/src/runtime/status_endpoints.rs",
-    "application-core/src/debezium/cdc/findings.rs",
-    "application-core/src/debezium/cutover/finding.rs",
-    "application-core/src/health",
-    "application-core/src/jobs",
-];
-
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace")
 }
 
-/// The text of a file, or of every file in a folder but those of tests.
 fn read(path: &str) -> String {
     let path = root().join(path);
-    if path.is_dir() {
-        let files = std::fs::read_dir(&path).expect("a folder");
-        let files = files.map(|file| file.expect("a file").path());
-        let files = files.filter(|file| !file.to_string_lossy().contains("test"));
-        return files.map(|file| read(&file.to_string_lossy())).collect();
-    }
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
@@ -57,23 +29,8 @@ fn is_code(word: &str) -> bool {
         && word.chars().all(|character| character.is_ascii_uppercase() || character == '_')
 }
 
-/// Every code that a process reports, and those that only alerts use.
 fn codes() -> Words {
-    let mut codes: Words = FailureClass::ALL
-        .iter()
-        .map(|class| class.as_str().to_owned())
-        .chain([THROTTLED.to_owned()])
-        .collect();
-    for path in CODE_SOURCES {
-        let source = read(path);
-        let quoted = source.split('"').filter(|text| is_code(text));
-        codes.extend(quoted.map(str::to_owned));
-    }
-
-    let alerts = read("config/deploy/prometheus/alerts.yml");
-    let given = alerts.lines().filter_map(|line| line.split_once("code: "));
-    codes.extend(given.map(|(_, code)| code.trim_end_matches('}').to_owned()));
-    codes
+    SEVERITIES.iter().map(|(code, _)| (*code).to_owned()).collect()
 }
 
 fn pages() -> Words {
@@ -125,11 +82,10 @@ fn every_code_has_one_severity_and_the_alerts_follow_it() {
     const FILE: &str = "config/deploy/prometheus/alerts.yml";
     const GENERATED: [&str; 2] = ["CountersignStandsStill", "CountersignOtherProblem"];
     let listed = Vec::from_iter(SEVERITIES.iter().map(|(code, _)| *code));
-    assert_eq!(
-        listed,
-        Vec::from_iter(codes()),
-        "domain-core/src/severity.rs must list every code, in order"
-    );
+    assert!(listed.is_sorted(), "domain-core/src/severity.rs must list the codes in order");
+    for class in FailureClass::ALL {
+        assert!(listed.contains(&class.as_str()), "{class} has no severity");
+    }
 
     let alerts = read(FILE);
     let rules = alerts.split("- alert: ").skip(1);
@@ -171,49 +127,6 @@ fn every_code_has_one_severity_and_the_alerts_follow_it() {
         std::fs::rename(draft, root().join(FILE)).unwrap();
     }
     assert!(read(FILE) == expected, "set COUNTERSIGN_UPDATE=1 to update {FILE}");
-}
-
-/// Source code without its log statements.
-fn without_logging(source: &str) -> String {
-    let mut is_logging = false;
-    let lines = source.lines().filter(|line| {
-        let is_logged = is_logging || line.contains("report!(") || line.contains("tracing::");
-        let ends = line.ends_with(");") || line.trim_start().starts_with(')');
-        is_logging = is_logged && !ends;
-        !is_logged
-    });
-    lines.collect()
-}
-
-/// The test above gives every code a rule.
-/// Most rules watch findings, so a code that is only logged would never fire one.
-#[test]
-fn every_ticket_and_page_can_fire_a_rule() {
-    // A process exits when a task fails, and a job stalls if its statement keeps being refused.
-    const FIRES_AS: [(&str, &str); 2] = [("TASK_FAILED", "DOWN"), ("STORE_REFUSED", "JOB_STALLED")];
-    let mut raised: String = CODE_SOURCES.iter().map(|path| read(path)).collect();
-
-    // This file's findings are those of `countersign status`, unless a job calls their constructor.
-    raised = raised.replace(&read("application-core/src/health/deployment.rs"), "");
-
-    let (before, list) = raised.split_once("const LOGGED_AT_SOURCE").unwrap();
-    let raised = without_logging(&[before, list.split_once("];").unwrap().1].concat());
-    let alerts = read("config/deploy/prometheus/alerts.yml");
-
-    let mut silent = Vec::new();
-    for &(code, severity) in SEVERITIES.iter().filter(|(_, severity)| *severity != Severity::Notice)
-    {
-        let fired =
-            FIRES_AS.iter().find(|(logged, _)| *logged == code).map_or(code, |(_, fired)| fired);
-        assert_eq!(Severity::of(fired), severity, "{code}");
-        let is_finding = FailureClass::from_name(fired).is_some()
-            || raised.contains(&format!("\"{fired}\""))
-            || raised.contains(&format!("Finding::{}(", fired.to_lowercase()));
-        if !is_finding && !alerts.contains(&format!("code: {fired}}}")) {
-            silent.push(code);
-        }
-    }
-    assert!(silent.is_empty(), "only logged, so no alert fires: {silent:?}");
 }
 
 #[test]

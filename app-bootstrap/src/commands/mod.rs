@@ -3,7 +3,6 @@
 //! The commands themselves are in `inbound-cli`, except those that belong to one format's crate.
 
 mod adopt;
-mod append_rules;
 mod cdc;
 mod cutover;
 #[cfg(feature = "demo")]

@@ -7,9 +7,8 @@
 
 use crate::config::{Profile, keys};
 use anyhow::{Context as _, Error, anyhow, bail, ensure};
-use application_core::wire::{
-    DestinationOptions, Format, RegistrySchema, SchemaId, SchemaPin, SchemaType,
-};
+use application_core::catalog::Catalog;
+use application_core::wire::{Format, RegistrySchema, SchemaId, SchemaPin, SchemaType};
 use contracts::Contract;
 use contracts::command::withdrawal_advice;
 use inbound_cli::{AddContract, print_line, print_stderr};
@@ -34,7 +33,7 @@ pub(crate) enum PublishMode {
 
 /// A contract version that is sent in a registry format.
 pub(super) struct Registration<'c> {
-    pub(super) contract: &'c Contract,
+    contract: &'c Contract,
     subject: String,
     schema: RegistrySchema,
 }
@@ -126,16 +125,22 @@ fn is_self_contained(schema: &Value) -> bool {
         && inner.all(is_self_contained)
 }
 
-/// The destinations' options, with the ids of the contract versions that are not pinned yet.
-pub(super) async fn options(
+/// Gives the versions of a desired catalog their registry schemas.
+pub(super) fn add_schemas(catalog: &mut Catalog, registrations: &[Registration<'_>]) {
+    for registration in registrations {
+        catalog.add_registry_schema(&key(registration.contract), registration.schema.clone());
+    }
+}
+
+/// Looks up the ids of the contract versions that are not pinned yet, by destination.
+pub(super) async fn new_pins(
     profile: &Profile,
     store: &PostgresStore,
-    contracts: &[Contract],
+    mut registrations: Vec<Registration<'_>>,
     mode: PublishMode,
-) -> anyhow::Result<BTreeMap<String, DestinationOptions>> {
-    let mut options = profile.destination_options();
+) -> anyhow::Result<BTreeMap<String, Vec<SchemaPin>>> {
     let pins = store.schema_pins().await?;
-    let mut registrations = registrations(profile, contracts)?;
+    let mut new_pins = BTreeMap::<_, Vec<_>>::new();
 
     // The registry checks each version against the earlier ones.
     registrations.sort_by_key(|registration| registration.contract.version.value());
@@ -143,15 +148,7 @@ pub(super) async fn options(
     for mut registration in registrations {
         let pin = registration.pin_in(&pins);
         let registers = mode == PublishMode::Register;
-        ensure!(
-            pin.is_none_or(|pin| is_same_text(&pin.schema, &registration.schema)
-                && (&pin.schema.message, &pin.schema.references)
-                    == (&registration.schema.message, &registration.schema.references)),
-            "{} is already published with another registry schema; publish the change as a new version",
-            registration.contract.stem()
-        );
-
-        if mode == PublishMode::Offline || pin.is_some() && !registers {
+        if pin.is_some() && !registers {
             continue;
         }
 
@@ -191,12 +188,12 @@ pub(super) async fn options(
 
         if pin.is_none() {
             registration.schema.subject = Some(registration.subject);
-            let destination = options.entry(registration.contract.destination.to_string());
+            let destination = new_pins.entry(registration.contract.destination.to_string());
             let pin = SchemaPin::new(key(registration.contract), id, registration.schema);
-            destination.or_default().new_pins.push(pin);
+            destination.or_default().push(pin);
         }
     }
-    Ok(options)
+    Ok(new_pins)
 }
 
 /// The rules of a pinned schema, or `None` if its id no longer names it. A registry may have
@@ -209,7 +206,7 @@ pub(super) async fn pinned_rules(
         let subject = pin.schema.subject.as_deref();
         let (found, rules) = registry.by_id_with_rules(SchemaId::Number(pin.id), subject).await?;
         let is_same = match subject {
-            _ if is_same_text(&found, &pin.schema) => true,
+            _ if found.has_same_text(&pin.schema) => true,
             Some(subject) => registry.id_of(subject, &pin.schema, false).await? == pin.id,
             None => false,
         };
@@ -220,19 +217,6 @@ pub(super) async fn pinned_rules(
         Err(RegistryError::NotFound) => Ok(None),
         result => result,
     }
-}
-
-/// Compares two schemas and their references, regardless of the references' versions.
-fn is_same_text(one: &RegistrySchema, other: &RegistrySchema) -> bool {
-    let parse = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text));
-    let texts = |schema: &RegistrySchema| {
-        let references = schema
-            .references
-            .iter()
-            .map(|reference| (reference.name.clone(), parse(&reference.schema)));
-        (parse(&schema.schema), BTreeMap::from_iter(references))
-    };
-    texts(one) == texts(other)
 }
 
 /// The contracts that need a schema id, each with its subject.

@@ -15,7 +15,7 @@ use crate::runtime::process::{raise_file_limit, worker_name};
 use crate::runtime::reload::{NewDestinations, Reloader};
 use crate::runtime::status_endpoints::StatusEndpoints;
 use crate::runtime::{
-    Host, ManagedBroker, RelayOptions, Runtime, nats, operator_endpoint, unused_partitions,
+    Host, ManagedBroker, RelayOptions, Runtime, audit, nats, operator_endpoint, unused_partitions,
 };
 use anyhow::Context as _;
 use application_core::health::HealthMonitor;
@@ -97,14 +97,10 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
         failure = runtime.supervisor.failure() => return Err(failure.into()),
     };
 
-    let _operator_api = operator_endpoint::start(
-        profile,
-        &stores.operators,
-        &runtime,
-        &descriptor,
-        profile.installation(),
-    )
-    .await?;
+    let _operator_api =
+        operator_endpoint::start(profile, &stores.operators, &runtime, profile.installation())
+            .await?;
+    audit::settings(stores.auditing(profile), &runtime.worker, &descriptor).await;
 
     // Start the tasks. If any of them dies, the process shuts down.
     let live = reloader.profile();

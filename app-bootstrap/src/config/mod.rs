@@ -7,6 +7,7 @@
 //! Invariant: a [`Profile`] has passed every check that needs no connection, and all errors are
 //! reported together with their line numbers. Loading opens no file but the profile.
 
+mod catalog;
 mod cdc;
 mod certificates;
 mod formats;

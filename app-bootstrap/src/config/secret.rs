@@ -41,8 +41,18 @@ pub enum SecretError {
     NoText(String),
 }
 
-fn variable_hint(name: &str) -> &'static str {
-    if name.starts_with('$') { "; write its name without `$`" } else { "" }
+fn variable_hint(name: &str) -> String {
+    if name.starts_with('$') {
+        return "; write its name without `$`".to_owned();
+    }
+
+    match [".env.local", ".env"].into_iter().find(|file| PathBuf::from(file).is_file()) {
+        Some(file) => format!(
+            "; countersign does not read {file}, \
+             so export its variables first: `set -a; . ./{file}; set +a`"
+        ),
+        None => String::new(),
+    }
 }
 
 fn cause(kind: ErrorKind) -> String {

@@ -6,6 +6,7 @@
 
 use crate::config::{Secret, Setting, Value};
 use domain_core::hashing::Sha256Digest;
+use domain_core::severity::code;
 use secrecy::ExposeSecret as _;
 use std::time::Duration;
 
@@ -60,7 +61,7 @@ impl Changes {
     pub(super) fn reject(&mut self, part: &str, error: &anyhow::Error, repeat: bool) {
         if self.rejected.replace(self.last_poll) != Some(self.last_poll) || repeat {
             tracing::warn!(
-                code = "SECRETS_REFUSED",
+                code = code::SECRETS_REFUSED,
                 part,
                 "the changed secrets or settings do not work, so the previous ones stay in use: {error:#}"
             );

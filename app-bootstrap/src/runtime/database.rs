@@ -7,6 +7,7 @@ use crate::config::{self, Environment, Part, Profile, Secret, keys};
 use crate::runtime::development_mark;
 use crate::runtime::process::ProcessTimer;
 use anyhow::Context as _;
+use application_core::catalog::compare_topics;
 use application_core::clock::Timer as _;
 use application_core::health::HealthMonitor;
 use application_core::relay::{Observation, Observer as _};
@@ -55,6 +56,12 @@ impl Stores {
     /// Uses one pool for everything.
     pub(crate) fn shared(store: &Arc<PostgresStore>) -> Self {
         Self { relay: Arc::clone(store), operators: Arc::clone(store), inboxes: Arc::clone(store) }
+    }
+
+    /// The pool for the process's own audit entries. Without an operator endpoint, the operators'
+    /// URL may be meant for the CLI alone.
+    pub(crate) fn auditing(&self, profile: &Profile) -> &PostgresStore {
+        if profile.operators.is_some() { &self.operators } else { &self.relay }
     }
 
     /// Waits until the database is available, and checks that this profile may relay from it.
@@ -159,20 +166,8 @@ pub(crate) fn operator_url(profile: &Profile) -> (&'static str, &Secret) {
 /// Rejects a profile whose topics differ from the published ones, because it would send events to
 /// the wrong topic.
 pub(crate) fn check_topics(profile: &Profile, published: &[Destination]) -> anyhow::Result<()> {
-    let find = |id: &str| published.iter().find(|destination| destination.name == id);
-    let errors = profile.destinations.iter().filter_map(|destination| {
-        let topic = &find(destination.id.as_str())?.topic;
-        (*topic != destination.topic).then(|| {
-            let key = if profile.uses_jetstream() { "stream/subject" } else { "topic" };
-            format!(
-                "destinations.{}.{key} is {}, \
-                 but the database binds this destination to {topic}; correct the \
-                 profile, or run `countersign contracts publish` to switch topics",
-                destination.id, destination.topic
-            )
-        })
-    });
-    let errors: Vec<_> = errors.collect();
+    let differences = compare_topics(&profile.desired_destinations(), published);
+    let errors = Vec::from_iter(differences.iter().map(ToString::to_string));
     anyhow::ensure!(errors.is_empty(), errors.join("\n"));
 
     Ok(())
@@ -184,8 +179,7 @@ fn quarter(profile: &Profile) -> u32 {
     profile.max_connections() / 4
 }
 
-/// A value that does not start like a PostgreSQL URL. The parser's error would blame its ports and
-/// parameters.
+/// A common mistake in a PostgreSQL URL. The parser's error would blame its ports and parameters.
 #[derive(Debug, thiserror::Error)]
 enum NotAUrl {
     #[error(
@@ -198,6 +192,15 @@ enum NotAUrl {
         "not a URL such as postgres://USER:PASSWORD@HOST:5432/DATABASE; it must start with postgres://"
     )]
     Scheme,
+    #[error("a `#` in the password ends the URL; write it as %23")]
+    NumberSign,
+}
+
+/// Whether a `#` cuts the credentials short, so that the user would be taken for the host.
+fn has_number_sign_in_credentials(url: &str) -> bool {
+    let (_, rest) = url.split_once("://").unwrap_or_default();
+    rest.split_once('#')
+        .is_some_and(|(before, after)| !before.contains(['/', '?']) && after.contains('@'))
 }
 
 fn read_url(url: &Secret) -> anyhow::Result<SecretString> {
@@ -207,6 +210,7 @@ fn read_url(url: &Secret) -> anyhow::Result<SecretString> {
         Some('"' | '\'' | '`' | '“' | '‘') => NotAUrl::Quoted,
         Some('$') => NotAUrl::Variable,
         _ if !outbound_persistence_postgres::has_postgresql_scheme(text) => NotAUrl::Scheme,
+        _ if has_number_sign_in_credentials(text) => NotAUrl::NumberSign,
         _ => return Ok(url),
     };
     Err(mistake.into())

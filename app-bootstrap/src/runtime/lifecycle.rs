@@ -210,19 +210,31 @@ impl Runtime {
     /// # Errors
     /// If a task has died.
     pub(crate) async fn run(
+        self,
+        signals: Signals,
+        shutdown_timeout: Duration,
+        reload: impl Fn(),
+    ) -> anyhow::Result<()> {
+        self.run_until(signals, shutdown_timeout, reload, std::future::pending()).await
+    }
+
+    /// Like [`Self::run`], and also shuts down with the error that `interruption` returns.
+    pub(crate) async fn run_until(
         mut self,
         mut signals: Signals,
         shutdown_timeout: Duration,
         reload: impl Fn(),
+        interruption: impl Future<Output = anyhow::Error>,
     ) -> anyhow::Result<()> {
-        let result = loop {
-            tokio::select! {
-                request = signals.next() => match request {
-                    Request::Stop => break Ok(()),
-                    Request::Reload => reload(),
-                },
-                failure = self.supervisor.failure() => break Err(failure),
+        let requested = async {
+            while let Request::Reload = signals.next().await {
+                reload();
             }
+        };
+        let result = tokio::select! {
+            () = requested => Ok(()),
+            failure = self.supervisor.failure() => Err(failure.into()),
+            error = interruption => Err(error),
         };
 
         tracing::info!("stopping; waiting for in-flight batches");
@@ -242,6 +254,6 @@ impl Runtime {
         let mut last = self.health.take_log_entries();
         last.retain(|entry| entry.line.level != application_core::health::Level::Info);
         log_entries(last);
-        Ok(result.and(drained)?)
+        result.and(drained.map_err(Into::into))
     }
 }

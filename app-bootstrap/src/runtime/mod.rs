@@ -3,6 +3,7 @@
 //! Invariant: a task or thread that dies stops the process with its cause. The outbox's broker is
 //! known here only as a [`ManagedBroker`] or through the relay's port.
 
+pub(crate) mod audit;
 mod broker;
 mod certificates;
 mod changes;

@@ -1,24 +1,19 @@
-//! Starts the operator API and console, and writes the process's own audit entries.
+//! Starts the operator API and console.
 //!
 //! Invariant: the endpoint listens only where the profile says so, and every request for data needs
 //! a token.
 
-use crate::chain;
 use crate::config::Profile;
 use crate::runtime::Runtime;
-use crate::runtime::descriptor::Descriptor;
 use anyhow::Context as _;
 use application_core::health::{HealthMonitor, Reason};
-use application_core::operator::ports::{AuditFilter, OperatorStore as _, OperatorView as _};
 use application_core::operator::{Operators, Principal};
 use application_core::sessions;
 use application_core::sessions::Host;
-use domain_core::audit::AuditEntry;
 use domain_core::identity::OperatorId;
 use inbound_operator_http::api::findings::{Finding, Findings};
 use inbound_operator_http::{Authenticator, Installation, OperatorServer};
 use outbound_persistence_postgres::PostgresStore;
-use serde_json::json;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,7 +23,6 @@ pub(crate) async fn start(
     profile: &Profile,
     store: &Arc<PostgresStore>,
     runtime: &Runtime,
-    descriptor: &Descriptor,
     installation: Installation,
 ) -> anyhow::Result<Option<OperatorServer>> {
     let Some(configured) = &profile.operators else {
@@ -50,7 +44,6 @@ pub(crate) async fn start(
         .await
         .with_context(|| format!("operators.listen: cannot bind {}", configured.listen))?;
     tracing::info!(address = %server.address(), "operator API and console listening");
-    audit_settings(store, &runtime.worker, descriptor.settings_digest()).await;
 
     if let Some(token) = token {
         // The token bypasses the log, which may be shipped elsewhere.
@@ -83,46 +76,6 @@ fn findings(health: &Arc<HealthMonitor>) -> Findings {
         (found.about, wire)
     };
     Arc::new(move || health.report().reasons.into_iter().map(wire).collect())
-}
-
-/// Audits the settings digest if it differs from the last one audited.
-async fn audit_settings(store: &PostgresStore, worker: &str, settings: &str) {
-    let about = AuditFilter {
-        subject: Some("profile".to_owned()),
-        newest_first: true,
-        ..AuditFilter::default()
-    };
-    let details = json!({ "settings": settings }).to_string();
-    match store.audit(&about, None, 1).await.as_deref() {
-        Ok([last]) if last.entry.details == details => {}
-        _ => audit(store, worker, "use_profile", "profile", details).await,
-    }
-}
-
-/// Audits an action of the process itself. A failure is logged and does not undo the action.
-pub(crate) async fn audit(
-    store: &PostgresStore,
-    worker: &str,
-    act: &str,
-    subject: &str,
-    details: String,
-) {
-    let entry = AuditEntry {
-        operator: format!("serve:{worker}"),
-        act: act.to_owned(),
-        subject: subject.to_owned(),
-        details,
-        ..AuditEntry::default()
-    };
-
-    if let Err(error) = store.note(&entry).await {
-        tracing::warn!(
-            code = "STORE_REFUSED",
-            action = act,
-            "could not write to the audit log; the action took effect without an entry: {}",
-            chain(&error)
-        );
-    }
 }
 
 /// Trusts the configured issuer, or else generates one development token.

@@ -4,6 +4,7 @@
 //! Invariant: each [`Part`] reloads by itself and without its old value, so a part that is broken
 //! or rejected neither blocks its own repair nor that of another part.
 
+use super::audit;
 use super::broker::ManagedBroker;
 use super::certificates::Certificates;
 use super::changes::{self, Change, Changes, POLL_INTERVAL};
@@ -12,12 +13,12 @@ use super::descriptor::Descriptor;
 use super::intervals::capped;
 use super::lifecycle::Runtime;
 use super::live_profile::LiveProfile;
-use super::operator_endpoint::audit;
 use super::webhook::{callback, connect_client};
 use crate::config::{self, Part, Profile};
 use application_core::health::{About, Finding, HealthMonitor};
 use domain_core::failure::FailureClass;
 use domain_core::hashing::Sha256Digest;
+use domain_core::severity::code;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -91,6 +92,7 @@ impl Reloader {
             move |profile: &Profile, stores: &Stores, failing: &[Part]| {
                 certificates.refresh(profile, stores, failing, &metrics);
                 descriptor.set_certificates(certificates.clone());
+                certificates.mismatch()
             };
         report_certificates(&self.live.get(), &stores, &[]);
 
@@ -98,8 +100,10 @@ impl Reloader {
             let mut unannounced = BTreeSet::new();
             loop {
                 let (changed, failing) = self.poll(&stores, broker.as_ref()).await;
-                report_certificates(&self.live.get(), &stores, &failing);
-                health.set_findings("reload", Vec::from_iter(self.rejection()));
+                let mismatch = report_certificates(&self.live.get(), &stores, &failing);
+                health
+                    .set_findings("reload", self.rejection().into_iter().chain(mismatch).collect());
+
                 let secrets = changed.iter().filter(|part| **part != Part::Destinations);
                 unannounced.extend(secrets.map(Part::to_string));
                 if changed.contains(&Part::Destinations) {
@@ -112,9 +116,8 @@ impl Reloader {
                     let parts = Vec::from_iter(std::mem::take(&mut unannounced)).join(",");
                     tracing::info!(parts, "secrets reloaded");
                 }
-                if !changed.is_empty() && self.live.get().operators.is_some() {
-                    let details = "{}".to_owned();
-                    audit(&stores.operators, &worker, "renew_secrets", "secrets", details).await;
+                if !changed.is_empty() {
+                    audit::reload(stores.auditing(&self.live.get()), &worker).await;
                 }
             }
         });
@@ -126,7 +129,7 @@ impl Reloader {
         names.extend(self.file_error.is_rejected().then(|| "the profile".to_owned()));
 
         (!names.is_empty()).then(|| Finding {
-            code: "SECRETS_REFUSED",
+            code: code::SECRETS_REFUSED,
             about: About::Whole("profile"),
             stops: &[],
             text: format!(

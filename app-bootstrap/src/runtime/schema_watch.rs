@@ -4,6 +4,7 @@
 use super::intervals::IntervalTimer;
 use application_core::clock::Timer as _;
 use application_core::health::{About, Finding, HealthMonitor, Role};
+use domain_core::severity::code;
 use outbound_persistence_postgres::{PostgresStore, SchemaPresence};
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +60,7 @@ pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
         if let Some(text) = problem {
             vanished = true;
             let finding = Finding {
-                code: "SCHEMA_MISSING",
+                code: code::SCHEMA_MISSING,
                 about: About::Whole("database"),
                 stops: &[Role::Relay, Role::Append, Role::Consumer],
                 text,

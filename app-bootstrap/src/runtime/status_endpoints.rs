@@ -7,6 +7,7 @@ use crate::config::Profile;
 use crate::runtime::descriptor::Descriptor;
 use anyhow::Context as _;
 use application_core::health::{About, Finding, HealthMonitor, Role};
+use domain_core::severity::code;
 use inbound_operator_http::{Answer, Body, LocalServer, OperatorServer, Page, pages};
 use outbound_telemetry::Metrics;
 use std::sync::Arc;
@@ -58,7 +59,7 @@ impl StatusEndpoints {
                  set runtime-directory to a writable directory",
                 folder.display()
             );
-            let code = "NO_SOCKET";
+            let code = code::NO_SOCKET;
             let about = About::Whole("status socket");
             tracing::warn!(code, "{text}");
             health.set_findings("status socket", vec![Finding { code, about, stops: &[], text }]);

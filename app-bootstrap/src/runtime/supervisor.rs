@@ -1,6 +1,7 @@
 //! Owns named tasks, reports the first one that dies, and shuts down the rest.
 
 use super::panics::{self, Panic, TASK_NAME};
+use domain_core::severity::code;
 use std::collections::HashMap;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
@@ -90,7 +91,7 @@ impl Supervisor {
         };
 
         tracing::error!(
-            code = "TASK_FAILED",
+            code = code::TASK_FAILED,
             task = failure.task,
             cause = failure.cause,
             "a task died; shutting down"

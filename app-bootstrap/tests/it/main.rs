@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
+mod catalog;
 mod commands;
 mod debezium;
 mod health;
@@ -13,7 +14,9 @@ mod journal;
 mod limits;
 mod mistakes;
 mod operator;
+mod pem;
 mod relay;
+mod roles;
 mod runtime;
 mod status;
 mod wire;

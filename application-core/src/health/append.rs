@@ -1,6 +1,7 @@
 //! Conditions in the database under which appends fail, although the relay works.
 
 use super::{About, Finding, Role};
+use domain_core::severity::code;
 
 /// Why applications cannot append. A freeze is reported with the backlog.
 #[doc(hidden)]
@@ -17,7 +18,7 @@ impl AppendObstacle {
     pub fn finding(&self) -> Finding {
         let (code, about, text) = match self {
             Self::ReadOnly(user) => (
-                "DATABASE_READ_ONLY",
+                code::DATABASE_READ_ONLY,
                 "database",
                 format!(
                     "default_transaction_read_only is on for database user {user}, so appends fail. If this server is being \
@@ -26,7 +27,7 @@ impl AppendObstacle {
                 ),
             ),
             Self::NothingPublished => (
-                "NOTHING_PUBLISHED",
+                code::NOTHING_PUBLISHED,
                 "outbox",
                 "no contracts are published, so appends fail; run `countersign contracts publish`"
                     .to_owned(),

@@ -1,12 +1,13 @@
 //! Findings that no single process can report, because they concern the whole deployment.
 
 use super::{About, Finding};
+use domain_core::severity::code;
 
 impl Finding {
     /// No relay is live.
     pub(crate) fn no_relay(unresolved: u64) -> Self {
         Self {
-            code: "DOWN",
+            code: code::DOWN,
             about: About::Whole("relays"),
             stops: &[],
             text: format!(
@@ -20,7 +21,7 @@ impl Finding {
     /// stall themselves.
     pub(crate) fn report_stalled(relays: &[&str]) -> Self {
         Self {
-            code: "JOB_STALLED",
+            code: code::JOB_STALLED,
             about: About::Whole("status report"),
             stops: &[],
             text: format!(
@@ -42,7 +43,7 @@ impl Finding {
         };
 
         Self {
-            code: "VERIFICATION_PENDING",
+            code: code::VERIFICATION_PENDING,
             about,
             stops: &[],
             text: format!(
@@ -55,7 +56,7 @@ impl Finding {
     /// Events are overdue, and a relay of their destination does not report its findings.
     pub(crate) fn unexplained_backlog(about: About, seconds: u64) -> Self {
         Self {
-            code: "BACKLOG_AGE",
+            code: code::BACKLOG_AGE,
             about,
             stops: &[],
             text: format!(
@@ -68,7 +69,7 @@ impl Finding {
     /// A paused destination has no lanes, so no relay reports that its topic is missing.
     pub(crate) fn topic_unseen(about: About, topic: &str, seconds: u64) -> Self {
         Self {
-            code: "DESTINATION_MISSING",
+            code: code::DESTINATION_MISSING,
             about,
             stops: &[],
             text: format!("no relay has found topic {topic} for {seconds} s"),
@@ -79,7 +80,7 @@ impl Finding {
     pub(crate) fn subscription_inactive(name: &str, reason: Option<&str>) -> Self {
         let reason = reason.map_or_else(String::new, |reason| format!(". Last report: {reason}"));
         Self {
-            code: "SUBSCRIPTION_UNSERVED",
+            code: code::SUBSCRIPTION_UNSERVED,
             about: About::Subscription(name.to_owned()),
             stops: &[],
             text: format!(
@@ -92,7 +93,7 @@ impl Finding {
     #[doc(hidden)]
     pub fn cdc_gap() -> Self {
         Self {
-            code: "DATA_GAP_SUSPECTED",
+            code: code::DATA_GAP_SUSPECTED,
             about: About::Whole("outbox"),
             stops: &[],
             text: "the CDC connector may have missed events, which are not counted below; \
@@ -104,7 +105,7 @@ impl Finding {
     /// A part of the status cannot be read, so its problems are unknown.
     pub(crate) fn unreadable(part: &'static str, reason: &str) -> Self {
         Self {
-            code: "STORE_REFUSED",
+            code: code::STORE_REFUSED,
             about: About::Whole(part),
             stops: &[],
             text: format!("cannot read the {part}, so their problems are not shown: {reason}"),

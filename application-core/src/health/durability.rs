@@ -2,13 +2,14 @@
 
 use super::{About, Finding};
 use domain_core::identity::LogicalDestinationId;
+use domain_core::severity::code;
 
 impl Finding {
     /// A destination's topic has settings that risk losing delivered records. Delivery continues.
     #[doc(hidden)]
     pub fn topic_not_durable(destination: LogicalDestinationId, warning: &str) -> Self {
         Self {
-            code: "TOPIC_NOT_DURABLE",
+            code: code::TOPIC_NOT_DURABLE,
             text: format!(
                 "{warning}. Change the topic, or accept a lower value with minimum-retention or \
                  minimum-replication-factor under [destinations.{destination}]"

@@ -4,13 +4,10 @@ use super::Role;
 use crate::advice::QUOTA_ADVICE;
 use domain_core::failure::THROTTLED;
 use domain_core::identity::LogicalDestinationId;
+use domain_core::severity::code;
 use serde::{Serialize, Serializer};
 use std::fmt;
 use std::time::Duration;
-
-/// The code for failed events.
-pub(super) const FAILED_EVENTS: &str = "TROUBLE";
-pub(crate) const RELAY_STARTING: &str = "RELAY_STARTING";
 
 /// A condition that operators should know about.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -54,7 +51,7 @@ impl Finding {
     #[doc(hidden)]
     pub fn relay_starting() -> Self {
         Self {
-            code: RELAY_STARTING,
+            code: code::RELAY_STARTING,
             about: About::CONSUMER_GROUPS,
             stops: &[Role::Relay],
             text: "the relay starts once the groups show that this database is not a copy"
@@ -75,7 +72,7 @@ impl Finding {
     /// Due events are not entering the outbox.
     pub(crate) fn schedule_stalled(reason: &str) -> Self {
         Self {
-            code: "DELIVERY_STALLED",
+            code: code::DELIVERY_STALLED,
             about: About::SCHEDULED_EVENTS,
             stops: &[],
             text: format!("{reason}; see `countersign scheduled list`"),
@@ -85,7 +82,7 @@ impl Finding {
     /// Events have failed and need an operator.
     pub(crate) fn failed_events(events: u64) -> Self {
         Self {
-            code: FAILED_EVENTS,
+            code: code::TROUBLE,
             about: About::Whole("outbox"),
             stops: &[],
             text: format!(
@@ -98,7 +95,7 @@ impl Finding {
     /// Some or all partitions of a subscription are stalled.
     pub fn subscription_stalled(name: &str, reasons: &[String]) -> Self {
         Self {
-            code: "CONSUMER_WAITS",
+            code: code::CONSUMER_WAITS,
             about: About::Subscription(name.to_owned()),
             stops: &[Role::Consumer],
             text: reasons.join("; "),
@@ -126,16 +123,16 @@ impl Finding {
     pub(crate) fn stall_code(reasons: &str) -> &'static str {
         let mut reasons = reasons.split("; ");
         if reasons.all(|reason| reason.starts_with(Self::OPEN_TRANSACTION)) {
-            "OPEN_TRANSACTION"
+            code::OPEN_TRANSACTION
         } else {
-            "CONSUMER_WAITS"
+            code::CONSUMER_WAITS
         }
     }
 
     /// Records of a subscription need an operator.
     pub fn records_held(name: &str, records: u64) -> Self {
         Self {
-            code: "RECORDS_HELD",
+            code: code::RECORDS_HELD,
             about: About::Subscription(name.to_owned()),
             stops: &[],
             text: format!(

@@ -1,13 +1,14 @@
 //! Findings about a copy of the database, and about subscriptions that were renamed or removed.
 
 use super::{About, Finding, Role};
+use domain_core::severity::code;
 
 impl Finding {
     /// Another copy of the database owns one of its consumer groups.
     #[doc(hidden)]
     pub fn database_copy(text: String) -> Self {
         Self {
-            code: "DATABASE_COPY",
+            code: code::DATABASE_COPY,
             about: About::Whole("database"),
             stops: &[Role::Relay, Role::Consumer],
             text,
@@ -18,7 +19,7 @@ impl Finding {
     #[doc(hidden)]
     pub fn subscription_unserved(name: &str, records: u64) -> Self {
         Self {
-            code: "SUBSCRIPTION_UNSERVED",
+            code: code::SUBSCRIPTION_UNSERVED,
             about: About::Subscription(name.to_owned()),
             stops: &[],
             text: format!(

@@ -22,7 +22,6 @@ mod subscription;
 
 #[doc(hidden)]
 pub use append::AppendObstacle;
-pub(crate) use finding::RELAY_STARTING;
 pub use finding::{About, Finding};
 #[doc(hidden)]
 pub use progress::{DELIVERY_LIMIT, LaneHead};

@@ -10,6 +10,7 @@ use domain_core::identity::LogicalDestinationId;
 use domain_core::instant::MonotonicInstant;
 use domain_core::lane::Lane;
 use domain_core::severity::Severity;
+use domain_core::severity::code;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -140,7 +141,7 @@ impl Progress {
                 let error = job.attempts.error.as_deref().unwrap_or_default();
                 Line {
                     level: Level::Warn,
-                    code: "STORE_REFUSED",
+                    code: code::STORE_REFUSED,
                     text: format!("{name}: a background job failed and will be retried: {error}"),
                 }
             })
@@ -183,7 +184,7 @@ impl Progress {
         others: &[&Finding],
         now: MonotonicInstant,
     ) -> Vec<(MonotonicInstant, Finding)> {
-        if others.iter().any(|other| other.code == "STORE_AWAY") {
+        if others.iter().any(|other| other.code == code::STORE_AWAY) {
             return Vec::new();
         }
 
@@ -192,7 +193,7 @@ impl Progress {
         for job in self.jobs.values().filter(|job| job.attempts.since.until(now) > limit) {
             let fact = format!("this background job has not succeeded for over {limit:?}");
             let about = About::Whole(job.name);
-            found.insert(about.clone(), job.attempts.finding("JOB_STALLED", about, &fact));
+            found.insert(about.clone(), job.attempts.finding(code::JOB_STALLED, about, &fact));
         }
 
         let limit = self.delivery_limit();
@@ -210,7 +211,7 @@ impl Progress {
                     "partition {} has pending events, and has delivered none for over {limit:?}",
                     lane.partition
                 );
-                attempts.finding("DELIVERY_STALLED", about, &fact)
+                attempts.finding(code::DELIVERY_STALLED, about, &fact)
             });
         }
         found.into_values().collect()

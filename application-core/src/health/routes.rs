@@ -4,8 +4,7 @@
 use super::{About, Finding, Role};
 use crate::relay::ports::{RouteProblem, RouteProblemKind};
 use domain_core::failure::FailureClass;
-
-const CLUSTER_CHANGED: &str = "CLUSTER_CHANGED";
+use domain_core::severity::code;
 
 pub(crate) fn finding(problem: &RouteProblem) -> Finding {
     let destination = &problem.destination;
@@ -15,7 +14,7 @@ pub(crate) fn finding(problem: &RouteProblem) -> Finding {
 
     let (code, stops, text): (_, &[Role], _) = match &problem.kind {
         RouteProblemKind::ClusterRefused { active, own } => (
-            CLUSTER_CHANGED,
+            code::CLUSTER_CHANGED,
             &[Role::Relay],
             format!(
                 "this destination is served on Kafka cluster {active}, so this process, which is connected to cluster \
@@ -24,7 +23,7 @@ pub(crate) fn finding(problem: &RouteProblem) -> Finding {
             ),
         ),
         RouteProblemKind::ClusterChanged { active, previous } => (
-            CLUSTER_CHANGED,
+            code::CLUSTER_CHANGED,
             &[],
             format!(
                 "events now go to Kafka cluster {active}, and earlier ones went to cluster {previous}. If that is \
@@ -33,7 +32,7 @@ pub(crate) fn finding(problem: &RouteProblem) -> Finding {
             ),
         ),
         RouteProblemKind::ClusterSplit { active, other } => (
-            CLUSTER_CHANGED,
+            code::CLUSTER_CHANGED,
             &[Role::Relay],
             format!(
                 "this destination is served on Kafka cluster {active}, but a relay of an earlier release sends some of \

@@ -4,7 +4,6 @@
 //! Invariant: every stall has a finding, which is logged once when it starts and once when it
 //! clears. A database outage is also logged when it shows a new cause.
 
-use super::finding::{FAILED_EVENTS, RELAY_STARTING};
 use super::progress::{LaneHead, Progress};
 use super::readiness::{Debounce, Readiness};
 use super::{About, Finding, LaneReport, Level, Line, LogEntry, Reason, Report, Role};
@@ -14,6 +13,7 @@ use domain_core::failure::{Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
 use domain_core::instant::MonotonicInstant;
 use domain_core::lane::Lane;
+use domain_core::severity::code;
 use domain_core::trouble::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,10 +31,14 @@ pub(super) const QUOTA: &str = "quota";
 const LOGGED_SINGLY: usize = 3;
 /// The most causes that are logged for one database outage.
 const LOGGED_CAUSES: usize = 8;
-const STORE_UNAVAILABLE: &str = "STORE_AWAY";
 /// The codes that their sources log, with more detail than the finding has.
-const LOGGED_AT_SOURCE: [&str; 5] =
-    ["DEAD_LETTER", "INBOX_KEEPS_ALL", "NO_SOCKET", "SECRETS_REFUSED", "TOKEN_KEYS_AWAY"];
+const LOGGED_AT_SOURCE: [&str; 5] = [
+    code::DEAD_LETTER,
+    code::INBOX_KEEPS_ALL,
+    code::NO_SOCKET,
+    code::SECRETS_REFUSED,
+    code::TOKEN_KEYS_AWAY,
+];
 
 /// The health of one process.
 #[derive(Debug, Default)]
@@ -249,7 +253,7 @@ impl HealthState {
         let mut found = Vec::new();
         if let Some((since, why)) = &self.store_outage {
             let finding = Finding {
-                code: STORE_UNAVAILABLE,
+                code: code::STORE_AWAY,
                 about: About::Whole("database"),
                 stops: &[Role::Relay, Role::Append],
                 text: format!("{why}. The relay retries automatically."),
@@ -276,7 +280,7 @@ impl HealthState {
             && active.until(now) > SILENCE
         {
             let finding = Finding {
-                code: "SILENT",
+                code: code::SILENT,
                 about: About::Whole("relay"),
                 stops: &[Role::Relay],
                 text: format!(
@@ -372,28 +376,28 @@ impl HealthState {
         let before = std::mem::take(&mut self.logged);
         let reasons = self.reasons(now);
         self.update_readiness(now, &reasons);
-        if reasons.iter().all(|reason| reason.finding.code != STORE_UNAVAILABLE) {
+        if reasons.iter().all(|reason| reason.finding.code != code::STORE_AWAY) {
             lines.extend(self.progress.take_log_lines().into_iter().map(LogEntry::from));
         }
 
         for Reason { finding, since, .. } in reasons {
             let key = (finding.code, finding.about.clone());
             // Events that failed in this process get their own lines below.
-            let detailed = finding.code == FAILED_EVENTS && !self.unlogged.is_empty();
+            let detailed = finding.code == code::TROUBLE && !self.unlogged.is_empty();
             let started = !before.contains_key(&key) && !detailed;
             if started && since.until(now) < LOG_DELAY || LOGGED_AT_SOURCE.contains(&finding.code) {
                 continue;
             }
 
             let line = |level| LogEntry::new(level, finding.code, &finding.about, &finding.text);
-            if finding.code == RELAY_STARTING && since.until(now) < SLOW_START {
+            if finding.code == code::RELAY_STARTING && since.until(now) < SLOW_START {
                 if !std::mem::replace(&mut self.is_start_logged, true) {
                     lines.push(line(Level::Info));
                 }
                 continue;
             }
 
-            let new_cause = finding.code == STORE_UNAVAILABLE
+            let new_cause = finding.code == code::STORE_AWAY
                 && self.logged_causes.len() < LOGGED_CAUSES
                 && self.logged_causes.insert(finding.text.clone());
             if started || new_cause {
@@ -404,7 +408,7 @@ impl HealthState {
 
         for ((code, about), since) in before {
             if !self.logged.contains_key(&(code, about.clone())) {
-                if code == STORE_UNAVAILABLE {
+                if code == code::STORE_AWAY {
                     self.logged_causes.clear();
                 }
                 let text =

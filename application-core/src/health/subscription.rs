@@ -6,6 +6,7 @@
 
 use super::{About, Finding};
 use crate::inbox::ports::PAUSED;
+use domain_core::severity::code;
 use serde::Deserialize;
 
 /// Fewer failing keys are poison messages rather than a failing receiver.
@@ -78,14 +79,14 @@ impl SubscriptionHealth {
             "the pause is pending: a process is finishing its requests, or runs release 0.1.5 or earlier and ignores it"
         };
         let text = format!("{fact}. Unread records wait in Kafka, whose retention continues");
-        ("SUBSCRIPTION_PAUSED", text)
+        (code::SUBSCRIPTION_PAUSED, text)
     }
 
     fn failures(&self) -> Option<(&'static str, String)> {
         // A subscription that is stalled or not served has its own finding.
         let mut reasons = self.reports.iter().flatten();
         if self.reports.is_empty()
-            || reasons.any(|reason| Finding::stall_code(reason) == "CONSUMER_WAITS")
+            || reasons.any(|reason| Finding::stall_code(reason) == code::CONSUMER_WAITS)
         {
             return None;
         }
@@ -97,17 +98,17 @@ impl SubscriptionHealth {
                 "{} keys have been failing for over 15 minutes, and {} recent records are stuck while {} were applied",
                 self.keys_failing_15m, self.recent_failing, self.recent_applied
             );
-            ("SUBSCRIPTION_FAILING", fact)
+            (code::SUBSCRIPTION_FAILING, fact)
         } else if self.keys_failing_5m >= MANY_KEYS {
             let keys = self.keys_failing_5m;
-            ("DELIVERY_RETRIED", format!("{keys} keys have been failing for over 5 minutes"))
+            (code::DELIVERY_RETRIED, format!("{keys} keys have been failing for over 5 minutes"))
         } else if self.longest_retry_seconds >= LONG_RETRY_SECONDS {
-            ("DELIVERY_RETRIED", "a record has been retried for over an hour".to_owned())
+            (code::DELIVERY_RETRIED, "a record has been retried for over an hour".to_owned())
         } else {
             return None;
         };
 
-        let effect = if code == "SUBSCRIPTION_FAILING" && self.has_held_keys() {
+        let effect = if code == code::SUBSCRIPTION_FAILING && self.has_held_keys() {
             "Held records wait for an operator, so fix the receiver and then run `countersign inbox retry --all`"
         } else {
             "Retries continue, and later records with the same keys wait"
@@ -118,18 +119,19 @@ impl SubscriptionHealth {
     fn incident(&self, incident: &Incident) -> Option<(&'static str, String)> {
         let Incident { code, detail, occurrences } = incident;
         Some(match code.as_str() {
-            "DEAD_LETTER" => (
-                "DEAD_LETTER",
+            code::DEAD_LETTER => (
+                code::DEAD_LETTER,
                 format!(
                     "records sent to the dead-letter topic: {occurrences}, the latest for {detail}. Fix the cause and replay \
                      that topic. This is reported until an hour after the last one"
                 ),
             ),
-            "INBOX_KEEPS_ALL" => {
-                ("INBOX_KEEPS_ALL", format!("inbox cleanup fails, so the table grows: {detail}"))
-            }
-            "PAUSE_NEARS_RETENTION" if self.paused_seconds.is_some() => (
-                "PAUSE_NEARS_RETENTION",
+            code::INBOX_KEEPS_ALL => (
+                code::INBOX_KEEPS_ALL,
+                format!("inbox cleanup fails, so the table grows: {detail}"),
+            ),
+            code::PAUSE_NEARS_RETENTION if self.paused_seconds.is_some() => (
+                code::PAUSE_NEARS_RETENTION,
                 format!("{detail}. Unpause the subscription, or raise the topic's retention"),
             ),
             _ => return None,

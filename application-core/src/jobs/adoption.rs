@@ -8,6 +8,7 @@ use crate::health::{About, Finding, Job, Role};
 use crate::relay::fast_polls::FastPolls;
 use crate::store::StoreError;
 use crate::watchdog::Liveness;
+use domain_core::severity::code;
 use std::time::Duration;
 
 /// The most latency that the queue adds to a row of an idle table.
@@ -93,7 +94,7 @@ async fn inspect(
 
 fn unadopted(tables: &[String]) -> Option<Finding> {
     (!tables.is_empty()).then(|| Finding {
-        code: "ADOPTION_TRIGGER",
+        code: code::ADOPTION_TRIGGER,
         about: About::UNADOPTED_TABLES,
         stops: &[],
         text: format!(
@@ -106,7 +107,7 @@ fn unadopted(tables: &[String]) -> Option<Finding> {
 
 fn missed_rows(tables: &[String]) -> Option<Finding> {
     (!tables.is_empty()).then(|| Finding {
-        code: "ADOPTION_TRIGGER",
+        code: code::ADOPTION_TRIGGER,
         about: About::MISSED_ROWS,
         stops: &[],
         text: format!(
@@ -122,9 +123,9 @@ fn missed_rows(tables: &[String]) -> Option<Finding> {
 pub fn adoption_findings(statuses: &[Status]) -> Vec<Finding> {
     type Check = fn(&Status) -> Option<String>;
     let checks: [(_, &[Role], Check); 3] = [
-        ("ADOPTION_TRIGGER", &[Role::Append], trigger),
-        ("ADOPTION_QUARANTINE", &[], quarantine),
-        ("ADOPTION_STALLED", &[], stalled),
+        (code::ADOPTION_TRIGGER, &[Role::Append], trigger),
+        (code::ADOPTION_QUARANTINE, &[], quarantine),
+        (code::ADOPTION_STALLED, &[], stalled),
     ];
 
     let findings = checks.into_iter().filter_map(|(code, stops, check)| {

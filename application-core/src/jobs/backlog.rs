@@ -5,6 +5,7 @@ use crate::health::{About, Finding, Job, Role};
 use crate::jobs::ports::Depth;
 use crate::operator::ports::Fence;
 use domain_core::capacity::{BacklogQuota, BacklogSample, CapacityBreach, breaches};
+use domain_core::severity::code;
 use domain_core::trouble::State;
 use std::time::Duration;
 
@@ -64,7 +65,7 @@ impl BackgroundJobs {
 fn limit_exceeded(breach: CapacityBreach, limits: &BacklogQuota, now: &BacklogSample) -> Finding {
     let (code, stops, text): (_, &[Role], _) = match breach {
         CapacityBreach::Unresolved => (
-            "BACKLOG_EVENTS",
+            code::BACKLOG_EVENTS,
             &[Role::Append],
             format!(
                 "more than {} events are unresolved (backlog.maximum-events)",
@@ -72,7 +73,7 @@ fn limit_exceeded(breach: CapacityBreach, limits: &BacklogQuota, now: &BacklogSa
             ),
         ),
         CapacityBreach::OldestAge => (
-            "BACKLOG_AGE",
+            code::BACKLOG_AGE,
             &[],
             format!(
                 "the oldest unresolved event is older than {:?} (backlog.maximum-age)",
@@ -80,7 +81,7 @@ fn limit_exceeded(breach: CapacityBreach, limits: &BacklogQuota, now: &BacklogSa
             ),
         ),
         CapacityBreach::Growth => (
-            "BACKLOG_GROWTH",
+            code::BACKLOG_GROWTH,
             &[],
             format!(
                 "the backlog grows by more than {} events per second (backlog.maximum-growth)",
@@ -88,7 +89,7 @@ fn limit_exceeded(breach: CapacityBreach, limits: &BacklogQuota, now: &BacklogSa
             ),
         ),
         CapacityBreach::StoreBytes => (
-            "BACKLOG_BYTES",
+            code::BACKLOG_BYTES,
             &[Role::Append],
             format!(
                 "the outbox tables use {} bytes, above the limit of {} (backlog.maximum-bytes)",
@@ -113,7 +114,7 @@ pub(crate) fn unverified(depth: &Depth) -> Option<Finding> {
     let events: u64 = groups.map(|(.., events)| events).sum();
 
     (events > 0).then(|| Finding {
-        code: "UNVERIFIED_EVENTS",
+        code: code::UNVERIFIED_EVENTS,
         about: About::Whole("outbox"),
         stops: &[],
         text: format!(
@@ -133,7 +134,7 @@ pub(crate) fn appends_frozen(by_cutover: bool) -> Finding {
     };
 
     Finding {
-        code: "FROZEN",
+        code: code::FROZEN,
         about: About::Whole("outbox"),
         stops: &[Role::Append],
         text: text.to_owned(),
@@ -151,7 +152,7 @@ pub(crate) fn paused(pause: &Fence) -> Option<Finding> {
     };
 
     Some(Finding {
-        code: "FENCED",
+        code: code::FENCED,
         about,
         stops: &[],
         text: format!(

@@ -5,6 +5,7 @@ use crate::operator::ports::OperatorView;
 use crate::store::StoreError;
 use crate::watchdog::Liveness;
 use domain_core::failure::FailureClass;
+use domain_core::severity::code;
 use std::collections::BTreeMap;
 
 /// One finding for each destination with a failing contract.
@@ -32,7 +33,7 @@ pub(crate) async fn findings(
     }
 
     let findings = destinations.into_iter().map(|(destination, contracts)| Finding {
-        code: "CONTRACT_FAILING",
+        code: code::CONTRACT_FAILING,
         about: About::Destination(destination),
         stops: &[],
         text: format!(

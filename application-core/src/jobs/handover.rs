@@ -8,6 +8,7 @@ use super::{BackgroundJobs, Observation};
 use crate::health::{About, Finding, Job};
 use crate::jobs::ports::{Handover, HandoverStore, PartitionOffsets, TopicInspector};
 use crate::store::StoreError;
+use domain_core::severity::code;
 use domain_core::topic::TopicIdentity;
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,7 +122,7 @@ fn remaining(offsets: &PartitionOffsets, target: i64, identity: &TopicIdentity) 
 
 fn waiting(destination: &str, reason: &Incomplete) -> Finding {
     Finding {
-        code: "HANDOVER_WAITS",
+        code: code::HANDOVER_WAITS,
         about: destination.parse().map_or(About::Whole("outbox"), About::Destination),
         stops: &[],
         text: format!(

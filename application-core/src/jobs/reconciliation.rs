@@ -11,6 +11,7 @@ use crate::jobs::ports::TopicInspector;
 use crate::operator::ports::reconciliation::{
     Account, ReconciliationStore, Stall, Step, WatchedTopic,
 };
+use domain_core::severity::code;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -139,12 +140,12 @@ pub(crate) fn findings(account: &Account) -> Vec<Finding> {
     });
 
     [
-        (account.missing, "EVENTS_MISSING", missing),
-        (account.unexplained, "UNEXPLAINED_RECORDS", unexplained),
+        (account.missing, code::EVENTS_MISSING, missing),
+        (account.unexplained, code::UNEXPLAINED_RECORDS, unexplained),
     ]
     .into_iter()
     .filter_map(|(count, code, text)| (count > 0).then_some((code, text)))
-    .chain(stalled.map(|text| ("RECONCILIATION_STALLED", text)))
+    .chain(stalled.map(|text| (code::RECONCILIATION_STALLED, text)))
     .map(|(code, text)| Finding { code, about: about.clone(), stops: &[], text })
     .chain(unverified)
     .collect()

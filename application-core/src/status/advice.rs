@@ -7,6 +7,7 @@
 use super::snapshot::Snapshot;
 use crate::health::About;
 use crate::operator::ports::status::ReportedFinding;
+use domain_core::severity::code;
 use domain_core::topic::StreamSubject;
 
 const WHY: &str = "--reference INCIDENT --reason TEXT";
@@ -38,76 +39,80 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
     let fixed = match finding.code.as_str() {
         _ if finding.is_about(&About::CONSUMER_GROUPS) => "A relay is waiting to start",
         _ if finding.is_about(&About::SCHEDULED_EVENTS) => "Scheduled events are overdue",
-        "DOWN" => "No relay is running",
-        "SILENT" => "A relay has stopped making progress",
-        "STORE_AWAY" => "A relay cannot reach the database",
-        "SCHEMA_MISSING" => "The outbox tables were dropped",
-        "CITUS_UNGUARDED" => "On Citus, a transaction can commit without its event",
-        "STORE_REFUSED" => "A part of the status cannot be read",
-        "DATABASE_COPY" => "This database is refused as a copy of another one",
-        "DATABASE_READ_ONLY" => "The database is read-only, so appends fail",
-        "NOTHING_PUBLISHED" => "No contract is published, so appends fail",
-        "BROKER_UNAVAILABLE" | "DEADLINE_EXCEEDED" if is_nats => "JetStream is unavailable",
-        "AUTHENTICATION_FAILED" if is_nats => "NATS rejects the relay's login",
-        "TLS_FAILED" if is_nats => "The TLS connection to NATS fails",
-        "BROKER_UNAVAILABLE" | "DEADLINE_EXCEEDED" => "Kafka is unavailable",
-        "AUTHENTICATION_FAILED" => "Kafka rejects the relay's login",
-        "TLS_FAILED" => "The TLS connection to Kafka fails",
-        "SECRETS_REFUSED" => "A relay has rejected changed secrets or settings",
-        "NO_SOCKET" => "A relay has no status socket",
-        "TOKEN_KEYS_AWAY" => "The keys for operator tokens cannot be loaded",
-        "THROTTLED" => "A Kafka quota slows delivery",
-        "TROUBLE" => "Failed events need an operator",
-        "UNVERIFIED_EVENTS" => "Some events have no proof of publication",
-        "FROZEN" => "Appends are frozen",
-        "BACKLOG_AGE" => "Events have been waiting too long",
-        "BACKLOG_EVENTS" | "BACKLOG_BYTES" => "The backlog exceeds its limit",
-        "BACKLOG_GROWTH" => "The backlog is growing",
-        "ADOPTION_TRIGGER" if finding.is_about(&About::MISSED_ROWS) => {
+        code::DOWN => "No relay is running",
+        code::SILENT => "A relay has stopped making progress",
+        code::STORE_AWAY => "A relay cannot reach the database",
+        code::SCHEMA_MISSING => "The outbox tables were dropped",
+        code::CITUS_UNGUARDED => "On Citus, a transaction can commit without its event",
+        code::STORE_REFUSED => "A part of the status cannot be read",
+        code::DATABASE_COPY => "This database is refused as a copy of another one",
+        code::DATABASE_READ_ONLY => "The database is read-only, so appends fail",
+        code::NOTHING_PUBLISHED => "No contract is published, so appends fail",
+        code::BROKER_UNAVAILABLE | code::DEADLINE_EXCEEDED if is_nats => "JetStream is unavailable",
+        code::AUTHENTICATION_FAILED if is_nats => "NATS rejects the relay's login",
+        code::TLS_FAILED if is_nats => "The TLS connection to NATS fails",
+        code::BROKER_UNAVAILABLE | code::DEADLINE_EXCEEDED => "Kafka is unavailable",
+        code::AUTHENTICATION_FAILED => "Kafka rejects the relay's login",
+        code::TLS_FAILED => "The TLS connection to Kafka fails",
+        code::SECRETS_REFUSED => "A relay has rejected changed secrets or settings",
+        code::NO_SOCKET => "A relay has no status socket",
+        code::TOKEN_KEYS_AWAY => "The keys for operator tokens cannot be loaded",
+        code::THROTTLED => "A Kafka quota slows delivery",
+        code::TROUBLE => "Failed events need an operator",
+        code::UNVERIFIED_EVENTS => "Some events have no proof of publication",
+        code::FROZEN => "Appends are frozen",
+        code::BACKLOG_AGE => "Events have been waiting too long",
+        code::BACKLOG_EVENTS | code::BACKLOG_BYTES => "The backlog exceeds its limit",
+        code::BACKLOG_GROWTH => "The backlog is growing",
+        code::ADOPTION_TRIGGER if finding.is_about(&About::MISSED_ROWS) => {
             "An adopted table may have unpublished rows"
         }
-        "ADOPTION_TRIGGER" if finding.is_about(&About::UNADOPTED_TABLES) => {
+        code::ADOPTION_TRIGGER if finding.is_about(&About::UNADOPTED_TABLES) => {
             "A new outbox table is not adopted"
         }
-        "ADOPTION_TRIGGER" => "An adopted table has lost its trigger",
-        "ADOPTION_QUARANTINE" => "An adopted table has quarantined rows",
-        "ADOPTION_STALLED" => "An adopted table needs attention",
-        "CUTOVER_STALLED" => "A cutover has stopped halfway",
-        "DATA_GAP_SUSPECTED" => "The CDC connector may have missed events",
+        code::ADOPTION_TRIGGER => "An adopted table has lost its trigger",
+        code::ADOPTION_QUARANTINE => "An adopted table has quarantined rows",
+        code::ADOPTION_STALLED => "An adopted table needs attention",
+        code::CUTOVER_STALLED => "A cutover has stopped halfway",
+        code::DATA_GAP_SUSPECTED => "The CDC connector may have missed events",
         code if code.starts_with("CDC_") => "A CDC connector needs attention",
         _ => "",
     };
 
     match finding.code.as_str() {
         _ if !fixed.is_empty() => format!("{fixed}."),
-        "DESTINATION_MISSING" if is_unserved(finding, snapshot) => {
+        code::DESTINATION_MISSING if is_unserved(finding, snapshot) => {
             format!("No relay serves {subject}.")
         }
-        "DESTINATION_MISSING" => format!("The {topic} of {subject} does not exist."),
-        "DESTINATION_CHANGED" => format!("The {topic} of {subject} has changed."),
-        "TOPIC_NOT_DURABLE" => format!("The {topic} of {subject} can lose records."),
-        "UNAUTHORIZED" if is_nats => format!("NATS denies access to {subject}."),
-        "UNAUTHORIZED" => format!("Kafka denies access to {subject}."),
-        "CLUSTER_CHANGED" => format!("The Kafka cluster of {subject} has changed."),
-        "HANDOVER_WAITS" => format!("The new partitions of {subject} wait for consumers."),
-        "CONTRACT_FAILING" => format!("Many recent events of {subject} have failed."),
-        "FENCED" | "SUBSCRIPTION_PAUSED" => format!("Delivery is paused for {subject}."),
-        "EVENTS_MISSING" => format!("Events are missing from {subject}."),
-        "UNEXPLAINED_RECORDS" => format!("The {topic} of {subject} has records without an event."),
-        "VERIFICATION_PENDING" => format!("The {topic} of {subject} is not verified yet."),
-        "RECONCILIATION_STALLED" => format!("New events of {subject} are not reconciled."),
-        "JOB_STALLED" => format!("A background job is stalled: {}.", finding.about),
-        "CONSUMER_WAITS" | "DELIVERY_STALLED" => format!("Delivery to {subject} is stalled."),
-        "OPEN_TRANSACTION" => format!("An open Kafka transaction blocks {subject}."),
-        "SUBSCRIPTION_FAILING" => format!("Many deliveries to {subject} are failing."),
-        "DELIVERY_RETRIED" => format!("Some deliveries to {subject} keep failing."),
-        "DEAD_LETTER" => format!("Records of {subject} were dead-lettered."),
-        "INBOX_KEEPS_ALL" => format!("The inbox of {subject} is not cleaned up."),
-        "PAUSE_NEARS_RETENTION" => format!("Kafka may delete unread records of {subject}."),
-        "RECORDS_HELD" => format!("Held records of {subject} need an operator."),
-        "SUBSCRIPTION_UNSERVED" => format!("No process serves {subject}."),
-        "LOG_TRUNCATED" => format!("Kafka deleted records before {subject} read them."),
-        "TOPIC_RECREATED" => format!("The {topic} of {subject} was recreated."),
+        code::DESTINATION_MISSING => format!("The {topic} of {subject} does not exist."),
+        code::DESTINATION_CHANGED => format!("The {topic} of {subject} has changed."),
+        code::TOPIC_NOT_DURABLE => format!("The {topic} of {subject} can lose records."),
+        code::UNAUTHORIZED if is_nats => format!("NATS denies access to {subject}."),
+        code::UNAUTHORIZED => format!("Kafka denies access to {subject}."),
+        code::CLUSTER_CHANGED => format!("The Kafka cluster of {subject} has changed."),
+        code::HANDOVER_WAITS => format!("The new partitions of {subject} wait for consumers."),
+        code::CONTRACT_FAILING => format!("Many recent events of {subject} have failed."),
+        code::FENCED | code::SUBSCRIPTION_PAUSED => format!("Delivery is paused for {subject}."),
+        code::EVENTS_MISSING => format!("Events are missing from {subject}."),
+        code::UNEXPLAINED_RECORDS => {
+            format!("The {topic} of {subject} has records without an event.")
+        }
+        code::VERIFICATION_PENDING => format!("The {topic} of {subject} is not verified yet."),
+        code::RECONCILIATION_STALLED => format!("New events of {subject} are not reconciled."),
+        code::JOB_STALLED => format!("A background job is stalled: {}.", finding.about),
+        code::CONSUMER_WAITS | code::DELIVERY_STALLED => {
+            format!("Delivery to {subject} is stalled.")
+        }
+        code::OPEN_TRANSACTION => format!("An open Kafka transaction blocks {subject}."),
+        code::SUBSCRIPTION_FAILING => format!("Many deliveries to {subject} are failing."),
+        code::DELIVERY_RETRIED => format!("Some deliveries to {subject} keep failing."),
+        code::DEAD_LETTER => format!("Records of {subject} were dead-lettered."),
+        code::INBOX_KEEPS_ALL => format!("The inbox of {subject} is not cleaned up."),
+        code::PAUSE_NEARS_RETENTION => format!("Kafka may delete unread records of {subject}."),
+        code::RECORDS_HELD => format!("Held records of {subject} need an operator."),
+        code::SUBSCRIPTION_UNSERVED => format!("No process serves {subject}."),
+        code::LOG_TRUNCATED => format!("Kafka deleted records before {subject} read them."),
+        code::TOPIC_RECREATED => format!("The {topic} of {subject} was recreated."),
         _ => format!("There is a problem with {subject}."),
     }
 }
@@ -135,17 +140,17 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
         _ if finding.is_about(&About::SCHEDULED_EVENTS) => {
             vec![step("scheduled list", "shows the overdue events first, with any failure")]
         }
-        "DOWN" => vec![preflight(), serve()],
-        "CITUS_UNGUARDED" => vec![step("migrate", "as the schema's owner: installs the guard")],
-        "DESTINATION_MISSING" if is_unserved(finding, snapshot) => vec![serve()],
-        "DESTINATION_MISSING" => {
+        code::DOWN => vec![preflight(), serve()],
+        code::CITUS_UNGUARDED => vec![step("migrate", "as the schema's owner: installs the guard")],
+        code::DESTINATION_MISSING if is_unserved(finding, snapshot) => vec![serve()],
+        code::DESTINATION_MISSING => {
             restore_topic(finding, snapshot).unwrap_or_else(|| vec![preflight()])
         }
-        "TROUBLE" | "CONTRACT_FAILING" => vec![
+        code::TROUBLE | code::CONTRACT_FAILING => vec![
             step("events causes", "groups them by cause, with each remedy"),
             step("events list", "lists them"),
         ],
-        "EVENTS_MISSING" => {
+        code::EVENTS_MISSING => {
             let list = step(format_args!("reconciliation list {only}"), "lists them");
             let repair = step(
                 format_args!("reconciliation repair {only} {WHY}"),
@@ -158,7 +163,7 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
             let verify = finding.destination.is_some().then_some(verify);
             [list, repair].into_iter().chain(verify).collect()
         }
-        "UNEXPLAINED_RECORDS" => vec![
+        code::UNEXPLAINED_RECORDS => vec![
             step(
                 format_args!("reconciliation list {only} --kind UNEXPLAINED"),
                 "lists the events whose transactions were lost",
@@ -168,22 +173,26 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
                 "only after you have repeated or compensated those transactions",
             ),
         ],
-        "VERIFICATION_PENDING" | "RECONCILIATION_STALLED" | "TOPIC_RECREATED" => {
+        code::VERIFICATION_PENDING | code::RECONCILIATION_STALLED | code::TOPIC_RECREATED => {
             vec![step("reconciliation status", "shows what is checked so far")]
         }
-        "FENCED" => vec![step(
+        code::FENCED => vec![step(
             format_args!("outbox unpause {only} {WHY}"),
             "once the reason for the pause is gone",
         )],
-        "FROZEN" if !snapshot.cutover.as_ref().is_some_and(|cutover| cutover.frozen) => vec![step(
-            format_args!("outbox unfreeze {WHY}"),
-            "once the reason for the freeze is gone",
-        )],
-        "FROZEN" | "CUTOVER_STALLED" => vec![step("cutover status", "shows the remaining steps")],
-        "RECORDS_HELD" => {
+        code::FROZEN if !snapshot.cutover.as_ref().is_some_and(|cutover| cutover.frozen) => {
+            vec![step(
+                format_args!("outbox unfreeze {WHY}"),
+                "once the reason for the freeze is gone",
+            )]
+        }
+        code::FROZEN | code::CUTOVER_STALLED => {
+            vec![step("cutover status", "shows the remaining steps")]
+        }
+        code::RECORDS_HELD => {
             vec![step(format_args!("inbox list {only}"), "lists them with their reasons")]
         }
-        "SUBSCRIPTION_FAILING"
+        code::SUBSCRIPTION_FAILING
             if snapshot
                 .health
                 .iter()
@@ -197,34 +206,34 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
                 step(format_args!("inbox retry --all {only} {WHY}"), "once the receiver is fixed"),
             ]
         }
-        "DELIVERY_RETRIED" | "SUBSCRIPTION_FAILING" => vec![
+        code::DELIVERY_RETRIED | code::SUBSCRIPTION_FAILING => vec![
             step(
                 format_args!("inbox list --retrying {only} --counts"),
                 "counts them by contract and cause",
             ),
             step(format_args!("subscriptions retry {name} {WHY}"), "once the receiver is fixed"),
         ],
-        "SUBSCRIPTION_PAUSED" | "PAUSE_NEARS_RETENTION" => vec![step(
+        code::SUBSCRIPTION_PAUSED | code::PAUSE_NEARS_RETENTION => vec![step(
             format_args!("subscriptions unpause {name} {WHY}"),
             "once the reason for the pause is gone",
         )],
-        "DEAD_LETTER" => vec![step(
+        code::DEAD_LETTER => vec![step(
             format_args!("replay count {name} --topic DEAD_LETTER_TOPIC {WHY}"),
             "previews their replay",
         )],
-        "HANDOVER_WAITS" => vec![subscriptions()],
-        "DATABASE_COPY" => vec![step(
+        code::HANDOVER_WAITS => vec![subscriptions()],
+        code::DATABASE_COPY => vec![step(
             "config show",
             "shows the database and topics in use; then choose a remedy above",
         )],
-        "SILENT" | "THROTTLED" | "DELIVERY_STALLED" | "RELAY_STARTING" => {
+        code::SILENT | code::THROTTLED | code::DELIVERY_STALLED | code::RELAY_STARTING => {
             vec![step("describe", "on the relay's host: shows its activity")]
         }
-        "UNVERIFIED_EVENTS" => {
+        code::UNVERIFIED_EVENTS => {
             vec![step("events list --state LEGACY_RECORDED_UNVERIFIED", "lists them")]
         }
         code if code.starts_with("ADOPTION_") => vec![step("adopt status", "shows each table")],
-        code if code.starts_with("CDC_") || code == "DATA_GAP_SUSPECTED" => {
+        code if code.starts_with("CDC_") || code == code::DATA_GAP_SUSPECTED => {
             vec![step("cdc verify", "checks the connector")]
         }
         code if code.starts_with("BACKLOG_") => {

@@ -12,31 +12,32 @@ use crate::operator::ports::status::{LiveRelay, PublishedDestination, ReportedFi
 use crate::relay::ports::{RouteProblem, RouteProblemKind};
 use domain_core::identity::LogicalDestinationId;
 use domain_core::severity::Severity;
+use domain_core::severity::code;
 
 /// The codes that are always derived from the store.
 /// A relay's copy can be 15 seconds old, and only supplies the age.
 const DERIVED: [&str; 21] = [
-    "ADOPTION_QUARANTINE",
-    "ADOPTION_STALLED",
-    "ADOPTION_TRIGGER",
-    "CITUS_UNGUARDED",
-    "CUTOVER_STALLED",
-    "DEAD_LETTER",
-    "DELIVERY_RETRIED",
-    "EVENTS_MISSING",
-    "FENCED",
-    "FROZEN",
-    "INBOX_KEEPS_ALL",
-    "PAUSE_NEARS_RETENTION",
-    "RECONCILIATION_STALLED",
-    "RECORDS_HELD",
-    "SUBSCRIPTION_FAILING",
-    "SUBSCRIPTION_PAUSED",
-    "SUBSCRIPTION_UNSERVED",
-    "TROUBLE",
-    "UNEXPLAINED_RECORDS",
-    "UNVERIFIED_EVENTS",
-    "VERIFICATION_PENDING",
+    code::ADOPTION_QUARANTINE,
+    code::ADOPTION_STALLED,
+    code::ADOPTION_TRIGGER,
+    code::CITUS_UNGUARDED,
+    code::CUTOVER_STALLED,
+    code::DEAD_LETTER,
+    code::DELIVERY_RETRIED,
+    code::EVENTS_MISSING,
+    code::FENCED,
+    code::FROZEN,
+    code::INBOX_KEEPS_ALL,
+    code::PAUSE_NEARS_RETENTION,
+    code::RECONCILIATION_STALLED,
+    code::RECORDS_HELD,
+    code::SUBSCRIPTION_FAILING,
+    code::SUBSCRIPTION_PAUSED,
+    code::SUBSCRIPTION_UNSERVED,
+    code::TROUBLE,
+    code::UNEXPLAINED_RECORDS,
+    code::UNVERIFIED_EVENTS,
+    code::VERIFICATION_PENDING,
 ];
 /// The age from which a pending event is overdue, if its relay cannot say why it waits.
 const OVERDUE_SECONDS: u64 = 60;
@@ -227,8 +228,8 @@ fn of_subscription(subscription: &SubscriptionStatus) -> Option<Finding> {
             return Some(Finding::subscription_unserved(name, subscription.stored));
         }
         "INACTIVE" => return Some(Finding::subscription_inactive(name, reason)),
-        "LOG_TRUNCATED" => "LOG_TRUNCATED",
-        "CLUSTER_CHANGED" => "CLUSTER_CHANGED",
+        code::LOG_TRUNCATED => code::LOG_TRUNCATED,
+        code::CLUSTER_CHANGED => code::CLUSTER_CHANGED,
         _ => Finding::stall_code(reason.unwrap_or_default()),
     };
 
@@ -239,15 +240,17 @@ fn of_subscription(subscription: &SubscriptionStatus) -> Option<Finding> {
 /// Whether another finding says the same more precisely.
 fn is_repeated(finding: &ReportedFinding, all: &[ReportedFinding]) -> bool {
     all.iter().any(|other| match finding.code.as_str() {
-        "CONSUMER_WAITS" => {
+        code::CONSUMER_WAITS => {
             other.about == finding.about && other.code != finding.code && other.text == finding.text
         }
-        "DELIVERY_RETRIED" | "SUBSCRIPTION_FAILING" => {
-            other.about == finding.about && other.code == "CONSUMER_WAITS"
+        code::DELIVERY_RETRIED | code::SUBSCRIPTION_FAILING => {
+            other.about == finding.about && other.code == code::CONSUMER_WAITS
         }
         // Only the relay that owns a lane knows why it is stalled.
-        "DELIVERY_STALLED" => other.about == finding.about && progress::explains_stall(&other.code),
-        "DATA_GAP_SUSPECTED" => {
+        code::DELIVERY_STALLED => {
+            other.about == finding.about && progress::explains_stall(&other.code)
+        }
+        code::DATA_GAP_SUSPECTED => {
             finding.about == "outbox" && other.code == finding.code && other.about != finding.about
         }
         _ => false,
@@ -263,10 +266,10 @@ fn is_harmless(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
         .filter(|subscription| Some(&subscription.consumer) == finding.subscription.as_ref());
     match finding.code.as_str() {
         // It is shown for an hour, and reconciliation reports the events that were lost.
-        "TOPIC_RECREATED" => accounts.any(|account| account.not_checked.is_none()),
+        code::TOPIC_RECREATED => accounts.any(|account| account.not_checked.is_none()),
         // A stopped consumer matters once an event waits for it. Its own last lag is out of date,
         // so only reconciliation can show that none does.
-        "SUBSCRIPTION_UNSERVED" => {
+        code::SUBSCRIPTION_UNSERVED => {
             subscriptions.all(|subscription| {
                 subscription.unread + subscription.stored == 0 && subscription.reason.is_none()
             }) && accounts.clone().any(|account| account.not_checked.is_none())
@@ -279,8 +282,8 @@ fn is_harmless(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
 /// Causes come before their effects, and a pause is removed last.
 fn rank(finding: &ReportedFinding) -> u8 {
     match finding.code.as_str() {
-        "DOWN" | "STORE_AWAY" | "DATABASE_COPY" => 0,
-        "FENCED" | "FROZEN" | "SUBSCRIPTION_PAUSED" => 4,
+        code::DOWN | code::STORE_AWAY | code::DATABASE_COPY => 0,
+        code::FENCED | code::FROZEN | code::SUBSCRIPTION_PAUSED => 4,
         code if code.starts_with("BACKLOG_") => 3,
         _ if finding.subscription.is_some() => 2,
         _ => 1,

@@ -5,6 +5,8 @@
 
 use super::Captured;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::RefUnwindSafe;
 
@@ -165,6 +167,21 @@ pub enum DecodeError {
 }
 
 impl RegistrySchema {
+    /// Compares the texts of two schemas and of their references, regardless of JSON formatting and
+    /// of the references' versions.
+    #[doc(hidden)]
+    pub fn has_same_text(&self, other: &Self) -> bool {
+        let parse = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text));
+        let texts = |schema: &Self| {
+            let references = schema
+                .references
+                .iter()
+                .map(|reference| (reference.name.clone(), parse(&reference.schema)));
+            (parse(&schema.schema), BTreeMap::from_iter(references))
+        };
+        texts(self) == texts(other)
+    }
+
     /// A schema without references.
     pub fn new(schema_type: SchemaType, schema: String) -> Self {
         Self {

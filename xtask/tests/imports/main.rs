@@ -15,9 +15,9 @@ use graph::{Graph, cycles};
 const LARGEST_CYCLE: usize = 3;
 
 /// The folders of application-core that are features. Its other modules are shared.
-const FEATURES: [&str; 10] = [
-    "debezium", "health", "history", "inbox", "jobs", "nats", "operator", "relay", "sessions",
-    "status",
+const FEATURES: [&str; 11] = [
+    "catalog", "debezium", "health", "history", "inbox", "jobs", "nats", "operator", "relay",
+    "sessions", "status",
 ];
 
 /// The production files of each crate, by its folder: their paths below `src/`, and their text.

@@ -9,6 +9,7 @@ use crate::member::Member;
 use crate::membership::Client;
 use application_core::inbox::consume::chain;
 use application_core::relay::ports::LONGEST_HORIZON;
+use domain_core::severity::code;
 use library_kafka::Options;
 use rdkafka::consumer::Consumer as _;
 use std::convert::Infallible;
@@ -42,7 +43,7 @@ impl Member {
             }
 
             let Err(reason) = self.delete_expired(client).await else {
-                self.note_incident("INBOX_KEEPS_ALL", None).await;
+                self.note_incident(code::INBOX_KEEPS_ALL, None).await;
                 retry = RETRY;
                 continue;
             };
@@ -51,7 +52,7 @@ impl Member {
                 report!(
                     self.status,
                     warn,
-                    "INBOX_KEEPS_ALL",
+                    code::INBOX_KEEPS_ALL,
                     reason,
                     "inbox cleanup skipped; the inbox table grows until this is fixed"
                 );
@@ -59,7 +60,7 @@ impl Member {
 
             // A single failure needs no operator, and an outage has its own finding.
             if retry > RETRY && self.status.stall_reasons().is_empty() {
-                self.note_incident("INBOX_KEEPS_ALL", Some(&reason)).await;
+                self.note_incident(code::INBOX_KEEPS_ALL, Some(&reason)).await;
             }
 
             turn.reset_after(retry);

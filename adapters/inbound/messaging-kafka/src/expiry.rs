@@ -4,6 +4,7 @@ use crate::member::Member;
 use crate::membership::Client;
 use crate::session::Session;
 use crate::sync::lock;
+use domain_core::severity::code;
 use rdkafka::consumer::Consumer as _;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use std::collections::BTreeMap;
@@ -33,7 +34,7 @@ impl Member {
                     partitions.len() - 1
                 )
             });
-            self.note_incident("PAUSE_NEARS_RETENTION", detail.as_deref()).await;
+            self.note_incident(code::PAUSE_NEARS_RETENTION, detail.as_deref()).await;
         }
     }
 

@@ -21,6 +21,7 @@ use application_core::inbox::ports::{CommitOrigin, Inbox, OffsetRange, Replay};
 use application_core::inbox::replay::{
     Bounds, Broker, Observation, Observer, Plan, Replays, Session, Stop, Tally,
 };
+use domain_core::severity::code;
 use domain_core::topic::TopicIdentity;
 use library_kafka::creation_failure;
 use rdkafka::error::KafkaResult;
@@ -109,7 +110,7 @@ impl Observer for Ports<'_> {
             Observation::Failed(id, error) => report!(
                 self.live.status,
                 warn,
-                "CONSUMER_WAITS",
+                code::CONSUMER_WAITS,
                 replay = id.as_str(),
                 error,
                 "replay interrupted; retrying"

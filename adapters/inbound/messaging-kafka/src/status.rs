@@ -12,6 +12,7 @@ use application_core::inbox::consume::{Observation, Observer};
 use application_core::inbox::ports::Record;
 use domain_core::identity::EventId;
 use domain_core::inbox::{Answer, Trouble};
+use domain_core::severity::code;
 use library_kafka::Throttle;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -88,7 +89,7 @@ impl State {
     fn set_client(&mut self, status: &ConsumerStatus, reason: Option<String>) {
         match &reason {
             Some(reason) if self.client.as_ref() != Some(reason) => {
-                report!(status, warn, "CONSUMER_WAITS", reason, "consumer stalled; retrying");
+                report!(status, warn, code::CONSUMER_WAITS, reason, "consumer stalled; retrying");
             }
             None if self.client.is_some() => {
                 tracing::info!(subscription = status.log.subscription, "consumer resumed")
@@ -273,7 +274,14 @@ impl ConsumerStatus {
             return;
         };
         if known.as_deref() != Some(reason) {
-            report!(self, warn, "CONSUMER_WAITS", partition, reason, "partition stalled; retrying");
+            report!(
+                self,
+                warn,
+                code::CONSUMER_WAITS,
+                partition,
+                reason,
+                "partition stalled; retrying"
+            );
             *known = Some(reason.to_owned());
         }
     }
@@ -286,7 +294,7 @@ impl ConsumerStatus {
             report!(
                 self,
                 warn,
-                "CONSUMER_WAITS",
+                code::CONSUMER_WAITS,
                 partition,
                 reason,
                 "cannot fetch from the partition; retrying"
@@ -315,7 +323,7 @@ impl ConsumerStatus {
             report!(
                 self,
                 warn,
-                "DELIVERY_RETRIED",
+                code::DELIVERY_RETRIED,
                 partition,
                 event_id,
                 reason = %failure,
@@ -388,7 +396,7 @@ impl Observer for ConsumerStatus {
                 report!(
                     self,
                     warn,
-                    "DEAD_LETTER",
+                    code::DEAD_LETTER,
                     topic,
                     partition,
                     offset,
@@ -406,7 +414,7 @@ impl Observer for ConsumerStatus {
                 report!(
                     self,
                     error,
-                    "RECORDS_HELD",
+                    code::RECORDS_HELD,
                     topic = &*record.topic,
                     partition,
                     offset,

@@ -8,6 +8,7 @@ use crate::log::report;
 use crate::status::ConsumerStatus;
 use crate::sync::lock;
 use application_core::inbox::ports::TopicState;
+use domain_core::severity::code;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -47,12 +48,12 @@ impl ConsumerStatus {
             (!status.truncated.is_empty()).then(|| self.describe_truncation(&status.truncated));
 
         [
-            ("DATABASE_COPY", true, status.copy.clone()),
-            ("CLUSTER_CHANGED", true, status.cluster_changed.clone()),
-            ("LOG_TRUNCATED", true, truncated),
-            ("TOPIC_RECREATED", false, status.recreated.clone()),
+            (code::DATABASE_COPY, true, status.copy.clone()),
+            (code::CLUSTER_CHANGED, true, status.cluster_changed.clone()),
+            (code::LOG_TRUNCATED, true, truncated),
+            (code::TOPIC_RECREATED, false, status.recreated.clone()),
             // An unready replica would halt the rolling deploy that it waits for.
-            ("CONSUMER_WAITS", false, status.waits_for_peer.clone()),
+            (code::CONSUMER_WAITS, false, status.waits_for_peer.clone()),
         ]
         .into_iter()
         .filter_map(|(code, blocking, text)| Some(TopicIncident { code, blocking, text: text? }))
@@ -76,7 +77,7 @@ impl ConsumerStatus {
 
     pub(crate) fn registry_unavailable(&self, reason: &str) {
         if self.registry_outage().is_none() {
-            report!(self, warn, "CONSUMER_WAITS", "{reason}");
+            report!(self, warn, code::CONSUMER_WAITS, "{reason}");
         }
         lock(&self.topic).registry = Some((reason.to_owned(), Instant::now()));
     }
@@ -95,32 +96,32 @@ impl ConsumerStatus {
             .as_ref()
             .map(|loss| format!("the topic was recreated and is read from its start: {loss}"));
         if let Some(text) = update(&mut lock(&self.topic).recreated, text) {
-            report!(self, warn, "TOPIC_RECREATED", "{text}");
+            report!(self, warn, code::TOPIC_RECREATED, "{text}");
         }
     }
 
     pub(crate) fn topic_unavailable(&self, reason: Option<String>) {
         if let Some(reason) = update(&mut lock(&self.topic).unavailable, reason) {
-            report!(self, warn, "CONSUMER_WAITS", reason, "cannot verify the topic; retrying");
+            report!(self, warn, code::CONSUMER_WAITS, reason, "cannot verify the topic; retrying");
         }
     }
 
     pub(crate) fn waits_for_peer(&self, reason: Option<String>) {
         if let Some(reason) = update(&mut lock(&self.topic).waits_for_peer, reason) {
-            report!(self, warn, "CONSUMER_WAITS", "{reason}");
+            report!(self, warn, code::CONSUMER_WAITS, "{reason}");
         }
     }
 
     pub(crate) fn refused_as_copy(&self, reason: Option<String>) {
         if let Some(reason) = update(&mut lock(&self.topic).copy, reason) {
-            report!(self, warn, "DATABASE_COPY", "{reason}");
+            report!(self, warn, code::DATABASE_COPY, "{reason}");
         }
     }
 
     pub(crate) fn cluster_changed(&self, reason: String) {
         self.topic_unavailable(None);
         if let Some(reason) = update(&mut lock(&self.topic).cluster_changed, Some(reason)) {
-            report!(self, error, "CLUSTER_CHANGED", "{reason}");
+            report!(self, error, code::CLUSTER_CHANGED, "{reason}");
         }
     }
 
@@ -129,7 +130,7 @@ impl ConsumerStatus {
             report!(
                 self,
                 error,
-                "LOG_TRUNCATED",
+                code::LOG_TRUNCATED,
                 partition,
                 "{}",
                 self.describe_truncation(&[partition].into())

@@ -43,4 +43,6 @@ pub use reading::Preparation;
 pub use retention::required_sequences;
 pub use retention::retention_periods;
 pub use shared_contract::findings::Findings;
+#[doc(hidden)]
+pub use shared_contract::schema::identity as schema_identity;
 pub use subscription::{Check, Subscription};

@@ -34,8 +34,8 @@ impl Roots {
             return Ok(Self::System);
         };
         let mut roots = RootCertStore::empty();
-        for (number, certificate) in certificates(pem) {
-            if certificate.is_none_or(|certificate| roots.add(certificate).is_err()) {
+        for (number, block) in pem::certificates(pem) {
+            if decode(&block).is_none_or(|certificate| roots.add(certificate).is_err()) {
                 warn_of_block(number, "CA");
             }
         }
@@ -57,9 +57,10 @@ impl Roots {
 
 /// The PEM parser's own errors are dropped, because they can quote the key.
 pub(crate) fn present(builder: Builder, chain: &str, key: &str) -> Result<ClientConfig, BoxError> {
-    let chain = Vec::from_iter(certificates(chain).filter_map(|(number, certificate)| {
+    let chain = Vec::from_iter(pem::chain(chain).iter().filter_map(|block| {
+        let certificate = decode(&block.text);
         if certificate.is_none() {
-            warn_of_block(number, "client certificate");
+            warn_of_block(block.number, "client certificate");
         }
         certificate
     }));
@@ -67,7 +68,7 @@ pub(crate) fn present(builder: Builder, chain: &str, key: &str) -> Result<Client
         return Err("it must be one or more PEM certificates".into());
     }
 
-    let key = PrivateKeyDer::from_pem_slice(pem::separate(key).as_bytes())
+    let key = PrivateKeyDer::from_pem_slice(pem::private_key(key).as_bytes())
         .map_err(|_| "its key must be an unencrypted PEM private key")?;
     builder.with_client_auth_cert(chain, key).map_err(|error| explain("the client", error.into()))
 }
@@ -86,9 +87,8 @@ pub fn tls_config(ca: Option<&str>, identity: Option<(&str, &str)>) -> Result<Cl
     }
 }
 
-fn certificates(text: &str) -> impl Iterator<Item = (usize, Option<CertificateDer<'static>>)> {
-    pem::certificates(text)
-        .map(|(number, block)| (number, CertificateDer::from_pem_slice(block.as_bytes()).ok()))
+fn decode(block: &str) -> Option<CertificateDer<'static>> {
+    CertificateDer::from_pem_slice(block.as_bytes()).ok()
 }
 
 /// The other blocks may be all that a deployment needs, so this is no error.

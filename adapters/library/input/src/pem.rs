@@ -1,35 +1,124 @@
-//! Splits PEM text into its blocks.
+//! Reads the blocks of every PEM file that Countersign uses, and rewrites them in the standard form.
 //!
-//! PEM parsers look for a block only at the start of a line. `cat a.pem b.pem` puts it elsewhere if
-//! the first file lacks its final line break, or if the second has a byte order mark.
+//! TLS libraries need each boundary at the start of a line. `cat a.pem b.pem`, a byte order mark,
+//! YAML indentation and a variable without line breaks all put it elsewhere.
+//!
+//! Invariant: a block that was commented out is never returned, so its CA stays untrusted.
 
 const BEGIN: &str = "-----BEGIN ";
+const END: &str = "-----END ";
+const DASHES: &str = "-----";
+const COMMENT_MARKS: [char; 3] = ['#', ';', '/'];
+/// The line length of RFC 7468.
+const COLUMNS: usize = 64;
 
-/// The text with each block at the start of a line.
-pub fn separate(text: &str) -> String {
-    blocks(text).collect()
+/// One block. It has no `Debug`, because it may be a private key.
+#[non_exhaustive]
+pub struct Block {
+    /// Its number among all blocks, from 1.
+    pub number: usize,
+    /// Its kind, such as `CERTIFICATE`.
+    pub label: String,
+    /// Its text in the standard form.
+    pub text: String,
+    /// Whether it has its END boundary.
+    pub is_complete: bool,
+    /// Whether that boundary started a line. OpenSSL takes any other block for surrounding text.
+    pub is_plain: bool,
 }
 
-/// Whether a parser would miss a block without [`separate`].
-pub fn needs_separating(text: &str) -> bool {
-    blocks(text).count() > text.lines().filter(|line| line.starts_with(BEGIN)).count()
+/// The blocks that are not commented out.
+pub fn blocks(text: &str) -> Vec<Block> {
+    let text = String::from_iter(text.split_inclusive('\n').filter(|line| !is_comment(line)));
+    let parts = text.split(BEGIN).zip(text.split(BEGIN).skip(1));
+
+    // After `cat`, a comment can start in the middle of a line.
+    let kept =
+        parts.filter(|(before, _)| !before.trim_end_matches([' ', '\t']).ends_with(COMMENT_MARKS));
+    (1..).zip(kept).map(|(number, (_, rest))| Block::parse(number, rest)).collect()
 }
 
 /// The certificate blocks, each with its number among all blocks, from 1.
 pub fn certificates(text: &str) -> impl Iterator<Item = (usize, String)> {
-    (1..).zip(blocks(text)).filter(|(_, block)| block.contains("CERTIFICATE-----"))
+    blocks(text).into_iter().filter(Block::is_certificate).map(|block| (block.number, block.text))
 }
 
-fn blocks(text: &str) -> impl Iterator<Item = String> {
-    let starts = text.match_indices(BEGIN).zip(text.split(BEGIN).skip(1));
-    // A certificate that was commented out must stay untrusted.
-    let is_comment =
-        |at: usize| text[..at].trim_end_matches([' ', '\t']).ends_with(['#', ';', '/']);
-    starts.filter(move |((at, _), _)| !is_comment(*at)).map(|(_, rest)| {
-        let end =
-            rest.find("-----END ").and_then(|end| Some(end + 10 + rest[end + 5..].find("-----")?));
-        format!("{BEGIN}{}\n", &rest[..end.unwrap_or(rest.len())])
-    })
+/// A client's own certificate, followed by its intermediates.
+pub fn chain(text: &str) -> Vec<Block> {
+    from_first_plain(blocks(text).into_iter().filter(Block::is_certificate).collect())
+}
+
+/// The text of a client's private key, which is empty if there is none.
+pub fn private_key(text: &str) -> String {
+    let keys = blocks(text).into_iter().filter(|block| block.label.ends_with("PRIVATE KEY"));
+    from_first_plain(keys.collect()).into_iter().map(|block| block.text).collect()
+}
+
+/// All blocks in the standard form.
+pub fn separate(text: &str) -> String {
+    blocks(text).into_iter().map(|block| block.text).collect()
+}
+
+/// Whether a TLS library would miss a block without [`separate`].
+pub fn needs_separating(text: &str) -> bool {
+    let blocks = blocks(text);
+    let at_line_start = text.lines().filter(|line| line.starts_with(BEGIN)).count();
+    blocks.len() > at_line_start || blocks.iter().any(|block| !block.is_plain)
+}
+
+/// An indented spare must not take the place of the block that other tools use.
+fn from_first_plain(mut blocks: Vec<Block>) -> Vec<Block> {
+    let first = blocks.iter().position(|block| block.is_plain).unwrap_or(0);
+    blocks.split_off(first)
+}
+
+/// Whether a line is a BEGIN boundary that was commented out. A whole bundle on one line can start
+/// with a comment of its own, and is then still read.
+fn is_comment(line: &str) -> bool {
+    let Some(comment) =
+        line.trim_start_matches([' ', '\t', '\u{feff}']).strip_prefix(COMMENT_MARKS)
+    else {
+        return false;
+    };
+
+    let comment = comment.trim_start_matches(COMMENT_MARKS).trim_start();
+    comment.starts_with(BEGIN) || comment.contains(BEGIN) && !comment.contains(END)
+}
+
+impl Block {
+    /// Whether it is a certificate, which includes OpenSSL's `TRUSTED CERTIFICATE`.
+    pub fn is_certificate(&self) -> bool {
+        self.label.ends_with("CERTIFICATE")
+    }
+
+    /// `rest` is the text between two [`BEGIN`]s.
+    fn parse(number: usize, rest: &str) -> Self {
+        let (label, content) = rest.split_once(DASHES).unwrap_or_default();
+        let body = content.split_once(&format!("{END}{label}{DASHES}")).map(|(body, _)| body);
+
+        let text = match body {
+            Some(body) => format!("{BEGIN}{label}{DASHES}\n{}\n{END}{label}{DASHES}\n", wrap(body)),
+            None => format!("{BEGIN}{rest}\n"),
+        };
+
+        Self {
+            number,
+            label: label.to_owned(),
+            text,
+            is_complete: body.is_some(),
+            is_plain: body.is_some_and(|body| body.ends_with('\n')),
+        }
+    }
+}
+
+fn wrap(body: &str) -> String {
+    // Headers, such as those of an encrypted key, need their lines.
+    if body.contains(':') {
+        return body.trim().to_owned();
+    }
+
+    let digits = Vec::from_iter(body.bytes().filter(|byte| !byte.is_ascii_whitespace()));
+    Vec::from_iter(digits.chunks(COLUMNS).map(String::from_utf8_lossy)).join("\n")
 }
 
 #[cfg(test)]
@@ -46,10 +135,22 @@ mod tests {
             ("", 2, true),
             ("\n\u{feff}", 2, true),
             ("\n# ", 1, false),
+            ("# ", 1, false),
+            ("\n// old: ", 1, false),
         ] {
             let text = [block, between, block].concat();
             assert_eq!(separate(&text), format!("{block}\n").repeat(blocks), "{between:?}");
             assert_eq!(needs_separating(&text), is_needed, "{between:?}");
         }
+    }
+
+    #[test]
+    fn an_indented_spare_does_not_start_a_chain() {
+        let block =
+            |body| format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
+        let spare = block("AAAA").replace('\n', "\n  ");
+
+        assert_eq!(chain(&spare)[0].text, block("AAAA"));
+        assert_eq!(chain(&format!("{spare}\n{}", block("BBBB")))[0].text, block("BBBB"));
     }
 }

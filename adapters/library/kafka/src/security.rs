@@ -147,21 +147,12 @@ pub(crate) fn instant(time: &x509_cert::time::Time) -> DatabaseInstant {
     DatabaseInstant::from_epoch_micros(i64::try_from(micros).unwrap_or(i64::MAX))
 }
 
-/// Extracts the certificate blocks and rewraps them to 64 columns, which the parser requires but
-/// not every tool writes. `None` if the text has any other kind of PEM block.
+/// The texts of the blocks, or `None` unless each is a whole certificate.
 pub(crate) fn certificates(text: &str) -> Option<Vec<String>> {
-    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-    const END: &str = "-----END CERTIFICATE-----";
-    let mut blocks = Vec::new();
-    let mut rest = text;
-    while let Some((_, after)) = rest.split_once(BEGIN) {
-        let (body, behind) = after.split_once(END)?;
-        let body: Vec<u8> = body.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
-        let lines = body.chunks(64).map(String::from_utf8_lossy);
-        blocks.push(format!("{BEGIN}\n{}\n{END}\n", lines.collect::<Vec<_>>().join("\n")));
-        rest = behind;
-    }
-    (text.matches("-----BEGIN ").count() == blocks.len()).then_some(blocks)
+    let blocks = library_input::pem::blocks(text).into_iter();
+    blocks
+        .map(|block| (block.is_complete && block.label == "CERTIFICATE").then_some(block.text))
+        .collect()
 }
 
 #[cfg(test)]

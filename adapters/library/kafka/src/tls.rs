@@ -10,6 +10,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use domain_core::hashing::Sha256Digest;
 use domain_core::instant::DatabaseInstant;
+use openssl::pkey::PKey;
+use openssl::x509::X509;
 use rdkafka::config::ClientConfig;
 use secrecy::{ExposeSecret as _, SecretString};
 use std::sync::Arc;
@@ -136,11 +138,24 @@ impl ClientCertificate {
     #[doc(hidden)]
     pub fn validity(pem: &str) -> Option<(std::ops::Range<u64>, String)> {
         let (_, first) = library_input::pem::certificates(pem).next()?;
-        let first = certificates(&first)?.pop()?;
         let validity = Certificate::from_pem(first).ok()?.tbs_certificate.validity;
         let [start, end] =
             [validity.not_before, validity.not_after].map(|time| time.to_unix_duration().as_secs());
         Some((start..end, validity.not_after.to_string()))
+    }
+
+    /// The certificate in a PEM chain that belongs to a PEM key.
+    #[doc(hidden)]
+    pub fn belonging_to(chain: &str, key: &str) -> Option<String> {
+        // Without a passphrase, OpenSSL would prompt for one on the terminal.
+        let key = library_input::pem::private_key(key);
+        let key = PKey::private_key_from_pem_passphrase(key.as_bytes(), b"").ok()?;
+
+        library_input::pem::certificates(chain).map(|(_, block)| block).find(|block| {
+            let public_key =
+                X509::from_pem(block.as_bytes()).and_then(|parsed| parsed.public_key());
+            public_key.is_ok_and(|public_key| public_key.public_eq(&key))
+        })
     }
 
     /// Parses a PEM chain, the client's certificate first, and takes its PEM key. Whether the two
@@ -166,7 +181,7 @@ impl ClientCertificate {
         if encrypted || !pem.contains("PRIVATE KEY-----") {
             return Err(LoginError::Key);
         }
-        Ok(Self { chain: blocks.concat().into(), key: library_input::pem::separate(pem).into() })
+        Ok(Self { chain: blocks.concat().into(), key: library_input::pem::private_key(pem).into() })
     }
 }
 

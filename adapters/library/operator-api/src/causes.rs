@@ -4,6 +4,7 @@ use crate::extended::extended;
 use crate::timestamp;
 use application_core::operator::ports::Group;
 use domain_core::failure::FailureClass;
+use domain_core::severity::code;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -87,7 +88,7 @@ impl Cause {
 
 impl From<Group> for Cause {
     fn from(group: Group) -> Self {
-        let code = group.class.map_or("TROUBLE", FailureClass::as_str);
+        let code = group.class.map_or(code::TROUBLE, FailureClass::as_str);
         Self {
             failure: group.class.map(|class| class.to_string()),
             destination: group.destination.to_string(),

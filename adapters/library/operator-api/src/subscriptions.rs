@@ -5,6 +5,7 @@ use crate::timestamp;
 use application_core::health::SubscriptionHealth;
 use application_core::operator::ports::{LatestReceipt, SubscriptionStatus};
 use domain_core::instant::DatabaseInstant;
+use domain_core::severity::code;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -108,7 +109,9 @@ impl SubscriptionLine {
             self.paused_seconds = own.paused_seconds;
             let mut codes = own.findings().into_iter().map(|finding| finding.code);
             self.failing = self.state == "ACTIVE"
-                && codes.any(|code| matches!(code, "DELIVERY_RETRIED" | "SUBSCRIPTION_FAILING"));
+                && codes.any(|code| {
+                    matches!(code, code::DELIVERY_RETRIED | code::SUBSCRIPTION_FAILING)
+                });
         }
     }
 }

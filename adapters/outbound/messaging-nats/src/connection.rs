@@ -238,7 +238,7 @@ impl Settings {
         let files = [&self.ca_file, &self.certificate_file, &self.key_file];
         for file in files.into_iter().flatten() {
             CERTIFICATES.check(file).map_err(|error| unreadable(file, &error))?;
-            if !read(file, CERTIFICATES)?.contains("-----BEGIN ") {
+            if library_input::pem::blocks(&read(file, CERTIFICATES)?).is_empty() {
                 return Err(invalid(format!("{} is not a PEM file", file.display())));
             }
         }
@@ -258,6 +258,8 @@ impl Settings {
         };
 
         if let Some([ca, certificate, key]) = self.preloaded_tls_files() {
+            // A CA file that has just become unreadable must not stand for the system's CAs.
+            let ca = self.ca_file.as_ref().map(|_| ca.unwrap_or_default());
             let config =
                 library_http::tls_config(ca.as_deref(), certificate.as_deref().zip(key.as_deref()));
             options =

@@ -2,9 +2,9 @@
 -- them without preparing a statement, in one message with BEGIN or COMMIT. They run with the
 -- caller's privileges and planner settings.
 --
--- The relay fetches with `fetch_short_queue`, or with `read_lanes` and `relay_events`. It records
--- batches with `lock_lanes` and `write_batches`. A position is an event's number in the outbox, and
--- a lane is the queue of one topic partition.
+-- The relay fetches with `fetch_short_queue`, or with `read_lanes` and `outbox_relay_event`. It
+-- records batches with `lock_lanes` and `write_batches`. A position is an event's number in the
+-- outbox, and a lane is the queue of one topic partition.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Whether any event is pending. It forces an index scan, because a partition that is vacuumed but
@@ -53,13 +53,10 @@ BEGIN
                     WHERE e.position = seen[i] AND substring(e.envelope_sha256 FOR 8) = int8send(digests[i]) OFFSET 0);
 END $$;
 
--- Every event, as the relay loads it. The planner inlines this like a view, so it must contain nothing volatile.
-CREATE OR REPLACE FUNCTION relay_events()
-    RETURNS TABLE ("position" bigint, event_id text, ordering_key text, envelope_bytes bytea, envelope_sha256 bytea, traceparent text,
-                   tracestate text, prevalidated boolean, created_micros bigint, blocked boolean, wire_format text, has_own_key boolean,
-                   event_type text, tombstone boolean)
-    LANGUAGE sql STABLE
-AS $$
+-- Every event, as the relay loads it. A function would not be inlined once someone pins its
+-- `search_path`, and each fetch would then read the whole outbox. The view uses its reader's
+-- privileges, so granting it discloses no payload.
+CREATE OR REPLACE VIEW outbox_relay_event WITH (security_invoker) AS
     SELECT e.position, e.event_id, e.partition_key_text AS ordering_key, e.envelope_bytes, e.envelope_sha256, e.traceparent, e.tracestate,
            e.vouched AS prevalidated, (date_part('epoch', e.created_at) * 1000000)::bigint AS created_micros,
            -- A paused key has a parked row at position 0, which blocks unordered events too. The first EXISTS runs once, and is
@@ -81,7 +78,16 @@ AS $$
                  WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version) END AS event_type,
            e.wire_format IS NOT NULL AND coalesce((SELECT c.tombstone FROM countersign.outbox_contract c
                  WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version), false) AS tombstone
-      FROM countersign.outbox_event e
+      FROM countersign.outbox_event e;
+
+-- Relays of 0.1.7 read the view through this function.
+CREATE OR REPLACE FUNCTION relay_events()
+    RETURNS TABLE ("position" bigint, event_id text, ordering_key text, envelope_bytes bytea, envelope_sha256 bytea, traceparent text,
+                   tracestate text, prevalidated boolean, created_micros bigint, blocked boolean, wire_format text, has_own_key boolean,
+                   event_type text, tombstone boolean)
+    LANGUAGE sql STABLE
+AS $$
+    SELECT * FROM countersign.outbox_relay_event
 $$;
 
 -- Returns the events that `read_lanes` finds, except those in flight. If they exceed either limit, none `is_loaded`.
@@ -111,7 +117,7 @@ BEGIN
     SELECT q.lane, q.revision, q.last_position, q.last_digest, q.since_micros, e.position IS NOT NULL,
            (SELECT (date_part('epoch', clock_timestamp()) * 1000000)::bigint), e.*
       FROM queued q LEFT JOIN LATERAL (
-            SELECT * FROM countersign.relay_events() e
+            SELECT * FROM countersign.outbox_relay_event e
              WHERE e.position = q.position AND (SELECT count(*) <= max_events AND sum(bytes) <= max_bytes FROM queued) OFFSET 0) AS e ON true;
 END $$;
 

@@ -29,6 +29,26 @@ BEGIN
     RETURN new;
 END $$;
 
+-- Lets a process audit its own settings and reloads, and nothing else: a relay must not be able to
+-- forge an approval. Settings are audited only if their digest differs from the last one.
+CREATE OR REPLACE FUNCTION audit_process(worker text, action text, settings text) RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    described text := '{"settings":' || to_json(settings) || '}';
+BEGIN
+    CASE action
+        WHEN 'renew_secrets' THEN
+            INSERT INTO outbox_audit (operator, act, subject, details) VALUES ('serve:' || worker, action, 'secrets', '{}');
+        WHEN 'use_profile' THEN
+            INSERT INTO outbox_audit (operator, act, subject, details)
+            SELECT 'serve:' || worker, action, 'profile', described
+             WHERE described IS DISTINCT FROM (SELECT details FROM outbox_audit WHERE subject = 'profile' ORDER BY number DESC LIMIT 1);
+        ELSE
+            RAISE EXCEPTION '% is not an action of a process', action USING ERRCODE = 'invalid_parameter_value';
+    END CASE;
+END $$;
+
 -- Returns an envelope with an empty payload. A corrupt envelope yields a placeholder, so that its event can still be
 -- held, listed and resolved.
 CREATE OR REPLACE FUNCTION head(envelope bytea) RETURNS text LANGUAGE plpgsql IMMUTABLE STRICT AS $$

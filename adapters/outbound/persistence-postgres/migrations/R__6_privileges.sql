@@ -29,6 +29,8 @@ GRANT EXECUTE ON FUNCTION refuse, check_contracts,
 -- The relay reads payloads. It cannot change events, contracts or batch records.
 GRANT SELECT ON outbox_gate, outbox_destination, outbox_contract, outbox_event, outbox_fence, outbox_open_lane, installation
    TO countersign_relay;
+GRANT SELECT ON outbox_relay_event TO countersign_relay;
+GRANT EXECUTE ON FUNCTION audit_process TO countersign_relay, countersign_operator;
 GRANT SELECT, DELETE ON outbox_waiting TO countersign_relay;
 GRANT SELECT, INSERT ON outbox_window, outbox_parked TO countersign_relay;
 GRANT SELECT, INSERT, UPDATE ON outbox_worker, outbox_delivery TO countersign_relay;
@@ -65,13 +67,17 @@ GRANT SELECT (consumer_id, effect_generation, topic, partition, record_offset, s
               event_id, contract_id, payload_version, trouble, reason, released, row_version, came, stored_at)
    ON inbox_hold TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION numbers, head, batches_between TO countersign_reader, countersign_operator;
+GRANT SELECT ON outbox_head, outbox_event_lane, outbox_delivery, outbox_parked, outbox_waiting, installation
+   TO countersign_reader, countersign_operator;
+GRANT SELECT (position, event_id, lane, created_at, partition_key_text, key_hash) ON outbox_event TO countersign_reader, countersign_operator;
+GRANT SELECT (number, lease_until, destinations) ON outbox_worker TO countersign_reader, countersign_operator;
+GRANT SELECT (lane, destination, binding_revision, partition, revision) ON outbox_lane TO countersign_reader, countersign_operator;
+GRANT EXECUTE ON FUNCTION position_at, can_serve, refusing_group, is_served, matches_discrepancy, open_discrepancies,
+                          cdc_server, cdc_is_active
+   TO countersign_reader;
 
 -- Operators publish contracts and resolve events. They read a payload only through `document`, which is audited.
-GRANT SELECT ON outbox_head, outbox_event_lane, installation TO countersign_operator;
-GRANT SELECT (position, event_id, lane, created_at, partition_key_text) ON outbox_event TO countersign_operator;
-GRANT SELECT (number, lease_until) ON outbox_worker TO countersign_operator;
-GRANT SELECT (lane, destination, binding_revision, partition, revision), INSERT, UPDATE (revision) ON outbox_lane
-   TO countersign_operator;
+GRANT INSERT, UPDATE (revision) ON outbox_lane TO countersign_operator;
 GRANT SELECT, INSERT, UPDATE, DELETE ON outbox_delivery, outbox_parked, outbox_fence, outbox_legal_hold, command_pending
    TO countersign_operator;
 GRANT SELECT, DELETE ON outbox_waiting TO countersign_operator;
@@ -86,11 +92,10 @@ GRANT EXECUTE ON FUNCTION hold_appends, publish_destination, publish_contract, p
    TO countersign_operator;
 
 -- Production profiles reject a development database. Only the owner can set or remove the mark.
-GRANT SELECT ON outbox_development TO countersign_relay, countersign_operator;
+GRANT SELECT ON outbox_development TO countersign_relay, countersign_reader, countersign_operator;
 
 -- Leases and clusters. Only the functions change `outbox_cluster`.
 GRANT SELECT ON outbox_cluster TO countersign_relay, countersign_reader, countersign_operator;
-GRANT SELECT (destinations) ON outbox_worker TO countersign_operator;
 GRANT EXECUTE ON FUNCTION renew_worker, can_serve, is_active_cluster, refuse_cluster TO countersign_relay;
 GRANT EXECUTE ON FUNCTION accept_cluster, can_serve, correct_clock_step TO countersign_operator;
 
@@ -103,7 +108,6 @@ GRANT SELECT (contract_id, payload_version, requires_sequence) ON outbox_route T
 GRANT EXECUTE ON FUNCTION require_sequence, require_validation TO countersign_operator;
 
 -- Wire formats.
-GRANT SELECT (key_hash) ON outbox_event TO countersign_operator;
 GRANT SELECT (knows_formats) ON outbox_worker TO countersign_operator;
 GRANT EXECUTE ON FUNCTION publish_binding, publish_contract_as, require_format_support, partition_of_event, murmur2
    TO countersign_operator;
@@ -232,7 +236,7 @@ GRANT EXECUTE ON FUNCTION numbers, position_at, batch_page_end, delivered_positi
 -- Event history. Its own tables are reached only through these functions, none of which returns a payload.
 GRANT EXECUTE ON FUNCTION index_history TO countersign_relay;
 GRANT EXECUTE ON FUNCTION search_events, matching_events, consumer_outcomes, event_failures, open_writers, writers_ended
-   TO countersign_operator;
+   TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION record_dead_letter TO countersign_consumer;
 GRANT SELECT ON outbox_erased_event TO countersign_operator;
 

@@ -70,6 +70,16 @@ impl PostgresStore {
         Ok(())
     }
 
+    /// The name of a running `serve` from which `dev` would take events. Requires the schema's owner.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn broker_relay(&self) -> Result<Option<String>, StoreError> {
+        let find = || sqlx::query(include_str!("broker_relay.sql"));
+        Ok(self.run_query(find).await?.optional_scalar()?)
+    }
+
     /// The number to add to a journal's record numbers.
     /// An empty journal starts after every stored record.
     ///

@@ -5,6 +5,7 @@
 //! function `countersign.append`, in their own transactions.
 #![forbid(unsafe_code)]
 
+mod catalog;
 mod columns;
 mod connection;
 mod debezium;

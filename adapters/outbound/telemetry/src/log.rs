@@ -2,6 +2,7 @@
 
 use application_core::health::{About, Level, Line, LogEntry};
 use application_core::jobs::Observation;
+use domain_core::severity::code;
 
 /// Logs lines taken from a health monitor.
 pub fn log_health(lines: Vec<Line>) {
@@ -32,7 +33,7 @@ pub fn log_entries(entries: Vec<LogEntry>) {
 pub(crate) fn log_job(observation: Observation<'_>) {
     match observation {
         Observation::Refused { job, reason } => tracing::warn!(
-            code = "STORE_REFUSED",
+            code = code::STORE_REFUSED,
             job,
             "a background job failed and will be retried: {reason}"
         ),

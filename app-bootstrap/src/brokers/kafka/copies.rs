@@ -16,6 +16,7 @@ use application_core::health::{Finding, HealthMonitor};
 use application_core::inbox::consume::chain;
 use application_core::store::StoreError;
 use application_core::watchdog::Liveness;
+use domain_core::severity::code;
 use inbound_messaging_kafka::{GroupSurvey, SurveyError};
 use outbound_persistence_postgres::PostgresStore;
 use std::sync::Arc;
@@ -132,8 +133,8 @@ impl Watch {
 
     fn report_wait(&self, error: &SurveyError) {
         let code = match error {
-            SurveyError::Store(_) => "STORE_AWAY",
-            SurveyError::Brokers(_) => "BROKER_UNAVAILABLE",
+            SurveyError::Store(_) => code::STORE_AWAY,
+            SurveyError::Brokers(_) => code::BROKER_UNAVAILABLE,
         };
         let starting = Finding::relay_starting();
         let text = format!("{}: {}", starting.text, chain(error));

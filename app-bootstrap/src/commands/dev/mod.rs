@@ -5,6 +5,7 @@
 //! the contract folder.
 
 mod blocked;
+mod real_relay;
 mod reload;
 mod webhooks;
 
@@ -15,7 +16,7 @@ use crate::runtime::database::{self, DATABASE, Stores};
 use crate::runtime::descriptor::Descriptor;
 use crate::runtime::process::worker_name;
 use crate::runtime::signals::Signals;
-use crate::runtime::{RelayOptions, Runtime, operator_endpoint};
+use crate::runtime::{RelayOptions, Runtime, audit, operator_endpoint};
 use anyhow::{Context as _, ensure};
 use inbound_cli::{print_line, print_stderr};
 use outbound_persistence_postgres::{PostgresStore, SCHEMA_VERSION};
@@ -28,7 +29,7 @@ use std::time::Duration;
 
 const DEFAULT_PORT: u16 = 7480;
 /// How long in-flight batches and webhook requests may take at shutdown.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
 /// Shorter than in `serve`, so that a developer sees the effect of a fix at once.
 const LONGEST_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -40,7 +41,7 @@ pub(crate) struct Dev {
     port: Option<u16>,
 }
 
-/// Runs until SIGINT or SIGTERM, or until a task dies.
+/// Runs until SIGINT or SIGTERM, until a task dies, or until a `serve` appears.
 pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyhow::Result<()> {
     ensure!(
         profile.environment == Environment::Development,
@@ -56,6 +57,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
         Some(Operators { listen: SocketAddr::from((Ipv4Addr::LOCALHOST, port)), issuer: None });
     let store = Arc::new(database::open(&profile, DATABASE, &profile.database)?);
     migrate(&store).await?;
+    real_relay::require_none(&store).await?;
 
     let journal = journal::open(&journal_path(&profile, &store).await?)
         .context("cannot open the journal; stop any other `countersign dev` for this profile")?;
@@ -67,9 +69,10 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     let signals = Signals::listen().context("cannot install signal handlers")?;
     let descriptor = Descriptor::new(&profile, &Tuple::of(&profile), &runtime.worker);
     let installation = profile.installation().with_broker("The local journal");
-    let console =
-        operator_endpoint::start(&profile, &store, &runtime, &descriptor, installation).await;
+    let console = operator_endpoint::start(&profile, &store, &runtime, installation).await;
     let console = console.context("cannot start the console; choose another port with --port")?;
+    audit::settings(&store, &runtime.worker, &descriptor).await;
+
     let address = console.as_ref().context("no console")?.address();
     let print = move |envelope: &[u8]| print_event(envelope, address, json);
     let journal = Arc::new(DevJournal::new(journal, store.clone(), offset_base, print));
@@ -99,7 +102,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     let blocked = blocked::report(store.clone(), profile.file.clone());
     runtime.supervisor.spawn_background("blocked aggregates", blocked);
     print_stderr("waiting for events; press Ctrl-C to stop");
-    runtime.run(signals, SHUTDOWN_TIMEOUT, || ()).await
+    runtime.run_until(signals, SHUTDOWN_TIMEOUT, || (), real_relay::appears(&store)).await
 }
 
 /// One journal per database, so that a recreated database does not receive the old one's events.

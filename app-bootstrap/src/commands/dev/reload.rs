@@ -4,12 +4,14 @@
 //! it. Invalid files leave the published contracts in place.
 
 use crate::commands::publish;
-use crate::config;
+use crate::config::{self, Profile};
 use crate::runtime::process::ProcessTimer;
+use application_core::catalog::Plan;
 use application_core::clock::Timer as _;
 use application_core::relay::ports::{Contracts, PublishedContract};
 use application_core::store::StoreError;
-use contracts::{Findings, Published};
+use application_core::wire::Format;
+use contracts::{Contract, Findings, Published};
 use inbound_cli::print_stderr;
 use outbound_persistence_postgres::PostgresStore;
 use std::collections::BTreeMap;
@@ -89,29 +91,7 @@ impl Reloader {
         let profile = config::load(&self.profile)?;
         let loaded =
             contracts::load(&folder).map_err(|Findings(all)| anyhow::anyhow!(all.join("\n")))?;
-        let (mut publication, mut formats) =
-            publish::prepare(&profile, &self.store, &loaded, true).await?;
-
-        // The journal stores envelopes, so it needs no registry.
-        for one in formats
-            .destinations
-            .values_mut()
-            .filter(|destination| destination.format.schema_type().is_some())
-        {
-            one.format = application_core::wire::Format::Payload;
-        }
-
-        let rules = crate::commands::append_rules::configured(&profile, &loaded)?;
-        let edited = std::mem::take(&mut publication.contracts);
-        // Without Kafka there are no consumer groups to wait for after a change of partitions.
-        publication.handover_groups.clear();
-        self.store.publish_catalog(&publication, &formats, &profile.destination_options()).await?;
-
-        let published = overlay(edited.clone(), self.store.clone());
-        published.refresh().await?;
-        *self.contracts.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(published);
-        self.store.replace_contracts(&edited, &formats).await?;
-        self.store.publish_append_rules(&rules).await?;
+        self.publish(&profile, &loaded).await?;
 
         if let Err(Findings(locked)) = contracts::command::check(&folder) {
             print_stderr(format_args!(
@@ -127,10 +107,35 @@ impl Reloader {
             );
         }
 
-        let names: Vec<_> = loaded.iter().map(contracts::Contract::stem).collect();
+        let names: Vec<_> = loaded.iter().map(Contract::stem).collect();
         print_stderr(format_args!("loaded contracts: {}", names.join(", ")));
         self.applied = Some((folder, files));
         Ok(())
+    }
+
+    async fn publish(&self, profile: &Profile, contracts: &[Contract]) -> anyhow::Result<()> {
+        publish::project(profile).check_destinations(contracts)?;
+        let mut desired = profile.desired_catalog(contracts)?;
+
+        // The journal stores envelopes, so it needs no registry.
+        for binding in &mut desired.catalog.bindings {
+            if binding.format.format.schema_type().is_some() {
+                binding.format.format = Format::Payload;
+            }
+        }
+
+        let mut plan = Plan::new(&*self.store, desired).await?;
+        if let Some(counts) = publish::partition_counts(profile, &self.store, true).await? {
+            plan.set_partitions(&counts)?;
+        }
+
+        let switch_relay = async {
+            let published = overlay(plan.catalog().contracts(), self.store.clone());
+            published.refresh().await?;
+            *self.contracts.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(published);
+            Ok(())
+        };
+        Ok(plan.publish_replacing(switch_relay).await?)
     }
 }
 

@@ -46,6 +46,15 @@ impl Findings {
         }
     }
 
+    /// Something that `contracts publish` refuses, but that a relay can run with. A service manager
+    /// may run `preflight` before `serve`, so it fails only a rollout.
+    pub(super) fn unpublishable(&mut self, check: impl Into<String>, reason: impl Into<String>) {
+        match self.stage {
+            Stage::Standalone => self.warn(check, reason),
+            _ => self.fail(check, reason),
+        }
+    }
+
     pub(super) fn warn(&mut self, check: impl Into<String>, reason: impl Into<String>) {
         self.results.push((check.into(), Verdict::Warning(reason.into())));
     }

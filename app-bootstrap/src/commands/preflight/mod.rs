@@ -6,6 +6,7 @@
 mod adoption;
 mod appends;
 mod brokers;
+mod catalog;
 mod clusters;
 mod findings;
 mod memory;
@@ -16,14 +17,12 @@ mod streams;
 
 pub(super) use findings::Stage;
 
-use crate::config::{Environment, Profile, Secret, Value};
+use crate::config::{Environment, Profile, Secret};
 use crate::release::cards::Tuple;
-use crate::runtime::database::{DATABASE, check_topics, open, operator_url};
+use crate::runtime::database::{DATABASE, open, operator_url};
 use crate::runtime::process::wall_clock;
-use crate::runtime::webhook::unknown;
-use application_core::relay::ports::PublishedContract;
+use application_core::catalog::CatalogStore as _;
 use application_core::store::StoreError;
-use contracts::load;
 use domain_core::instant::DatabaseInstant;
 use findings::{Findings, Verdict};
 use inbound_cli::{Exit, print_line};
@@ -285,8 +284,8 @@ async fn schema(
         return Ok(());
     }
 
-    let drift = "functions or privileges differ from the installed ones, as after a restore with --no-acl; run \
-                 `countersign migrate`";
+    let drift = "functions or privileges differ from the installed ones, as after a restore with \
+                 --no-acl or a change of a function's search_path; run `countersign migrate`";
     if !store.has_drifted().await? {
         findings.pass("schema", "up to date");
     } else if store.platform().await?.missing_roles.is_empty() {
@@ -311,119 +310,15 @@ async fn published(
     }
 
     adoption::check(store, findings).await;
-    let (contracts, bound) = match (store.contracts().await, store.destinations().await) {
-        (Ok(contracts), Ok(bound)) => (contracts, bound),
-        (Err(error), _) | (_, Err(error)) => {
+    match store.published().await {
+        Ok(published) => {
+            catalog::check(profile, store, &published, findings).await;
+            appends::check(store, findings).await;
+            published.destinations()
+        }
+        Err(error) => {
             findings.fail("contracts", crate::chain(&error));
-            return Vec::new();
-        }
-    };
-    let longest = contracts.iter().max_by_key(|contract| contract.requeue_horizon);
-
-    if let Some(contract) = longest.filter(|contract| contract.requeue_horizon > profile.keep) {
-        findings.warn(
-            "retention.period",
-            format!(
-                "{} is shorter than the {} requeue horizon of {}, so delivered events are \
-                 deleted while they could still be resent; raise it to the horizon",
-                Value::Span(profile.keep),
-                Value::Span(contract.requeue_horizon),
-                contract.name
-            ),
-        );
-    }
-
-    if let Err(error) = check_topics(profile, &bound) {
-        findings.unpublished("topics", error.to_string());
-    }
-
-    let own = |destination: &Destination| {
-        let mut names = profile.destinations.iter().map(|own| own.id.as_str());
-        names.any(|name| name == destination.name)
-    };
-
-    let tenants = bound.iter().filter(|bound| own(bound));
-    if let Some(one) = tenants.clone().find(|contract| contract.tenants != profile.tenants) {
-        findings.unpublished(
-            "tenants",
-            format!(
-                "{} in the profile, published as {} for {}; run `countersign contracts publish`",
-                profile.tenants, one.tenants, one.name
-            ),
-        );
-    }
-
-    match crate::commands::publish::unpublished_formats(profile, store).await {
-        Ok(differences) if differences.is_empty() => {}
-        Ok(differences) => findings.unpublished("formats", differences.join("; ")),
-        Err(error) => findings.fail("formats", crate::chain(&error)),
-    }
-
-    // The contract files are optional: `serve` does not need them, and they may live with the
-    // appending service.
-    let files = profile.contracts.exists().then(|| load(&profile.contracts));
-    let local = match files.unwrap_or(Ok(Vec::new())) {
-        Ok(local) => local,
-        Err(problems) => {
-            findings.fail("contracts", problems.0.join("; "));
-            return bound;
-        }
-    };
-    subscriptions(profile, contracts.clone(), &local, findings);
-    registry::check(profile, store, &local, findings).await;
-    appends::check(profile, store, &local, findings).await;
-
-    let published = |contract: &contracts::Contract| {
-        contracts.iter().find(|published| {
-            published.name == contract.id.as_str()
-                && i64::from(published.version) == i64::from(contract.version.value())
-        })
-    };
-
-    let changed = local.iter().filter(|contract| {
-        published(contract).is_some_and(|published| published.schema != contract.schema)
-    });
-    for contract in changed {
-        findings.fail(
-            contract.stem(),
-            "the schema file differs from the published schema, which is immutable; \
-             revert the file and put the change in a new contract version",
-        );
-    }
-
-    let missing: Vec<_> = local
-        .iter()
-        .filter(|contract| published(contract).is_none())
-        .map(contracts::Contract::stem)
-        .collect();
-
-    match missing.as_slice() {
-        [] if contracts.is_empty() && !profile.destinations.is_empty() => findings.unpublished(
-            "contracts",
-            "no contracts are published; run `countersign contracts publish`",
-        ),
-        [] => findings.pass("contracts", "all are published"),
-        missing => findings.unpublished(
-            "contracts",
-            format!("not published: {}; run `countersign contracts publish`", missing.join(", ")),
-        ),
-    }
-    bound
-}
-
-/// Checks that each subscription's contracts are published, or are about to be.
-fn subscriptions(
-    profile: &Profile,
-    mut known: Vec<PublishedContract>,
-    local: &[contracts::Contract],
-    findings: &mut Findings,
-) {
-    if !findings.stage.is_last() {
-        known.extend(local.iter().map(PublishedContract::from));
-    }
-    for subscription in &profile.subscriptions {
-        if let Some(unknown) = unknown(profile, subscription, &known) {
-            findings.fail("subscriptions", unknown);
+            Vec::new()
         }
     }
 }

@@ -39,13 +39,6 @@ async fn run(
     }
 
     let mut pins = store.schema_pins().await?;
-    for one in registrations.iter().filter(|registration| registration.pin_in(&pins).is_none()) {
-        findings.unpublished(
-            one.contract.stem(),
-            "its schema id is not pinned; run `countersign contracts publish`",
-        );
-    }
-
     let Some(registry) = registry else {
         return Ok(());
     };

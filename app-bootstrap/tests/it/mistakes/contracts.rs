@@ -160,6 +160,10 @@ fn rust_types_have_a_nesting_limit() {
     for (field, rest) in [
         (nested("Vec<", ">", 5_000), ""),
         (nested("HashMap<String, ", ">", 5_000), ""),
+        (nested("A<1,", ">", 5_000), ""),
+        (nested("A<1,", "", 5_000), ""),
+        (nested("A<{ N }, B<1>, ", ">", 5_000), ""),
+        (nested("extern \"C\" fn() -> ", "", 5_000), ""),
         (nested("[", "]", 5_000), ""),
         (nested("&'static ", "", 5_000), ""),
         ("a: T0".to_owned(), &chain),

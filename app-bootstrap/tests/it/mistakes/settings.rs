@@ -32,6 +32,13 @@ fn an_unusable_secret_names_its_cause() {
     let project = project();
     assert_fails(project.path(), "cs status --database 'secret://env/$URL'", "without `$`");
 
+    fs::write(project.path().join(".env"), format!("SHOP_URL={URL}")).unwrap();
+    assert_fails(
+        project.path(),
+        "cs status --database secret://env/SHOP_URL",
+        "does not read .env",
+    );
+
     let utf16: Vec<u8> = URL.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (content, expected) in [
         ([&[0xFF, 0xFE], &utf16[..]].concat(), "save a UTF-16 file as UTF-8"),
@@ -43,6 +50,8 @@ fn an_unusable_secret_names_its_cause() {
         ("host=127.0.0.1 port=1".into(), "must start with postgres://"),
         ("sqlite:///db.sqlite3".into(), "must start with postgres://"),
         ("${DATABASE_URL}".into(), "variables are not expanded"),
+        ("postgres://localhost:a#b@127.0.0.1:1/none".into(), "write it as %23"),
+        ("postgres://localhost:1#b@127.0.0.1:1/none".into(), "write it as %23"),
     ] {
         fs::write(project.path().join("url"), content).unwrap();
         assert_fails(project.path(), "cs status --database \"secret://file$PWD/url\"", expected);

@@ -80,3 +80,39 @@ async fn shows_the_expiry_of_the_client_certificate_in_use() {
     serving.logged("secrets reloaded").await;
     assert_eq!(expiry().await, until(2102));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keeps_the_expiry_and_reports_an_sslcert_that_is_renewed_without_its_key() {
+    let app = TestApp::ready().await;
+    let issue = |year| {
+        let key = KeyPair::generate().unwrap();
+        let mut parameters = CertificateParams::default();
+        parameters.not_after = date_time_ymd(year, 1, 1);
+        replace_file(app.path().join("client.crt"), parameters.self_signed(&key).unwrap().pem());
+        key.serialize_pem()
+    };
+    let expires_in = |descriptor: &Value, year| {
+        descriptor["clientCertificates"]["database"]["expiresAt"]
+            == format!("{year}-01-01T00:00:00Z")
+    };
+
+    replace_file(app.path().join("client.key"), issue(2100));
+    app.edit(
+        "secret://env/DATABASE_URL",
+        &format!("{}?sslcert=client.crt&sslkey=client.key", app.url),
+    );
+    let serving = app.serve_fast();
+    eventually("it is listed", async || {
+        expires_in(&await_descriptor(&app).await, 2100).then_some(())
+    })
+    .await;
+
+    let new_key = issue(2101);
+    serving.logged("does not match its key").await;
+    crate::status::await_status_problems(&app, &["SECRETS_REFUSED"]).await;
+    assert!(expires_in(&await_descriptor(&app).await, 2100));
+
+    replace_file(app.path().join("client.key"), new_key);
+    crate::status::await_status_problems(&app, &[]).await;
+    assert!(expires_in(&await_descriptor(&app).await, 2101));
+}

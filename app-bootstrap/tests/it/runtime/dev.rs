@@ -486,3 +486,37 @@ async fn kafka_does_not_owe_the_events_that_dev_delivered() {
     crate::wire::wait_for(&app, checked).await;
     crate::status::await_status_problems(&app, &[]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gives_way_to_serve_but_not_to_its_own_killed_process() {
+    let app = TestApp::ready().await;
+    let killed = Dev::start(&app).await;
+    append(&app, "first", &order("Ada")).await;
+    killed.await_output("Ada").await;
+    drop(killed);
+
+    let mut dev = Dev::start(&app).await;
+    let serving = app.serve();
+    let status = eventually("dev exits", async || dev.child.try_wait().unwrap()).await;
+    assert_eq!(status.code(), Some(1));
+    dev.await_log("`countersign dev` has stopped", 1).await;
+    assert!(failure(&app, &["dev", "--port", "0"]).contains("is running on this database"));
+
+    app.append(1..=60).await;
+    assert_eq!(app.records(60).await.len(), 60);
+
+    serving.stop().await;
+    Dev::start(&app).await.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gives_way_to_a_serve_that_cannot_reach_kafka() {
+    let app = TestApp::ready().await;
+    let mut dev = Dev::start(&app).await;
+    let [port] = testkit::ports::reserve();
+    app.edit(&app.brokers, &format!("127.0.0.1:{port}"));
+
+    let _serving = app.serve();
+    eventually("dev exits", async || dev.child.try_wait().unwrap()).await;
+    dev.await_log("`countersign dev` has stopped", 1).await;
+}

@@ -8,13 +8,7 @@
 use crate::debezium::cdc::{CdcStatus, Settings};
 use crate::health::{About, Finding, Role};
 use domain_core::cdc::ConnectorRole;
-
-const GAP: &str = "DATA_GAP_SUSPECTED";
-const DOWN: &str = "CDC_CONNECTOR_DOWN";
-const DRIFT: &str = "CDC_DRIFT";
-const LAG: &str = "CDC_LAG";
-const WAL: &str = "CDC_WAL_RETAINED";
-const SHADOW: &str = "CDC_SHADOW_FAILED";
+use domain_core::severity::code;
 
 /// All findings for a connector.
 pub(crate) fn of(status: &CdcStatus, drift: &[String], settings: &Settings) -> Vec<Finding> {
@@ -28,9 +22,12 @@ pub(crate) fn of(status: &CdcStatus, drift: &[String], settings: &Settings) -> V
             (false, Some(_)) => "Run `countersign cdc backfill` to resend the missing events",
             (false, None) => "No production event is affected; remove the connector",
         };
-        found.push((GAP, format!("{} ({}). {remedy}", gap.cause.describe(), gap.cause)));
+        found.push((
+            code::DATA_GAP_SUSPECTED,
+            format!("{} ({}). {remedy}", gap.cause.describe(), gap.cause),
+        ));
     } else if !connector.retiring {
-        found.extend(outage(status).map(|text| (DOWN, text)));
+        found.extend(outage(status).map(|text| (code::CDC_CONNECTOR_DOWN, text)));
         if connector.lag.max(connector.offset_age) > settings.maximum_lag {
             let text = format!(
                 "the oldest of {} unconfirmed events is {} s old, and the committed offset last advanced {} s ago; \
@@ -40,11 +37,11 @@ pub(crate) fn of(status: &CdcStatus, drift: &[String], settings: &Settings) -> V
                 connector.offset_age.as_secs(),
                 settings.maximum_lag.as_secs()
             );
-            found.push((LAG, text));
+            found.push((code::CDC_LAG, text));
         }
 
         if !drift.is_empty() {
-            found.push((DRIFT, drift.join("; ")));
+            found.push((code::CDC_DRIFT, drift.join("; ")));
         }
     }
 
@@ -52,9 +49,9 @@ pub(crate) fn of(status: &CdcStatus, drift: &[String], settings: &Settings) -> V
     if retained > settings.maximum_retained_wal {
         let limit = settings.maximum_retained_wal;
         found.push((
-            WAL,
+            code::CDC_WAL_RETAINED,
             format!(
-                "its slot retains {retained} bytes of WAL; cdc.maximum-retained-wal is {limit}"
+                "its slot retains {retained} bytes of code::CDC_WAL_RETAINED; cdc.maximum-retained-wal is {limit}"
             ),
         ));
     }
@@ -65,13 +62,13 @@ pub(crate) fn of(status: &CdcStatus, drift: &[String], settings: &Settings) -> V
 
 /// The topics cannot be compared with the outbox.
 pub(crate) fn unreadable(status: &CdcStatus, reason: &str) -> Finding {
-    finding(status, LAG, &format!("its events cannot be confirmed: {reason}"))
+    finding(status, code::CDC_LAG, &format!("its events cannot be confirmed: {reason}"))
 }
 
 /// A connector is active, but this process has no settings to monitor it with.
 pub(crate) fn unmonitored() -> Finding {
     Finding {
-        code: DRIFT,
+        code: code::CDC_DRIFT,
         about: About::Whole("cdc"),
         stops: &[Role::Relay],
         text: "CDC is the publication authority, but this process started without a [cdc] \
@@ -86,11 +83,11 @@ pub(crate) fn alerts(status: CdcStatus) -> Vec<Finding> {
     let connector = status.connector;
     let mut alerts = Vec::<Finding>::new();
     for mut finding in status.findings {
-        if connector.role == ConnectorRole::Shadow && finding.code != WAL {
-            finding.code = SHADOW;
+        if connector.role == ConnectorRole::Shadow && finding.code != code::CDC_WAL_RETAINED {
+            finding.code = code::CDC_SHADOW_FAILED;
         } else if !(connector.active
-            || finding.code == WAL
-            || finding.code == GAP && connector.epoch.is_some())
+            || finding.code == code::CDC_WAL_RETAINED
+            || finding.code == code::DATA_GAP_SUSPECTED && connector.epoch.is_some())
         {
             continue;
         }

@@ -3,6 +3,7 @@
 use crate::debezium::cutover::Cutover;
 use crate::health::{About, Finding};
 use domain_core::cutover::CutoverState;
+use domain_core::severity::code;
 
 impl Finding {
     /// Reports a cutover whose runner has failed or died.
@@ -25,7 +26,7 @@ impl Finding {
         };
 
         cutover.is_stalled().then(|| Self {
-            code: "CUTOVER_STALLED",
+            code: code::CUTOVER_STALLED,
             about: About::Whole("outbox"),
             stops: &[],
             text: format!(

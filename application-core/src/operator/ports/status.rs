@@ -1,9 +1,10 @@
 //! The store's port for the status of the whole deployment.
 
 use crate::health::jobs::Depth;
-use crate::health::{About, Finding, RELAY_STARTING, SubscriptionHealth};
+use crate::health::{About, Finding, SubscriptionHealth};
 use crate::store::StoreError;
 use domain_core::identity::ClaimToken;
+use domain_core::severity::code;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -148,7 +149,7 @@ pub struct LiveRelay {
 impl LiveRelay {
     /// Whether it is still making the checks that precede its first lease.
     pub fn is_starting(&self) -> bool {
-        self.findings.iter().any(|finding| finding.code == RELAY_STARTING)
+        self.findings.iter().any(|finding| finding.code == code::RELAY_STARTING)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::{Exit, print_line, print_stderr};
 use application_core::Cause;
+use domain_core::severity::code;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
@@ -55,7 +56,7 @@ fn is_accounted_for(descriptor: &Value) -> bool {
     !reasons.any(|reason| {
         matches!(
             text(&reason["code"]),
-            "EVENTS_MISSING" | "UNEXPLAINED_RECORDS" | "RECONCILIATION_STALLED"
+            code::EVENTS_MISSING | code::UNEXPLAINED_RECORDS | code::RECONCILIATION_STALLED
         )
     })
 }

@@ -7,6 +7,7 @@ use domain_core::bulk::BulkState;
 use domain_core::consumption::Consumption;
 use domain_core::failure::FailureClass;
 use domain_core::identity::SYSTEM_SCOPE;
+use domain_core::severity::code;
 use domain_core::trouble::{Disposition, State};
 use library_operator_api::approvals::Approval;
 use library_operator_api::audit::AuditLine;
@@ -261,7 +262,7 @@ pub(crate) fn outbox_status(status: &OutboxStatus) -> String {
     });
 
     let mut lines: Vec<_> = findings.collect();
-    let stalled = (status.findings.iter()).any(|finding| finding.code == "CUTOVER_STALLED");
+    let stalled = (status.findings.iter()).any(|finding| finding.code == code::CUTOVER_STALLED);
     let appends = if !status.frozen {
         "accepted"
     } else if stalled {

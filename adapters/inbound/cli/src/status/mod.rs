@@ -8,6 +8,7 @@ use crate::output::{is_closed, print_unescaped};
 use crate::{Exit, print_line, print_stderr};
 use anyhow::Context as _;
 use clap::Args;
+use domain_core::severity::code;
 use library_operator_api::CallError;
 use library_operator_api::status::DeploymentStatus;
 use serde_json::Value;
@@ -94,7 +95,7 @@ async fn read(session: &Session) -> anyhow::Result<Value> {
                 "this server is of an earlier release; \
                  upgrade it, or use `countersign outbox status`"
             }
-            CallError::Refused(problem) if problem.code == "STORE_AWAY" => {
+            CallError::Refused(problem) if problem.code == code::STORE_AWAY => {
                 "the database is unavailable (runbook: runbooks/STORE_AWAY.md)"
             }
             CallError::Away { .. } => {

@@ -24,6 +24,7 @@ use application_core::inbox::ports::{
 };
 use application_core::stop::{Stopped, with_stop};
 use application_core::store::StoreError;
+use domain_core::severity::code;
 use probe::{Members, Probe, ProbeError};
 use std::time::{Duration, Instant};
 
@@ -183,7 +184,7 @@ impl Ownership<'_> {
                 Members::Unlistable(reason) => report!(
                     self.member.status,
                     warn,
-                    "CONSUMER_WAITS",
+                    code::CONSUMER_WAITS,
                     reason,
                     "joining the group without checking for a database copy"
                 ),

@@ -16,6 +16,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use domain_core::bulk::BulkStep;
 use domain_core::identity::IdentityError;
+use domain_core::severity::code;
 use domain_core::trouble::{Disposition, State};
 use library_operator_api::timestamp;
 use shared_contract::findings::Findings;
@@ -267,7 +268,7 @@ impl From<StoreError> for ApiError {
                 // The response hides the cause, such as a rejected password, so the log must show
                 // it.
                 tracing::warn!(
-                    code = "STORE_AWAY",
+                    code = code::STORE_AWAY,
                     error = application_core::error_chain(&*cause),
                     "an operator request could not use the database"
                 );
@@ -279,7 +280,7 @@ impl From<StoreError> for ApiError {
             }
             StoreError::Refused { what, unready } => {
                 tracing::error!(
-                    code = "STORE_REFUSED",
+                    code = code::STORE_REFUSED,
                     error = what,
                     "the database rejected an operator request"
                 );

@@ -8,6 +8,7 @@ use crate::api::wire::Problem;
 use application_core::operator::Principal;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
+use domain_core::severity::code;
 use maud::{DOCTYPE, Markup, html};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -103,7 +104,7 @@ pub(crate) fn sign_in(to: &str, problem: Option<&str>, sso: bool) -> Response {
                     p.subject { a.button href=(sso_url(to)) { "Continue with single sign-on" } }
                     details.filter { summary { "Use a token instead" } (token_form) }
                 } @else { (token_form) }
-                p.fine { "Cannot sign in? " (runbooks::link("NO_TOKEN")) }
+                p.fine { "Cannot sign in? " (runbooks::link(code::NO_TOKEN)) }
             }
         },
     );

@@ -5,6 +5,7 @@
 //! exception from the content security policy.
 
 use domain_core::inbox::TroubleClass;
+use domain_core::severity::code;
 use domain_core::trouble::State as EventState;
 use maud::{Markup, PreEscaped, html};
 use pulldown_cmark::{Alignment, Event, HeadingLevel, Options, Parser, Tag, TagEnd};
@@ -53,7 +54,7 @@ pub(crate) fn find(name: Option<&str>) -> Option<(&'static str, Markup)> {
     let name = name.map_or(INDEX, |name| name.trim_end_matches(".md"));
     // Held records show their failure class, and one runbook covers them all.
     let name = match TroubleClass::from_name(name) {
-        Some(_) if !RUNBOOKS.contains_key(name) => "RECORDS_HELD",
+        Some(_) if !RUNBOOKS.contains_key(name) => code::RECORDS_HELD,
         _ => name,
     };
     let runbook: &'static Runbook = RUNBOOKS.get(name)?;
@@ -70,7 +71,7 @@ pub(crate) fn link(code: &str) -> Markup {
 /// `failure` starts with the failure class.
 pub(crate) fn link_for_event(state: &str, failure: Option<&str>) -> Markup {
     match EventState::from_name(state) {
-        Some(EventState::LegacyRecordedUnverified) => link("UNVERIFIED_EVENTS"),
+        Some(EventState::LegacyRecordedUnverified) => link(code::UNVERIFIED_EVENTS),
         Some(EventState::Exhausted | EventState::Hold) => link_for_failure(failure),
         _ => html! {},
     }
@@ -79,7 +80,7 @@ pub(crate) fn link_for_event(state: &str, failure: Option<&str>) -> Markup {
 /// A link to the runbook of a failure's class, or else to the general one for failed events.
 pub(crate) fn link_for_failure(failure: Option<&str>) -> Markup {
     let class = failure.and_then(|failure| failure.split(':').next());
-    link(class.filter(|class| url(class).is_some()).unwrap_or("TROUBLE"))
+    link(class.filter(|class| url(class).is_some()).unwrap_or(code::TROUBLE))
 }
 
 fn url(name: &str) -> Option<String> {

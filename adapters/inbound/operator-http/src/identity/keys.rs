@@ -8,6 +8,7 @@ use super::signature::algorithms;
 use crate::remote;
 use application_core::health::{About, Finding, HealthMonitor};
 use application_core::inbox::consume::chain;
+use domain_core::severity::code;
 use jsonwebtoken::DecodingKey;
 use jsonwebtoken::jwk::{Jwk, JwkSet, PublicKeyUse};
 use library_input::KEY_SET;
@@ -90,7 +91,7 @@ impl Keys {
         let set = self.load().await;
         if let Some(health) = self.health.upgrade() {
             let finding = set.as_ref().err().map(|error| Finding {
-                code: "TOKEN_KEYS_AWAY",
+                code: code::TOKEN_KEYS_AWAY,
                 about: About::Whole("operator API"),
                 stops: &[],
                 text: format!(
@@ -105,7 +106,7 @@ impl Keys {
         match set {
             Ok(set) => cache.set = set,
             Err(error) => tracing::warn!(
-                code = "TOKEN_KEYS_AWAY",
+                code = code::TOKEN_KEYS_AWAY,
                 error,
                 "cannot load the JWKS for operator tokens; only previously loaded keys are accepted until it is reachable"
             ),

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a detail quotes single claims, never the token.
 
+use domain_core::severity::code;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -110,7 +111,7 @@ impl RejectionLog {
         if logged.get(&rejection.reason).is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             logged.insert(rejection.reason, Instant::now());
             tracing::warn!(
-                code = "NO_TOKEN",
+                code = code::NO_TOKEN,
                 reason = rejection.reason.as_str(),
                 detail = rejection.detail,
                 strangers = *total,

@@ -25,6 +25,7 @@ use axum::routing::{get, post};
 use axum::{Extension, Router};
 use domain_core::command::Command;
 use domain_core::identity::{ActorId, CommandId, CommandName, IdentityError, SessionId};
+use domain_core::severity::code;
 use message::Operation;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -249,7 +250,7 @@ fn known<T>(identity: Result<T, IdentityError>) -> Result<T, Refusal> {
 fn log(refusal: &Refusal) {
     if let Refusal::Unavailable(StoreError::Refused { what, .. }) = refusal {
         tracing::error!(
-            code = "STORE_REFUSED",
+            code = code::STORE_REFUSED,
             error = what,
             "the database rejected a session request"
         );

@@ -11,6 +11,7 @@ use crate::operator::console::described::prefilled;
 use application_core::operator::Principal;
 use application_core::operator::actions::ActionKind;
 use domain_core::inbox::Resume;
+use domain_core::severity::code;
 use library_operator_api::status::{DeploymentStatus, StatusProblem};
 use maud::{Markup, html};
 
@@ -76,9 +77,9 @@ fn actions(
     };
 
     let (pause, retry_now, retry_held) = match problem.code.as_str() {
-        "SUBSCRIPTION_FAILING" => (true, true, true),
-        "DELIVERY_RETRIED" | "CONSUMER_WAITS" => (true, true, false),
-        "RECORDS_HELD" => (false, false, true),
+        code::SUBSCRIPTION_FAILING => (true, true, true),
+        code::DELIVERY_RETRIED | code::CONSUMER_WAITS => (true, true, false),
+        code::RECORDS_HELD => (false, false, true),
         _ => return Vec::new(),
     };
 
@@ -118,12 +119,12 @@ fn list(problem: &StatusProblem) -> Option<(&'static str, String)> {
     let subscription = problem.subscription.as_deref().unwrap_or_default();
 
     Some(match (problem.code.as_str(), group) {
-        ("FENCED", _) => match &problem.destination {
+        (code::FENCED, _) => match &problem.destination {
             Some(name) => ("Unpause", pause_url("lift", "DESTINATION", name)),
             None => ("Unpause", pause_url("lift", "EVERYTHING", "")),
         },
-        ("FROZEN", "outbox") => ("Unfreeze", "/console/outbox/resume".to_owned()),
-        ("UNVERIFIED_EVENTS", _) => {
+        (code::FROZEN, "outbox") => ("Unfreeze", "/console/outbox/resume".to_owned()),
+        (code::UNVERIFIED_EVENTS, _) => {
             ("Show the events", url("/console/events", &[("state", "LEGACY_RECORDED_UNVERIFIED")]))
         }
         (code, _) if code.starts_with("BACKLOG_") => {
@@ -133,7 +134,7 @@ fn list(problem: &StatusProblem) -> Option<(&'static str, String)> {
         (_, "inbox") if command.contains("--retrying") => {
             ("Show the retrying records", RETRYING.of_subscription(subscription))
         }
-        ("SUBSCRIPTION_PAUSED" | "PAUSE_NEARS_RETENTION", _) => {
+        (code::SUBSCRIPTION_PAUSED | code::PAUSE_NEARS_RETENTION, _) => {
             ("Unpause", url("/console/actions/unpause_subscription", &[("name", subscription)]))
         }
         (_, "inbox") => ("Show the held records", HELD.of_subscription(subscription)),

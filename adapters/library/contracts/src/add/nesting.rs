@@ -26,37 +26,67 @@ pub(super) fn admit(source: &str) -> Result<(), TooDeep> {
 }
 
 fn admit_at(tokens: TokenStream, depth: usize) -> Result<(), TooDeep> {
-    // Open `<`, and prefixes such as `&`, `*const` and `fn() ->`.
-    let mut angles = 0_usize;
-    let mut prefixes = 0;
+    let tokens = Vec::from_iter(tokens);
+    let mut level = depth;
+    // The level inside each `<` that is still open.
+    let mut angles = Vec::new();
 
-    let mut previous = ' ';
-    for token in tokens {
-        let level = depth + angles + prefixes;
+    for (index, token) in tokens.iter().enumerate() {
         if level > MAXIMUM_DEPTH {
             return Err(TooDeep);
         }
+        if let TokenTree::Group(group) = token {
+            admit_at(group.stream(), level + 1)?;
+        }
 
-        let (mark, ends_type) = match token {
-            TokenTree::Group(group) => {
-                admit_at(group.stream(), level + 1)?;
-                (' ', group.delimiter() == Delimiter::Brace)
+        let before = &tokens[..index];
+        if ends_every_type(before, token, tokens.get(index + 1)) {
+            angles.clear();
+            level = depth;
+        }
+
+        match (mark(before.last()), mark(Some(token))) {
+            (_, '<') => {
+                level += 1;
+                angles.push(level);
             }
-            TokenTree::Punct(mark) => (mark.as_char(), mark.as_char() == ';'),
-            // In `1 << 4` and `size < 10`, no `>` follows.
-            TokenTree::Literal(_) => (' ', true),
-            TokenTree::Ident(_) => (' ', false),
-        };
-
-        match mark {
-            _ if ends_type => (angles, prefixes) = (0, 0),
-            '<' => angles += 1,
-            '>' if previous != '-' => angles = angles.saturating_sub(1),
-            '&' | '*' | '-' => prefixes += 1,
-            ',' if angles == 0 => prefixes = 0,
+            ('-', '>') => {}
+            (_, '>') => level = angles.pop().map_or(level, |inside| inside - 1),
+            (_, ',') => level = angles.last().copied().unwrap_or(depth),
+            // These prefixes nest too, as in `&&T`, `*const T`, `fn() -> T` and `!!flag`.
+            (_, '&' | '*' | '-') | ('!', '!') => level += 1,
             _ => {}
         }
-        previous = mark;
     }
     Ok(())
+}
+
+/// Whether a token cannot be part of a type, so that any open `<` was an operator.
+fn ends_every_type(before: &[TokenTree], token: &TokenTree, next: Option<&TokenTree>) -> bool {
+    // A constant can be a type's argument, as in `A<1, B>` and `A<{ N }>`.
+    let is_argument = matches!(mark(next), ',' | '>');
+
+    match (before, token) {
+        ([.., TokenTree::Ident(word)], TokenTree::Literal(_)) if word == "extern" => false,
+        ([.., first, second], TokenTree::Literal(_))
+            if mark(Some(first)) == '<' && matches!(mark(Some(second)), '<' | '=') =>
+        {
+            true
+        }
+        (_, TokenTree::Literal(_)) => !is_argument,
+        (_, TokenTree::Group(group)) => {
+            let is_macro = mark(before.last()) == '!'
+                && matches!(next, Some(TokenTree::Ident(word)) if word == "as");
+            group.delimiter() == Delimiter::Brace && !is_argument && !is_macro
+        }
+        _ => mark(Some(token)) == ';',
+    }
+}
+
+/// A punctuation token's character, and otherwise a space.
+fn mark(token: Option<&TokenTree>) -> char {
+    match token {
+        Some(TokenTree::Punct(mark)) => mark.as_char(),
+        _ => ' ',
+    }
 }

@@ -2,6 +2,7 @@
 
 use super::tls::Tls;
 use super::tunnel::{Tunnel, Upstream};
+use library_input::{CERTIFICATES, pem};
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use std::net::IpAddr;
@@ -40,10 +41,13 @@ impl Endpoint {
         let needs_own_tls = setting(&options, "sslrootcert").is_some()
             || tls.crl.is_some()
             || hostaddr.is_some()
-            || tls.client_certificate().as_deref().is_some_and(library_input::pem::needs_separating)
             // sqlx panics in this mode if the program enables two rustls providers.
             || matches!(tls.mode, PgSslMode::VerifyCa);
-        let needs_tunnel = is_misdirected || (tls.is_required() && needs_own_tls);
+        let identity = [tls.client_certificate(), tls.client_key()];
+        let needs_own_reader = identity.iter().flatten().any(|text| pem::needs_separating(text));
+        let needs_tunnel = is_misdirected
+            || (tls.is_required() && needs_own_tls)
+            || (tls.is_tried() && needs_own_reader);
 
         let port = options.get_port();
         Self {
@@ -86,16 +90,46 @@ impl fmt::Display for Endpoint {
     }
 }
 
+/// A certificate or key file that sqlx would read without a limit.
+#[derive(Debug, thiserror::Error)]
+#[error("the {parameter} file {reason}")]
+pub(crate) struct OversizedFile {
+    parameter: String,
+    reason: io::Error,
+}
+
 /// A copy of `options` that reads the certificate files again. sqlx caches their contents until a
 /// TLS setting is assigned.
-pub(super) fn with_current_certificates(options: &PgConnectOptions) -> PgConnectOptions {
-    options.clone().ssl_mode(options.get_ssl_mode())
+pub(super) fn with_current_certificates(
+    options: &PgConnectOptions,
+) -> sqlx::Result<PgConnectOptions> {
+    let mode = options.get_ssl_mode();
+    if !matches!(mode, PgSslMode::Disable | PgSslMode::Allow) {
+        check_file_sizes(options).map_err(|error| sqlx::Error::Tls(error.into()))?;
+    }
+    Ok(options.clone().ssl_mode(mode))
+}
+
+fn check_file_sizes(options: &PgConnectOptions) -> Result<(), OversizedFile> {
+    for (name, value) in settings(options).query_pairs() {
+        if let ("sslcert" | "sslkey", Some(path)) = (&*name, value.strip_prefix("file: ")) {
+            CERTIFICATES
+                .check(path.as_ref())
+                .map_err(|reason| OversizedFile { parameter: name.into_owned(), reason })?;
+        }
+    }
+    Ok(())
 }
 
 /// Reads a setting for which sqlx has no getter.
 pub(super) fn setting(options: &PgConnectOptions, name: &str) -> Option<String> {
+    settings(options)
+        .query_pairs()
+        .find(|(key, _)| key == name)
+        .map(|(_, value)| value.into_owned())
+}
+
+fn settings(options: &PgConnectOptions) -> url::Url {
     // `to_url_lossy` panics on a host or user that is not valid in a URL.
-    let url = options.clone().socket("/").username("user").to_url_lossy();
-    let (_, value) = url.query_pairs().find(|(key, _)| key == name)?;
-    Some(value.into_owned())
+    options.clone().socket("/").username("user").to_url_lossy()
 }

@@ -4,7 +4,7 @@
 //! another is neither.
 
 use super::Endpoint;
-use super::endpoint::{setting, with_current_certificates};
+use super::endpoint::{OversizedFile, setting, with_current_certificates};
 use super::statements::{Statements, has_no_cache};
 use super::tls::Tls;
 use crate::errors::{Fault, advise};
@@ -131,7 +131,7 @@ impl Hosts {
     /// Returns a connection, or the reason why the server is unsuitable.
     async fn probe(&self, endpoint: &Endpoint) -> sqlx::Result<Result<PgConnection, &'static str>> {
         let route = endpoint.route()?;
-        let options = with_current_certificates(&route.options);
+        let options = with_current_certificates(&route.options)?;
         let mut connection = PgConnection::connect_with(&options).await?;
 
         let role =
@@ -150,6 +150,7 @@ impl Hosts {
 /// Describes a failure to connect.
 pub(super) fn explain(error: &sqlx::Error) -> String {
     match error {
+        sqlx::Error::Tls(error) if error.is::<OversizedFile>() => error.to_string(),
         sqlx::Error::Tls(error) => format!(
             "TLS failed: {error}; check sslmode, which must be disable for a local proxy without TLS"
         ),

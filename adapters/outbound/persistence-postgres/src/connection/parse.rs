@@ -223,7 +223,7 @@ fn report_unused_tls(tls: &Tls, parameters: &mut Parameters) {
     }
 
     for (name, pem) in [("sslcert", &tls.certificate), ("sslkey", &tls.key)] {
-        if pem.is_some() && matches!(tls.mode, PgSslMode::Disable | PgSslMode::Allow) {
+        if pem.is_some() && !tls.is_tried() {
             parameters.warn(name, "is ignored: the connection does not use TLS");
         }
     }

@@ -115,7 +115,7 @@ impl RecentFirst {
             return self.check_out(deadline).await;
         };
 
-        let options = with_current_certificates(&self.pool.connect_options());
+        let options = with_current_certificates(&self.pool.connect_options())?;
         self.pool.set_connect_options(options);
         let mut attempt = Box::pin(self.check_out(deadline));
         if let Ok(result) = timeout(POLL_INTERVAL, &mut attempt).await {

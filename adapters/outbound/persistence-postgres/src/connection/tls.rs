@@ -7,7 +7,7 @@
 //! Invariant: a `sslrootcert` file is the only source of trust. Files are read for each connection.
 
 use application_core::Cause;
-use library_input::pem;
+use library_input::pem::{self, Block};
 use openssl::error::ErrorStack;
 use openssl::nid::Nid;
 use openssl::pkey::PKey;
@@ -82,6 +82,16 @@ impl Tls {
         self.certificate.as_ref()?.read("sslcert").ok()
     }
 
+    /// The current PEM text of `sslkey`.
+    pub(super) fn client_key(&self) -> Option<String> {
+        self.key.as_ref()?.read("sslkey").ok()
+    }
+
+    /// Whether TLS is used if the server offers it.
+    pub(super) fn is_tried(&self) -> bool {
+        !matches!(self.mode, PgSslMode::Disable | PgSslMode::Allow)
+    }
+
     /// Whether a server without TLS is rejected.
     pub(super) fn is_required(&self) -> bool {
         matches!(self.mode, PgSslMode::Require | PgSslMode::VerifyCa | PgSslMode::VerifyFull)
@@ -103,7 +113,7 @@ impl Tls {
         mut socket: TcpStream,
         host: &str,
     ) -> Result<Box<dyn Stream>, Cause> {
-        if matches!(self.mode, PgSslMode::Disable | PgSslMode::Allow) {
+        if !self.is_tried() {
             return Ok(Box::new(socket));
         }
 
@@ -175,7 +185,7 @@ impl Tls {
         match (&self.certificate, &self.key) {
             (None, None) => {}
             (Some(certificate), Some(key)) => {
-                let mut chain = certificate.certificates("sslcert")?;
+                let mut chain = certificate.certificates("sslcert", pem::chain)?;
                 context.set_certificate(&chain.remove(0)).map_err(failed("use sslcert"))?;
                 for intermediate in chain {
                     context
@@ -184,7 +194,7 @@ impl Tls {
                 }
 
                 // Without a passphrase, OpenSSL would prompt for one on the terminal.
-                let key = pem::separate(&key.read("sslkey")?);
+                let key = pem::private_key(&key.read("sslkey")?);
                 let key = PKey::private_key_from_pem_passphrase(key.as_bytes(), b"")
                     .map_err(|_| "sslkey is not an unencrypted PEM private key")?;
                 context
@@ -199,7 +209,7 @@ impl Tls {
 
     fn load_trust(&self, context: &mut SslContextBuilder) -> Result<(), Cause> {
         let roots = match &self.root {
-            Some(root) => root.certificates("sslrootcert")?,
+            Some(root) => root.certificates("sslrootcert", pem::blocks)?,
             None => {
                 let system = rustls_native_certs::load_native_certs().certs;
                 system.iter().filter_map(|der| X509::from_der(der).ok()).collect()
@@ -241,16 +251,27 @@ impl Pem {
         }
     }
 
-    /// At least one certificate.
-    fn certificates(&self, parameter: &str) -> Result<Vec<X509>, Cause> {
+    /// At least one certificate from the blocks that `select` finds.
+    fn certificates(
+        &self,
+        parameter: &str,
+        select: fn(&str) -> Vec<Block>,
+    ) -> Result<Vec<X509>, Cause> {
         let mut certificates = Vec::new();
-        for (number, block) in pem::certificates(&self.read(parameter)?) {
-            let unreadable = |_| {
-                format!(
-                    "PEM block {number} of {parameter} is not a readable certificate; replace or remove it"
-                )
-            };
-            certificates.extend(X509::stack_from_pem(block.as_bytes()).map_err(unreadable)?);
+        for block in select(&self.read(parameter)?).into_iter().filter(Block::is_certificate) {
+            match X509::stack_from_pem(block.text.as_bytes()) {
+                Ok(parsed) => certificates.extend(parsed),
+                // libpq does not see such a block at all.
+                Err(_) if !block.is_plain => {}
+                Err(_) => {
+                    let reason = format!(
+                        "PEM block {} of {parameter} is not a readable certificate; \
+                         replace or remove it",
+                        block.number
+                    );
+                    return Err(reason.into());
+                }
+            }
         }
 
         if certificates.is_empty() {

@@ -51,6 +51,12 @@ impl PostgresStore {
         super::tls::Tls::from_options(&self.pool.hosts().endpoints[0].options).client_certificate()
     }
 
+    /// That certificate's PEM key.
+    #[doc(hidden)]
+    pub fn client_key(&self) -> Option<String> {
+        super::tls::Tls::from_options(&self.pool.hosts().endpoints[0].options).client_key()
+    }
+
     /// The database's name.
     pub fn database(&self) -> String {
         let hosts = self.pool.hosts();

@@ -1,4 +1,4 @@
--- A digest of the schema's functions and of the privileges of PUBLIC and our roles. It is independent of OIDs and
+-- A digest of the schema's functions with their settings, and of the privileges of PUBLIC and our roles. It is independent of OIDs and
 -- ownership, so a complete dump and restore keeps it. It leaves out the trigger functions that are generated for adopted tables.
 WITH installed AS (
     SELECT * FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace AND NOT starts_with(proname, 'queue_insert_')
@@ -18,6 +18,7 @@ WITH installed AS (
     -- The roles are optional. If one is created later, its privileges are still to be granted.
     SELECT rolname::text FROM pg_roles WHERE rolname ~ '^countersign_(business|relay|consumer|operator|reader|session|executor)$'
     UNION
-    SELECT proname || prosrc FROM installed
+    -- A dump may quote and space a setting's list differently.
+    SELECT concat(proname, prosrc, prosecdef, provolatile, translate(array_to_string(proconfig, ';'), '" ', '')) FROM installed
 )
 SELECT encode(sha256(convert_to(string_agg(line, E'\n' ORDER BY line COLLATE "C"), 'UTF8')), 'hex') FROM fact

@@ -10,6 +10,7 @@ use super::connection::Connection;
 use crate::PostgresStore;
 use application_core::health::{About, Finding};
 use application_core::store::StoreError;
+use domain_core::severity::code;
 
 pub(super) const HAS_CITUS: &str = "EXISTS (SELECT FROM pg_extension WHERE extname = 'citus')";
 /// It reads Citus's catalog, so it can be parsed only where [`HAS_CITUS`] holds.
@@ -43,7 +44,7 @@ impl PostgresStore {
 
 pub(super) fn unguarded() -> Finding {
     Finding {
-        code: "CITUS_UNGUARDED",
+        code: code::CITUS_UNGUARDED,
         about: About::Whole("database"),
         stops: &[],
         text: "the two-phase commit guard for Citus is missing or disabled, \

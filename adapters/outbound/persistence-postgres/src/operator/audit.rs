@@ -1,11 +1,33 @@
 //! Writes the audit log. The database numbers the rows and chains their hashes.
 
+use crate::PostgresStore;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::ports::{AuditFilter, rows};
+use application_core::store::StoreError;
 use domain_core::audit::{AuditEntry, AuditRow};
 use domain_core::identity::EventId;
 use sqlx::QueryBuilder;
+
+impl PostgresStore {
+    /// Audits that a process has reloaded its secrets (`renew_secrets`), or runs with settings of
+    /// this digest (`use_profile`). The relay's role is enough.
+    ///
+    /// # Errors
+    /// [`StoreError::Refused`] for any other action.
+    #[doc(hidden)]
+    pub async fn audit_process(
+        &self,
+        worker: &str,
+        action: &str,
+        settings: Option<&str>,
+    ) -> Result<(), StoreError> {
+        let audit = "SELECT countersign.audit_process($1, $2, $3)";
+        self.run_query(|| sqlx::query(audit).bind(worker).bind(action).bind(settings))
+            .await
+            .map(drop)
+    }
+}
 
 /// Appends an entry. Call it as late as possible: it blocks other audit writers until the
 /// transaction ends.

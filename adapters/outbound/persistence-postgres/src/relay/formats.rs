@@ -16,7 +16,7 @@ use sqlx::postgres::PgRow;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The format columns of `relay_events()` and `delivered.sql`.
+/// The format columns of `outbox_relay_event` and `delivered.sql`.
 pub(crate) struct FormatRow<'r> {
     /// Null for a plain envelope. The remaining columns apply only to other formats.
     wire_format: Option<&'r str>,

@@ -61,7 +61,7 @@ struct LaneRow {
 }
 from_row!(LaneRow: lane, revision, positions, bytes, since_micros, last_position, last_digest);
 
-/// A row of `relay_events()`, with the database's time.
+/// A row of `outbox_relay_event`, with the database's time.
 pub(super) struct EventRow<'r> {
     position: i64,
     event_id: &'r str,

@@ -5,6 +5,7 @@ use super::names::{
 };
 use super::{Counters, Metrics, lock, owned_labels};
 use application_core::nats::{Event, Observer};
+use domain_core::severity::code;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -32,7 +33,7 @@ impl NatsMetrics {
     /// Counts a failed attempt to use changed secrets or settings.
     #[doc(hidden)]
     pub fn secrets_refused(&self) {
-        self.errors.get_or_create(&owned_labels([(CODE, "SECRETS_REFUSED")])).inc();
+        self.errors.get_or_create(&owned_labels([(CODE, code::SECRETS_REFUSED)])).inc();
     }
 
     /// The response to a scrape of a process that runs no relay.

@@ -4,11 +4,8 @@
 use super::{add_destination, use_registry};
 use crate::app::TestApp;
 use crate::wire::assert_fails;
-use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
+use rcgen::ExtendedKeyUsagePurpose::ClientAuth;
+use rustls::{ServerConnection, StreamOwned};
 use serde_json::json;
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -16,22 +13,8 @@ use std::sync::Arc;
 use testkit::authority::Authority;
 
 /// Returns the URL of a registry that answers every request with one schema.
-#[expect(deprecated, reason = "the alternative would link a third cryptography library")]
 pub(crate) fn start(ca: &Authority) -> String {
-    let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut roots = RootCertStore::empty();
-    roots.add(der(&ca.pem)).unwrap();
-
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
-    let (certificate, key) = ca.issue("registry", ServerAuth);
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
-    let config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_client_cert_verifier(verifier.build().unwrap())
-        .with_single_cert(vec![der(&certificate)], key);
-    let config = Arc::new(config.unwrap());
+    let config = crate::pem::requiring_a_certificate(ca);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
 

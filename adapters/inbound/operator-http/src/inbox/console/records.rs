@@ -16,6 +16,7 @@ use crate::inbox::api::subscriptions::SubscriptionList;
 use application_core::operator::ports::HeldRecord;
 use axum::extract::Path;
 use axum::response::Response;
+use domain_core::severity::code;
 use library_operator_api::attempts::{RecordDetails, RetryList};
 use maud::{Markup, html};
 
@@ -52,7 +53,7 @@ fn held_records(context: &Context, params: &Params, list: &HeldList) -> Markup {
     html! {
         @if list.counts.total == 0 { p.empty { "No records are held" @if let Some(filters) = chosen(params) { " with " (filters) } "." } } @else {
             (HELD.counts(params, &list.counts))
-            p.fine.runbooks { (runbooks::link("RECORDS_HELD")) }
+            p.fine.runbooks { (runbooks::link(code::RECORDS_HELD)) }
             form.selectable action="/console/inbox" {
                 (toolbar(&params.only(&RECORD_FILTER), ("/console/selected/records", &selected), ("/console/select-records", &every)))
                 (table("Held records", &head, &html! { @for held in &list.records { (row(held)) } }))
@@ -81,7 +82,7 @@ fn line(held: &HeldDetails) -> Markup {
     html! {
         p.why { @if held.released { "Released and being retried. Previous failure: " } (held.trouble) }
         p.fine { @if let Some(event) = &held.event_id { "event " (retries::event(event, details)) ", " } "held since " (timestamp(&held.since))
-            " " (runbooks::link("RECORDS_HELD")) }
+            " " (runbooks::link(code::RECORDS_HELD)) }
         @if held.blocks > 0 { p.blocks { strong { (quantity(&count(held.blocks), "later records")) } " with the same key waiting" } }
     }
 }

@@ -9,6 +9,7 @@ use crate::console::table::{table, time};
 use crate::operator::console::described::prefilled;
 use application_core::operator::Principal;
 use application_core::operator::actions::ActionKind;
+use domain_core::severity::code;
 use library_operator_api::status::DeploymentStatus;
 use library_operator_api::subscriptions::{ReceiveOnlyLine, SubscriptionLine};
 use maud::{Markup, html};
@@ -31,8 +32,8 @@ pub(crate) fn section(who: &Principal, subscriptions: &[SubscriptionLine]) -> Ma
 
 fn row(who: &Principal, one: &SubscriptionLine) -> Markup {
     let runbook = match one.state.as_str() {
-        "STALLED" => "CONSUMER_WAITS",
-        "PAUSED" | "PAUSE_PENDING" => "SUBSCRIPTION_PAUSED",
+        "STALLED" => code::CONSUMER_WAITS,
+        "PAUSED" | "PAUSE_PENDING" => code::SUBSCRIPTION_PAUSED,
         state => state,
     };
 

@@ -10,6 +10,7 @@ pub use library_operator_api::findings::Finding;
 use application_core::debezium::cutover::Cutover;
 use application_core::health;
 use application_core::operator::Principal;
+use domain_core::severity::code;
 use std::sync::Arc;
 
 /// Returns the process's current findings.
@@ -29,7 +30,7 @@ pub(crate) fn visible_to(who: &Principal, findings: &Findings) -> Vec<Finding> {
 /// Replaces the finding about a stalled cutover (a change of the publishing system) with the
 /// current one, if any.
 pub(crate) fn set_cutover(findings: &mut Vec<Finding>, cutover: Option<&Cutover>) {
-    findings.retain(|finding| finding.code != "CUTOVER_STALLED");
+    findings.retain(|finding| finding.code != code::CUTOVER_STALLED);
     findings.extend(cutover.and_then(|cutover| {
         let found = health::Finding::cutover_stalled(cutover)?;
         let about = About::Whole("outbox");

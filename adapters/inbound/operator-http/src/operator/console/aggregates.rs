@@ -6,6 +6,7 @@ use crate::console::page::{ErrorPage, at_least, badge, command, page};
 use crate::console::runbooks;
 use crate::console::table::{aggregate_link, event_link, pagination, table, time};
 use axum::response::Response;
+use domain_core::severity::code;
 use domain_core::trouble::State;
 use maud::{Markup, html};
 
@@ -45,7 +46,7 @@ fn row(first: &EventLine) -> Markup {
             td.number data-label="undelivered" { span.blocks { (at_least(first.blocks + 1, 1_000)) } }
             td.wide { (time(&first.since)) }
             td {
-                @if paused { a href=(aggregate_pause_url("lift", &first.record_key)) { "Unpause" } " " (runbooks::link("FENCED")) }
+                @if paused { a href=(aggregate_pause_url("lift", &first.record_key)) { "Unpause" } " " (runbooks::link(code::FENCED)) }
                 @else { (runbooks::link_for_event(&first.state, first.failure.as_deref())) }
             }
         }

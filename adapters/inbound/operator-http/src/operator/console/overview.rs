@@ -16,6 +16,7 @@ use crate::operator::api::throughput::{SubscriptionThroughput, Throughput};
 use axum::extract::Path;
 use axum::response::Response;
 use domain_core::failure::FailureClass;
+use domain_core::severity::code;
 use library_operator_api::status::DeploymentStatus;
 use maud::{Markup, html};
 use url::form_urlencoded::Serializer;
@@ -121,7 +122,7 @@ fn facts(status: &OutboxStatus) -> Markup {
     html! {
         dl.facts {
             dt { "Authority" } dd { (badge(&status.authority)) " epoch " (status.epoch) }
-            dt { "Appends" } dd { @if status.frozen { (badge("FROZEN")) " appends fail " (runbooks::link("FROZEN")) } @else { "allowed" } }
+            dt { "Appends" } dd { @if status.frozen { (badge("FROZEN")) " appends fail " (runbooks::link(code::FROZEN)) } @else { "allowed" } }
             dt { "Backlog" } dd { (quantity(&at_least(status.unresolved, OutboxStatus::COUNTED), "events"))
                 @if let Some(oldest) = &status.oldest { ", oldest appended " (timestamp(oldest)) } }
             dt { "Operator pauses" } dd {

@@ -2,5 +2,5 @@
 -- lookup per event. The double negation forces a hashed subplan.
 SELECT e.*, (SELECT (date_part('epoch', clock_timestamp()) * 1000000)::bigint) AS now_micros
   FROM unnest($1, $2) AS run (first, last)
-  JOIN countersign.relay_events() e ON e.position BETWEEN run.first AND run.last
+  JOIN countersign.outbox_relay_event e ON e.position BETWEEN run.first AND run.last
  WHERE NOT e.position NOT IN (SELECT unnest($3))

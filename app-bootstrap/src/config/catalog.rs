@@ -1,0 +1,62 @@
+//! Reads the desired catalog from a profile and its contract files.
+
+use super::{Profile, keys};
+use application_core::catalog::{Binding, Catalog, ContractVersion, Desired};
+use application_core::relay::ports::Destination;
+use contracts::{Contract, Findings};
+
+/// The maximum bytes that a record adds to its payload: envelope fields, key, headers and framing.
+const RECORD_OVERHEAD: u32 = 4_096;
+
+impl Profile {
+    /// The catalog of this profile's destinations and of `contracts`, without registry schemas.
+    pub(crate) fn desired_catalog(&self, contracts: &[Contract]) -> Result<Desired, Findings> {
+        let catalog = Catalog { bindings: self.bindings(), versions: self.versions(contracts)? };
+        let names = self.destinations.iter().map(|destination| destination.id.to_string());
+
+        let mut desired = Desired::new(catalog, contracts::schema_identity);
+        desired.retention = contracts::retention_periods(&self.contracts, contracts)?;
+        desired.compactable = names.filter(|name| self.allows_compaction(name)).collect();
+        Ok(desired)
+    }
+
+    /// The destinations, each with one partition, because only the brokers know the real count.
+    pub(crate) fn desired_destinations(&self) -> Vec<Destination> {
+        let destinations = self.destinations.iter().map(|destination| Destination {
+            name: destination.id.to_string(),
+            topic: destination.topic.clone(),
+            partitions: 1,
+            maximum_payload_bytes: (destination.record_bytes - RECORD_OVERHEAD).cast_signed(),
+            tenants: self.tenants,
+        });
+        destinations.collect()
+    }
+
+    fn bindings(&self) -> Vec<Binding> {
+        let mut options = self.destination_options();
+        let mut bindings =
+            Vec::from_iter(self.desired_destinations().into_iter().map(Binding::new));
+
+        for binding in &mut bindings {
+            let name = &binding.destination.name;
+            binding.format = self.destination_format(name);
+            binding.options = options.remove(name).unwrap_or_default();
+            binding.requires_validation =
+                self.find(keys::DESTINATION_UNVALIDATED_PAYLOADS.of(name)) == Some("refuse");
+        }
+        bindings
+    }
+
+    fn versions(&self, contracts: &[Contract]) -> Result<Vec<ContractVersion>, Findings> {
+        let formats = contracts::formats(&self.contracts, contracts)?;
+        let sequences = contracts::required_sequences(&self.contracts, contracts)?;
+
+        let versions = contracts.iter().map(|contract| {
+            let mut version = ContractVersion::new(contract.into());
+            version.format = formats[&version.key()].clone();
+            version.requires_sequence = sequences[&version.key()];
+            version
+        });
+        Ok(versions.collect())
+    }
+}

@@ -1,0 +1,96 @@
+//! `preflight` agrees with `contracts publish` about every edit of the contract files, and both
+//! agree with the SQL function that guards published versions.
+
+use crate::app::TestApp;
+use serde_json::Value;
+use std::fs;
+
+const SCHEMA: &str = "messaging/contracts/shop.order.placed.v1.schema.json";
+const LOCK: &str = "messaging/contracts/contracts.lock";
+const TERMS: &str = "messaging/contracts/shop.order.placed.v1.toml";
+
+type Edit = fn(&str) -> String;
+
+/// Only the last one changes the JSON.
+const SCHEMA_EDITS: [Edit; 7] = [
+    |text| serde_json::from_str::<Value>(text).unwrap().to_string(),
+    |text| text.replace("  ", "\t"),
+    |text| text.replace('\n', "\r\n"),
+    |text| text.replace("customer", "\\u0063ustomer"),
+    |text| text.replace("100", "1e2"),
+    |text| format!("\u{feff}{text}\n\n"),
+    |text| text.replace("integer", "number"),
+];
+
+/// Each with whether a published version allows it.
+const TERM_EDITS: [(Edit, bool); 5] = [
+    (|text| format!("# reviewed\n{}", text.replace('"', "'")), true),
+    (|text| text.replace("7d", "168h"), true),
+    (|text| format!("{text}sequence = 'required'\n"), true),
+    (|text| format!("{text}retention = '30d'\n"), true),
+    (|text| text.replace("7d", "6d"), false),
+];
+
+async fn is_same_json(app: &TestApp, left: &str, right: &str) -> bool {
+    let compare = "SELECT countersign.schema_identity($1) = countersign.schema_identity($2)";
+    let compare = sqlx::query_scalar(compare).bind(left).bind(right.trim_start_matches('\u{feff}'));
+    compare.fetch_one(&mut app.connect().await).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn preflight_passes_after_every_successful_publish() {
+    let app = TestApp::migrated().await;
+    let read = |file| fs::read_to_string(app.path().join(file)).unwrap();
+    let write = |file, text: &str| fs::write(app.path().join(file), text).unwrap();
+
+    let schema = read(SCHEMA).replace("\"integer\"", "\"integer\", \"maximum\": 100");
+    let terms = read(TERMS);
+    write(SCHEMA, &schema);
+
+    let publish = ["contracts", "publish"];
+    app.run(&publish);
+
+    // Each edit of the schema alone, and with every later one.
+    let count = SCHEMA_EDITS.len();
+    let pairs = (0..count).flat_map(|first| (first..count).map(move |second| (first, second)));
+    for ((first, second), (edit_terms, is_allowed)) in pairs.zip(TERM_EDITS.iter().cycle()) {
+        let mut edited = SCHEMA_EDITS[first](&schema);
+        if second != first {
+            edited = SCHEMA_EDITS[second](&edited);
+        }
+        write(SCHEMA, &edited);
+        write(TERMS, &edit_terms(&terms));
+
+        // Without a lock file, only the database can object to an edit.
+        let _ = fs::remove_file(app.path().join(LOCK));
+
+        let expected = *is_allowed && is_same_json(&app, &schema, &edited).await;
+        let published = app.output(&publish);
+        assert_eq!(published.status.success(), expected, "{first}, {second}: {published:?}");
+
+        let preflight = app.output(&["preflight"]);
+        let names_it = String::from_utf8_lossy(&preflight.stdout).contains("shop.order.placed.v1");
+        assert_eq!(
+            preflight.status.success() && !names_it,
+            expected,
+            "{first}, {second}: {preflight:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn prepare_accepts_a_reformatted_schema() {
+    let app = TestApp::ready().await;
+    let file = app.path().join(SCHEMA);
+    fs::write(&file, SCHEMA_EDITS[0](&fs::read_to_string(&file).unwrap())).unwrap();
+
+    assert!(app.run(&["prepare"]).contains("contracts: ok"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn publishing_to_a_missing_topic_names_the_remedy() {
+    let app = TestApp::migrated().await;
+    app.edit(&app.topic, &format!("{}.absent", app.topic));
+
+    crate::wire::assert_fails(&app, &["contracts", "publish"], "kafka-topics.sh --create");
+}

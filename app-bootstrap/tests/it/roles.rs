@@ -1,0 +1,138 @@
+//! A user with only one database role can run the commands that the manual gives that role.
+
+use crate::app::TestApp;
+use crate::inbox::topics::fixture::{Billing, REASON, await_row_count};
+use crate::status::await_status_problems;
+use crate::wire::{append, sql};
+use sqlx::{Connection as _, Executor as _, PgConnection};
+
+const PRIVATE: &str = "Lovelace";
+
+const READING: [&str; 19] = [
+    "status",
+    "outbox status",
+    "events list",
+    "events show sent",
+    "events show failed",
+    "events show parked",
+    "events history --aggregate b",
+    "aggregates list",
+    "scheduled list",
+    "subscriptions list",
+    "inbox list",
+    "inbox list --retrying",
+    "bulk list",
+    "replay list",
+    "erasures list",
+    "reconciliation status",
+    "reconciliation list",
+    "audit list",
+    "events causes",
+];
+
+/// Creates a user with one role, and returns its URL.
+async fn user(app: &TestApp, role: &str) -> String {
+    let name = format!("{}_{role}", app.topic);
+    sql(app, &format!("CREATE ROLE {name} LOGIN PASSWORD 'test' IN ROLE countersign_{role}")).await;
+    format!("postgres://{name}:test@{}", app.url.split_once('@').unwrap().1)
+}
+
+/// Returns a command's exit code and everything that it printed.
+fn run_as(app: &TestApp, url: &str, command: &str, more: &[&str]) -> (Option<i32>, String) {
+    let mut command = app.command(&Vec::from_iter(command.split(' ')));
+    let output = command.args(more).env("DATABASE_URL", url).output().unwrap();
+    (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_and_operators_see_status_and_history_but_only_operators_act() {
+    let app = TestApp::ready().await;
+    Billing::subscribe(&app, "").await.respond(|_| 422);
+    let order = format!(r#"{{"customer": "{PRIVATE}", "total": "1", "lines": []}}"#);
+    for (id, aggregate, payload) in
+        [("sent", "a", &*order), ("failed", "b", "{}"), ("parked", "b", &order)]
+    {
+        append(&app, "shop.order.placed", id, aggregate, payload).await;
+    }
+
+    let _serving = app.serve_fast();
+    await_status_problems(&app, &["TROUBLE", "RECORDS_HELD"]).await;
+    let reader = user(&app, "reader").await;
+    let operator = user(&app, "operator").await;
+
+    let mut failures = Vec::new();
+    for (url, command) in
+        [&reader, &operator].into_iter().flat_map(|url| READING.map(|command| (url, command)))
+    {
+        let (code, printed) = run_as(&app, url, command, &[]);
+        let is_refused = ["permission denied", "STORE_REFUSED", PRIVATE]
+            .iter()
+            .any(|text| printed.contains(text));
+        if is_refused || !matches!(code, Some(0 | crate::EXIT_UNHEALTHY)) {
+            failures.push(format!("{command}: {printed}"));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+
+    for command in ["events payload sent", "events requeue failed", "outbox pause"] {
+        let (code, printed) = run_as(&app, &reader, command, &REASON);
+        assert!(code != Some(0) && !printed.contains(PRIVATE), "{command}: {printed}");
+
+        let (code, printed) = run_as(&app, &operator, command, &REASON);
+        assert_eq!(code, Some(0), "{command}: {printed}");
+    }
+    assert_eq!(run_as(&app, &operator, "contracts publish", &[]).0, Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn applications_append_and_consumers_deduplicate() {
+    let app = TestApp::ready().await;
+    for (role, statement) in [
+        ("business", "SELECT countersign.append('shop.order.placed', 'a', '{}')"),
+        ("consumer", "SELECT countersign.receive('billing', 'e-1', sha256(''))"),
+    ] {
+        let mut connection = PgConnection::connect(&user(&app, role).await).await.unwrap();
+        assert_eq!(connection.fetch_all(statement).await.expect(role).len(), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_relay_audits_its_settings_and_reloads_and_nothing_else() {
+    let app = TestApp::ready().await;
+    let url = user(&app, "relay").await;
+    app.edit("secret://env/DATABASE_URL", &url);
+    app.run(&["preflight"]);
+
+    // The second start has the same settings, and the third has others.
+    for (reloads, settings, rows) in
+        [(1, "", 1), (2, "", 1), (3, "[retention]\nperiod = '9d'\n", 2)]
+    {
+        app.edit("[kafka]", &format!("{settings}[kafka]"));
+        let serving = app.serve();
+        serving.logged("relay started").await;
+        await_row_count(&app, "outbox_audit WHERE act = 'use_profile'", rows).await;
+
+        serving.signal("-HUP");
+        await_row_count(&app, "outbox_audit WHERE act = 'renew_secrets'", reloads).await;
+        serving.stop().await;
+    }
+
+    let mut relay = PgConnection::connect(&url).await.unwrap();
+    let forged = relay.execute("SELECT countersign.audit_process('a', 'approve_bulk', '')").await;
+    assert!(forged.unwrap_err().to_string().contains("not an action of a process"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn migrate_restores_the_settings_of_functions() {
+    let app = TestApp::ready().await;
+    for change in ["SET search_path = countersign", "SECURITY DEFINER"] {
+        sql(&app, &format!("ALTER FUNCTION countersign.relay_events {change}")).await;
+        assert!(
+            app.run(&["preflight"]).contains("? schema: functions or privileges differ"),
+            "{change}"
+        );
+
+        app.run(&["migrate"]);
+        assert!(app.run(&["preflight"]).contains("schema: ok"), "{change}");
+    }
+}

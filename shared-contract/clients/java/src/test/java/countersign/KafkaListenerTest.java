@@ -22,8 +22,6 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
-import org.junit.jupiter.params.ParameterizedTest;
-import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.core.env.MapPropertySource;
@@ -173,10 +171,19 @@ class KafkaListenerTest {
         return database.jdbc.queryForList("SELECT id FROM shipments ORDER BY position", String.class);
     }
 
+    @Test
+    void waitsOutAnOutageAndDeadLettersOnlyBadRecords() throws Exception {
+        consumeBadRecords(Shipping.class);
+    }
+
+    @Test
+    @Tag("extended")
+    void aBatchListenerDeadLettersOnlyBadRecords() throws Exception {
+        consumeBadRecords(BatchShipping.class);
+    }
+
     /** The third attempt shows that the record is retried after the back-off is exhausted. */
-    @ParameterizedTest
-    @ValueSource(classes = {Shipping.class, BatchShipping.class})
-    void waitsOutAnOutageAndDeadLettersOnlyBadRecords(Class<?> listener) throws Exception {
+    private void consumeBadRecords(Class<?> listener) throws Exception {
         var values = List.of(ConsumersTest.envelope("e-1", "a"), "not JSON", ConsumersTest.envelope("e-2", "hunter2"),
                 ConsumersTest.envelope("e-1", "a"), ConsumersTest.envelope("e-3", "b"));
         consumeThroughAnOutage(listener, 3, values);

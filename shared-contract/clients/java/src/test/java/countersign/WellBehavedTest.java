@@ -12,6 +12,7 @@ import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Named;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -23,6 +24,7 @@ import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.transaction.support.TransactionTemplate;
 
 /** A correct handler leaves the same rows under {@code handle} as in the framework's own transaction, without Countersign. */
+@Tag("extended")
 class WellBehavedTest {
     private static final Inbox INBOX = new Inbox("billing");
     private static final Event EVENT = new Event("e-1", new byte[] {1});

@@ -4,14 +4,23 @@
 set -euo pipefail
 source "$(dirname "$0")/checks.sh"
 [ $$ = 1 ] || fail "host.sh must be the first process of its namespaces"
+
+# Test servers' folders are named and removed by process id, so two PID namespaces must not share /var/tmp.
+shopt -s nullglob
+mkdir -m 1777 "$work/tmp"
+for folder in "$work" /var/tmp/countersign-postgres-*/; do
+    mount --mkdir --bind "$folder" "$work/${folder#/var/}"
+done
+mount --rbind "$work/tmp" /var/tmp
 cd "$work"
 
 export PATH=$engines/bin:$engines/debian/bin:$engines/debian/usr/bin:$engines/debian/usr/sbin:$PATH
 export DOCKER_HOST=unix:///run/docker.sock DOCKER_CONFIG=$work/docker-client DOCKER_BUILDKIT=1
 export KUBECONFIG=$work/kubeconfig KUBECACHEDIR=$work/kubectl-cache HELM_CACHE_HOME=$work/helm-cache
-export no_proxy='*' NO_PROXY='*'
-libraries=$engines/debian/usr/lib/$(uname -m)-linux-gnu
-export LD_LIBRARY_PATH=$libraries:${libraries/\/usr\/lib\//\/lib\/} XTABLES_LIBDIR=$libraries/xtables
+export TMPDIR=/var/tmp no_proxy='*' NO_PROXY='*'
+libraries=lib/$(uname -m)-linux-gnu
+export LD_LIBRARY_PATH=$engines/debian/$libraries:$engines/debian/usr/$libraries
+export XTABLES_LIBDIR=$engines/debian/usr/$libraries/xtables
 
 # The engines write to these folders, and would change the kernel's settings.
 mkdir etc etc-work

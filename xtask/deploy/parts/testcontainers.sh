@@ -16,6 +16,6 @@ cargo xtask test --test postgres --test kafka -p outbound-persistence-postgres -
 
 step "both containers ran, and none is left"
 for image in postgres:16 apache/kafka:4.3.1; do
-    prints "$image" docker events --since 1 --until 0s --filter event=destroy
+    prints "$image" docker events --since 1 --until "$(date +%s.%N)" --filter event=destroy
 done
 prints '^0$' docker info --format '{{.Containers}}'

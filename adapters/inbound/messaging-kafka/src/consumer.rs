@@ -45,6 +45,7 @@ impl KafkaConsumer {
             by_key: None,
             drain_timeout: None,
             dead_letter_security: None,
+            is_own_destination: None,
             consumer,
             inbox,
             subscription: Arc::new(subscription),
@@ -83,6 +84,14 @@ impl KafkaConsumer {
     #[must_use]
     pub fn observed_by(mut self, observer: Arc<dyn Observer>) -> Self {
         self.member.observer = Some(observer);
+        self
+    }
+
+    /// Declares whether the topic is a destination of this outbox, or another producer's.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn on_own_destination(mut self, is_own: bool) -> Self {
+        self.member.is_own_destination = Some(is_own);
         self
     }
 

@@ -23,11 +23,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+/// The headers that a dead letter of our own destination omits. Another producer's record stays
+/// whole, because its consumers may need them.
+const CREDENTIAL_HEADERS: [&str; 3] = ["authorization", "proxy-authorization", "cookie"];
+
 pub(crate) struct DeadLetterTopic {
     producer: Producer,
     session: Arc<Session>,
     topic: String,
     consumer: Consumer,
+    is_own_destination: Option<bool>,
     /// The offset at which each partition's batch last stopped, and since when.
     failing: Mutex<BTreeMap<i32, (i64, Instant)>>,
 }
@@ -47,7 +52,13 @@ impl DeadLetterTopic {
             session: Arc::clone(session),
             topic: topic.to_owned(),
             consumer: owner.consumer.clone(),
+            is_own_destination: owner.is_own_destination,
         }
+    }
+
+    fn omits(&self, record: &Record, header: &str) -> bool {
+        let is_ours = self.is_own_destination.unwrap_or(record.headers.contract_id.is_some());
+        is_ours && CREDENTIAL_HEADERS.iter().any(|name| name.eq_ignore_ascii_case(header))
     }
 }
 
@@ -130,13 +141,13 @@ impl DeadLetters for DeadLetterTopic {
             (header::DEAD_LETTER_LAST_FAILURE, Some(&last)),
         ];
 
-        // A record in another wire format keeps its value and all its headers, so it reads the same
+        // A record in another wire format keeps its value and its headers, so it reads the same
         // when replayed.
         let kept = original
             .iter()
             .flat_map(|original| &original.headers)
             .filter_map(|(name, value)| Some((std::str::from_utf8(name).ok()?, *value)))
-            .filter(|(name, _)| !DERIVED_HEADERS.contains(name))
+            .filter(|(name, _)| !DERIVED_HEADERS.contains(name) && !self.omits(record, name))
             .filter(|(name, _)| added.iter().all(|(other, _)| other != name));
 
         let known = known.into_iter().filter(|_| original.is_none());

@@ -23,6 +23,8 @@ pub(crate) struct Member {
     /// Replaces the default time that a stopping partition has for its work in flight.
     pub(crate) drain_timeout: Option<Duration>,
     pub(crate) dead_letter_security: Option<Security>,
+    /// Whether the topic is a destination of this outbox. `None` if only its records can tell.
+    pub(crate) is_own_destination: Option<bool>,
     pub(crate) consumer: Consumer,
     pub(crate) inbox: Arc<dyn Inbox>,
     pub(crate) subscription: Arc<Subscription>,

@@ -153,6 +153,7 @@ impl Session for KafkaSession<'_> {
             by_key: live.by_key.clone().filter(|_| shares_scheduler),
             drain_timeout: live.drain_timeout,
             dead_letter_security: live.dead_letter_security.clone(),
+            is_own_destination: live.is_own_destination,
             consumer: replay.consumer.clone(),
             inbox,
             subscription: Arc::clone(&live.subscription),

@@ -246,6 +246,7 @@ async fn consumer(shared: &Shared, profile: &Profile, name: &str) -> anyhow::Res
     Ok(consumer
         .starting_at(profile.start(subscription))
         .by_key(profile.webhook(subscription).policy, inbox)
+        .on_own_destination(!profile.is_external(subscription))
         .with_dead_letter_security(dead_letters.security)
         .with_options(profile.kafka_options()))
 }

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex};
 
 const FORMATS: [&str; 5] =
     ["envelope", "payload", "cloudevents", "cloudevents-structured", "envelope"];
+
 const SUBSCRIBED: &str = r#"contracts = ["shop.order.placed"]"#;
 
 /// Makes the receiver accept everything, and returns the bodies that it gets from now on.
@@ -156,6 +157,32 @@ async fn dead_letters_keep_the_original_record_and_can_be_replayed() {
     let bodies = bodies.lock().unwrap();
     assert_eq!(bodies[..4], stored);
     assert_eq!((&bodies[4]["eventId"], &bodies[4]["payload"]), (&json!("foreign"), &json!({})));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_dead_letters_of_an_own_destination_omit_credentials() {
+    const CREDENTIALS: [&str; 3] = ["Authorization", "proxy-authorization", "cookie"];
+    for is_own in [true, false] {
+        let settings = "dead-letter-topic = \"DEAD\"\ndefault-contract = \"clinic.erased\"";
+        let (mut app, billing) = subscribed_app(settings).await;
+        let own_topic = app.topic.clone();
+        if !is_own {
+            app.topic.push_str("_other");
+            app.create_topic(&app.topic, 1).await;
+            app.edit("destination = \"shop-events\"", &format!("topic = '{}'", app.topic));
+        }
+
+        let mut headers = vec![("id", "1"), ("cookie-consent", "yes")];
+        headers.extend(CREDENTIALS.map(|name| (name, "secret")));
+        produce(&app, "k", None, &headers).await;
+        app.topic = own_topic;
+        billing.respond(|_| 422);
+        let _serving = app.serve();
+
+        let letter = read(&app, &format!("{}_dead", app.topic), 1).remove(0);
+        assert_eq!(letter.header("cookie-consent"), Some("yes"));
+        assert_eq!(CREDENTIALS.map(|name| letter.header(name).is_none()), [is_own; 3]);
+    }
 }
 
 /// Three of the seven records are delivered: the first once its type is mapped, the one whose

@@ -10,7 +10,7 @@ use domain_core::identity::LogicalDestinationId;
 use outbound_telemetry::ProducerUsage;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A [`Broker`] that a long-running process also monitors and reconfigures.
 #[async_trait::async_trait]
@@ -51,6 +51,8 @@ pub(crate) trait ManagedBroker: Send + Sync {
 pub(crate) struct BrokerStatus {
     /// The destinations that the client is configured for.
     pub(crate) destinations: Vec<String>,
+    /// When Kafka last returned the topics' metadata.
+    pub(crate) metadata_read_at: Option<Instant>,
     /// The delay that a quota currently imposes.
     pub(crate) throttling: Option<Duration>,
     /// Warnings about the destinations' topics.

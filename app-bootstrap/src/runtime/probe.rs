@@ -54,7 +54,7 @@ impl Runtime {
                 if let Some(usage) = status.usage {
                     metrics.set_producer(usage);
                 }
-                descriptor.observe(status);
+                descriptor.observe(status, &health);
             }
         });
     }

@@ -133,6 +133,11 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
         .await;
 
         if to == "cdc" {
+            within(CONNECT_LIMIT, "the relay sees the connector advance", async || {
+                outbox.app.described().first()?["secondsSinceSuccess"]["connectorProgress"].as_u64()
+            })
+            .await;
+
             let output = outbox.run_expecting_exit(EXIT_REJECTED, "cutover plan --to polling");
             assert!(output.contains("the relay may not write"), "{output}");
         }

@@ -19,6 +19,7 @@ mod state;
 #[cfg(test)]
 mod state_tests;
 mod subscription;
+mod successes;
 
 #[doc(hidden)]
 pub use append::AppendObstacle;

@@ -6,6 +6,7 @@
 
 use super::progress::{LaneHead, Progress};
 use super::readiness::{Debounce, Readiness};
+use super::successes::Successes;
 use super::{About, Finding, LaneReport, Level, Line, LogEntry, Reason, Report, Role};
 use crate::relay::Observation;
 use crate::{BrokerKind, DEVELOPMENT_PAYLOAD_ADVICE, advice};
@@ -73,6 +74,7 @@ pub struct HealthState {
     pub(super) is_development: bool,
     pub(super) debounce: Debounce,
     pub(super) progress: Progress,
+    pub(super) successes: Successes,
 }
 
 #[derive(Debug, Clone)]
@@ -120,6 +122,7 @@ impl HealthState {
             Observation::Looked => self.active = Some(now),
             Observation::Recorded { lane, events, .. } => {
                 self.active = Some(now);
+                self.successes.acknowledgement = Some(now);
                 let events = u64::try_from(events).unwrap_or(u64::MAX);
                 self.recorded += events;
                 self.progress.lane_succeeded(lane);

@@ -52,6 +52,8 @@ pub(crate) struct ClusterStatus {
     /// has failed.
     probe_soon: Notify,
     last_probe_failed: AtomicBool,
+    /// When the brokers last answered a probe.
+    answered_at: RwLock<Option<Instant>>,
     /// The recent quota delays. They are kept across producers, because a quota applies to the
     /// principal.
     pub(crate) throttle: Throttle,
@@ -67,6 +69,7 @@ impl ClusterStatus {
             probe_now: Notify::new(),
             probe_soon: Notify::new(),
             last_probe_failed: AtomicBool::new(false),
+            answered_at: RwLock::default(),
             throttle: Throttle::default(),
         }
     }
@@ -88,6 +91,10 @@ impl ClusterStatus {
     /// Whether the brokers answered the last probe and accepted the credentials.
     pub(crate) fn reachable(&self) -> Result<(), Failure> {
         self.view().brokers.clone()
+    }
+
+    pub(crate) fn answered_at(&self) -> Option<Instant> {
+        *self.answered_at.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether the destination's topic was usable at the last probe.
@@ -178,6 +185,9 @@ impl ClusterStatus {
         }
         if view.brokers.is_err() {
             view.warnings = self.warnings();
+        } else {
+            *self.answered_at.write().unwrap_or_else(PoisonError::into_inner) =
+                Some(Instant::now());
         }
 
         view.brokers = view.brokers.map_err(|failure| self.explain(failure));

@@ -187,6 +187,12 @@ impl Kafka {
             .collect()
     }
 
+    /// When the brokers last returned the topics' metadata.
+    #[doc(hidden)]
+    pub fn metadata_read_at(&self) -> Option<Instant> {
+        self.parts.cluster.answered_at()
+    }
+
     /// The longest quota delay in force during the last 15 seconds.
     pub fn throttling(&self) -> Option<Duration> {
         self.parts.cluster.throttle.recent(Instant::now())

@@ -75,6 +75,7 @@ impl ManagedBroker for KafkaBroker {
                 .map(|(id, warning)| Finding::topic_not_durable(id, &warning))
                 .collect(),
             destinations: destinations.into_iter().map(|(name, _)| name).collect(),
+            metadata_read_at: self.producer.metadata_read_at(),
             throttling: self.producer.throttling(),
             usage: Some(ProducerUsage {
                 generation: usage.generation,

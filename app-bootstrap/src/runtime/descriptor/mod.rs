@@ -71,6 +71,16 @@ struct Live {
     client_certificates: Certificates,
     /// The settings that the profile declares, by topic.
     unverified_topic_settings: BTreeMap<String, BTreeMap<String, String>>,
+    seconds_since_success: SecondsSinceSuccess,
+}
+
+/// Each is null until this process has seen one.
+#[derive(Debug, Clone, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct SecondsSinceSuccess {
+    metadata: Option<u64>,
+    acknowledgement: Option<u64>,
+    connector_progress: Option<u64>,
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -163,9 +173,16 @@ impl Descriptor {
         }
     }
 
-    /// Takes the values that change when the producer is replaced or the profile is reloaded.
-    pub(crate) fn observe(&self, broker: BrokerStatus) {
+    /// Takes the current state of the producer and the connector.
+    pub(crate) fn observe(&self, broker: BrokerStatus, health: &HealthMonitor) {
+        let seconds_since_success = SecondsSinceSuccess {
+            metadata: broker.metadata_read_at.map(|time| time.elapsed().as_secs()),
+            acknowledgement: health.since_acknowledgement().map(|age| age.as_secs()),
+            connector_progress: health.since_connector_progress().map(|age| age.as_secs()),
+        };
+
         self.live.send_modify(|live| {
+            live.seconds_since_success = seconds_since_success;
             live.producer_generation = broker.usage.map_or(0, |usage| usage.generation);
             live.unverified_topic_settings = broker.declared_settings;
         });

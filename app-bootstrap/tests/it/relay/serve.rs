@@ -26,6 +26,13 @@ async fn delivers_an_event_appended_with_plain_sql() {
     assert_eq!(described["runtimeState"], "ACTIVE_READY");
     assert_eq!(described["lanes"].as_array().map(Vec::len), usize::try_from(PARTITIONS).ok());
 
+    let ages = eventually("the acknowledgement ages", async || {
+        let ages = app.described().pop()?["secondsSinceSuccess"].take();
+        (ages["acknowledgement"].as_u64()? > 0).then_some(ages)
+    })
+    .await;
+    assert!(ages["metadata"].is_u64() && ages["connectorProgress"].is_null(), "{ages}");
+
     let event = app.run(&["events", "show", records[0]["eventId"].as_str().unwrap()]);
     assert!(event.contains("DELIVERY_RECORDED"), "{event}");
 

@@ -63,6 +63,8 @@ impl CdcMonitor {
                         self.health.set_cdc_active(
                             status.as_ref().is_some_and(|status| status.connector.active),
                         );
+                        let position = status.as_ref().and_then(|status| status.slot_lsn);
+                        self.health.set_connector_position(position);
                     }
 
                     if let Some(status) = &mut status {

@@ -99,6 +99,15 @@ fn render(descriptor: &Value) -> String {
         )
     }));
 
+    for (key, success) in [
+        ("metadata", "metadata from Kafka"),
+        ("acknowledgement", "acknowledgement"),
+        ("connectorProgress", "progress of the connector"),
+    ] {
+        let seconds = descriptor["secondsSinceSuccess"][key].as_u64();
+        lines.extend(seconds.map(|seconds| format!("last {success}: {seconds} s ago")));
+    }
+
     lines.extend(map("unverifiedTopicSettings").map(|(topic, settings)| {
         format!("topic {topic}: settings declared in the profile but not verified: {settings}")
     }));

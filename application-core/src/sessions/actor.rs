@@ -100,19 +100,24 @@ impl Actors {
         Ok((stored, actor))
     }
 
+    /// Admits a command of a principal that `actor` has authorized.
     pub(super) async fn admit(
         &self,
         host: &Host,
+        actor: &dyn Actor,
         principal: &Principal,
         command: &Command,
+        expected_identity: Option<&str>,
     ) -> Result<Receipt, Refusal> {
-        let (_, actor) = self.enter(principal, &command.session).await?;
         let validated = actor.validate(principal, command);
 
         match validated.and_then(|()| cancel_target(command)) {
             Ok(Some(target)) => {
                 if host.store.standing(&command.session, &target).await?.is_some() {
-                    return Ok(self.store.cancel(command, &target).await?);
+                    return Ok(self
+                        .store
+                        .cancel_expecting(expected_identity, command, &target)
+                        .await?);
                 }
                 let unknown = Refusal::Declined {
                     code: "not_found",
@@ -127,7 +132,7 @@ impl Actors {
         }
 
         let submitter = submitter::encode(principal);
-        Ok(self.store.submit(command, &submitter).await?)
+        Ok(self.store.submit_expecting(expected_identity, command, &submitter).await?)
     }
 
     async fn create(
@@ -153,7 +158,8 @@ impl Actors {
         Ok(self.store.create(&session, &principal.name).await?)
     }
 
-    async fn actor_of(
+    /// The session's actor, if it authorizes the principal.
+    pub(super) async fn actor_of(
         &self,
         principal: &Principal,
         stored: &StoredSession,

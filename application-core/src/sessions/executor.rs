@@ -90,6 +90,19 @@ impl<Tx: Send + 'static> Executor<Tx> {
         self.queue.claim(&routes, worker, LEASE).await
     }
 
+    /// Like [`claim`](Self::claim), for up to `limit` commands.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn claim_many(
+        &self,
+        worker: ClaimToken,
+        limit: usize,
+    ) -> Result<Vec<ClaimedCommand>, StoreError> {
+        let routes: Vec<_> = self.handlers.keys().cloned().collect();
+        self.queue.claim_many(&routes, worker, LEASE, limit).await
+    }
+
     /// Makes one attempt at a command from [`claim`](Self::claim).
     /// Waits for an unavailable store to save the result.
     ///

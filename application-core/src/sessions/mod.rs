@@ -13,6 +13,7 @@ mod operators;
 pub mod payload;
 pub mod ports;
 mod refusal;
+mod request;
 mod submitter;
 mod work;
 
@@ -21,13 +22,16 @@ pub use executor::{Executed, Executor};
 pub use handler::{CommandHandler, Evidence, Execution, HandlerError, Step};
 pub use operators::operators;
 pub use refusal::Refusal;
+#[doc(hidden)]
+pub use request::Request;
 pub use work::Outcome;
 
 use crate::operator::Principal;
-use crate::operator::ports::{CommandStatus, CommandStore, Receipt};
+use crate::operator::ports::{CommandStatus, CommandStore};
 use actor::Actors;
 use domain_core::command::{Command, Session, Update};
 use domain_core::identity::{ActorId, CommandId, SessionId};
+use futures_util::stream::{self, BoxStream};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -111,10 +115,17 @@ impl Host {
     /// # Errors
     /// [`Refusal::Unavailable`].
     pub async fn source(&self) -> Result<String, Refusal> {
-        Ok(match self.store.identity().await? {
-            Some(identity) => format!("{}:{identity}", Self::UNIDENTIFIED),
-            None => Self::UNIDENTIFIED.to_owned(),
-        })
+        Ok(request::source_of(self.store.identity().await?.as_deref()))
+    }
+
+    /// Yields when a follower of the session should read again. It must also poll, for the commits
+    /// of other processes.
+    #[doc(hidden)]
+    pub fn commits(&self, session: &SessionId) -> BoxStream<'static, ()> {
+        match self.actors_for(session) {
+            Some(actors) => actors.store.commits(session),
+            None => Box::pin(stream::pending()),
+        }
     }
 
     /// Opens or reopens a session, and returns the sequence of its last update.
@@ -148,25 +159,7 @@ impl Host {
     /// [`Refusal`]. After a store error the command may have been admitted; retry with the same id
     /// to find out.
     pub async fn admit(&self, who: &Principal, command: &Command) -> Result<Admitted, Refusal> {
-        let receipt = match self.actors_for(&command.session) {
-            Some(actors) => actors.admit(self, who, command).await?,
-            None => {
-                let (_, profile) = self.declared_session(who, &command.session)?;
-                if let Err(refusal) = profile.judge(who, command) {
-                    self.reject_unless_admitted(command, refusal).await?;
-                }
-                self.store.admit(command).await?
-            }
-        };
-
-        let (sequence, again) = match receipt {
-            Receipt::Accepted(sequence) => (sequence, false),
-            Receipt::Duplicate(sequence) => (sequence, true),
-            Receipt::Conflict => return Err(Refusal::Conflict),
-            Receipt::NoSession => return Err(Refusal::NotFound),
-            Receipt::Full => return Err(Refusal::LimitExceeded),
-        };
-        Ok(Admitted { sequence, again })
+        Request::new(self, who).admit(command).await
     }
 
     /// Up to `limit` updates after the sequence `after`, and the sequence of the session's last
@@ -181,15 +174,7 @@ impl Host {
         after: i64,
         limit: u32,
     ) -> Result<(Vec<Update>, i64), Refusal> {
-        // If the client already has the last update, skip the second read.
-        if self.authorize(who, session).await? == Some(after) {
-            return Ok((Vec::new(), after));
-        }
-        let found = self.store.updates(session, after, limit).await?;
-        match found.ok_or(Refusal::NotFound)? {
-            (_, head) if after > head => Err(Refusal::InvalidCursor),
-            found => Ok(found),
-        }
+        Request::new(self, who).updates(session, after, limit).await
     }
 
     /// A command's admission, and its outcome if it has one.
@@ -202,9 +187,7 @@ impl Host {
         session: &SessionId,
         command: &CommandId,
     ) -> Result<CommandStatus, Refusal> {
-        self.authorize(who, session).await?;
-        let status = self.store.standing(session, command).await?;
-        status.ok_or(Refusal::NotFound)
+        Request::new(self, who).standing(session, command).await
     }
 
     /// The session's state and the cursor that it belongs to.
@@ -236,19 +219,6 @@ impl Host {
     fn actors_for(&self, session: &SessionId) -> Option<&Actors> {
         let declared = self.sessions.contains_key(session);
         self.actors.as_ref().filter(|_| !declared)
-    }
-
-    /// Checks the caller's access.
-    /// For an actor's session, it also returns the sequence of the last update.
-    async fn authorize(
-        &self,
-        who: &Principal,
-        session: &SessionId,
-    ) -> Result<Option<i64>, Refusal> {
-        match self.actors_for(session) {
-            Some(actors) => Ok(Some(actors.enter(who, session).await?.0.head)),
-            None => self.declared_session(who, session).map(|_| None),
-        }
     }
 
     fn declared_session(

@@ -5,8 +5,9 @@
 
 use crate::operator::ports::{Receipt, Report};
 use crate::store::StoreError;
-use domain_core::command::{Command, Session};
+use domain_core::command::{Command, Session, Update};
 use domain_core::identity::{ActorId, ClaimToken, CommandId, CommandName, OperatorId, SessionId};
+use futures_util::stream::{self, BoxStream};
 use std::time::Duration;
 
 /// A session's row, read at one instant.
@@ -20,6 +21,19 @@ pub struct StoredSession {
     pub head: i64,
     /// Its view as of `head`: a JSON object.
     pub state: String,
+}
+
+/// What a request needs from the store, read at one instant.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct SessionSnapshot {
+    /// The store's identity.
+    pub identity: Option<String>,
+    /// The session, if it exists.
+    pub session: Option<StoredSession>,
+    /// The updates that were asked for, in order.
+    pub updates: Vec<Update>,
 }
 
 /// Creates sessions and admits their commands. Each method is one transaction, is safe to repeat,
@@ -43,6 +57,47 @@ pub trait SessionStore: Send + Sync {
     /// effect is cancelled at once; otherwise its worker is asked to stop. The output's `result` is
     /// `cancelled`, `requested` or `already_settled`.
     async fn cancel(&self, command: &Command, target: &CommandId) -> Result<Receipt, StoreError>;
+
+    /// Like [`submit`](Self::submit), with the check of `CommandStore::admit_expecting`.
+    #[doc(hidden)]
+    async fn submit_expecting(
+        &self,
+        _identity: Option<&str>,
+        command: &Command,
+        submitter: &str,
+    ) -> Result<Receipt, StoreError> {
+        self.submit(command, submitter).await
+    }
+
+    /// Like [`cancel`](Self::cancel), with the check of `CommandStore::admit_expecting`.
+    #[doc(hidden)]
+    async fn cancel_expecting(
+        &self,
+        _identity: Option<&str>,
+        command: &Command,
+        target: &CommandId,
+    ) -> Result<Receipt, StoreError> {
+        self.cancel(command, target).await
+    }
+
+    /// Reads a session, up to `limit` of its updates after the sequence `after`, and the store's
+    /// identity. `None` if the store can only read them separately.
+    #[doc(hidden)]
+    async fn snapshot(
+        &self,
+        _id: &SessionId,
+        _after: i64,
+        _limit: u32,
+    ) -> Result<Option<SessionSnapshot>, StoreError> {
+        Ok(None)
+    }
+
+    /// Yields after this process has committed updates of the session, and never ends. Several
+    /// commits may yield once.
+    #[doc(hidden)]
+    fn commits(&self, _id: &SessionId) -> BoxStream<'static, ()> {
+        Box::pin(stream::pending())
+    }
 }
 
 /// A command that a worker has a handler for.
@@ -137,6 +192,23 @@ pub trait CommandQueue<Tx>: Send + Sync {
         worker: ClaimToken,
         lease: Duration,
     ) -> Result<Option<ClaimedCommand>, StoreError>;
+
+    /// Like [`claim`](Self::claim), for up to `limit` commands, each from another session.
+    async fn claim_many(
+        &self,
+        routes: &[CommandRoute],
+        worker: ClaimToken,
+        lease: Duration,
+        limit: usize,
+    ) -> Result<Vec<ClaimedCommand>, StoreError> {
+        let mut claims = Vec::new();
+        while claims.len() < limit
+            && let Some(claim) = self.claim(routes, worker, lease).await?
+        {
+            claims.push(claim);
+        }
+        Ok(claims)
+    }
 
     /// Extends the lease.
     async fn renew(

@@ -26,8 +26,10 @@ pub(crate) const BODY_BYTES: usize = 64 * 1024;
 const BODY_TIME: Duration = Duration::from_secs(10);
 /// The time limit for a handler. An action may wait for open transactions.
 const ANSWER_TIME: Duration = Duration::from_secs(35);
-/// Each principal's token bucket: its capacity, and its refill per second.
-const RATE: (f64, f64) = (200.0, 50.0);
+/// The default rate limit of a principal, and of a WebSocket.
+pub const REQUESTS_PER_SECOND: u32 = 50;
+/// A principal's token bucket holds the requests of this many seconds.
+const BURST_SECONDS: f64 = 4.0;
 pub(crate) const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 pub(crate) struct Guard {
@@ -35,6 +37,7 @@ pub(crate) struct Guard {
     /// Whether a token must grant a permission.
     /// Otherwise a principal without roles could fill the audit log with denials.
     needs_role: bool,
+    requests_per_second: u32,
     pub(crate) rejections: RejectionLog,
     /// Each principal's remaining requests, and when they were counted.
     spent: Mutex<HashMap<OperatorId, (f64, Instant)>>,
@@ -78,10 +81,15 @@ pub(crate) async fn read_body(body: Body, max_bytes: usize) -> Result<Bytes, Api
 }
 
 impl Guard {
-    pub(crate) fn new(authenticator: Authenticator, needs_role: bool) -> Arc<Self> {
+    pub(crate) fn new(
+        authenticator: Authenticator,
+        needs_role: bool,
+        requests_per_second: u32,
+    ) -> Arc<Self> {
         Arc::new(Self {
             authenticator,
             needs_role,
+            requests_per_second,
             rejections: RejectionLog::default(),
             spent: Mutex::default(),
         })
@@ -128,7 +136,12 @@ impl Guard {
         next: Next,
     ) -> Result<Response, ApiError> {
         if !self.spend(&who.name) {
-            return Err(Code::TOO_MANY.into());
+            let detail = format!(
+                "The rate limit ({} requests per second per principal) was exceeded. \
+                 Retry after a second.",
+                self.requests_per_second
+            );
+            return Err(ApiError::detailed(Code::TOO_MANY, detail));
         }
 
         let (mut head, body) = request.into_parts();
@@ -146,7 +159,8 @@ impl Guard {
     }
 
     fn spend(&self, who: &OperatorId) -> bool {
-        let (burst, each_second) = RATE;
+        let each_second = f64::from(self.requests_per_second);
+        let burst = BURST_SECONDS * each_second;
         let now = Instant::now();
         let mut spent = self.spent.lock().unwrap_or_else(PoisonError::into_inner);
 

@@ -43,3 +43,5 @@ pub use server::{Answer, Body, LocalServer, Page, pages};
 #[doc(hidden)]
 pub use sessions::REPLY_SCHEMA;
 pub use sessions::{SESSIONS, work};
+#[doc(hidden)]
+pub use {guard::REQUESTS_PER_SECOND, routers::sessions_with_rate};

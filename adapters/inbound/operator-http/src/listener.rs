@@ -80,6 +80,10 @@ async fn accept(mut listener: TcpListener, router: Router) {
         let (stream, _) = Listener::accept(&mut listener).await;
         while serving.try_join_next().is_some() {}
 
+        // Nagle's algorithm would hold a small message back until the client has acknowledged the
+        // one before. This fails only for a connection that is already broken.
+        let _ = stream.set_nodelay(true);
+
         // The references are weak so that a slot is released as soon as its connection ends.
         waiting.retain(|(slot, _)| {
             let slot = slot.upgrade();

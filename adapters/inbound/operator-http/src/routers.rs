@@ -2,7 +2,7 @@
 
 use crate::api::router;
 use crate::console;
-use crate::guard::{Guard, admit, assign_request_id};
+use crate::guard::{Guard, REQUESTS_PER_SECOND, admit, assign_request_id};
 use crate::identity::Authenticator;
 use crate::operator::api::findings::Findings;
 use application_core::operator::{Operators, Principal};
@@ -21,17 +21,23 @@ pub fn surface(
     authenticator: Authenticator,
     findings: Findings,
 ) -> Router {
-    let guard = Guard::new(authenticator, true);
+    let guard = Guard::new(authenticator, true, REQUESTS_PER_SECOND);
     let view = Arc::clone(&operators.view);
     let api = router(operators).layer(Extension(findings));
     let console = console::router(api.clone().layer(from_fn(assign_request_id)), &guard, view);
-    let paths = api.merge(crate::sessions::sessions(sessions));
+    let paths = api.merge(crate::sessions::sessions(sessions, REQUESTS_PER_SECOND));
     behind(guard, paths).merge(console).layer(from_fn(console::redirect_root))
 }
 
 /// A service's own sessions, open to any valid token.
 pub fn sessions(host: Host, authenticator: Authenticator) -> Router {
-    behind(Guard::new(authenticator, false), crate::sessions::sessions(host))
+    sessions_with_rate(host, authenticator, REQUESTS_PER_SECOND)
+}
+
+/// Like [`sessions`], with another rate limit for each principal and each WebSocket.
+pub fn sessions_with_rate(host: Host, authenticator: Authenticator, per_second: u32) -> Router {
+    let guard = Guard::new(authenticator, false, per_second);
+    behind(guard, crate::sessions::sessions(host, per_second))
 }
 
 fn behind(guard: Arc<Guard>, paths: Router) -> Router {

@@ -9,6 +9,7 @@ mod connector;
 mod error;
 mod pool;
 mod proxies;
+mod retry_after;
 #[cfg(test)]
 mod reuse_tests;
 #[cfg(test)]
@@ -19,6 +20,8 @@ pub use error::Error;
 pub use hyper::body::{Bytes, Incoming};
 pub use hyper::{Request, Response, StatusCode, Uri, header};
 pub use proxies::is_loopback;
+#[doc(hidden)]
+pub use retry_after::parse_retry_after;
 pub use tls::tls_config;
 
 use connector::Usage;

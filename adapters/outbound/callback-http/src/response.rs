@@ -4,7 +4,7 @@ use application_core::inbox::ports::Response;
 use domain_core::inbox::schedule::FailureKind;
 use http_body_util::BodyExt as _;
 use library_http::{Incoming, StatusCode, header};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 use tokio::time::timeout;
 
 /// Bytes of a response body that are kept, and how long they are waited for.
@@ -50,14 +50,9 @@ pub(crate) fn explain(status: StatusCode) -> String {
     format!("responded with {status}. {remedy}")
 }
 
-/// `Retry-After` is a number of seconds or an HTTP date (RFC 9110, section 10.2.3); `now` is the
-/// Unix time.
+/// `now` is the Unix time.
 fn classify(status: u16, retry_after: Option<&str>, now: Duration) -> FailureKind {
-    let pause = retry_after.and_then(|text| {
-        let until = || httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH + now).ok();
-        text.parse().map(Duration::from_secs).ok().or_else(until)
-    });
-
+    let pause = retry_after.and_then(|value| library_http::parse_retry_after(value, now));
     match (status, pause) {
         (_, Some(pause)) => FailureKind::Throttled(pause),
         (429, _) => FailureKind::Throttled(Duration::ZERO),

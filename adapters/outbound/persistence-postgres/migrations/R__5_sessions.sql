@@ -55,3 +55,34 @@ BEGIN
     PERFORM dequeue_command(of_session, command);
     RETURN 'SAVED';
 END $$;
+
+-- Whether a session has a queued command. It is volatile, so a call after `settle_command` in the same statement sees
+-- an admission that `settle_command` waited for.
+CREATE OR REPLACE FUNCTION has_pending_command(of_session text) RETURNS boolean
+    LANGUAGE plpgsql VOLATILE SET search_path = countersign, pg_temp SET enable_seqscan = off
+AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM command_pending WHERE session = of_session);
+END $$;
+
+-- Returns the host's id and a session, in one row for each of up to `max_updates` updates, or in one row without an
+-- update. Only the first row has the state, which can be large. A function keeps its plan even behind a pooler.
+CREATE OR REPLACE FUNCTION read_session(of_session text, after_sequence bigint, max_updates bigint)
+    RETURNS TABLE (id text, session text, actor text, profile text, capacity bigint, creator text, head bigint,
+                   state text, sequence bigint, command_id text, kind text, name text, data text, written_at bigint)
+    LANGUAGE plpgsql STABLE SET search_path = countersign, pg_temp SET enable_seqscan = off
+    SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET jit = off
+AS $$
+BEGIN
+    RETURN QUERY
+    SELECT replace(h.id::text, '-', ''), s.session, s.actor, s.profile, s.capacity, s.creator, s.head,
+           CASE WHEN row_number() OVER (ORDER BY u.sequence) = 1 THEN s.state END,
+           u.sequence, u.command_id, u.kind, u.name, u.data, (extract(epoch FROM u.written_at) * 1000000)::bigint
+      FROM command_host h
+      LEFT JOIN command_session s ON s.session = of_session
+      LEFT JOIN (SELECT * FROM command_update later
+                  WHERE later.session = of_session AND later.sequence > after_sequence
+                  ORDER BY later.sequence LIMIT max_updates) u ON true
+     WHERE h.only_row
+     ORDER BY u.sequence;
+END $$;

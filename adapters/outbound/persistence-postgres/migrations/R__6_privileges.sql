@@ -127,7 +127,8 @@ BEGIN
         GRANT SELECT, INSERT, UPDATE (head, taken, state) ON command_session TO countersign_session;
         GRANT SELECT, INSERT ON command_update TO countersign_session;
         GRANT SELECT, INSERT, UPDATE, DELETE ON command_pending TO countersign_session;
-        GRANT EXECUTE ON FUNCTION settle_command, dequeue_command TO countersign_session;
+        GRANT EXECUTE ON FUNCTION settle_command, dequeue_command, has_pending_command, read_session
+           TO countersign_session;
     END IF;
 END $$;
 -- Adopted tables. Their writers need no privilege, and nobody reads a queued row's payload.

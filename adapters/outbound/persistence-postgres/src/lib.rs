@@ -18,6 +18,7 @@ mod heartbeat;
 mod history;
 mod inbox;
 mod jobs;
+mod literal;
 mod migrate;
 mod nats;
 mod operator;

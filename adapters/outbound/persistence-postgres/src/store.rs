@@ -224,10 +224,18 @@ impl PostgresStore {
     /// Runs `statements` as a transaction of one round trip. They must be safe to repeat, and
     /// return rows only if they find work. The rows are in text format.
     pub(crate) async fn poll(&self, statements: &str) -> Result<Vec<PgRow>, StoreError> {
-        let settings = settings(self.deadline);
+        self.poll_with(&settings(self.deadline), statements).await
+    }
+
+    /// Like [`Self::poll`], without the planner settings, for a read by key.
+    pub(crate) async fn look_up(&self, query: &str) -> Result<Rows, StoreError> {
+        self.poll_with(&limits(self.deadline), query).await.map(Rows)
+    }
+
+    async fn poll_with(&self, settings: &str, statements: &str) -> Result<Vec<PgRow>, StoreError> {
         let mut retries = 0;
         loop {
-            match self.pool.poll(&settings, statements).await {
+            match self.pool.poll(settings, statements).await {
                 Ok(rows) => return Ok(rows),
                 Err(Fault::Again(_)) if retries < REPEATS => retries += 1,
                 Err(fault) => return Err(Box::pin(self.explain(fault)).await),

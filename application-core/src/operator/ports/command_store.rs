@@ -95,6 +95,20 @@ pub trait CommandStore: Send + Sync {
     /// [`StoreError`].
     async fn admit(&self, command: &Command) -> Result<Receipt, StoreError>;
 
+    /// Like [`admit`](Self::admit). A store that can be replaced under a running process checks in
+    /// the same transaction that it still has this identity.
+    ///
+    /// # Errors
+    /// [`StoreError::Unavailable`] if it has another one, which the caller's retry then reads.
+    #[doc(hidden)]
+    async fn admit_expecting(
+        &self,
+        _identity: Option<&str>,
+        command: &Command,
+    ) -> Result<Receipt, StoreError> {
+        self.admit(command).await
+    }
+
     /// Renews the worker's leases in the session, and leases the first unclaimed command to it, if
     /// there is one.
     ///

@@ -177,6 +177,10 @@ impl Actor {
 
     /// Like [`check_effect`](Self::check_effect), for a hook that takes the transaction and returns
     /// it.
+    #[deprecated(
+        note = "use `check_effect`: if this hook ignores a failed lookup and returns `NoEffect`, \
+                the effect is repeated"
+    )]
     #[must_use]
     pub fn reconcile<I, O, F, R>(mut self, name: &str, hook: F) -> Self
     where

@@ -41,6 +41,7 @@ pub struct Service {
     calls: RunningCalls,
     concurrency: usize,
     drain_timeout: Duration,
+    requests_per_second: u32,
 }
 
 /// Configures a [`Service`].
@@ -50,6 +51,7 @@ pub struct Builder {
     concurrency: u32,
     timeout: Duration,
     drain_timeout: Duration,
+    requests_per_second: u32,
 }
 
 impl Builder {
@@ -61,6 +63,7 @@ impl Builder {
             concurrency: 8,
             timeout: Duration::from_secs(30),
             drain_timeout: Duration::from_secs(10),
+            requests_per_second: inbound_operator_http::REQUESTS_PER_SECOND,
         }
     }
 
@@ -93,6 +96,14 @@ impl Builder {
         self
     }
 
+    /// Sets the rate limit of each principal's HTTP requests, and of each WebSocket's messages; 50
+    /// by default. A principal may send a burst of four times as many.
+    #[must_use]
+    pub fn requests_per_second(mut self, requests: u32) -> Self {
+        self.requests_per_second = requests;
+        self
+    }
+
     /// Checks the configuration. Connections are opened on demand.
     ///
     /// # Errors
@@ -104,6 +115,9 @@ impl Builder {
         }
         if self.concurrency == 0 {
             findings.push("the concurrency must be at least 1".to_owned());
+        }
+        if self.requests_per_second == 0 {
+            findings.push("the requests per second must be at least 1".to_owned());
         }
         if self.timeout.is_zero() || self.timeout > Duration::from_hours(24) {
             findings.push("the timeout must be above zero and at most 24 hours".to_owned());
@@ -142,6 +156,7 @@ impl Builder {
             calls,
             concurrency: self.concurrency as usize,
             drain_timeout: self.drain_timeout,
+            requests_per_second: self.requests_per_second,
         })
     }
 }
@@ -175,7 +190,8 @@ impl Service {
 
     /// The routes under [`PATH`](crate::PATH), to merge into your own server.
     pub fn router(&self, authenticator: Authenticator) -> axum::Router {
-        inbound_operator_http::sessions(self.host.clone(), authenticator)
+        let host = self.host.clone();
+        inbound_operator_http::sessions_with_rate(host, authenticator, self.requests_per_second)
     }
 
     /// Serves the routes over plain HTTP until the server is dropped.
@@ -202,30 +218,21 @@ impl Service {
         let mut claims: Vec<Weak<ClaimedCommand>> = Vec::new();
         while !shutdown.is_requested() {
             while running.try_join_next().is_some() {}
-            let mut pause = POLL;
-            if running.len() < self.concurrency {
-                let worker = ClaimToken::from_random(*uuid::Uuid::new_v4().as_bytes());
-                match self.executor.claim(worker).await {
-                    Ok(Some(claim)) => {
-                        let executor = Arc::clone(&self.executor);
-                        let claim = Arc::new(claim);
-                        claims.retain(|claim| claim.strong_count() > 0);
-                        claims.push(Arc::downgrade(&claim));
-                        running.spawn(async move { log(&claim, executor.execute(&claim).await) });
-                        continue;
-                    }
-                    Ok(None) => {}
-                    Err(error) => {
-                        tracing::warn!(?error, "cannot claim session commands; retrying in 2 s");
-                        pause = POLL_AFTER_ERROR;
-                    }
-                }
+            claims.retain(|claim| claim.strong_count() > 0);
+
+            let (claimed, pause) = self.claim(self.concurrency - running.len()).await;
+            for claim in claimed.into_iter().map(Arc::new) {
+                let executor = Arc::clone(&self.executor);
+                claims.push(Arc::downgrade(&claim));
+                running.spawn(async move { log(&claim, executor.execute(&claim).await) });
             }
 
+            // A slot that stayed free means that no command is ready.
+            let is_full = running.len() == self.concurrency;
             tokio::select! {
                 () = &mut shutdown => break,
-                Some(_) = running.join_next() => {}
-                () = self.store.submitted() => {}
+                _ = running.join_next(), if is_full => {}
+                () = self.store.submitted(), if !is_full => {}
                 () = TokioTimer.sleep(pause) => {}
             }
         }
@@ -240,6 +247,22 @@ impl Service {
             let claims = Vec::from_iter(claims.iter().filter_map(Weak::upgrade));
             running.shutdown().await;
             join_all(claims.iter().map(|claim| self.abandon_if_running(claim))).await;
+        }
+    }
+
+    /// Claims commands for the free slots, and returns them with the time until the next poll.
+    async fn claim(&self, free_slots: usize) -> (Vec<ClaimedCommand>, Duration) {
+        if free_slots == 0 {
+            return (Vec::new(), POLL);
+        }
+
+        let worker = ClaimToken::from_random(*uuid::Uuid::new_v4().as_bytes());
+        match self.executor.claim_many(worker, free_slots).await {
+            Ok(claimed) => (claimed, POLL),
+            Err(error) => {
+                tracing::warn!(?error, "cannot claim session commands; retrying in 2 s");
+                (Vec::new(), POLL_AFTER_ERROR)
+            }
         }
     }
 

@@ -1,12 +1,13 @@
-//! Streams session updates over Server-Sent Events and WebSocket.
+//! Streams session updates over Server-Sent Events and WebSocket. A follower reads after each
+//! commit of this process, and polls for those of others.
 //!
 //! Invariant: a client receives every update after its starting point, in order, until the
 //! connection ends. Updates are read only when the client can accept them, so a slow client builds
 //! up no buffer. Every read is authorized again. Connections have a limited lifetime, which bounds
 //! access after a token has expired.
 
-use super::Endpoint;
 use super::message::{self, Operation};
+use super::{Endpoint, FOLLOWERS};
 use crate::api::{ApiError, Code};
 use application_core::operator::Principal;
 use application_core::sessions::Refusal;
@@ -17,7 +18,7 @@ use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse as _, Response};
 use domain_core::identity::SessionId;
-use futures_util::stream;
+use futures_util::stream::{self, BoxStream, SelectAll, StreamExt as _};
 use serde_json::Value;
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -38,8 +39,6 @@ const MAX_LIFETIME: Duration = Duration::from_secs(10 * 60);
 const SEND: Duration = Duration::from_secs(10);
 /// The number of updates per read.
 const BATCH_UPDATES: u32 = 20;
-/// The maximum number of messages per second from one client.
-const MESSAGES: u32 = 50;
 
 /// Streams a session's updates as Server-Sent Events, from the start or after `Last-Event-ID`.
 pub(super) async fn follow(
@@ -63,6 +62,7 @@ pub(super) async fn follow(
     };
 
     let place = endpoint.place()?;
+    let commits = endpoint.host.commits(&session);
     let events = endpoint.events(&who, &session, after, BATCH_UPDATES).await?;
     let follower = Follower {
         endpoint,
@@ -70,6 +70,8 @@ pub(super) async fn follow(
         session,
         after,
         read: events.into(),
+        is_current: false,
+        commits,
         timer: poll_timer(),
         end: Instant::now() + MAX_LIFETIME,
         _place: place,
@@ -91,6 +93,9 @@ struct Follower {
     session: SessionId,
     after: i64,
     read: VecDeque<(i64, Value)>,
+    /// Whether the last read reached the session's end.
+    is_current: bool,
+    commits: BoxStream<'static, ()>,
     timer: Interval,
     end: Instant,
     _place: OwnedSemaphorePermit,
@@ -109,12 +114,17 @@ impl Follower {
                 return None;
             }
 
+            if self.is_current {
+                tokio::select! {
+                    _ = self.commits.next() => {}
+                    _ = self.timer.tick() => {}
+                }
+            }
+
             let read = self.endpoint.events(&self.who, &self.session, self.after, BATCH_UPDATES);
             let read = read.await.inspect_err(super::log);
             self.read = read.ok()?.into();
-            if self.read.is_empty() {
-                self.timer.tick().await;
-            }
+            self.is_current = self.read.len() < BATCH_UPDATES as usize;
         }
     }
 }
@@ -127,7 +137,7 @@ pub(super) async fn talk(
     upgrade: WebSocketUpgrade,
 ) -> Result<Response, ApiError> {
     let place = endpoint.place()?;
-    let talk = Talk { endpoint, who, followed: BTreeMap::new() };
+    let talk = Talk { endpoint, who, followed: BTreeMap::new(), commits: SelectAll::new() };
     let upgrade = upgrade.max_message_size(super::MESSAGE_BYTES);
     Ok(upgrade.on_upgrade(async move |socket| {
         crate::request_scope::scope(talk.run(socket)).await;
@@ -140,6 +150,7 @@ struct Talk {
     endpoint: Endpoint,
     who: Principal,
     followed: BTreeMap<SessionId, Attachment>,
+    commits: SelectAll<BoxStream<'static, SessionId>>,
 }
 
 /// A session that a WebSocket follows.
@@ -152,9 +163,10 @@ struct Attachment {
 }
 
 impl Attachment {
-    /// Polls again at once, because a command's outcome usually follows soon after it was accepted.
+    /// A command's outcome usually follows soon after it was accepted.
     fn poll_soon(&mut self) {
-        (self.due, self.pause) = (Instant::now(), FIRST_POLL);
+        self.pause = FIRST_POLL;
+        self.due = self.due.min(Instant::now() + FIRST_POLL);
     }
 }
 
@@ -172,14 +184,20 @@ impl Talk {
                     taken = 0;
                     continue;
                 }
-                () = sleep_until(due.unwrap_or(end)) => match self.news().await {
+                Some(session) = self.commits.next() => {
+                    if let Some(attachment) = self.followed.get_mut(&session) {
+                        attachment.due = attachment.due.min(Instant::now());
+                    }
+                    continue;
+                }
+                () = wait_until(due.unwrap_or(end)) => match self.news().await {
                     Ok(news) => news,
                     Err(refusal) => {
                         super::log(&refusal);
                         break (close_code::AWAY, "cannot read session updates; reconnect");
                     }
                 },
-                message = socket.recv(), if taken < MESSAGES => match message {
+                message = socket.recv(), if taken < self.endpoint.messages_per_second => match message {
                     Some(Ok(Message::Text(text))) => {
                         taken += 1;
                         match self.answer(text.as_bytes()).await {
@@ -209,12 +227,12 @@ impl Talk {
     }
 
     async fn answer(&mut self, message: &[u8]) -> Option<Value> {
-        let (request, mut operation) = message::read(message).ok()?;
-        if let Ok(Operation::Open { session_id, .. }) = &operation
+        let mut received = message::read(message).ok()?;
+        if let Ok(Operation::Open { session_id, .. }) = &received.operation
             && self.followed.len() >= SESSIONS
             && !self.followed.keys().any(|id| id.as_str() == session_id)
         {
-            operation = Err(Refusal::Declined {
+            received.operation = Err(Refusal::Declined {
                 code: "limit_exceeded",
                 message: format!(
                     "a connection can follow at most {SESSIONS} sessions; open another connection"
@@ -222,14 +240,22 @@ impl Talk {
             });
         }
 
-        let reply = self.endpoint.answer(&self.who, &request, operation).await;
-        if let Some((session, head)) = reply.opened {
-            // Reopening a session keeps the client's position.
-            self.followed.entry(session).or_insert(Attachment {
-                sent: head,
-                due: Instant::now() + POLL_INTERVAL,
-                pause: POLL_INTERVAL,
-            });
+        let reply = self.endpoint.answer(&self.who, received).await;
+
+        // Reopening a session keeps the client's position.
+        if let Some((session, head)) = reply.opened
+            && !self.followed.contains_key(&session)
+        {
+            let id = session.clone();
+            self.commits.push(self.endpoint.host.commits(&id).map(move |()| id.clone()).boxed());
+            self.followed.insert(
+                session,
+                Attachment {
+                    sent: head,
+                    due: Instant::now() + POLL_INTERVAL,
+                    pause: POLL_INTERVAL,
+                },
+            );
         }
 
         let data = &reply.message["data"];
@@ -254,9 +280,12 @@ impl Talk {
             self.endpoint.events(&self.who, session, attachment.sent, BATCH_UPDATES).await?;
         if let Some((last, _)) = events.last() {
             attachment.sent = *last;
-            attachment.poll_soon();
-        } else {
-            attachment.due = Instant::now() + attachment.pause;
+            attachment.pause = FIRST_POLL;
+        }
+
+        attachment.due = Instant::now();
+        if events.len() < BATCH_UPDATES as usize {
+            attachment.due += attachment.pause;
             attachment.pause = POLL_INTERVAL.min(attachment.pause * 2);
         }
         Ok(events.into_iter().map(|(_, event)| event).collect())
@@ -266,7 +295,19 @@ impl Talk {
 impl Endpoint {
     fn place(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         let place = self.places.clone().try_acquire_owned();
-        place.map_err(|_| Code::TOO_MANY.into())
+        place.map_err(|_| {
+            let detail = format!(
+                "The limit of {FOLLOWERS} session streams was exceeded. Retry after a second."
+            );
+            ApiError::detailed(Code::TOO_MANY, detail)
+        })
+    }
+}
+
+/// Unlike `sleep_until`, it does not round a time that has just passed up to the next millisecond.
+async fn wait_until(time: Instant) {
+    if time > Instant::now() {
+        sleep_until(time).await;
     }
 }
 

@@ -22,6 +22,14 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     Schema::compile(include_str!("request.schema.json")).expect("the schema is ours")
 });
 
+/// A request that can be answered, if only with an error.
+pub(super) struct Received {
+    pub(super) id: String,
+    /// The source of the host that the request is meant for.
+    pub(super) expected_source: Option<String>,
+    pub(super) operation: Result<Operation, Refusal>,
+}
+
 /// The requested operation, named as in the DASP draft.
 #[derive(Debug, PartialEq, Deserialize)]
 #[serde(tag = "type", content = "data")]
@@ -38,17 +46,29 @@ pub(super) enum Operation {
     Outcome { session_id: String, command_id: String },
 }
 
+impl Operation {
+    pub(super) fn session_id(&self) -> &str {
+        match self {
+            Self::Open { session_id, .. }
+            | Self::Command { session_id, .. }
+            | Self::View { session_id }
+            | Self::Updates { session_id, .. }
+            | Self::Outcome { session_id, .. } => session_id,
+        }
+    }
+}
+
 #[derive(Debug, PartialEq, Deserialize)]
 pub(super) struct ProfileName {
     pub(super) id: String,
     pub(super) version: String,
 }
 
-/// Parses a message into its request id and operation.
+/// Parses a message.
 ///
 /// # Errors
 /// The message has no usable id to reply to.
-pub(super) fn read(message: &[u8]) -> Result<(String, Result<Operation, Refusal>), Findings> {
+pub(super) fn read(message: &[u8]) -> Result<Received, Findings> {
     let value = json::read(message, json::MAXIMUM_DEPTH)
         .map_err(|error| Findings::from(format!("message: invalid JSON: {error}")))?;
     let id = value["requestid"].as_str();
@@ -61,7 +81,12 @@ pub(super) fn read(message: &[u8]) -> Result<(String, Result<Operation, Refusal>
                 .to_owned(),
         )
     })?;
-    Ok((id.to_owned(), parse_operation(value)))
+
+    Ok(Received {
+        id: id.to_owned(),
+        expected_source: value["expectedsource"].as_str().map(str::to_owned),
+        operation: parse_operation(value),
+    })
 }
 
 fn parse_operation(message: Value) -> Result<Operation, Refusal> {
@@ -115,7 +140,8 @@ mod tests {
     }
 
     fn refusal(message: &Value) -> Refusal {
-        let (id, operation) = read(message.to_string().as_bytes()).expect("it has an id");
+        let Received { id, operation, .. } =
+            read(message.to_string().as_bytes()).expect("it has an id");
         assert_eq!(id, "r1");
         operation.expect_err("it is refused")
     }
@@ -125,7 +151,8 @@ mod tests {
         let input = json!({ "b": [null, "", {}], "a": Session::LARGEST });
         let mut request = command(&input);
         request["traceparent"] = json!("00-1");
-        let (_, operation) = read(request.to_string().as_bytes()).expect("it has an id");
+        let Received { operation, .. } =
+            read(request.to_string().as_bytes()).expect("it has an id");
         assert!(
             matches!(operation, Ok(Operation::Command { input: parsed, .. }) if parsed == input)
         );

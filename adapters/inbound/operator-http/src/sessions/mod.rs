@@ -15,7 +15,7 @@ pub use worker::work;
 
 use crate::api::{ApiError, Code};
 use application_core::operator::Principal;
-use application_core::sessions::{Host, Refusal, payload};
+use application_core::sessions::{Host, Refusal, Request, payload};
 use application_core::store::StoreError;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -26,7 +26,7 @@ use axum::{Extension, Router};
 use domain_core::command::Command;
 use domain_core::identity::{ActorId, CommandId, CommandName, IdentityError, SessionId};
 use domain_core::severity::code;
-use message::Operation;
+use message::{Operation, Received};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Semaphore;
@@ -41,9 +41,10 @@ const FOLLOWERS: usize = 64;
 const PAGE_BYTES: usize = message::MESSAGE_BYTES - 64 * 1024;
 
 /// The session routes. Requests must already be authenticated.
-pub(crate) fn sessions(host: Host) -> Router {
+pub(crate) fn sessions(host: Host, messages_per_second: u32) -> Router {
     let endpoint = Endpoint {
         host,
+        messages_per_second,
         places: Arc::new(Semaphore::new(FOLLOWERS)),
         last_source: Arc::new(Mutex::new(Host::UNIDENTIFIED.to_owned())),
     };
@@ -56,6 +57,8 @@ pub(crate) fn sessions(host: Host) -> Router {
 #[derive(Clone)]
 struct Endpoint {
     host: Host,
+    /// The rate limit of each WebSocket.
+    messages_per_second: u32,
     /// One permit for each streaming client, up to `FOLLOWERS`.
     places: Arc<Semaphore>,
     /// The last CloudEvents `source`, which identifies the database.
@@ -74,21 +77,30 @@ async fn take(
     Extension(who): Extension<Principal>,
     message: Bytes,
 ) -> Result<Response, ApiError> {
-    let (request, operation) = message::read(&message)?;
-    let reply = endpoint.answer(&who, &request, operation).await;
+    let reply = endpoint.answer(&who, message::read(&message)?).await;
     let kind = [(CONTENT_TYPE, "application/cloudevents+json")];
     Ok((kind, reply.message.to_string()).into_response())
 }
 
 impl Endpoint {
-    async fn answer(
-        &self,
-        who: &Principal,
-        request: &str,
-        operation: Result<Operation, Refusal>,
-    ) -> Reply {
-        let mut opened = None;
-        let (source, operation) = match self.source().await {
+    async fn answer(&self, who: &Principal, received: Received) -> Reply {
+        let Received { id, expected_source, operation } = received;
+        let mut request = Request::new(&self.host, who);
+        if let Some(expected) = &expected_source {
+            request.expect_source(expected);
+        }
+
+        let session = operation.as_ref().ok().and_then(|asked| asked.session_id().parse().ok());
+        let source = async {
+            if let Some(session) = &session {
+                request.prefetch(session, 0, 0).await?;
+            }
+            self.source(&request).await
+        };
+        let (source, operation) = match source.await {
+            Ok(source) if expected_source.as_ref().is_some_and(|expected| *expected != source) => {
+                (source, Err(other_host()))
+            }
             Ok(source) => (source, operation),
             Err(unavailable) => {
                 let last = self.last_source.lock();
@@ -97,21 +109,22 @@ impl Endpoint {
             }
         };
 
+        let mut opened = None;
         let answer = match operation {
-            Ok(operation) => self.ask(who, &source, operation, &mut opened).await,
+            Ok(operation) => self.ask(who, &request, &source, operation, &mut opened).await,
             Err(refusal) => Err(refusal),
         };
         let (kind, data) = answer.unwrap_or_else(|refusal| {
             log(&refusal);
             ("failure", json!({ "error": reply::error(&refusal) }))
         });
-        let message = reply::message(&source, kind, request, &data);
+        let message = reply::message(&source, kind, &id, &data);
         Reply { message, opened }
     }
 
     /// Read for each reply, because the database can be replaced under a running process.
-    async fn source(&self) -> Result<String, Refusal> {
-        let source = self.host.source().await?;
+    async fn source(&self, request: &Request<'_>) -> Result<String, Refusal> {
+        let source = request.source().await?;
         let last = self.last_source.lock();
         last.unwrap_or_else(PoisonError::into_inner).clone_from(&source);
         Ok(source)
@@ -125,11 +138,14 @@ impl Endpoint {
         after: i64,
         limit: u32,
     ) -> Result<Vec<(i64, Value)>, Refusal> {
-        let (updates, _) = self.host.updates(who, session, after, limit).await?;
+        let mut request = Request::new(&self.host, who);
+        request.prefetch(session, after, limit).await?;
+        let (updates, _) = request.updates(session, after, limit).await?;
         if updates.is_empty() {
             return Ok(Vec::new());
         }
-        let source = self.source().await?;
+
+        let source = self.source(&request).await?;
         let events =
             updates.iter().map(|update| (update.sequence, reply::update(&source, session, update)));
         Ok(events.collect())
@@ -138,6 +154,7 @@ impl Endpoint {
     async fn ask(
         &self,
         who: &Principal,
+        request: &Request<'_>,
         source: &str,
         ask: Operation,
         opened: &mut Option<(SessionId, i64)>,
@@ -166,7 +183,7 @@ impl Endpoint {
                     input: input.to_string(),
                 };
 
-                let (disposition, sequence, error) = match self.host.admit(who, &command).await {
+                let (disposition, sequence, error) = match request.admit(&command).await {
                     Ok(one) if one.again => ("duplicate", Some(one.sequence), None),
                     Ok(one) => ("accepted", Some(one.sequence), None),
                     // The command was neither admitted nor rejected.
@@ -201,7 +218,7 @@ impl Endpoint {
             }
             Operation::Updates { session_id, after, limit } => {
                 let session = known(SessionId::parse(session_id))?;
-                let (updates, head) = self.host.updates(who, &session, after, limit).await?;
+                let (updates, head) = request.updates(&session, after, limit).await?;
                 let mut events = Vec::new();
                 let mut next = after;
                 let mut bytes = 0;
@@ -227,7 +244,7 @@ impl Endpoint {
             Operation::Outcome { session_id, command_id } => {
                 let session = known(SessionId::parse(session_id))?;
                 let command = known(CommandId::parse(command_id))?;
-                let status = self.host.standing(who, &session, &command).await?;
+                let status = request.standing(&session, &command).await?;
                 let ended = status.outcome.as_ref();
                 let data = json!({
                     "session_id": session.as_str(),
@@ -245,6 +262,12 @@ impl Endpoint {
 /// An id that passed the schema must still satisfy its type's grammar.
 fn known<T>(identity: Result<T, IdentityError>) -> Result<T, Refusal> {
     identity.map_err(|error| Refusal::InvalidMessage(error.to_string()))
+}
+
+fn other_host() -> Refusal {
+    let message = "the host's source is not `expectedsource`, so nothing was done; if its database \
+                   was replaced, rebuild your state";
+    Refusal::Declined { code: "other_host", message: message.to_owned() }
 }
 
 fn log(refusal: &Refusal) {

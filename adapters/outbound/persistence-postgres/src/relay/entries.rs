@@ -5,8 +5,8 @@
 //! Invariant: a write that has already committed is done, whichever worker owns the lane now. Any
 //! other write needs the lease and, if it is based on a fetch, that fetch's revision (L2, L6, L8).
 
-use super::literal::bytea_text;
 use crate::columns::from_row;
+use crate::literal::bytea_text;
 use application_core::relay::ports::{LaneWrite, Revision, WriteOutcome};
 use domain_core::lane::encode_positions;
 use serde_json::{Value, json};

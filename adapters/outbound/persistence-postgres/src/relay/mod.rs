@@ -10,7 +10,6 @@ mod first_placement;
 pub(crate) mod formats;
 mod generations;
 mod lease;
-mod literal;
 mod pins;
 mod read;
 mod short_queue;

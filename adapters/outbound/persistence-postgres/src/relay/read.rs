@@ -12,10 +12,10 @@
 //! batch is rejected as stale.
 
 use super::formats::{FormatRow, load_layouts};
-use super::literal::integers;
 use crate::PostgresStore;
 use crate::columns::{Columns, from_row};
 use crate::errors::Fault;
+use crate::literal::integers;
 use crate::store::Tx;
 use application_core::relay::ports::{
     EventRef, FetchRequest, FetchedLane, OutboxEvent, PendingEvent, Revision,

@@ -6,11 +6,11 @@
 //! Invariant: the result is either all that `read` would return from the same snapshot, or nothing.
 
 use super::formats::lookup;
-use super::literal::integers;
 use super::read::{EventRow, scan_arguments};
 use crate::PostgresStore;
 use crate::columns::from_row;
 use crate::errors::Fault;
+use crate::literal::integers;
 use application_core::relay::ports::{FetchRequest, FetchedLane, Revision};
 use application_core::store::StoreError;
 use application_core::wire::EventFormats;

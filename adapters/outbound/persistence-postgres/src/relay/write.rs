@@ -8,9 +8,9 @@
 //! Invariant: a call can be repeated after its commit's reply was lost.
 
 use super::entries::{BatchRows, Locked, Phase, accept_repeats, evidence, fetch_revision, verdict};
-use super::literal::{bytes, integers, json};
 use crate::PostgresStore;
 use crate::errors::Fault;
+use crate::literal::{bytes, integers, json};
 use crate::store::Tx;
 use application_core::relay::ports::{LaneWrite, WriteOutcome};
 use application_core::store::StoreError;

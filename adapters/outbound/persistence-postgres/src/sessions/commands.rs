@@ -5,6 +5,7 @@
 //! The others read its saved result.
 
 use crate::PostgresStore;
+use crate::columns::Rows;
 use crate::errors::{Fault, Result};
 use crate::store::Tx;
 use application_core::operator::ports::rows;
@@ -17,6 +18,7 @@ use domain_core::command::{Command, Session, Update, UpdateKind};
 use domain_core::identity::{ClaimToken, CommandId, CommandName, SessionId};
 use std::time::Duration;
 
+const IDENTITY: &str = "SELECT replace(id::text, '-', '') AS id FROM countersign.command_host";
 /// The start of every query for updates.
 const UPDATE: &str = "SELECT sequence, command_id, kind, name, data, \
                              (extract(epoch FROM written_at) * 1000000)::bigint AS written_at \
@@ -25,15 +27,7 @@ const UPDATE: &str = "SELECT sequence, command_id, kind, name, data, \
 #[async_trait::async_trait]
 impl CommandStore for PostgresStore {
     async fn identity(&self) -> Result<Option<String>, StoreError> {
-        self.run(async |tx| {
-            let identity = "SELECT replace(id::text, '-', '') AS id FROM countersign.command_host";
-            let identity = tx.fetch_and_commit(sqlx::query(identity)).await?;
-            let identity = identity.first(|row| row.get("id"))?;
-            identity.map(Some).ok_or_else(|| {
-                Fault::Unready("table command_host is empty; run `countersign migrate`".to_owned())
-            })
-        })
-        .await
+        Ok(Some(identity(&self.look_up(IDENTITY).await?)?))
     }
 
     async fn open(&self, session: &Session) -> Result<Option<i64>, StoreError> {
@@ -61,7 +55,16 @@ impl CommandStore for PostgresStore {
     }
 
     async fn admit(&self, command: &Command) -> Result<Receipt, StoreError> {
+        self.admit_expecting(None, command).await
+    }
+
+    async fn admit_expecting(
+        &self,
+        identity: Option<&str>,
+        command: &Command,
+    ) -> Result<Receipt, StoreError> {
         self.run(async |mut tx| {
+            require_identity(&mut tx, identity).await?;
             let receipt = admit(&mut tx, command).await?;
             let Receipt::Accepted(sequence) = receipt else {
                 return tx.rollback().await.map(|()| receipt);
@@ -196,6 +199,22 @@ impl CommandStore for PostgresStore {
     }
 }
 
+/// The host's id, from the first row.
+pub(super) fn identity(rows: &Rows) -> Result<String> {
+    rows.first(|row| row.get("id"))?.ok_or_else(|| {
+        Fault::Unready("table command_host is empty; run `countersign migrate`".to_owned())
+    })
+}
+
+pub(super) async fn require_identity(tx: &mut Tx, expected: Option<&str>) -> Result<()> {
+    if let Some(expected) = expected
+        && identity(&tx.fetch(sqlx::query(IDENTITY)).await?)? != expected
+    {
+        return Err(Fault::Unavailable("the host's source changed during the request".to_owned()));
+    }
+    Ok(())
+}
+
 /// Admits a command unless its id is in use.
 /// Locks the session, so a concurrent duplicate waits for this transaction.
 pub(crate) async fn admit(tx: &mut Tx, command: &Command) -> Result<Receipt> {
@@ -208,14 +227,17 @@ pub(crate) async fn admit(tx: &mut Tx, command: &Command) -> Result<Receipt> {
         return Ok(known);
     }
 
-    let kind = UpdateKind::Accepted;
-    let name = Some(&command.name);
-    let admitted = append(tx, &command.session, &command.id, kind, name, &command.input).await?;
-    Ok(match admitted {
+    Ok(match append_admission(tx, command).await? {
         Some(sequence) => Receipt::Accepted(sequence),
         // Another session took the id concurrently, or this session is full.
         None => known(tx, command).await?.unwrap_or(Receipt::Full),
     })
+}
+
+/// Appends a command's `accepted` update; see [`append`].
+pub(super) async fn append_admission(tx: &mut Tx, command: &Command) -> Result<Option<i64>> {
+    let name = Some(&command.name);
+    append(tx, &command.session, &command.id, UpdateKind::Accepted, name, &command.input).await
 }
 
 /// The receipt of a command that was admitted before.

@@ -1,4 +1,5 @@
 //! Idempotent commands.
 
 pub(crate) mod commands;
+mod followers;
 pub(crate) mod queue;

@@ -3,23 +3,24 @@
 //! Invariant: a transaction that locks both locks the session before the pending command. No row is
 //! locked while a handler runs, so its session keeps admitting commands, cancellations included.
 
-use crate::PostgresStore;
-use crate::columns::{Columns, scalar};
+use crate::columns::{Columns, Rows};
 use crate::connection::Pool;
 use crate::errors::{Fault, Result};
-use crate::sessions::commands::{admit, append};
+use crate::sessions::commands::{admit, append, append_admission, identity, require_identity};
+use crate::sessions::followers::Followers;
 use crate::store::{Statement, Tx, late};
+use crate::{PostgresStore, literal};
 use application_core::operator::ports::Receipt;
-use application_core::operator::ports::rows::{Decoded, Row as _};
+use application_core::operator::ports::rows::{self, Decoded, Row as _};
 use application_core::sessions::ports::{
     ClaimedCommand, CommandLease, CommandQueue, CommandRetry, CommandRoute, CommandSettled,
-    CommandSettlement, SerializationFailure, SessionStore, StoredSession,
+    CommandSettlement, SerializationFailure, SessionSnapshot, SessionStore, StoredSession,
 };
 use application_core::store::StoreError;
 use domain_core::command::{Command, Session, UpdateKind};
 use domain_core::identity::{ClaimToken, CommandId, OperatorId, SessionId};
+use futures_util::stream::BoxStream;
 use serde_json::json;
-use sqlx::postgres::PgRow;
 use sqlx::{Postgres, Transaction};
 use std::time::Duration;
 use tokio::sync::{Notify, OnceCell};
@@ -30,11 +31,19 @@ const SESSION: &str = "SELECT session, actor, profile, capacity, creator, head, 
 
 type HandlerTx = Transaction<'static, Postgres>;
 
+/// The reply to a settlement.
+struct Settled {
+    result: CommandSettled,
+    /// Whether the session has another command to run.
+    has_next: bool,
+}
+
 /// The store of a session host. Its database user needs the role `countersign_session`.
 pub struct PostgresSessions {
     store: PostgresStore,
     handlers: Pool,
-    submitted: Notify,
+    claimable: Notify,
+    followers: Followers,
     /// The longest that the handler and the hook of one attempt can take together.
     longest_attempt: Duration,
     snapshot_isolation: OnceCell<bool>,
@@ -46,7 +55,8 @@ impl PostgresSessions {
         Self {
             store: store.clone(),
             handlers: store.pool.for_handlers(connections),
-            submitted: Notify::new(),
+            claimable: Notify::new(),
+            followers: Followers::default(),
             longest_attempt: Duration::ZERO,
             snapshot_isolation: OnceCell::new(),
         }
@@ -68,10 +78,10 @@ impl PostgresSessions {
         self.snapshot_isolation.get_or_try_init(find).await.copied()
     }
 
-    /// Returns when this process has admitted a command, so that its worker need not wait for the
-    /// next poll.
+    /// Returns when this process has admitted a command or let one move up, so that its worker need
+    /// not wait for the next poll.
     pub async fn submitted(&self) {
-        self.submitted.notified().await;
+        self.claimable.notified().await;
     }
 
     /// After a pooler has mixed up prepared statements, the next attempt does without them.
@@ -86,7 +96,7 @@ impl PostgresSessions {
         &self,
         mut tx: HandlerTx,
         settle: Statement<'_>,
-    ) -> Result<CommandSettled, StoreError> {
+    ) -> Result<Settled, StoreError> {
         let deadline = self.store.deadline;
         let failure = |error, classify: fn(sqlx::Error) -> Fault| {
             if Fault::is_again(&error) {
@@ -101,8 +111,8 @@ impl PostgresSessions {
         let row = timeout(deadline, settle.persistent(false).fetch_one(&mut *tx))
             .await
             .unwrap_or_else(|_| Err(late()));
-        let settled = settled(&row.map_err(|error| failure(error, Fault::from))?)?;
-        if settled == CommandSettled::Saved {
+        let settled = settled(Columns(&row.map_err(|error| failure(error, Fault::from))?))?;
+        if settled.result == CommandSettled::Saved {
             let committed = timeout(deadline, tx.commit()).await.unwrap_or_else(|_| Err(late()));
             committed.map_err(|error| failure(error, Fault::of_commit))?;
         }
@@ -113,11 +123,22 @@ impl PostgresSessions {
 #[async_trait::async_trait]
 impl SessionStore for PostgresSessions {
     async fn session(&self, id: &SessionId) -> Result<Option<StoredSession>, StoreError> {
-        let read = async |tx: Tx| {
-            let session = sqlx::query(SESSION).bind(id.as_str());
-            tx.fetch_and_commit(session).await?.first(stored_session)
-        };
-        self.store.run(read).await
+        Ok(self.snapshot(id, 0, 0).await?.and_then(|snapshot| snapshot.session))
+    }
+
+    async fn snapshot(
+        &self,
+        id: &SessionId,
+        after: i64,
+        limit: u32,
+    ) -> Result<Option<SessionSnapshot>, StoreError> {
+        let id = literal::text(id.as_str());
+        let read = format!("SELECT * FROM countersign.read_session({id}, {after}, {limit})");
+        Ok(Some(snapshot(&self.store.look_up(&read).await?)?))
+    }
+
+    fn commits(&self, id: &SessionId) -> BoxStream<'static, ()> {
+        self.followers.subscribe(id)
     }
 
     async fn create(
@@ -142,8 +163,23 @@ impl SessionStore for PostgresSessions {
     }
 
     async fn submit(&self, command: &Command, submitter: &str) -> Result<Receipt, StoreError> {
+        self.submit_expecting(None, command, submitter).await
+    }
+
+    async fn submit_expecting(
+        &self,
+        identity: Option<&str>,
+        command: &Command,
+        submitter: &str,
+    ) -> Result<Receipt, StoreError> {
         let submit = async |mut tx: Tx| {
-            let receipt = admit(&mut tx, command).await?;
+            require_identity(&mut tx, identity).await?;
+
+            // Most commands are new, so look for an obstacle only after meeting one.
+            let receipt = match append_admission(&mut tx, command).await? {
+                Some(sequence) => Receipt::Accepted(sequence),
+                None => admit(&mut tx, command).await?,
+            };
             let Receipt::Accepted(sequence) = receipt else {
                 return tx.rollback().await.map(|()| receipt);
             };
@@ -159,14 +195,25 @@ impl SessionStore for PostgresSessions {
                 .bind(submitter);
 
             tx.fetch_and_commit(queue).await?;
-            self.submitted.notify_one();
+            self.claimable.notify_one();
+            self.followers.wake(&command.session);
             Ok(receipt)
         };
         self.store.run(submit).await
     }
 
     async fn cancel(&self, command: &Command, target: &CommandId) -> Result<Receipt, StoreError> {
+        self.cancel_expecting(None, command, target).await
+    }
+
+    async fn cancel_expecting(
+        &self,
+        identity: Option<&str>,
+        command: &Command,
+        target: &CommandId,
+    ) -> Result<Receipt, StoreError> {
         let cancel = async |mut tx: Tx| {
+            require_identity(&mut tx, identity).await?;
             let receipt = admit(&mut tx, command).await?;
             if !matches!(receipt, Receipt::Accepted(_)) {
                 return tx.rollback().await.map(|()| receipt);
@@ -191,7 +238,11 @@ impl SessionStore for PostgresSessions {
             };
             let output = json!({ "result": result }).to_string();
             append_outcome(&mut tx, session, &command.id, UpdateKind::Completed, &output).await?;
-            tx.commit().await.map(|()| receipt)
+
+            tx.commit().await?;
+            self.claimable.notify_one();
+            self.followers.wake(session);
+            Ok(receipt)
         };
         self.store.run(cancel).await
     }
@@ -205,6 +256,16 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
         worker: ClaimToken,
         lease: Duration,
     ) -> Result<Option<ClaimedCommand>, StoreError> {
+        Ok(self.claim_many(routes, worker, lease, 1).await?.pop())
+    }
+
+    async fn claim_many(
+        &self,
+        routes: &[CommandRoute],
+        worker: ClaimToken,
+        lease: Duration,
+        limit: usize,
+    ) -> Result<Vec<ClaimedCommand>, StoreError> {
         let key =
             |route: &CommandRoute| format!("{} {} {}", route.actor, route.name, route.profile);
         let routes: Vec<_> = routes.iter().map(key).collect();
@@ -215,9 +276,10 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
             let claim = sqlx::query(include_str!("sql/claim_command.sql"))
                 .bind(&routes)
                 .bind(&worker.as_bytes()[..])
-                .bind(lease.as_secs_f64());
+                .bind(lease.as_secs_f64())
+                .bind(i64::try_from(limit).unwrap_or(i64::MAX));
             let rows = tx.fetch_and_commit(claim).await?;
-            rows.first(|row| claimed(row, worker))
+            rows.each(|row| claimed(row, worker))
         };
         self.store.run(claim).await
     }
@@ -261,7 +323,10 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
                 .bind(retry.delay.as_secs_f64());
             tx.fetch_and_commit(release).await.map(drop)
         };
-        self.store.run(release).await
+
+        self.store.run(release).await?;
+        self.claimable.notify_one();
+        Ok(())
     }
 
     async fn begin(&self, limit: Duration) -> Result<HandlerTx, StoreError> {
@@ -286,11 +351,18 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
         claim: &ClaimedCommand,
         settlement: &CommandSettlement,
     ) -> Result<CommandSettled, StoreError> {
-        if let Some(tx) = tx {
-            return self.commit(tx, settle(claim, settlement)).await;
+        let settled = match tx {
+            Some(tx) => self.commit(tx, settle(claim, settlement)).await?,
+            None => settled(self.store.run_query(|| settle(claim, settlement)).await?.row()?)?,
+        };
+
+        if settled.result == CommandSettled::Saved {
+            self.followers.wake(&claim.command.session);
+            if settled.has_next {
+                self.claimable.notify_one();
+            }
         }
-        let rows = self.store.run_query(|| settle(claim, settlement)).await?;
-        Ok(settled(rows.row()?.0)?)
+        Ok(settled.result)
     }
 }
 
@@ -309,7 +381,8 @@ fn settle<'q>(claim: &'q ClaimedCommand, settlement: &'q CommandSettlement) -> S
         documents.push(update.data.as_str());
     }
 
-    let settle = "SELECT countersign.settle_command($3, $1, $2, $4, $5, $6, $7, $8)";
+    let settle = "SELECT result, countersign.has_pending_command($3) AS has_next \
+                    FROM countersign.settle_command($3, $1, $2, $4, $5, $6, $7, $8) AS result";
     leased(settle, claim)
         .bind(claim.command.session.as_str())
         .bind(settlement.cancellable)
@@ -319,14 +392,15 @@ fn settle<'q>(claim: &'q ClaimedCommand, settlement: &'q CommandSettlement) -> S
         .bind(settlement.state.as_deref())
 }
 
-fn settled(row: &PgRow) -> Result<CommandSettled> {
-    match scalar(row)? {
-        "SAVED" => Ok(CommandSettled::Saved),
-        "CANCEL_REQUESTED" => Ok(CommandSettled::CancelRequested),
-        "FULL" => Ok(CommandSettled::Full),
-        "LOST" => Ok(CommandSettled::Lost),
-        other => Err(Fault::Refused(format!("settle_command returned {other}"))),
-    }
+fn settled(row: Columns<'_>) -> Result<Settled> {
+    let result = match row.get("result")? {
+        "SAVED" => CommandSettled::Saved,
+        "CANCEL_REQUESTED" => CommandSettled::CancelRequested,
+        "FULL" => CommandSettled::Full,
+        "LOST" => CommandSettled::Lost,
+        other => return Err(Fault::Refused(format!("settle_command returned {other}"))),
+    };
+    Ok(Settled { result, has_next: row.get("has_next")? })
 }
 
 async fn append_outcome(
@@ -338,6 +412,20 @@ async fn append_outcome(
 ) -> Result<i64> {
     let sequence = append(tx, session, command, kind, None, data).await?;
     sequence.ok_or_else(|| Fault::Refused(format!("pending command {command} has an outcome")))
+}
+
+fn snapshot(found: &Rows) -> Result<SessionSnapshot> {
+    let mut snapshot = SessionSnapshot::default();
+    snapshot.identity = Some(identity(found)?);
+
+    let first = found.row()?;
+    if first.get::<Option<&str>>("session")?.is_some() {
+        snapshot.session = Some(stored_session(first)?);
+    }
+    if first.get::<Option<i64>>("sequence")?.is_some() {
+        snapshot.updates = found.each(rows::update)?;
+    }
+    Ok(snapshot)
 }
 
 fn stored_session(row: Columns<'_>) -> Decoded<StoredSession> {

@@ -101,7 +101,8 @@ impl Cursor {
     pub fn check(&self, profile: &Profile, event: &Value) -> Result<Verdict, Violation> {
         validate(event)?;
         let data = &event["data"];
-        if event["type"] != "dasp.v1.update" || event["subject"] != data["session_id"] {
+        let has_other_subject = event.get("subject").is_some_and(|id| *id != data["session_id"]);
+        if event["type"] != "dasp.v1.update" || has_other_subject {
             return Err(Violation::Malformed);
         }
 
@@ -119,9 +120,6 @@ impl Cursor {
             };
         }
 
-        if event["id"] != format!("{session}:{sequence}") {
-            return Err(Violation::Malformed);
-        }
         if sequence > self.sequence + 1 {
             return Ok(Verdict::Gap);
         }

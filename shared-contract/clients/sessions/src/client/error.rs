@@ -60,4 +60,10 @@ pub enum Violation {
         "the host no longer has update {0}, as after a restore; rebuild your state with a new cursor"
     )]
     HistoryLost(u64),
+    /// The host reports that the session has this update, but does not return it.
+    #[error(
+        "the host has not returned update {0} for 30 seconds, although the session has reached it; \
+         have the host's history checked"
+    )]
+    MissingUpdate(u64),
 }

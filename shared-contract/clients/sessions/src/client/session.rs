@@ -1,18 +1,26 @@
 //! Commands and updates of one session, with retries and replay.
 //!
-//! Invariant: after a failed request the session is reopened first, so a command is never retried
-//! on another host.
+//! Invariant: every request names the expected source. Because a host may ignore that, the session
+//! is also reopened after any failure but a rate limit, before a command is retried.
 
 use super::message::decode;
 use super::transport::RequestError;
 use super::{Client, ClientError, Cursor, Outcome, Profile, Receipt, Update, Verdict, Violation};
 use crate::service::TokioTimer;
 use application_core::clock::Timer as _;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::time::Duration;
+use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The first pause between reads of an outcome. It grows to [`POLL_INTERVAL`].
+const FIRST_OUTCOME_POLL: Duration = Duration::from_millis(4);
+/// The pause between reads of updates doubles from [`POLL_INTERVAL`] up to this.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the host may answer without an update that the session has.
+const GAP_LIMIT: Duration = Duration::from_secs(30);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 const PAGE_SIZE: u32 = 100;
 
@@ -25,6 +33,16 @@ pub struct Session {
     is_open: bool,
     /// Updates that were read and not returned yet, and the cursor that they follow.
     read_ahead: Option<(Cursor, VecDeque<Value>)>,
+    /// Since when the host has answered without the next update. It outlasts a dropped call.
+    gap_since: Option<Instant>,
+}
+
+/// Consecutive updates of a session.
+#[derive(Deserialize)]
+struct Page {
+    events: VecDeque<Value>,
+    /// The sequence number of the session's last update.
+    head: u64,
 }
 
 impl Client {
@@ -36,6 +54,7 @@ impl Client {
             profile,
             is_open: false,
             read_ahead: None,
+            gap_since: None,
         }
     }
 }
@@ -70,13 +89,16 @@ impl Session {
     /// # Errors
     /// [`ClientError::Rejected`] has the code `not_found` if the command was not admitted.
     pub async fn outcome(&mut self, id: &str) -> Result<Outcome, ClientError> {
+        let mut pause = FIRST_OUTCOME_POLL;
         loop {
             let reply =
                 self.request("outcome.read", "outcome", json!({ "command_id": id })).await?;
             if let Some(outcome) = decode(&reply["outcome"])? {
                 return Ok(outcome);
             }
-            TokioTimer.sleep(POLL_INTERVAL).await;
+
+            TokioTimer.sleep(pause).await;
+            pause = POLL_INTERVAL.min(4 * pause);
         }
     }
 
@@ -84,37 +106,72 @@ impl Session {
     /// If you fail to apply it, pass the same cursor to get it again.
     ///
     /// # Errors
-    /// [`ClientError::Violation`] if the next update must not be applied, or the host's history has
-    /// changed.
+    /// [`ClientError::Violation`] if the next update must not be applied or stays missing, or the
+    /// host's history has changed.
     pub async fn next(&mut self, cursor: &Cursor) -> Result<Update, ClientError> {
         cursor.require_session(&self.client.source, &self.id)?;
-        let mut events = match self.read_ahead.take() {
-            Some((follows, events)) if follows == *cursor && !events.is_empty() => events,
-            _ => self.read(cursor).await?,
-        };
+        if let Some((follows, events)) = self.read_ahead.take()
+            && follows == *cursor
+            && let Some(update) = self.take_next(cursor, events)?
+        {
+            return Ok(update);
+        }
+
+        let applied = cursor.sequence();
+        let mut pause = POLL_INTERVAL;
         loop {
-            let event = events.pop_front();
-            match event.map(|event| cursor.check(&self.profile, &event)).transpose()? {
-                Some(Verdict::Apply(update)) => {
-                    self.read_ahead = Some((update.cursor.clone(), events));
-                    return Ok(update);
-                }
-                Some(Verdict::Duplicate) => {}
-                Some(Verdict::Gap) | None => {
-                    TokioTimer.sleep(POLL_INTERVAL).await;
-                    events = self.read(cursor).await?;
-                }
+            let Page { events, head } = self.read(applied).await?;
+            if let Some(update) = self.take_next(cursor, events)? {
+                return Ok(update);
             }
+
+            if head == applied {
+                self.gap_since = None;
+            } else if self.gap_since.get_or_insert_with(Instant::now).elapsed() >= GAP_LIMIT {
+                return Err(Violation::MissingUpdate(applied + 1).into());
+            }
+
+            TokioTimer.sleep(pause).await;
+            pause = IDLE_POLL_INTERVAL.min(2 * pause);
         }
     }
 
-    /// Reads a page that starts with the last applied update.
-    /// Comparing that one reveals a restore of the host.
-    async fn read(&mut self, cursor: &Cursor) -> Result<VecDeque<Value>, ClientError> {
-        let applied = cursor.sequence();
-        let read = json!({ "after": applied.saturating_sub(1), "limit": PAGE_SIZE });
+    /// Finds the update that follows `cursor`, and keeps the later ones for the next call.
+    fn take_next(
+        &mut self,
+        cursor: &Cursor,
+        mut events: VecDeque<Value>,
+    ) -> Result<Option<Update>, Violation> {
+        while let Some(event) = events.pop_front() {
+            match cursor.check(&self.profile, &event)? {
+                Verdict::Apply(update) => {
+                    self.read_ahead = Some((update.cursor.clone(), events));
+                    self.gap_since = None;
+                    return Ok(Some(update));
+                }
+                Verdict::Duplicate => {}
+                Verdict::Gap => break,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads from the last applied update on. Comparing that one reveals a restore of the host.
+    async fn read(&mut self, applied: u64) -> Result<Page, ClientError> {
+        let mut page = self.read_page(applied.saturating_sub(1), applied).await?;
+
+        // A host's page may have room for that update alone.
+        let last = page.events.back();
+        if page.head > applied && last.is_some_and(|event| event["data"]["sequence"] == applied) {
+            page.events.extend(self.read_page(applied, applied).await?.events);
+        }
+        Ok(page)
+    }
+
+    async fn read_page(&mut self, after: u64, applied: u64) -> Result<Page, ClientError> {
+        let read = json!({ "after": after, "limit": PAGE_SIZE });
         match self.request("updates.read", "updates", read).await {
-            Ok(page) if page["head"].as_u64() >= Some(applied) => Ok(decode(&page["events"])?),
+            Ok(page) if page["head"].as_u64() >= Some(applied) => Ok(decode(&page)?),
             Ok(_) => Err(Violation::HistoryLost(applied).into()),
             Err(ClientError::Rejected(error)) if error.code == "invalid_cursor" => {
                 Err(Violation::HistoryLost(applied).into())
@@ -132,20 +189,23 @@ impl Session {
         data["session_id"] = json!(self.id);
         let mut backoff = POLL_INTERVAL;
         loop {
-            match self.attempt(kind, reply_kind, &data).await {
+            let (cause, pause) = match self.attempt(kind, reply_kind, &data).await {
                 Ok(reply) => return Ok(reply),
                 Err(RequestError::Permanent(error)) => return Err(error),
-                Err(RequestError::Temporary(error)) => {
-                    tracing::warn!(
-                        session = self.id,
-                        error = &*error,
-                        ?backoff,
-                        "the session host is unavailable; retrying"
-                    );
+                Err(RequestError::Temporary { cause, retry_after }) => {
+                    (cause, backoff.max(retry_after))
                 }
-            }
+            };
+            tracing::warn!(
+                session = self.id,
+                error = &*cause,
+                backoff = ?pause,
+                "the session host is unavailable; retrying"
+            );
 
-            TokioTimer.sleep(backoff).await;
+            // An outage does not count towards the limit of a gap.
+            self.gap_since = None;
+            TokioTimer.sleep(pause).await;
             backoff = MAX_BACKOFF.min(2 * backoff);
         }
     }
@@ -159,11 +219,13 @@ impl Session {
         // The flag stays false if this attempt fails or is dropped.
         if !std::mem::take(&mut self.is_open) {
             let Profile { actor, id, version, .. } = &self.profile;
-            let open = json!({ "session_id": self.id, "actor_id": actor, "profile": { "id": id, "version": version } });
+            let profile = json!({ "id": id, "version": version });
+            let open = json!({ "session_id": self.id, "actor_id": actor, "profile": profile });
             self.client.request("session.open", "session.opened", &open).await?;
         }
-        let reply = self.client.request(kind, reply_kind, data).await?;
-        self.is_open = true;
-        Ok(reply)
+
+        let reply = self.client.request(kind, reply_kind, data).await;
+        self.is_open = reply.as_ref().err().is_none_or(RequestError::is_rate_limit);
+        reply
     }
 }

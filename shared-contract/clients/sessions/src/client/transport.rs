@@ -3,13 +3,17 @@
 use super::message::{decode, validate};
 use super::{ClientError, HostError, Violation};
 use crate::{Error, PATH};
-use library_http::{Request, Uri, header};
+use library_http::{Bytes, Request, Response, Uri, header};
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use shared_contract::json::{MAXIMUM_DEPTH, read};
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest `Retry-After` that is honoured.
+const MAX_RETRY_AFTER: Duration = Duration::from_hours(1);
 /// Twice the protocol's limit for a message.
 const REPLY_BYTES: usize = 2 << 20;
 
@@ -20,19 +24,39 @@ pub struct Client {
     url: Uri,
     pub(super) source: String,
     token: Arc<dyn Fn() -> String + Send + Sync>,
+    /// Whether the URL is known to lead to a session host.
+    has_valid_reply: Arc<AtomicBool>,
 }
 
 /// Why one request failed.
 pub(super) enum RequestError {
-    Temporary(Error),
+    Temporary {
+        cause: Error,
+        /// The pause that the response asked for, or zero.
+        retry_after: Duration,
+    },
     Permanent(ClientError),
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the reply is not JSON, so a proxy may have sent it")]
+struct NotJson;
+
+impl RequestError {
+    fn temporary(cause: impl Into<Error>) -> Self {
+        Self::Temporary { cause: cause.into(), retry_after: Duration::ZERO }
+    }
+
+    pub(super) fn is_rate_limit(&self) -> bool {
+        let Self::Temporary { cause, .. } = self else { return false };
+        matches!(cause.downcast_ref(), Some(ClientError::Status(429)))
+    }
 }
 
 impl<E: Into<ClientError>> From<E> for RequestError {
     fn from(error: E) -> Self {
         match error.into() {
-            ClientError::Rejected(error) if error.retryable => Self::Temporary(error.into()),
-            error @ ClientError::Status(408 | 429 | 500..) => Self::Temporary(error.into()),
+            ClientError::Rejected(error) if error.retryable => Self::temporary(error),
             error => Self::Permanent(error),
         }
     }
@@ -60,6 +84,7 @@ impl Client {
             http: library_http::Client::from_environment().map_err(misconfigured)?,
             source: source.to_owned(),
             token: Arc::new(token),
+            has_valid_reply: Arc::default(),
         })
     }
 
@@ -74,6 +99,7 @@ impl Client {
         let request = json!({
             "specversion": "1.0", "id": id, "requestid": id, "source": "urn:countersign:client",
             "type": format!("dasp.v1.{kind}"), "datacontenttype": "application/json", "data": data,
+            "expectedsource": self.source,
         });
         let mut reply = self.post(&request).await?;
 
@@ -84,13 +110,22 @@ impl Client {
         if reply["requestid"] != id {
             return Err(Violation::Malformed.into());
         }
+        self.has_valid_reply.store(true, Ordering::Relaxed);
 
         let mut answer = reply["data"].take();
         match decode::<Option<HostError>>(&answer["error"])? {
             // `source` identifies the host's database, so a host that cannot read it may not know
             // the value.
             Some(error) if error.code == "unavailable" => return Err(error.into()),
-            _ if reply["source"] != self.source => return Err(Violation::OtherHost.into()),
+            _ if reply["source"] != self.source => {
+                let found = reply["source"].as_str();
+                tracing::error!(
+                    expected = self.source,
+                    found,
+                    "the session host has another source"
+                );
+                return Err(Violation::OtherHost.into());
+            }
             Some(error) => return Err(error.into()),
             None => {}
         }
@@ -118,14 +153,36 @@ impl Client {
             Ok(response) => response,
             Err(library_http::Error::TooLarge(_)) => return Err(Violation::Malformed.into()),
             Err(error) if error.is_tls() => return Err(misconfigured(error).into()),
-            Err(error) => return Err(RequestError::Temporary(error.into())),
+            Err(error) => return Err(RequestError::temporary(error)),
         };
 
         match response.status().as_u16() {
-            200 => Ok(read(response.body(), MAXIMUM_DEPTH).map_err(|_| Violation::Malformed)?),
+            200 => self.parse(response.body()),
+            status @ (408 | 429 | 500..) => Err(RequestError::Temporary {
+                cause: ClientError::Status(status).into(),
+                retry_after: retry_after(&response).unwrap_or_default().min(MAX_RETRY_AFTER),
+            }),
             status => Err(ClientError::Status(status).into()),
         }
     }
+
+    /// Before the first valid reply, a body that is not JSON more likely means a wrong URL than a
+    /// proxy's maintenance page.
+    fn parse(&self, body: &[u8]) -> Result<Value, RequestError> {
+        read(body, MAXIMUM_DEPTH).map_err(|_| {
+            let is_json = serde_json::from_slice::<IgnoredAny>(body).is_ok();
+            if !is_json && self.has_valid_reply.load(Ordering::Relaxed) {
+                RequestError::temporary(NotJson)
+            } else {
+                Violation::Malformed.into()
+            }
+        })
+    }
+}
+
+fn retry_after(response: &Response<Bytes>) -> Option<Duration> {
+    let value = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?;
+    library_http::parse_retry_after(value, UNIX_EPOCH.elapsed().ok()?)
 }
 
 fn misconfigured(cause: impl Into<Error>) -> ClientError {

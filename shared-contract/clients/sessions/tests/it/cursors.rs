@@ -40,7 +40,7 @@ fn damage(event: &mut Value, way: usize, applied: u64) -> Option<Violation> {
         2 if is_next_application => {
             (&["/data/payload/name"], Violation::UnknownUpdate(sequence, "other".into()))
         }
-        3 if sequence > applied => (&["/id"], Violation::Malformed),
+        3 => (&["/subject"], Violation::Malformed),
         4 => (&["/data/kind"], Violation::Malformed),
         5 => (&["/data/payload"], Violation::Malformed),
         6 => (&["/subject", "/data/session_id"], Violation::OtherSession),

@@ -29,7 +29,7 @@ pub(crate) fn profile() -> Profile {
     Profile::new("orders", PROFILE, "1").update("order.added")
 }
 
-fn client(address: SocketAddr, source: &str) -> Client {
+pub(crate) fn client(address: SocketAddr, source: &str) -> Client {
     Client::new(&format!("http://{address}"), source, || TOKEN.to_owned()).unwrap()
 }
 

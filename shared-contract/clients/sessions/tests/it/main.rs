@@ -2,17 +2,21 @@
 //! documented roles.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
+#![expect(deprecated, reason = "`Actor::reconcile` is released, so it stays tested")]
 
 mod access;
 mod cancellation;
 mod client;
 mod commands;
+mod cost;
 mod cursors;
 mod database;
 mod effects;
 mod following;
 mod handlers;
 mod misbehaviour;
+mod other_hosts;
 mod recovery;
+mod restores;
 mod shared_pool;
 mod shop;

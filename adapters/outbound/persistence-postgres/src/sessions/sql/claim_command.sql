@@ -1,5 +1,5 @@
--- Leases the longest-waiting command that is first in its session and has a handler. An owner that is still set has
--- let its lease expire, so its attempt failed and may have had an effect.
+-- Leases the $4 longest-waiting commands that are first in their sessions and have a handler. An owner that is still
+-- set has let its lease expire, so its attempt failed and may have had an effect.
 WITH next AS MATERIALIZED (
     SELECT p.session, p.sequence, s.actor, s.profile, s.state, u.name, u.data
       FROM countersign.command_pending p
@@ -10,7 +10,7 @@ WITH next AS MATERIALIZED (
      WHERE p.due_at <= now() AND (p.owner IS NULL OR p.owned_until <= clock_timestamp())
        AND p.sequence = (SELECT min(sequence) FROM countersign.command_pending WHERE session = p.session)
        AND concat_ws(' ', s.actor, u.name, s.profile) = ANY ($1)
-     ORDER BY p.due_at LIMIT 1 FOR UPDATE OF p SKIP LOCKED
+     ORDER BY p.due_at LIMIT $4 FOR UPDATE OF p SKIP LOCKED
 )
 UPDATE countersign.command_pending p
    SET owner = $2, owned_until = clock_timestamp() + $3 * interval '1 second', attempts = attempts + 1,

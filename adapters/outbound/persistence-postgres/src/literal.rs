@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::fmt::Write as _;
 
 /// An array of integers.
-pub(super) fn integers(values: impl IntoIterator<Item = impl Into<i64>>) -> String {
+pub(crate) fn integers(values: impl IntoIterator<Item = impl Into<i64>>) -> String {
     let mut list = String::new();
     for value in values {
         let _ = write!(list, "{},", value.into());
@@ -16,16 +16,21 @@ pub(super) fn integers(values: impl IntoIterator<Item = impl Into<i64>>) -> Stri
 }
 
 /// A `bytea` value.
-pub(super) fn bytes(value: &[u8]) -> String {
+pub(crate) fn bytes(value: &[u8]) -> String {
     format!("$${}$$", bytea_text(value))
 }
 
+/// A `text` value.
+pub(crate) fn text(value: &str) -> String {
+    format!("pg_catalog.convert_from({}, 'UTF8')", bytes(value.as_bytes()))
+}
+
 /// The text form of a `bytea` value, for use inside JSON.
-pub(super) fn bytea_text(value: &[u8]) -> String {
+pub(crate) fn bytea_text(value: &[u8]) -> String {
     format!("\\x{}", hex::encode(value))
 }
 
 /// A `json` value. Its dollar signs are all inside strings, where they can be escaped.
-pub(super) fn json(value: &Value) -> String {
+pub(crate) fn json(value: &Value) -> String {
     format!("$${}$$", value.to_string().replace('$', "\\u0024"))
 }

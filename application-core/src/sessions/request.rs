@@ -1,0 +1,168 @@
+//! One request or poll of one caller. It can read its session together with the host's source,
+//! which saves transactions.
+//!
+//! Invariant: what was read serves this request alone, and only the source is disclosed before the
+//! caller is authorized.
+
+use super::actor::Actors;
+use super::ports::SessionSnapshot;
+use super::{Actor, Admitted, Host, Refusal};
+use crate::operator::Principal;
+use crate::operator::ports::{CommandStatus, Receipt};
+use domain_core::command::{Command, Update};
+use domain_core::identity::{CommandId, SessionId};
+
+/// Answers one request, and reads whatever [`prefetch`](Self::prefetch) has not.
+pub struct Request<'a> {
+    host: &'a Host,
+    who: &'a Principal,
+    snapshot: Option<SessionSnapshot>,
+    expected_identity: Option<String>,
+}
+
+impl<'a> Request<'a> {
+    /// Starts a request that has read nothing yet.
+    pub fn new(host: &'a Host, who: &'a Principal) -> Self {
+        Self { host, who, snapshot: None, expected_identity: None }
+    }
+
+    /// Reads the source, the session and up to `limit` updates at once, if the store is able to.
+    ///
+    /// # Errors
+    /// [`Refusal::Unavailable`].
+    pub async fn prefetch(
+        &mut self,
+        session: &SessionId,
+        after: i64,
+        limit: u32,
+    ) -> Result<(), Refusal> {
+        if let Some(actors) = self.host.actors_for(session) {
+            self.snapshot = actors.store.snapshot(session, after, limit).await?;
+        }
+        Ok(())
+    }
+
+    /// Admits a command only while the host has this source.
+    pub fn expect_source(&mut self, source: &str) {
+        let identity = source.strip_prefix(Host::UNIDENTIFIED).and_then(|id| id.strip_prefix(':'));
+        self.expected_identity = identity.map(str::to_owned);
+    }
+
+    /// See [`Host::source`].
+    ///
+    /// # Errors
+    /// [`Refusal::Unavailable`].
+    pub async fn source(&self) -> Result<String, Refusal> {
+        match &self.snapshot {
+            Some(snapshot) => Ok(source_of(snapshot.identity.as_deref())),
+            None => self.host.source().await,
+        }
+    }
+
+    /// See [`Host::admit`].
+    ///
+    /// # Errors
+    /// [`Refusal`].
+    pub async fn admit(&self, command: &Command) -> Result<Admitted, Refusal> {
+        let Self { host, who, .. } = self;
+        let identity = self.expected_identity.as_deref();
+
+        let receipt = match host.actors_for(&command.session) {
+            Some(actors) => {
+                let (_, actor) = self.enter(actors, &command.session).await?;
+                actors.admit(host, actor, who, command, identity).await?
+            }
+            None => {
+                let (_, profile) = host.declared_session(who, &command.session)?;
+                if let Err(refusal) = profile.judge(who, command) {
+                    host.reject_unless_admitted(command, refusal).await?;
+                }
+                host.store.admit_expecting(identity, command).await?
+            }
+        };
+
+        match receipt {
+            Receipt::Accepted(sequence) => Ok(Admitted { sequence, again: false }),
+            Receipt::Duplicate(sequence) => Ok(Admitted { sequence, again: true }),
+            Receipt::Conflict => Err(Refusal::Conflict),
+            Receipt::NoSession => Err(Refusal::NotFound),
+            Receipt::Full => Err(Refusal::LimitExceeded),
+        }
+    }
+
+    /// See [`Host::updates`].
+    ///
+    /// # Errors
+    /// [`Refusal`].
+    pub async fn updates(
+        &self,
+        session: &SessionId,
+        after: i64,
+        limit: u32,
+    ) -> Result<(Vec<Update>, i64), Refusal> {
+        if let Some(head) = self.authorize(session).await? {
+            if head == after {
+                return Ok((Vec::new(), head));
+            }
+            if let Some(SessionSnapshot { updates, .. }) = self.snapshot_of(session)
+                && updates.first().is_some_and(|first| first.sequence - 1 == after)
+            {
+                return Ok((updates.iter().take(limit as usize).cloned().collect(), head));
+            }
+        }
+
+        let found = self.host.store.updates(session, after, limit).await?;
+        match found.ok_or(Refusal::NotFound)? {
+            (_, head) if after > head => Err(Refusal::InvalidCursor),
+            found => Ok(found),
+        }
+    }
+
+    /// See [`Host::standing`].
+    ///
+    /// # Errors
+    /// [`Refusal`].
+    pub async fn standing(
+        &self,
+        session: &SessionId,
+        command: &CommandId,
+    ) -> Result<CommandStatus, Refusal> {
+        self.authorize(session).await?;
+        let status = self.host.store.standing(session, command).await?;
+        status.ok_or(Refusal::NotFound)
+    }
+
+    /// Checks the caller's access.
+    /// For an actor's session, it also returns the sequence of the last update.
+    async fn authorize(&self, session: &SessionId) -> Result<Option<i64>, Refusal> {
+        match self.host.actors_for(session) {
+            Some(actors) => self.enter(actors, session).await.map(|(head, _)| Some(head)),
+            None => self.host.declared_session(self.who, session).map(|_| None),
+        }
+    }
+
+    /// The last sequence and the actor of a session that the caller may use.
+    async fn enter(
+        &self,
+        actors: &'a Actors,
+        session: &SessionId,
+    ) -> Result<(i64, &'a dyn Actor), Refusal> {
+        if let Some(SessionSnapshot { session: Some(stored), .. }) = self.snapshot_of(session) {
+            return Ok((stored.head, actors.actor_of(self.who, stored).await?));
+        }
+        let (stored, actor) = actors.enter(self.who, session).await?;
+        Ok((stored.head, actor))
+    }
+
+    fn snapshot_of(&self, session: &SessionId) -> Option<&SessionSnapshot> {
+        let snapshot = self.snapshot.as_ref()?;
+        (snapshot.session.as_ref()?.session.id == *session).then_some(snapshot)
+    }
+}
+
+pub(super) fn source_of(identity: Option<&str>) -> String {
+    match identity {
+        Some(identity) => format!("{}:{identity}", Host::UNIDENTIFIED),
+        None => Host::UNIDENTIFIED.to_owned(),
+    }
+}

@@ -1,0 +1,62 @@
+//! A restored host has a new source, and admits no command that was meant for the old one.
+
+use crate::client::order;
+use crate::database::SessionDatabase;
+use crate::following::{client, profile};
+use crate::shop::Shop;
+use countersign_sessions::client::{ClientError, Violation};
+use serde_json::json;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+const NEW_SOURCE: &str = "UPDATE countersign.command_host SET id = DEFAULT";
+
+#[tokio::test]
+async fn a_host_with_another_source_admits_no_command_and_creates_no_session() {
+    let database = SessionDatabase::create().await;
+    let shop = Shop::idle(&database.name, |actor| actor).await;
+    let client = client(shop.server.address(), &shop.service.source().await.unwrap());
+    let mut open = client.session("s", profile());
+    open.submit("first", "place", order(5, "")).await.unwrap();
+
+    database.execute(NEW_SOURCE).await;
+    for mut session in [open, client.session("t", profile())] {
+        let result = session.submit("payment", "charge", order(5, "")).await;
+        assert!(matches!(result, Err(ClientError::Violation(Violation::OtherHost))), "{result:?}");
+    }
+
+    assert_eq!(database.count("countersign.command_update WHERE command_id = 'payment'").await, 0);
+    assert_eq!(database.count("countersign.command_session WHERE session = 't'").await, 0);
+    database.remove().await;
+}
+
+/// The authorizer changes the source, because it runs between a request's first read and the
+/// admission.
+#[tokio::test]
+async fn the_admitting_transaction_checks_the_source() {
+    let database = SessionDatabase::create().await;
+    let restores = Arc::new(AtomicBool::new(false));
+    let (owner, is_due) = (database.owner.clone(), Arc::clone(&restores));
+    let authorizer = move |_| {
+        let (owner, is_due) = (owner.clone(), is_due.swap(false, SeqCst));
+        async move {
+            if is_due {
+                sqlx::query(NEW_SOURCE).execute(&owner).await?;
+            }
+            Ok(true)
+        }
+    };
+    let shop = Shop::idle(&database.name, |actor| actor.authorize(authorizer)).await;
+
+    for (name, input) in [("charge", order(5, "")), ("cancel", json!({ "command_id": "first" }))] {
+        let source = shop.service.source().await.unwrap();
+        let mut session = client(shop.server.address(), &source).session("s", profile());
+        session.submit("first", "place", order(5, "")).await.unwrap();
+
+        restores.store(true, SeqCst);
+        let result = session.submit("second", name, input).await;
+        assert!(matches!(result, Err(ClientError::Violation(Violation::OtherHost))), "{result:?}");
+        assert_eq!(database.count("countersign.command_update WHERE session = 's'").await, 1);
+    }
+    database.remove().await;
+}

@@ -15,7 +15,7 @@ python3 -m venv "$tools"
 "$tools/bin/hadolint" Dockerfile
 "$tools/bin/kubernetes-validate" --strict kubernetes/*.yaml
 
-helm/test.sh
+helm/check-values.sh
 chart=(helm/countersign --values helm/countersign/ci/example-values.yaml --values helm/countersign/ci/pod-values.yaml)
 helm lint --strict "${chart[@]}"
 # The validator has no schemas for the Prometheus Operator's resources.

@@ -1,14 +1,13 @@
-//! Opens sessions and admits commands for actors. An actor is the application's access and
+//! Opens and authorizes the sessions of actors. An actor is the application's access and
 //! validation rules for a kind of session, such as one per order. Its sessions are created on
 //! demand, under ids that clients choose.
 //!
 //! Invariant: a caller that the session's actor does not authorize gets `not_found`, before
 //! anything saved is compared or disclosed.
 
-use super::{Host, Refusal, submitter};
+use super::Refusal;
 use crate::Cause;
 use crate::operator::Principal;
-use crate::operator::ports::Receipt;
 use crate::sessions::ports::{SessionStore, StoredSession};
 use crate::store::StoreError;
 use domain_core::command::{Command, Session};
@@ -53,20 +52,7 @@ pub trait Actor: Send + Sync {
 #[derive(Clone)]
 pub(super) struct Actors {
     pub(super) store: Arc<dyn SessionStore>,
-    actors: Vec<Arc<dyn Actor>>,
-}
-
-impl Host {
-    /// Also serves the sessions of these actors. `store` must be the same database as the host's.
-    #[must_use]
-    pub fn with_actors(
-        mut self,
-        store: Arc<dyn SessionStore>,
-        actors: Vec<Arc<dyn Actor>>,
-    ) -> Self {
-        self.actors = Some(Actors { store, actors });
-        self
-    }
+    pub(super) actors: Vec<Arc<dyn Actor>>,
 }
 
 impl Actors {
@@ -98,41 +84,6 @@ impl Actors {
         let stored = self.store.session(id).await?.ok_or(Refusal::NotFound)?;
         let actor = self.actor_of(principal, &stored).await?;
         Ok((stored, actor))
-    }
-
-    /// Admits a command of a principal that `actor` has authorized.
-    pub(super) async fn admit(
-        &self,
-        host: &Host,
-        actor: &dyn Actor,
-        principal: &Principal,
-        command: &Command,
-        expected_identity: Option<&str>,
-    ) -> Result<Receipt, Refusal> {
-        let validated = actor.validate(principal, command);
-
-        match validated.and_then(|()| cancel_target(command)) {
-            Ok(Some(target)) => {
-                if host.store.standing(&command.session, &target).await?.is_some() {
-                    return Ok(self
-                        .store
-                        .cancel_expecting(expected_identity, command, &target)
-                        .await?);
-                }
-                let unknown = Refusal::Declined {
-                    code: "not_found",
-                    message:
-                        "the command to cancel was not admitted in this session; check `command_id`"
-                            .to_owned(),
-                };
-                host.reject_unless_admitted(command, unknown).await?;
-            }
-            Ok(None) => {}
-            Err(refusal) => host.reject_unless_admitted(command, refusal).await?,
-        }
-
-        let submitter = submitter::encode(principal);
-        Ok(self.store.submit_expecting(expected_identity, command, &submitter).await?)
     }
 
     async fn create(
@@ -186,7 +137,8 @@ async fn authorize(
     allowed.then_some(()).ok_or(Refusal::NotFound)
 }
 
-fn cancel_target(command: &Command) -> Result<Option<CommandId>, Refusal> {
+/// The command that a [`CANCEL`] names; `None` for any other command.
+pub(super) fn cancel_target(command: &Command) -> Result<Option<CommandId>, Refusal> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Input {

@@ -32,6 +32,7 @@ use actor::Actors;
 use domain_core::command::{Command, Session, Update};
 use domain_core::identity::{ActorId, CommandId, SessionId};
 use futures_util::stream::{self, BoxStream};
+use ports::SessionStore;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -107,6 +108,17 @@ impl Host {
             sessions: sessions.map(|session| (session.0.id.clone(), session)).collect(),
             actors: None,
         }
+    }
+
+    /// Also serves the sessions of these actors. `store` must be the same database as the host's.
+    #[must_use]
+    pub fn with_actors(
+        mut self,
+        store: Arc<dyn SessionStore>,
+        actors: Vec<Arc<dyn Actor>>,
+    ) -> Self {
+        self.actors = Some(Actors { store, actors });
+        self
     }
 
     /// The CloudEvents `source` of all replies and updates. It is the same for every process on one
@@ -202,17 +214,6 @@ impl Host {
         let (declared, _) = self.declared_session(who, session)?;
         let (_, cursor) = self.updates(who, session, 0, 1).await?;
         Ok(View { session: declared.clone(), cursor, state: "{}".to_owned() })
-    }
-
-    /// A retry of an admitted command gets its original receipt, even if the command would be
-    /// rejected now.
-    async fn reject_unless_admitted(
-        &self,
-        command: &Command,
-        refusal: Refusal,
-    ) -> Result<(), Refusal> {
-        let known = self.store.standing(&command.session, &command.id).await?;
-        known.map(drop).ok_or(refusal)
     }
 
     /// The actors, unless the session is a declared one.

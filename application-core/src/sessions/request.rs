@@ -4,9 +4,9 @@
 //! Invariant: what was read serves this request alone, and only the source is disclosed before the
 //! caller is authorized.
 
-use super::actor::Actors;
+use super::actor::{Actors, cancel_target};
 use super::ports::SessionSnapshot;
-use super::{Actor, Admitted, Host, Refusal};
+use super::{Actor, Admitted, Host, Refusal, submitter};
 use crate::operator::Principal;
 use crate::operator::ports::{CommandStatus, Receipt};
 use domain_core::command::{Command, Update};
@@ -64,21 +64,9 @@ impl<'a> Request<'a> {
     /// # Errors
     /// [`Refusal`].
     pub async fn admit(&self, command: &Command) -> Result<Admitted, Refusal> {
-        let Self { host, who, .. } = self;
-        let identity = self.expected_identity.as_deref();
-
-        let receipt = match host.actors_for(&command.session) {
-            Some(actors) => {
-                let (_, actor) = self.enter(actors, &command.session).await?;
-                actors.admit(host, actor, who, command, identity).await?
-            }
-            None => {
-                let (_, profile) = host.declared_session(who, &command.session)?;
-                if let Err(refusal) = profile.judge(who, command) {
-                    host.reject_unless_admitted(command, refusal).await?;
-                }
-                host.store.admit_expecting(identity, command).await?
-            }
+        let receipt = match self.host.actors_for(&command.session) {
+            Some(actors) => self.admit_for_actor(actors, command).await?,
+            None => self.admit_to_declared_session(command).await?,
         };
 
         match receipt {
@@ -130,6 +118,55 @@ impl<'a> Request<'a> {
         self.authorize(session).await?;
         let status = self.host.store.standing(session, command).await?;
         status.ok_or(Refusal::NotFound)
+    }
+
+    async fn admit_to_declared_session(&self, command: &Command) -> Result<Receipt, Refusal> {
+        let (_, profile) = self.host.declared_session(self.who, &command.session)?;
+        if let Err(refusal) = profile.judge(self.who, command) {
+            self.reject_unless_admitted(command, refusal).await?;
+        }
+        Ok(self.host.store.admit_expecting(self.expected_identity.as_deref(), command).await?)
+    }
+
+    async fn admit_for_actor(
+        &self,
+        actors: &'a Actors,
+        command: &Command,
+    ) -> Result<Receipt, Refusal> {
+        let identity = self.expected_identity.as_deref();
+        let (_, actor) = self.enter(actors, &command.session).await?;
+        let validated = actor.validate(self.who, command);
+
+        match validated.and_then(|()| cancel_target(command)) {
+            Ok(Some(target)) => {
+                if self.host.store.standing(&command.session, &target).await?.is_some() {
+                    return Ok(actors.store.cancel_expecting(identity, command, &target).await?);
+                }
+                let unknown = Refusal::Declined {
+                    code: "not_found",
+                    message:
+                        "the command to cancel was not admitted in this session; check `command_id`"
+                            .to_owned(),
+                };
+                self.reject_unless_admitted(command, unknown).await?;
+            }
+            Ok(None) => {}
+            Err(refusal) => self.reject_unless_admitted(command, refusal).await?,
+        }
+
+        let submitter = submitter::encode(self.who);
+        Ok(actors.store.submit_expecting(identity, command, &submitter).await?)
+    }
+
+    /// A retry of an admitted command gets its original receipt, even if the command would be
+    /// rejected now.
+    async fn reject_unless_admitted(
+        &self,
+        command: &Command,
+        refusal: Refusal,
+    ) -> Result<(), Refusal> {
+        let known = self.host.store.standing(&command.session, &command.id).await?;
+        known.map(drop).ok_or(refusal)
     }
 
     /// Checks the caller's access.

@@ -54,7 +54,9 @@ impl Profile {
         let versions = contracts.iter().map(|contract| {
             let mut version = ContractVersion::new(contract.into());
             version.format = formats[&version.key()].clone();
-            version.requires_sequence = sequences[&version.key()];
+
+            // The demo's contracts have no files, and so no rule.
+            version.requires_sequence = sequences.get(&version.key()) == Some(&true);
             version
         });
         Ok(versions.collect())

@@ -315,13 +315,10 @@ mod tests {
             if let Err(error) = delivered {
                 assert_eq!(error.is::<Later>(), is_later, "{status}");
                 // This message ends up in logs, holds and dead letters.
-                assert_eq!(
-                    error.to_string(),
-                    format!(
-                        "127.0.0.1 responded with {}",
-                        StatusCode::from_u16(status).expect("valid")
-                    )
-                );
+                let message = error.to_string();
+                let status = StatusCode::from_u16(status).expect("valid");
+                assert!(message.starts_with(&format!("127.0.0.1 responded with {status}")));
+                assert!(!message.contains("hunter2"), "{message}");
             }
         }
 

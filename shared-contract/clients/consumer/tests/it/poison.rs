@@ -157,7 +157,8 @@ async fn dead_letter_id_is_stable() {
     fixture.await_caught_up().await;
     first.stop().await;
 
-    // Simulates a crash between the acknowledgement and the offset commit.
+    // Simulates a crash right after the acknowledgement, before it is recorded or committed.
+    sqlx::query("DELETE FROM countersign.inbox_decision").execute(&fixture.pool).await.unwrap();
     configuration.group = Some(format!("{}-again", fixture.topic));
     let second = fixture.consume(configuration);
     eventually("the same letter", async || {

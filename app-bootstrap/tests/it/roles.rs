@@ -74,7 +74,7 @@ async fn readers_and_operators_see_status_and_history_but_only_operators_act() {
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 
-    for command in ["events payload sent", "outbox pause"] {
+    for command in ["events payload sent", "outbox pause --all"] {
         let (code, printed) = run_as(&app, &reader, command, &REASON);
         assert!(code != Some(0) && !printed.contains(PRIVATE), "{command}: {printed}");
 

@@ -15,19 +15,21 @@ END $$;
 -- Removes a command from the queue and makes the session's next one due. A command is queued with `due_at` at infinity
 -- while it has a predecessor, so that claims do not scan one session's backlog. The caller has locked the session.
 CREATE OR REPLACE FUNCTION dequeue_command(of_session text, command text) RETURNS void
-    LANGUAGE sql SET search_path = countersign, pg_temp SET enable_seqscan = off
+    LANGUAGE plpgsql SET search_path = countersign, pg_temp SET enable_seqscan = off
 AS $$
+BEGIN
     DELETE FROM command_pending WHERE command_id = command;
     UPDATE command_pending SET due_at = clock_timestamp()
      WHERE session = of_session AND sequence = (SELECT min(sequence) FROM command_pending WHERE session = of_session)
        AND NOT isfinite(due_at);
-$$;
+END $$;
 
 -- Appends a command's application updates and outcome, replaces the session's state and dequeues the command. The last
 -- array element is the outcome, whose room was reserved at admission. Changes nothing unless it returns 'SAVED'.
 CREATE OR REPLACE FUNCTION settle_command(of_session text, command text, worker bytea, cancellable boolean,
                                           kinds text[], names text[], documents text[], new_state text) RETURNS text
     LANGUAGE plpgsql SET search_path = countersign, pg_temp SET enable_seqscan = off
+    SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
     room      integer := cardinality(kinds) - 1;
@@ -74,15 +76,27 @@ CREATE OR REPLACE FUNCTION read_session(of_session text, after_sequence bigint, 
     SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET jit = off
 AS $$
 BEGIN
-    RETURN QUERY
-    SELECT replace(h.id::text, '-', ''), s.session, s.actor, s.profile, s.capacity, s.creator, s.head,
-           CASE WHEN row_number() OVER (ORDER BY u.sequence) = 1 THEN s.state END,
-           u.sequence, u.command_id, u.kind, u.name, u.data, (extract(epoch FROM u.written_at) * 1000000)::bigint
-      FROM command_host h
-      LEFT JOIN command_session s ON s.session = of_session
-      LEFT JOIN (SELECT * FROM command_update later
-                  WHERE later.session = of_session AND later.sequence > after_sequence
-                  ORDER BY later.sequence LIMIT max_updates) u ON true
-     WHERE h.only_row
-     ORDER BY u.sequence;
+    SELECT replace(h.id::text, '-', '') INTO id FROM command_host h WHERE h.only_row;
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+
+    SELECT s.session, s.actor, s.profile, s.capacity, s.creator, s.head, s.state
+      INTO session, actor, profile, capacity, creator, head, state
+      FROM command_session s WHERE s.session = of_session;
+
+    IF max_updates > 0 AND head > after_sequence THEN
+        FOR sequence, command_id, kind, name, data, written_at IN
+            SELECT u.sequence, u.command_id, u.kind, u.name, u.data, (extract(epoch FROM u.written_at) * 1000000)::bigint
+              FROM command_update u WHERE u.session = of_session AND u.sequence > after_sequence
+             ORDER BY u.sequence LIMIT max_updates
+        LOOP
+            RETURN NEXT;
+            state := NULL;
+        END LOOP;
+    END IF;
+
+    IF sequence IS NULL THEN
+        RETURN NEXT;
+    END IF;
 END $$;

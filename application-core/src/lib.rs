@@ -22,6 +22,8 @@ pub mod operator;
 pub mod relay;
 pub mod sessions;
 #[doc(hidden)]
+pub mod signal;
+#[doc(hidden)]
 pub mod status;
 #[doc(hidden)]
 pub mod stop;

@@ -16,6 +16,7 @@ use application_core::jobs::{self, BackgroundJobs, TopicWatch};
 use application_core::operator::ports::status::Process;
 use application_core::relay::ports::{Broker, Contracts, RelayStore};
 use application_core::relay::{Observer, Polling, Relay, Settings};
+use application_core::signal::Signal;
 use application_core::status::report_findings;
 use domain_core::identity::ClaimToken;
 use domain_core::lane::Limits;
@@ -38,6 +39,8 @@ pub(crate) struct Runtime {
     clock: Arc<ProcessClock>,
     /// The token of the relay's lease, which also identifies the process's status report.
     token: ClaimToken,
+    /// Lets the jobs wake the relay.
+    appended: Arc<Signal>,
 }
 
 /// How a relay batches, polls and reports.
@@ -84,6 +87,7 @@ impl Runtime {
             supervisor: host.supervisor(),
             clock,
             token: draw_token(),
+            appended: Arc::default(),
         }
     }
 
@@ -112,6 +116,7 @@ impl Runtime {
         let polling = options.polling;
         let stopped = self.supervisor.stopped();
         let start = options.start;
+        let appended = self.appended.clone();
         let health = self.health.clone();
 
         self.supervisor.spawn_worker("relay", async move {
@@ -124,7 +129,7 @@ impl Runtime {
             }
 
             let liveness = health.watchdog().watch("relay");
-            relay.run_watched(polling, &liveness, stopped).await;
+            relay.run_watched(polling, &liveness, &appended, stopped).await;
             Ok(())
         });
     }
@@ -153,7 +158,10 @@ impl Runtime {
                 backlog: profile.backlog,
             },
         };
-        self.supervisor.spawn_background("background jobs", jobs.run());
+        let appended = self.appended.clone();
+        self.supervisor.spawn_background("background jobs", async move {
+            jobs.run_and_wake(&appended).await;
+        });
 
         let watch = super::schema_watch::run(stores.relay.clone(), self.health.clone());
         self.supervisor.spawn_background("schema watch", watch);

@@ -5,7 +5,8 @@
 use super::BackgroundJobs;
 use crate::debezium::adopt::{AdoptionQueue, RELEASE_BATCH, State, Status};
 use crate::health::{About, Finding, Job, Role};
-use crate::relay::fast_polls::FastPolls;
+use crate::relay::fast_polls::{FastPolls, TICK};
+use crate::signal::Signal;
 use crate::store::StoreError;
 use crate::watchdog::Liveness;
 use domain_core::severity::code;
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 /// The most latency that the queue adds to a row of an idle table.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(100);
-/// The pause after a release, in which the next batch forms.
+/// The shortest pause after a release, in which the next batch forms.
 const BUSY_INTERVAL: Duration = Duration::from_millis(15);
 /// While no table is adopted, or after a failure.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
@@ -22,21 +23,31 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const STALLED_SECONDS: u64 = 60;
 
 impl BackgroundJobs {
-    pub(super) async fn release_adopted_rows(&self, job: Job<'_>, queue: &dyn AdoptionQueue) {
+    pub(super) async fn release_adopted_rows(
+        &self,
+        job: Job<'_>,
+        queue: &dyn AdoptionQueue,
+        appended: &Signal,
+    ) {
         let clock = &self.health.clock;
         let mut polls = FastPolls::default();
         loop {
             let started = clock.now();
             let released = job.check(queue.release().await);
+            let took = started.until(clock.now());
 
             let pause = match released.flatten() {
                 Some(0) => {
-                    polls.record_empty_poll(started.until(clock.now()));
+                    polls.record_empty_poll(took);
                     polls.interval(started, RELEASE_INTERVAL)
                 }
                 Some(rows) => {
+                    appended.raise();
                     polls.record_event(started);
-                    if rows < RELEASE_BATCH { BUSY_INTERVAL } else { Duration::ZERO }
+
+                    // Each release starts one of the relay's cycles, so it keeps the relay's pace.
+                    let rest_of_tick = TICK.saturating_sub(took).max(BUSY_INTERVAL);
+                    if rows < RELEASE_BATCH { rest_of_tick } else { Duration::ZERO }
                 }
                 None => {
                     polls.record_failure();

@@ -27,6 +27,7 @@ use crate::clock::Timer;
 use crate::health::{HealthMonitor, Job};
 use crate::jobs::ports::{MaintenanceStore, TruncatePolicy};
 use crate::operator::ports::{OperatorStore, OperatorView, Retention};
+use crate::signal::Signal;
 use crate::store::StoreError;
 use domain_core::capacity::BacklogQuota;
 use futures_util::future::{BoxFuture, join_all};
@@ -84,6 +85,12 @@ pub struct Settings {
 impl BackgroundJobs {
     /// Runs every job until the future is dropped. Failed requests are retried.
     pub async fn run(self) {
+        self.run_and_wake(&Signal::default()).await;
+    }
+
+    /// Like [`Self::run`], and raises `appended` whenever an adopted table's rows become events.
+    #[doc(hidden)]
+    pub async fn run_and_wake(self, appended: &Signal) {
         let mut jobs = vec![
             self.start("retention", |job| self.apply_retention(job)),
             self.start("backlog check", |job| self.monitor_backlog(job)),
@@ -100,7 +107,7 @@ impl BackgroundJobs {
 
         if let Some(queue) = self.queue.as_deref().and_then(MaintenanceStore::adoptions) {
             jobs.extend([
-                self.start("adopted rows", |job| self.release_adopted_rows(job, queue)),
+                self.start("adopted rows", |job| self.release_adopted_rows(job, queue, appended)),
                 self.start("adoption check", |job| self.monitor_adoptions(job, queue)),
             ]);
         }

@@ -6,8 +6,8 @@
 
 use super::ports::{Commit, Committed, InteractionStore, Published, Summary};
 use super::record::{Admission, Record};
-use super::signal::{Signal, lock};
 use super::{Error, Event, Executor};
+use crate::signal::{Signal, lock};
 use crate::store::StoreError;
 use futures_util::lock::{Mutex as AsyncMutex, OwnedMutexGuard};
 use std::collections::BTreeMap;

@@ -11,8 +11,8 @@ use super::advance::Run;
 use super::cache::Transaction;
 use super::definition::Ownership;
 use super::executor::Contact;
-use super::signal::lock;
 use super::{Error, Event, Executor};
+use crate::signal::lock;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Executor {

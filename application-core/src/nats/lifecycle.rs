@@ -2,7 +2,7 @@
 //! draining process is shutting down, and a short-lived one exits as soon as the pipelines that it
 //! started have ended.
 
-use super::signal::lock;
+use crate::signal::lock;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 

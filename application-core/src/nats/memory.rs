@@ -7,8 +7,8 @@
 //! executor. A nameless row only holds results that arrived before their operation started.
 
 use super::ports::{Commit, Committed, InteractionStore, ListFilter, Loaded, Summary};
-use super::signal::lock;
 use crate::clock::Clock;
+use crate::signal::lock;
 use crate::store::StoreError;
 use async_trait::async_trait;
 use domain_core::instant::MonotonicInstant;

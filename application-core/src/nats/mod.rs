@@ -28,7 +28,6 @@ mod record;
 mod reread;
 mod results;
 mod run;
-mod signal;
 mod spans;
 mod step;
 mod view;

@@ -1,7 +1,7 @@
 //! Tracks the time spans of a JetStream stream that were reread, or must be, to find results that a
 //! consumer lost.
 
-use super::signal::{Signal, lock};
+use crate::signal::{Signal, lock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 

@@ -5,6 +5,9 @@
 //! most cycles are much slower than the fastest, so the tick then grows and leaves more capacity to
 //! the writers. A distant database slows all cycles alike, and has no such effect.
 //!
+//! A job that appends events, such as an adopted table's, wakes the worker. While it does so at
+//! every tick, the worker follows the job instead of its own clock.
+//!
 //! Invariant: the cadence only delays cycles. It never changes what is sent or recorded.
 
 use super::fast_polls::{FastPolls, TICK};
@@ -22,6 +25,9 @@ const SLOW_FACTOR: u32 = 8;
 /// How many cycles are compared.
 /// The typical one is their median, so that a short stall does not slow the following cycles.
 const SAMPLES: usize = 32;
+/// Added to the tick after a wake-up. Otherwise the worker would often start a needless cycle just
+/// before the next one.
+const WAKE_UP_GRACE: Duration = Duration::from_millis(5);
 
 /// How a relay without a backlog schedules its cycles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +50,8 @@ pub(super) struct Cadence {
     samples: VecDeque<Duration>,
     /// The time that a busy database adds to the tick.
     extra: Duration,
+    /// Whether a wake-up started the current cycle.
+    pub(super) was_woken: bool,
 }
 
 impl Cadence {
@@ -74,7 +82,14 @@ impl Cadence {
         if last_work.until(started) >= QUIET_AFTER {
             return started.plus(self.fast_polls.interval(started, QUIET_TICK));
         }
-        started.plus(QUIET_TICK.min(TICK + self.extra))
+
+        let grace = if self.was_woken { WAKE_UP_GRACE } else { Duration::ZERO };
+        started.plus(QUIET_TICK.min(TICK + self.extra + grace))
+    }
+
+    /// The earliest start of the next cycle, so that wake-ups add no load to a busy database.
+    pub(super) fn earliest(&self, started: MonotonicInstant) -> MonotonicInstant {
+        started.plus(QUIET_TICK.min(self.extra))
     }
 }
 
@@ -126,6 +141,17 @@ mod tests {
         );
         assert_eq!(tick_after(cadence, &[20, 300, 500], 100), QUIET_TICK);
         assert_eq!(tick_after(cadence, &[6], SAMPLES), TICK);
+    }
+
+    #[test]
+    fn a_wake_up_waits_only_for_a_busy_database() {
+        let cadence = &mut Cadence { was_woken: true, ..Cadence::default() };
+        let started = MonotonicInstant::since_origin(Duration::ZERO);
+        assert_eq!(tick_after(cadence, &[6], 100), TICK + WAKE_UP_GRACE);
+        assert_eq!(cadence.earliest(started), started);
+
+        assert_eq!(tick_after(cadence, &[20, 300, 500], 100), QUIET_TICK);
+        assert_eq!(cadence.earliest(started), started.plus(QUIET_TICK));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use domain_core::instant::MonotonicInstant;
 use std::time::Duration;
 
 /// The usual interval. An event waits half of it on average.
-pub(super) const TICK: Duration = Duration::from_millis(22);
+pub(crate) const TICK: Duration = Duration::from_millis(22);
 const FAST_FOR: Duration = Duration::from_mins(1);
 /// The interval is at least this many times an empty poll's excess over the fastest one.
 const SLOW_FACTOR: u32 = 5;
@@ -37,9 +37,14 @@ impl FastPolls {
         self.fastest = None;
     }
 
+    /// Whether the queue has had no event for a minute.
+    pub(super) fn is_idle(&self, now: MonotonicInstant) -> bool {
+        self.last_event.is_none_or(|at| at.until(now) >= FAST_FOR)
+    }
+
     /// The time between two polls. It is `idle` outside the fast minute, and never longer.
     pub(crate) fn interval(&self, now: MonotonicInstant, idle: Duration) -> Duration {
-        if self.last_event.is_none_or(|at| at.until(now) >= FAST_FOR) {
+        if self.is_idle(now) {
             return idle;
         }
         let typical = self.latest[0].min(self.latest[1]);

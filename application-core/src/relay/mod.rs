@@ -21,6 +21,7 @@ pub use observe::{Observation, Observer, Times};
 
 use crate::clock::{Clock, Timer};
 use crate::relay::ports::{Broker, Contracts, RelayStore};
+use crate::signal::Signal;
 use crate::stop::with_stop;
 use crate::watchdog::Liveness;
 use domain_core::identity::ClaimToken;
@@ -74,18 +75,20 @@ impl Relay {
 
     /// Like [`Self::run`], with a choice of polling.
     pub async fn run_with(&self, polling: Polling, stop: impl Future<Output = ()> + Send) {
-        self.run_watched(polling, &Liveness::default(), stop).await;
+        self.run_watched(polling, &Liveness::default(), &Signal::default(), stop).await;
     }
 
-    /// Like [`Self::run_with`], and stamps each finished call for a watchdog.
+    /// Like [`Self::run_with`], and stamps each finished call for a watchdog. With
+    /// [`Polling::Adaptive`], raising `appended` starts the next cycle early.
     #[doc(hidden)]
     pub async fn run_watched(
         &self,
         polling: Polling,
         liveness: &Liveness,
+        appended: &Signal,
         stop: impl Future<Output = ()> + Send,
     ) {
-        let worker = worker::Worker::new(self, polling, liveness);
+        let worker = worker::Worker::new(self, polling, liveness, appended);
         with_stop(stop, |stopped| worker.run(stopped)).await;
     }
 }

@@ -15,6 +15,7 @@ use crate::relay::ports::{
     BatchOutcome, LaneWrite, LeaseRequest, OutboxEvent, PublishResult, Revision, RouteProblem,
     Routes, TopicCheck,
 };
+use crate::signal::Signal;
 use crate::stop::Stopped;
 use crate::store::StoreError;
 use crate::watchdog::Liveness;
@@ -55,9 +56,11 @@ struct FailedEvent {
 pub(super) struct Worker<'r> {
     relay: &'r Relay,
     liveness: &'r Liveness,
+    /// Raised when a job of this process has appended events.
+    appended: &'r Signal,
+    polling: Polling,
     /// Times the cycles under adaptive polling.
-    /// Without it, an idle worker polls at a fixed interval.
-    cadence: Option<Cadence>,
+    cadence: Cadence,
     lanes: BTreeMap<LaneId, ActiveLane>,
     /// These are not polled during a store call, so they must hold nothing that the store needs.
     in_flight: FuturesUnordered<BoxFuture<'r, Outcome>>,
@@ -80,11 +83,18 @@ pub(super) struct Worker<'r> {
 }
 
 impl<'r> Worker<'r> {
-    pub(super) fn new(relay: &'r Relay, polling: Polling, liveness: &'r Liveness) -> Self {
+    pub(super) fn new(
+        relay: &'r Relay,
+        polling: Polling,
+        liveness: &'r Liveness,
+        appended: &'r Signal,
+    ) -> Self {
         Self {
             relay,
             liveness,
-            cadence: (polling == Polling::Adaptive).then(Cadence::default),
+            appended,
+            polling,
+            cadence: Cadence::default(),
             lanes: BTreeMap::new(),
             in_flight: FuturesUnordered::new(),
             queued: Vec::new(),
@@ -108,6 +118,7 @@ impl<'r> Worker<'r> {
                 self.collect(outcome);
             }
 
+            let wake_ups = self.appended.count();
             if !self.stopping {
                 self.fetch().await;
             }
@@ -116,11 +127,8 @@ impl<'r> Worker<'r> {
                 break;
             }
 
-            let took = started.until(self.now());
-            if let Some(cadence) = &mut self.cadence
-                && self.batches_opened > opened_before
-            {
-                cadence.record(took);
+            if self.batches_opened > opened_before {
+                self.cadence.record(started.until(self.now()));
             }
 
             if let Some(due) = self.next_tick(started, progressed) {
@@ -128,7 +136,8 @@ impl<'r> Worker<'r> {
                 if self.renew_at.take_if(|at| *at <= due).is_some() {
                     self.renew().await;
                 }
-                self.collect_until(due).await;
+                self.collect_until(self.pause(started, due, wake_ups)).await;
+                self.cadence.was_woken = self.appended.count() != wake_ups;
             } else if !progressed {
                 self.idle().await;
             }
@@ -150,24 +159,48 @@ impl<'r> Worker<'r> {
         started: MonotonicInstant,
         progressed: bool,
     ) -> Option<MonotonicInstant> {
+        if self.polling == Polling::Fixed {
+            return None;
+        }
+
         let worked = progressed || !self.in_flight.is_empty();
-        let due = self.cadence.as_mut()?.next(started, worked);
+        let due = self.cadence.next(started, worked);
         let backlog = self.lanes.values().any(ActiveLane::has_backlog);
         (!backlog && !self.stopping && self.store_failure.is_none()).then_some(due)
     }
 
+    /// Completes at `due`, or earlier once there have been more than `wake_ups` wake-ups.
+    fn pause(
+        &self,
+        started: MonotonicInstant,
+        due: MonotonicInstant,
+        wake_ups: u64,
+    ) -> impl Future<Output = ()> + use<'r> {
+        let Relay { clock, timer, .. } = self.relay;
+        let earliest = self.cadence.earliest(started);
+        let woken = self.appended.changed(wake_ups);
+
+        async move {
+            select(timer.sleep(clock.now().until(due)), woken).await;
+
+            let remaining = clock.now().until(earliest);
+            if !remaining.is_zero() {
+                timer.sleep(remaining).await;
+            }
+        }
+    }
+
     /// Collects outcomes without recording them, so that one transaction settles them and opens the
     /// next batches.
-    async fn collect_until(&mut self, due: MonotonicInstant) {
-        let delay = self.now().until(due);
-        let mut sleep = self.relay.timer.sleep(delay);
+    async fn collect_until(&mut self, pause: impl Future<Output = ()>) {
+        let mut pause = std::pin::pin!(pause);
         while !self.in_flight.is_empty() {
-            match select(&mut sleep, self.in_flight.next()).await {
+            match select(&mut pause, self.in_flight.next()).await {
                 Either::Right((Some(outcome), _)) => self.collect(outcome),
                 _ => return,
             }
         }
-        sleep.await;
+        pause.await;
     }
 
     /// Waits for the next poll or the next outcome, whichever comes first.
@@ -360,9 +393,7 @@ impl<'r> Worker<'r> {
         self.queue(entry, FollowUp::ReportRecorded { times, answered_at });
 
         if acknowledged > 0 {
-            if let Some(cadence) = &mut self.cadence {
-                cadence.fast_polls.record_event(answered_at);
-            }
+            self.cadence.fast_polls.record_event(answered_at);
             self.resume(id);
         }
 
@@ -423,9 +454,7 @@ impl<'r> Worker<'r> {
     }
 
     fn store_failed(&mut self, error: &StoreError) {
-        if let Some(cadence) = &mut self.cadence {
-            cadence.fast_polls.record_failure();
-        }
+        self.cadence.fast_polls.record_failure();
         let cause = std::error::Error::source(error).map(|cause| format!(": {cause}"));
         let reason = format!("{error}{}", cause.unwrap_or_default());
         // An outage often starts with a closed connection, and only later shows its real cause.

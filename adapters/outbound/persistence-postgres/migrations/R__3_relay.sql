@@ -101,11 +101,6 @@ CREATE OR REPLACE FUNCTION fetch_short_queue(lanes integer[], limits integer[], 
     LANGUAGE plpgsql STABLE
 AS $$
 BEGIN
-    -- The probe is several times cheaper than the scan. Events in flight are still queued, so it would only find those.
-    IF cardinality(in_flight) = 0 AND NOT countersign.any_pending() THEN
-        RETURN;
-    END IF;
-
     RETURN QUERY
     WITH queued AS MATERIALIZED (
         SELECT head.lane, head.revision, head.last_position, head.last_digest, q.*

@@ -14,7 +14,7 @@ use sqlx::{
     AssertSqlSafe, Executor as _, FromRow, PgConnection, PgPool, Postgres, SqlStr, Transaction,
 };
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -49,8 +49,6 @@ pub struct PostgresStore {
     pub(crate) privilege_advice: PrivilegeAdvice,
     pub(crate) encoders: Option<application_core::wire::Encoders>,
     pub(crate) heartbeat: Arc<Heartbeat>,
-    /// When a fetch last found events.
-    pub(crate) last_fetched: Arc<Mutex<Option<Instant>>>,
 }
 
 impl PostgresStore {
@@ -89,7 +87,6 @@ impl PostgresStore {
             privilege_advice: PrivilegeAdvice::Text(crate::errors::ANY_ROLE),
             encoders: None,
             heartbeat: Arc::default(),
-            last_fetched: Arc::default(),
         }
     }
 

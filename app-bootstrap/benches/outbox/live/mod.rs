@@ -24,7 +24,9 @@ const SATURATED: (&str, Rate) = ("saturated", Rate::Saturated);
 /// The steady rate again, without a lead-in.
 const RECOVERY: (&str, Rate) = ("recovery", STEADY.1);
 const TPC_B: (&str, Rate) = ("tpcb", Rate::TpcB);
-const COMPARED: [&str; 14] = [
+const COMPARED: [&str; 16] = [
+    "single_p50_ms",
+    "400_p50_ms",
     "single_worst_ms",
     "single_cores",
     "100_p50_ms",
@@ -63,9 +65,11 @@ struct Comparison<'r> {
 struct Case {
     /// The value of `--case` that selects it.
     name: &'static str,
-    /// The start of its figures' names. A case without one also measures an adopted table.
+    /// The start of its figures' names.
     prefix: &'static str,
     topology: Topology,
+    /// The number of Countersign's processes.
+    relays: usize,
     /// The bytes that are added to each payload.
     padding: usize,
     /// The systems take turns at the rates of one round, and then at those of the next.
@@ -77,12 +81,15 @@ const LOCAL: Case = Case {
     name: "local",
     prefix: "",
     topology: Topology::LOCAL,
+    relays: 1,
     padding: 0,
     rounds: &[&[LIGHT, STEADY], &[TPC_B, SATURATED, RECOVERY]],
 };
-const CASES: [Case; 5] = [
+const CASES: [Case; 7] = [
     Case { name: "single", rounds: &[&[SINGLE], &[IDLE]], ..LOCAL },
     LOCAL,
+    Case { name: "steady", prefix: "steady_", rounds: &[&[STEADY]], ..LOCAL },
+    Case { name: "pair", prefix: "two_processes_", relays: 2, rounds: &[&[STEADY]], ..LOCAL },
     Case {
         name: "distant",
         prefix: "distant_",
@@ -99,6 +106,7 @@ const CASES: [Case; 5] = [
         ..LOCAL
     },
 ];
+const WITH_ADOPTED_TABLE: [&str; 4] = ["single", "local", "steady", "pair"];
 
 /// Measures the named cases, or all of them if there are none.
 pub(crate) async fn measure(
@@ -114,8 +122,13 @@ pub(crate) async fn measure(
 
     let mut comparison = Comparison { length, worker, is_cold: true, report };
     for case in &CASES {
-        let by_default = names.is_empty() && (length != Length::Short || case.name != "single");
-        if by_default || names.iter().any(|name| name == case.name) {
+        let by_default = match case.name {
+            // It repeats a part of `local`.
+            "steady" => false,
+            "single" | "pair" => length != Length::Short,
+            _ => true,
+        };
+        if (by_default && names.is_empty()) || names.iter().any(|name| name == case.name) {
             comparison.run(case).await;
         }
     }
@@ -123,7 +136,7 @@ pub(crate) async fn measure(
 
 impl Comparison<'_> {
     async fn run(&mut self, case: &Case) {
-        let Case { prefix, topology, rounds, .. } = *case;
+        let Case { prefix, topology, relays, rounds, .. } = *case;
         let (second, turns) = match self.length {
             Length::Quick => (SECOND / 100, 1),
             Length::Short => (SECOND * 2 / 3, 1),
@@ -133,7 +146,7 @@ impl Comparison<'_> {
         let connect = self.worker.map(|worker| worker.pid);
         let thorough = case.name == LOCAL.name && self.length != Length::Short;
         let mut outboxes = vec![BenchOutbox::with_topology(topology).await];
-        if prefix.is_empty() {
+        if WITH_ADOPTED_TABLE.contains(&case.name) {
             outboxes.push(BenchOutbox::adopted().await);
         }
 
@@ -143,7 +156,7 @@ impl Comparison<'_> {
         };
         let mut subjects = Vec::new();
         for (bench, statement) in outboxes.iter().zip([APPEND, INSERT]) {
-            subjects.push(Subject::countersign(bench, statement, 1, second, connect).await);
+            subjects.push(Subject::countersign(bench, statement, relays, second, connect).await);
         }
 
         if let Some((pipeline, connect)) = pipeline.as_ref().zip(connect) {

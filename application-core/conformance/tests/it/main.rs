@@ -11,3 +11,4 @@ mod replay;
 mod sim;
 mod simulation;
 mod times;
+mod wake_up;

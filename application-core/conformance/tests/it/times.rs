@@ -29,7 +29,7 @@ const ACKNOWLEDGE: Duration = Duration::from_millis(70);
 const UNSEEN: Duration = Duration::from_millis(400);
 
 /// A broker with fixed latencies, which it reports.
-struct SlowBroker(Arc<ManualTime>);
+pub(crate) struct SlowBroker(pub(crate) Arc<ManualTime>);
 
 #[async_trait::async_trait]
 impl Broker for SlowBroker {
@@ -238,7 +238,7 @@ impl RelayStore for SlowStore {
 
 /// Counts what was recorded, and what was given up.
 #[derive(Default)]
-struct Counts {
+pub(crate) struct Counts {
     recorded: AtomicU32,
     given_up: AtomicU32,
 }

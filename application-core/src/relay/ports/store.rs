@@ -77,6 +77,18 @@ pub trait RelayStore: Send + Sync {
         Ok((self.read(requests).await?, EventFormats::new()))
     }
 
+    /// Like [`Self::read_formatted`], which it replaces after a minute without events. A store MAY
+    /// make an empty result cheaper, and any other result slower.
+    ///
+    /// # Errors
+    /// Those of [`Self::read`].
+    async fn read_while_idle(
+        &self,
+        requests: &[FetchRequest],
+    ) -> Result<(Vec<FetchedLane>, EventFormats), StoreError> {
+        self.read_formatted(requests).await
+    }
+
     /// Applies the writes in order, in one transaction, and returns one outcome for each. MUST be
     /// idempotent, because the relay repeats the call when the outcome of a commit is unknown.
     ///

@@ -76,7 +76,13 @@ impl Worker<'_> {
         }
 
         let routes = self.routes.clone();
-        let fetch = self.liveness.call(relay.store.read_formatted(&requests));
+        let is_idle = self.in_flight.is_empty() && self.cadence.fast_polls.is_idle(now);
+        let read = if is_idle {
+            relay.store.read_while_idle(&requests)
+        } else {
+            relay.store.read_formatted(&requests)
+        };
+        let fetch = self.liveness.call(read);
         let (fetched, formats) = match self.renew_during(fetch).await {
             Ok(fetched) => fetched,
             Err(error) => return self.store_failed(&error),
@@ -85,8 +91,8 @@ impl Worker<'_> {
         let mut cycle =
             Cycle { fetched_at: self.now(), routes, failures: 0, contracts_refreshed: None };
         self.store_succeeded();
-        if let Some(cadence) = self.cadence.as_mut().filter(|_| fetched.is_empty()) {
-            cadence.fast_polls.record_empty_poll(now.until(cycle.fetched_at));
+        if fetched.is_empty() {
+            self.cadence.fast_polls.record_empty_poll(now.until(cycle.fetched_at));
         }
         self.report(Observation::Looked);
 

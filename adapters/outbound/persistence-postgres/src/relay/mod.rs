@@ -26,13 +26,7 @@ use application_core::store::StoreError;
 use application_core::wire::EventFormats;
 use domain_core::identity::ClaimToken;
 use domain_core::lane::Lane;
-use std::sync::PoisonError;
-use std::time::Duration;
-use tokio::time::Instant;
-
-/// After this long without events, a cheaper probe precedes each fetch.
-/// That costs the next event one more round trip.
-const IDLE_AFTER: Duration = Duration::from_mins(1);
+use short_queue::Probe;
 
 #[async_trait::async_trait]
 impl RelayStore for PostgresStore {
@@ -62,20 +56,18 @@ impl RelayStore for PostgresStore {
         &self,
         requests: &[FetchRequest],
     ) -> Result<(Vec<FetchedLane>, EventFormats), StoreError> {
-        let last_fetched = || self.last_fetched.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_idle = last_fetched().is_none_or(|at| at.elapsed() >= IDLE_AFTER);
-        if is_idle && !self.any_pending().await? {
+        fetch(self, requests, Probe::Needed).await
+    }
+
+    /// A separate probe is cheaper than an empty fetch, but costs the next event a round trip.
+    async fn read_while_idle(
+        &self,
+        requests: &[FetchRequest],
+    ) -> Result<(Vec<FetchedLane>, EventFormats), StoreError> {
+        if !self.any_pending().await? {
             return Ok(Default::default());
         }
-
-        let fetched = match short_queue::fetch(self, requests).await? {
-            Some(fetched) => fetched,
-            None => read::fetch(self, requests).await?,
-        };
-        if !fetched.0.is_empty() {
-            *last_fetched() = Some(Instant::now());
-        }
-        Ok(fetched)
+        fetch(self, requests, Probe::Done).await
     }
 
     async fn write(
@@ -84,5 +76,16 @@ impl RelayStore for PostgresStore {
         entries: &[LaneWrite],
     ) -> Result<Vec<WriteOutcome>, StoreError> {
         write::write(self, token, entries).await
+    }
+}
+
+async fn fetch(
+    store: &PostgresStore,
+    requests: &[FetchRequest],
+    probe: Probe,
+) -> Result<(Vec<FetchedLane>, EventFormats), StoreError> {
+    match short_queue::fetch(store, requests, probe).await? {
+        Some(fetched) => Ok(fetched),
+        None => read::fetch(store, requests).await,
     }
 }

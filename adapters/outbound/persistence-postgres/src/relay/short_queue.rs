@@ -26,6 +26,13 @@ const MAX_IN_FLIGHT: usize = 64;
 
 type Fetched = (Vec<FetchedLane>, EventFormats);
 
+/// Whether `any_pending()` has already found events. It is several times cheaper than an empty scan.
+#[derive(Clone, Copy)]
+pub(super) enum Probe {
+    Needed,
+    Done,
+}
+
 /// The columns of `fetch_short_queue()` that are not an event's.
 struct QueueRow<'r> {
     lane: i32,
@@ -42,6 +49,7 @@ from_row!(QueueRow<'r>: lane, revision, last_position, last_digest, since_micros
 pub(super) async fn fetch(
     store: &PostgresStore,
     requests: &[FetchRequest],
+    probe: Probe,
 ) -> Result<Option<Fetched>, StoreError> {
     let in_flight = || {
         requests
@@ -53,9 +61,17 @@ pub(super) async fn fetch(
         return Ok(None);
     }
 
+    // PostgreSQL evaluates this filter once, before the scan. Events in flight are still queued, so
+    // it would always find those.
+    let filter = match probe {
+        Probe::Needed if count == 0 => "WHERE countersign.any_pending()",
+        _ => "",
+    };
+
     let max_events = requests.iter().map(|request| request.records).fold(MAX_EVENTS, u32::min);
     let statements = format!(
-        "SET LOCAL bytea_output = hex; SELECT * FROM countersign.fetch_short_queue({}, {}, {}, {max_events}, {MAX_BYTES})",
+        "SET LOCAL bytea_output = hex; SELECT * \
+         FROM countersign.fetch_short_queue({}, {}, {}, {max_events}, {MAX_BYTES}) {filter}",
         scan_arguments(requests),
         integers(in_flight().map(|(lane, _)| lane)),
         integers(in_flight().map(|(_, position)| position)),

@@ -326,6 +326,30 @@ fn stores_a_brokers_error_text_verbatim_with_legacy_string_settings() {
     });
 }
 
+#[test]
+fn a_fetch_probes_once_whether_or_not_the_relay_is_idle() {
+    run(async |test_db| {
+        let worker = Worker::new(test_db.store(Login::Relay));
+        let request = |lane| FetchRequest { lane, records: 10, ..FetchRequest::default() };
+        let requests: Vec<_> = worker.lanes().await.into_iter().map(request).collect();
+        append(test_db, 1).await;
+
+        // Only the first two probes find the event. A sequence counts them.
+        let count_probes = "
+            CREATE SEQUENCE countersign.probes;
+            GRANT USAGE ON countersign.probes TO countersign_relay;
+            CREATE OR REPLACE FUNCTION countersign.any_pending() RETURNS boolean LANGUAGE plpgsql STABLE
+                AS $$ BEGIN RETURN nextval('countersign.probes') <= 2; END $$";
+        test_db.session(Login::Owner).await.execute(count_probes).await.expect("replaced");
+
+        for lanes_found in [1, 0] {
+            let (idle, _) = worker.store.read_while_idle(&requests).await.expect("a fetch");
+            let (active, _) = worker.store.read_formatted(&requests).await.expect("a fetch");
+            assert_eq!([idle.len(), active.len()], [lanes_found; 2]);
+        }
+    });
+}
+
 /// With many lanes, a short queue is read whole and a long one lane by lane.
 #[test]
 fn a_fetch_finds_the_same_events_among_many_idle_lanes() {

@@ -4,15 +4,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 
 /// A counter that futures can wait on. Read it, check the condition, then wait for a change.
-#[derive(Default)]
-pub(super) struct Signal(Mutex<(u64, Vec<Waker>)>);
+#[derive(Debug, Default)]
+pub struct Signal(Mutex<(u64, Vec<Waker>)>);
 
 impl Signal {
-    pub(super) fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         lock(&self.0).0
     }
 
-    pub(super) fn raise(&self) {
+    /// Wakes every future that waits for a change.
+    pub fn raise(&self) {
         let mut state = lock(&self.0);
         state.0 += 1;
         let wakers = std::mem::take(&mut state.1);
@@ -20,7 +21,7 @@ impl Signal {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    pub(super) fn changed(&self, seen: u64) -> impl Future<Output = ()> + Unpin {
+    pub(crate) fn changed(&self, seen: u64) -> impl Future<Output = ()> + Unpin {
         std::future::poll_fn(move |context| {
             let mut state = lock(&self.0);
             if state.0 != seen {
@@ -35,6 +36,6 @@ impl Signal {
 }
 
 /// Locks a mutex whose contents stay valid if a holder panics.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,0 +1,112 @@
+//! A job that appends events wakes the relay, and an idle relay tells the store that it is idle.
+
+use crate::times::{Counts, SlowBroker, relay};
+use application_core::clock::Timer;
+use application_core::relay::ports::{
+    FetchRequest, FetchedLane, LaneWrite, LeaseRequest, RelayStore, WriteOutcome,
+};
+use application_core::relay::{Polling, Relay};
+use application_core::signal::Signal;
+use application_core::store::StoreError;
+use application_core::watchdog::Liveness;
+use application_core::wire::EventFormats;
+use conformance::time::ManualTime;
+use domain_core::identity::ClaimToken;
+use domain_core::lane::Lane;
+use futures_util::FutureExt as _;
+use std::future::pending;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+struct StoppedTimer;
+
+#[async_trait::async_trait]
+impl Timer for StoppedTimer {
+    async fn sleep(&self, _: Duration) {
+        pending().await
+    }
+}
+
+struct RecordingStore {
+    store: Arc<dyn RelayStore>,
+    reads: Mutex<Vec<&'static str>>,
+}
+
+#[async_trait::async_trait]
+impl RelayStore for RecordingStore {
+    async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
+        self.store.lease(lease).await
+    }
+
+    async fn read(&self, requests: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
+        self.reads.lock().expect("one thread").push("active");
+        self.store.read(requests).await
+    }
+
+    async fn read_while_idle(
+        &self,
+        requests: &[FetchRequest],
+    ) -> Result<(Vec<FetchedLane>, EventFormats), StoreError> {
+        self.reads.lock().expect("one thread").push("idle");
+        self.store.read_formatted(requests).await
+    }
+
+    async fn write(
+        &self,
+        token: ClaimToken,
+        entries: &[LaneWrite],
+    ) -> Result<Vec<WriteOutcome>, StoreError> {
+        self.store.write(token, entries).await
+    }
+}
+
+impl RecordingStore {
+    /// Polls the relay a hundred times, and returns its reads.
+    fn reads_of(&self, mut relay: Pin<&mut impl Future>) -> Vec<&'static str> {
+        for _ in 0..100 {
+            assert!(relay.as_mut().now_or_never().is_none());
+        }
+        std::mem::take(&mut self.reads.lock().expect("one thread"))
+    }
+}
+
+fn recorded_relay(time: &Arc<ManualTime>) -> (Relay, Arc<RecordingStore>) {
+    let relay = relay(time, Arc::new(SlowBroker(time.clone())), Arc::new(Counts::default()));
+    let store = Arc::new(RecordingStore { store: relay.store, reads: Mutex::default() });
+    (Relay { store: store.clone(), ..relay }, store)
+}
+
+#[test]
+fn wake_ups_start_one_cycle_unless_the_poll_interval_is_fixed() {
+    for (polling, cycles) in [(Polling::Adaptive, 1), (Polling::Fixed, 0)] {
+        let (mut relay, store) = recorded_relay(&Arc::default());
+        relay.timer = Arc::new(StoppedTimer);
+        let liveness = Liveness::default();
+        let appended = Signal::default();
+        let mut running = pin!(relay.run_watched(polling, &liveness, &appended, pending()));
+
+        assert!(!store.reads_of(running.as_mut()).is_empty());
+        assert!(store.reads_of(running.as_mut()).is_empty());
+
+        appended.raise();
+        appended.raise();
+        assert_eq!(store.reads_of(running).len(), cycles, "{polling:?}");
+    }
+}
+
+#[test]
+fn is_idle_before_the_first_event_and_a_minute_after_the_last() {
+    for polling in [Polling::Adaptive, Polling::Fixed] {
+        let time = Arc::default();
+        let (relay, store) = recorded_relay(&time);
+        let mut running = pin!(relay.run_with(polling, pending()));
+
+        let mut reads = store.reads_of(running.as_mut());
+        reads.dedup();
+        assert_eq!(reads, ["idle", "active"], "{polling:?}");
+
+        time.pass(Duration::from_mins(1));
+        assert_eq!(store.reads_of(running).last(), Some(&"idle"), "{polling:?}");
+    }
+}

@@ -70,6 +70,9 @@ fn tcp() -> HttpConnector {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_keepalive(Some(KEEPALIVE));
+
+    // Nagle's algorithm would hold the end of a large request until a delayed acknowledgement.
+    tcp.set_nodelay(true);
     tcp
 }
 

@@ -4,6 +4,8 @@
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
+mod https;
+
 use app::{TestApp, eventually};
 use receiver::{Receiver, append};
 use report::Report;
@@ -28,6 +30,11 @@ enum Arrival {
 async fn main() {
     let quick = std::env::args().any(|argument| argument == "--quick");
     let mut report = Report::default();
+    https::measure(&mut report, if quick { 5 } else { 500 }).await;
+    if std::env::args().any(|argument| argument == "--https") {
+        return report.write("webhooks");
+    }
+
     // Events to deliver per concurrent request, events in the backlog, and latency samples.
     let (rounds, backlog, samples) = if quick { (2, 512, 10) } else { (50, 30_000, 1_000) };
     let small = throughput(&mut report, 32, rounds, backlog).await;

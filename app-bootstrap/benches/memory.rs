@@ -5,6 +5,8 @@
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use testkit::report::Report;
 use testkit::service::app::{Serving, TestApp};
@@ -14,6 +16,7 @@ use testkit::service::receiver::Receiver;
 use testkit::wait::pass;
 
 const BACKLOG_BYTES: usize = 148 << 20;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 const IDLE_TIME: Duration = Duration::from_secs(60);
 
 #[tokio::main]
@@ -35,10 +38,11 @@ async fn main() {
             ("backlog_zstd", 6, 12, 2_000, "zstd"),
         ] {
             let (app, serving) = serve(subscriptions, partitions).await;
+            let peak = AnonymousPeak::watch(&serving);
             let records = BACKLOG_BYTES / bytes / (0..partitions).len();
             Backlog { bytes, compression, ..Backlog::new("key", 0..partitions, records) }
                 .write(&app);
-            report.value(name, settled_memory(&serving).await, "MiB");
+            report.value(name, peak.settled().await, "MiB");
         }
     }
 
@@ -90,13 +94,42 @@ async fn serve(subscriptions: usize, partitions: i32) -> (TestApp, Serving) {
     (app, serving)
 }
 
-/// The peak, once it has grown by less than 1% in ten seconds.
-async fn settled_memory(serving: &Serving) -> f64 {
-    loop {
-        let before = serving.peak_memory();
-        pass(Duration::from_secs(10)).await;
-        if serving.peak_memory() < before * 1.01 {
-            return serving.peak_memory();
+/// A process's highest `RssAnon` in KiB. The kernel keeps no peak of it, so a thread samples it.
+struct AnonymousPeak(Arc<AtomicU32>);
+
+impl AnonymousPeak {
+    #[expect(clippy::disallowed_methods, reason = "the interval between samples")]
+    fn watch(serving: &Serving) -> Self {
+        let path = format!("/proc/{}/status", serving.id());
+        let sample = move || {
+            let status = std::fs::read_to_string(&path).ok()?;
+            let size = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
+            size.trim_end_matches("kB").trim().parse().ok()
+        };
+
+        let peak = Arc::new(AtomicU32::new(0));
+        let shared = Arc::clone(&peak);
+        std::thread::spawn(move || {
+            while let Some(size) = sample() {
+                shared.fetch_max(size, Ordering::Relaxed);
+                std::thread::sleep(SAMPLE_INTERVAL);
+            }
+        });
+        Self(peak)
+    }
+
+    fn mib(&self) -> f64 {
+        f64::from(self.0.load(Ordering::Relaxed)) / 1_024.0
+    }
+
+    /// The peak in MiB, once it has grown by less than 1% in ten seconds.
+    async fn settled(&self) -> f64 {
+        loop {
+            let before = self.mib();
+            pass(Duration::from_secs(10)).await;
+            if self.mib() < before * 1.01 {
+                return self.mib();
+            }
         }
     }
 }
@@ -111,9 +144,10 @@ async fn relay() -> f64 {
     query_column(&app, append).await;
 
     let serving = app.serve();
+    let peak = AnonymousPeak::watch(&serving);
     await_row_count(&app, "outbox_waiting", 0).await;
     await_row_count(&app, "outbox_parked", 0).await;
-    serving.peak_memory()
+    peak.mib()
 }
 
 /// Starts on a backlog of this many records in each of 12 partitions.
@@ -124,6 +158,7 @@ async fn drain(report: &mut Report, name: &str, dead: usize, records: usize) -> 
     let app = app(12, &addresses, "", "").await;
     Backlog::new("key", 0..12, records).write(&app);
     let serving = app.serve();
+    let peak = AnonymousPeak::watch(&serving);
 
     // Timing from the first request would leave out the records that are decoded ahead of it.
     serving.logged(&format!("subscription=\"s{dead}\"}}: partitions assigned")).await;
@@ -134,7 +169,7 @@ async fn drain(report: &mut Report, name: &str, dead: usize, records: usize) -> 
     let requests = receiver.requests();
     let rate = requests.len() as f64 / (requests[requests.len() - 1].at - start).as_secs_f64();
     report.value(name, rate, "events/s");
-    report.value(&format!("{name}_memory"), serving.peak_memory(), "MiB");
+    report.value(&format!("{name}_memory"), peak.mib(), "MiB");
     rate
 }
 

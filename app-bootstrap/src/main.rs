@@ -11,6 +11,8 @@ use std::time::Duration;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
+    outbound_messaging_kafka::tune_allocator();
+
     let cli = Cli::parse_arguments();
     let log_guard = cli.start_log();
     let runtime = match tokio::runtime::Runtime::new() {

@@ -1,4 +1,5 @@
-//! librdkafka calls for which the `rdkafka` crate has no safe wrapper.
+//! librdkafka calls for which the `rdkafka` crate has no safe wrapper, and the settings of the
+//! allocator that librdkafka uses.
 //!
 //! Invariant: this is the only unsafe code in the workspace. Every pointer comes from a value that
 //! the caller still borrows, and is never kept. A returned slice borrows from that value.
@@ -7,6 +8,7 @@
 //! may read them.
 
 mod acl;
+mod allocator;
 mod code;
 mod headers;
 mod position;
@@ -14,6 +16,7 @@ pub(crate) mod sasl;
 mod topic_id;
 
 pub(crate) use acl::{WriteAcl, describe_acls};
+pub use allocator::tune_allocator;
 pub use headers::all_headers;
 pub use position::Position;
 pub(crate) use topic_id::describe_topic_id;

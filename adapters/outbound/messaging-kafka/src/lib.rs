@@ -27,13 +27,13 @@ mod write_access;
 
 pub use configuration::{Configuration, ConfigurationError};
 pub use kafka::Kafka;
-#[doc(hidden)]
-pub use library_kafka::Durability;
 pub use library_kafka::{
     Access, Authorities, ClientCertificate, ClientCredentials, Compression, Connection,
     Credentials, Evidence, EvidenceError, LoginError, MaterialError, MskIam, Options, Sasl,
     Security, Tls, TopicBinding,
 };
+#[doc(hidden)]
+pub use library_kafka::{Durability, tune_allocator};
 #[doc(hidden)]
 pub use log_watch::LogWatch;
 pub use topic_reader::KafkaTopicReader;

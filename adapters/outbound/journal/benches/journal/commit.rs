@@ -1,8 +1,8 @@
-//! Compares group commit with the disk's raw throughput.
+//! Compares group commit with SQLite and with the disk's raw throughput.
 //!
-//! Three workloads alternate: the journal with 64 async producers that each await their record, a
-//! raw loop that writes and syncs the batch sizes of the journal's last turn to a separate file,
-//! and a raw loop that syncs after every record.
+//! Four workloads alternate: the journal with async writers that each await their record, SQLite
+//! with the same writers, a raw loop that writes and syncs the batch sizes of the journal's last
+//! turn to a separate file, and a raw loop that syncs after every record.
 
 use std::fs::File;
 use std::io;
@@ -13,11 +13,21 @@ use std::time::{Duration, Instant};
 
 use outbound_journal::{AppendOutcome, FileStorage, Journal, Limits, Storage, facts};
 use tokio::runtime::Runtime;
+use tokio::task::JoinSet;
 
 use crate::figures::{Figures, median};
+use crate::sqlite::Sqlite;
 use crate::{Extent, event};
 
-const PRODUCERS: u64 = 64;
+/// The records a second of each workload in one turn, and the journal's average sizes.
+struct Turn {
+    journal: f64,
+    sqlite: f64,
+    raw_loop: f64,
+    one_by_one: f64,
+    record_bytes: usize,
+    batch_records: f64,
+}
 
 /// Records the size of each batch.
 struct SizeRecorder {
@@ -64,86 +74,120 @@ impl Raw {
     }
 }
 
-pub(crate) fn measure(folder: &Path, extent: &Extent, figures: &mut Figures) {
-    let runtime = Runtime::new().expect("a runtime");
-    let sizes = Arc::new(Mutex::new(Vec::new()));
-    let noted = Arc::clone(&sizes);
-    let journal = Journal::open_with_storage(
-        &folder.join("group"),
-        facts::registry(),
-        Limits::default(),
-        |file| Box::new(SizeRecorder { file, sizes: noted }),
-    );
-    let journal = Arc::new(journal.expect("it opens"));
-    let mut replayed = Raw::create(&folder.join("raw"));
-    let mut single = Raw::create(&folder.join("single"));
+struct Workloads {
+    runtime: Runtime,
+    writers: u64,
+    duration: Duration,
+    journal: Arc<Journal>,
+    batch_sizes: Arc<Mutex<Vec<usize>>>,
+    sqlite: Arc<Sqlite>,
+    replayed: Raw,
+    single: Raw,
+}
 
-    let (mut to_raw, mut to_single) = (Vec::new(), Vec::new());
-    let (mut group_rates, mut raw_rates, mut single_rates) = (Vec::new(), Vec::new(), Vec::new());
-    let mut batches = Vec::new();
+pub(crate) fn measure(folder: &Path, extent: &Extent, writers: u64, figures: &mut Figures) {
+    let folder = tempfile::tempdir_in(folder).expect("a folder");
+    let mut workloads = Workloads::open(folder.path(), writers, extent.turn);
 
     // The first turn warms up.
-    for turn in 0..=extent.turns {
-        let before = journal.head();
-        let took = appending(&runtime, &journal, extent.turn);
-        let after = journal.head();
-        let records = (after.records() - before.records()) as f64;
-        let record_bytes = (after.end_offset() - before.end_offset()) as f64 / records;
-        let group = records / took.as_secs_f64();
+    workloads.turn();
+    let turns: Vec<_> = (0..extent.turns).map(|_| workloads.turn()).collect();
+    let typical = |figure: fn(&Turn) -> f64| median(turns.iter().map(figure).collect());
+    let name =
+        |figure| if writers == 1 { format!("one_writer_{figure}") } else { String::from(figure) };
 
-        let sizes = std::mem::take(&mut *sizes.lock().expect("unpoisoned"));
+    figures.value(&name("record_size"), typical(|turn| turn.record_bytes as f64), "bytes");
+    figures.value(&name("batch_size"), typical(|turn| turn.batch_records), "records");
+    figures.value(&name("group_rate"), typical(|turn| turn.journal), "records/s");
+    figures.value(&name("sqlite_rate"), typical(|turn| turn.sqlite), "records/s");
+    figures.value(&name("raw_loop_rate"), typical(|turn| turn.raw_loop), "records/s");
+    figures.value(&name("one_by_one_rate"), typical(|turn| turn.one_by_one), "records/s");
+
+    let mut compare = |other, ratio| {
+        figures.ratio(&format!("{}_{other}", name("group_vs")), typical(ratio), other)
+    };
+    compare("sqlite", |turn| turn.journal / turn.sqlite);
+    compare("raw_loop", |turn| turn.journal / turn.raw_loop);
+    compare("one_by_one", |turn| turn.journal / turn.one_by_one);
+}
+
+impl Workloads {
+    fn open(folder: &Path, writers: u64, duration: Duration) -> Self {
+        let runtime = Runtime::new().expect("a runtime");
+        let batch_sizes = Arc::new(Mutex::new(Vec::new()));
+        let sizes = Arc::clone(&batch_sizes);
+        let journal = Journal::open_with_storage(
+            &folder.join("group"),
+            facts::registry(),
+            Limits::default(),
+            |file| Box::new(SizeRecorder { file, sizes }),
+        );
+
+        Self {
+            writers,
+            duration,
+            journal: Arc::new(journal.expect("it opens")),
+            batch_sizes,
+            sqlite: Arc::new(runtime.block_on(Sqlite::create(&folder.join("sqlite")))),
+            replayed: Raw::create(&folder.join("raw")),
+            single: Raw::create(&folder.join("single")),
+            runtime,
+        }
+    }
+
+    fn turn(&mut self) -> Turn {
+        let before = self.journal.head().records();
+        let journal = self.rate(&self.journal, |journal, writer| async move {
+            let outcome = journal.append_event(&event(writer)).await;
+            assert!(matches!(outcome, AppendOutcome::Committed { .. }));
+        });
+
+        let records = (self.journal.head().records() - before) as f64;
+        let sizes = std::mem::take(&mut *self.batch_sizes.lock().expect("unpoisoned"));
+        let record_bytes = sizes.iter().sum::<usize>() / records as usize;
+        let batch_records = records / sizes.len() as f64;
+
         let begun = Instant::now();
-        sizes.iter().for_each(|size| replayed.commit(*size));
-        let raw = records / begun.elapsed().as_secs_f64();
+        sizes.iter().for_each(|size| self.replayed.commit(*size));
+        let raw_loop = records / begun.elapsed().as_secs_f64();
 
         let begun = Instant::now();
         let mut syncs = 0_u32;
-        while begun.elapsed() < extent.turn {
-            single.commit(record_bytes as usize);
+        while begun.elapsed() < self.duration {
+            self.single.commit(record_bytes);
             syncs += 1;
         }
         let one_by_one = f64::from(syncs) / begun.elapsed().as_secs_f64();
 
-        if turn > 0 {
-            to_raw.push(group / raw);
-            to_single.push(group / one_by_one);
-            group_rates.push(group);
-            raw_rates.push(raw);
-            single_rates.push(one_by_one);
-            batches.push(records / sizes.len() as f64);
-        }
+        let sqlite = self
+            .rate(&self.sqlite, move |sqlite, _| async move { sqlite.append(record_bytes).await });
+        Turn { journal, sqlite, raw_loop, one_by_one, record_bytes, batch_records }
     }
 
-    let head = journal.head();
-    let record = head.end_offset() as f64 / head.records() as f64;
-    figures.value("record_size", record, "bytes");
-    figures.value("batch_size", median(batches), "records");
-    figures.value("group_rate", median(group_rates), "records/s");
-    figures.value("raw_loop_rate", median(raw_rates), "records/s");
-    figures.value("one_by_one_rate", median(single_rates), "records/s");
-    figures.ratio("group_vs_raw_loop", median(to_raw), "raw_loop");
-    figures.ratio("group_vs_one_by_one", median(to_single), "one_by_one");
-}
+    /// Every writer appends, waits for its record and appends again until the turn is over.
+    fn rate<Store: Send + Sync + 'static, Append: Future<Output = ()> + Send>(
+        &self,
+        store: &Arc<Store>,
+        append: impl Fn(Arc<Store>, u64) -> Append + Copy + Send + 'static,
+    ) -> f64 {
+        let begun = Instant::now();
+        let duration = self.duration;
+        let mut writers = JoinSet::new();
 
-/// Every producer appends, waits for its record and appends again until the turn is over.
-fn appending(runtime: &Runtime, journal: &Arc<Journal>, turn: Duration) -> Duration {
-    let begun = Instant::now();
-    let producers: Vec<_> = (0..PRODUCERS)
-        .map(|producer| {
-            let journal = Arc::clone(journal);
-            runtime.spawn(async move {
-                while begun.elapsed() < turn {
-                    let outcome = journal.append_event(&event(producer)).await;
-                    assert!(matches!(outcome, AppendOutcome::Committed { .. }));
+        for writer in 0..self.writers {
+            let store = Arc::clone(store);
+            let write = async move {
+                let mut records = 0_u32;
+                while records == 0 || begun.elapsed() < duration {
+                    append(Arc::clone(&store), writer).await;
+                    records += 1;
                 }
-            })
-        })
-        .collect();
-
-    runtime.block_on(async {
-        for producer in producers {
-            producer.await.expect("a producer ends");
+                records
+            };
+            writers.spawn_on(write, self.runtime.handle());
         }
-    });
-    begun.elapsed()
+
+        let records: u32 = self.runtime.block_on(writers.join_all()).into_iter().sum();
+        f64::from(records) / begun.elapsed().as_secs_f64()
+    }
 }

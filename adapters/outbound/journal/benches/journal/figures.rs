@@ -9,12 +9,12 @@ pub(crate) struct Figures(Vec<Value>);
 
 impl Figures {
     pub(crate) fn value(&mut self, name: &str, value: f64, unit: &str) {
-        println!("{name:<24} {value:>14.2} {unit}");
+        println!("{name:<36} {value:>14.2} {unit}");
         self.keep(name, value, unit, None);
     }
 
     pub(crate) fn ratio(&mut self, name: &str, ratio: f64, to: &str) {
-        println!("{name:<24} {ratio:>14.2} x {to}");
+        println!("{name:<36} {ratio:>14.2} x {to}");
         self.keep(name, ratio, "", Some(to));
     }
 

@@ -8,6 +8,7 @@
 mod commit;
 mod figures;
 mod read;
+mod sqlite;
 
 use domain_core::instant::OccurredAt;
 use figures::Figures;
@@ -18,7 +19,7 @@ use uuid::Uuid;
 
 /// The size of a run.
 struct Extent {
-    /// Turns for each of the three workloads.
+    /// Turns for each workload.
     turns: usize,
     /// How long a turn takes.
     turn: Duration,
@@ -29,7 +30,7 @@ struct Extent {
 }
 
 const WHOLE: Extent =
-    Extent { turns: 60, turn: Duration::from_millis(250), records: 1_000_000, readings: 9 };
+    Extent { turns: 30, turn: Duration::from_millis(250), records: 1_000_000, readings: 9 };
 
 /// A smoke test. Its figures are meaningless.
 const QUICK: Extent =
@@ -49,7 +50,9 @@ fn main() {
     let mut figures = Figures::default();
     // Either half can be run alone.
     if !has_flag("--reading-alone") {
-        commit::measure(folder.path(), &extent, &mut figures);
+        for writers in [1, 64] {
+            commit::measure(folder.path(), &extent, writers, &mut figures);
+        }
     }
     if !has_flag("--commit-alone") {
         read::measure(folder.path(), &extent, &mut figures);

@@ -196,7 +196,8 @@ fn drivers_are_used_by_their_wrappers_and_by_core_and_bootstrap_in_tests_only() 
         for found in workspace.values().filter(|found| {
             found.production_dependencies().any(|dependency| dependency.name == driver)
         }) {
-            if found.rank() <= CORE || found.folder() == "app-bootstrap" {
+            if found.rank() <= CORE || matches!(&*found.name, "app-bootstrap" | "outbound-journal")
+            {
                 wrong.push(format!("{} uses {driver} outside its tests", found.name));
             }
         }

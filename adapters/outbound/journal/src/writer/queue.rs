@@ -81,11 +81,15 @@ impl Queue {
             let mut state = self.lock();
             match &state.admission {
                 Admission::Open if state.pending.len() < self.limits.max_queued_records => {
-                    // The writer sleeps only while the queue is empty.
-                    if state.pending.is_empty() {
+                    let was_empty = state.pending.is_empty();
+                    state.pending.push_back(pending);
+                    drop(state);
+
+                    // The writer sleeps only while the queue is empty. If it were woken under the
+                    // lock, it would have to sleep again until the lock is free.
+                    if was_empty {
                         self.work.notify_one();
                     }
-                    state.pending.push_back(pending);
                     return;
                 }
                 Admission::Open => (pending, AppendOutcome::Refused(Refusal::QueueFull)),

@@ -102,8 +102,7 @@ impl Configuration {
             .set("heartbeat.interval.ms", "2000")
             // The polling thread runs no handlers, so exceeding this means that it has hung.
             .set("max.poll.interval.ms", "120000")
-            // Prefetch limits per queue.
-            // A group member lowers them, because it has one queue for each partition.
+            // The client's prefetch limits. A group member fits them to its memory share.
             .set("queued.min.messages", "5000")
             .set("queued.max.messages.kbytes", "8192")
             .set("fetch.queue.backoff.ms", "20")

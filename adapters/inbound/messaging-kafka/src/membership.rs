@@ -3,9 +3,9 @@
 //! a *stamp* with the topic id, so that it is ignored if the topic is recreated. Ending the
 //! *session* makes the consumer rejoin with a new client.
 //!
-//! Invariant: everything here runs on the polling thread. A partition's queue is split off before
-//! its first record is fetched. A revoked partition gets a grace period to finish its batch, and
-//! later progress changes no offset.
+//! Invariant: everything here runs on the polling thread. A partition is given to the
+//! prefetcher before its first record is fetched. A revoked partition gets a grace period to finish
+//! its batch, and later progress changes no offset.
 
 use crate::checkpoints::{Checkpoints, checkpointed_stamp, origin_of};
 use crate::inspector::commit_of;
@@ -60,11 +60,7 @@ impl Context for Membership {
 
 impl Membership {
     fn begin(&self, partition: i32) {
-        let client = self.client.get().cloned().unwrap_or_default();
-        let queue = client
-            .upgrade()
-            .and_then(|client| client.split_partition_queue(&self.shared.topic, partition));
-        let Some(queue) = queue else {
+        let Some(client) = self.client.get().and_then(Weak::upgrade) else {
             // The client is being closed.
             return;
         };
@@ -72,7 +68,7 @@ impl Membership {
         let grant = self.shared.ownership().assign(partition);
         self.shared.status.assigned(partition);
         let ready = Arc::default();
-        let buffer = self.prefetcher.add(grant, queue, &ready);
+        let buffer = self.prefetcher.add(&client, grant, &ready);
         let worker = Worker::start(&self.runtime, Arc::clone(&self.shared), grant, buffer, ready);
         lock(&self.workers).insert(partition, worker);
     }

@@ -87,7 +87,8 @@ impl Member {
             config.set(limit, share.fetch_bytes().to_string());
         }
 
-        config.set("queued.max.messages.kbytes", (share.fetch_bytes() / 1_024).to_string());
+        // The client backs off at this limit, so a single response should stay below it.
+        config.set("queued.max.messages.kbytes", (2 * share.fetch_bytes() / 1_024).to_string());
         // A resumed partition waits for the fetch in progress, and batches empty a buffer sooner
         // than single deliveries.
         config.set("fetch.wait.max.ms", if self.by_key.is_some() { "250" } else { "100" });
@@ -260,9 +261,9 @@ fn keep_membership(
                     end = Err(format!("{code}: {reason}"));
                 }
             }
-            // Records arrive only on their partitions' queues. Continuing would lose this one.
+            // Records arrive only on the prefetcher's queue. Continuing would lose this one.
             Some(Ok(_)) => end = Err(
-                "a record bypassed its partition's queue; restart the consumer to fetch it again"
+                "a record bypassed the prefetcher's queue; restart the consumer to fetch it again"
                     .to_owned(),
             ),
         }

@@ -4,8 +4,7 @@ use application_core::inbox::ports::{Headers, Record};
 use application_core::wire::{Captured, ORIGIN_HEADER, metadata};
 use contracts::{Subscription, names_contract};
 use domain_core::identity::ConsumerId;
-use library_kafka::{all_headers, last_header};
-use rdkafka::message::{BorrowedMessage, Message as _};
+use library_kafka::MessageRef;
 use shared_contract::header;
 use std::sync::Arc;
 
@@ -67,11 +66,11 @@ impl Copied {
     }
 }
 
-pub(crate) fn copy(message: &BorrowedMessage<'_>, origin: &Origin) -> Copied {
+pub(crate) fn copy(message: MessageRef<'_>, origin: &Origin) -> Copied {
     // Invalid UTF-8 and NUL become U+FFFD, so a malformed header can be stored and matches no
     // event.
     let text = |name| {
-        let value = last_header(message, name)?;
+        let value = message.last_header(name)?;
         let value = value.get(..HEADER_BYTES).unwrap_or(value);
         Some(String::from_utf8_lossy(value).replace('\0', "\u{fffd}"))
     };
@@ -89,20 +88,20 @@ pub(crate) fn copy(message: &BorrowedMessage<'_>, origin: &Origin) -> Copied {
             traceparent: text(header::TRACEPARENT),
             tracestate: text(header::TRACESTATE),
         },
-        timestamp: message.timestamp().to_millis(),
+        timestamp: message.timestamp(),
     };
 
     // The relay's envelopes need no further inspection.
-    let is_envelope = names_contract(&record.headers)
-        && last_header(message, metadata::SEQUENCE.header).is_none();
+    let is_envelope =
+        names_contract(&record.headers) && message.last_header(metadata::SEQUENCE.header).is_none();
     if is_envelope && !origin.forwards_headers && !Captured::is_packed(&record.value) {
         return Copied { record, raw: None };
     }
 
-    let mut headers = all_headers(message);
+    let mut headers = message.all_headers();
     // Record where the message was read.
     // The consumer's own dead letter keeps the position of its first read instead.
-    if last_header(message, header::DEAD_LETTER_CONSUMER)
+    if message.last_header(header::DEAD_LETTER_CONSUMER)
         != Some(origin.consumer.as_str().as_bytes())
     {
         let topic = origin.topic_id.as_deref().unwrap_or(&origin.topic);

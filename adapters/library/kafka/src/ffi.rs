@@ -2,7 +2,7 @@
 //! allocator that librdkafka uses.
 //!
 //! Invariant: this is the only unsafe code in the workspace. Every pointer comes from a value that
-//! the caller still borrows, and is never kept. A returned slice borrows from that value.
+//! its holder owns or still borrows. A returned slice borrows from that value.
 //!
 //! librdkafka parses a message's headers at the first access, without a lock, so only one thread
 //! may read them.
@@ -10,14 +10,16 @@
 mod acl;
 mod allocator;
 mod code;
-mod headers;
+mod fetch_queue;
+mod message;
 mod position;
 pub(crate) mod sasl;
 mod topic_id;
 
 pub(crate) use acl::{WriteAcl, describe_acls};
 pub use allocator::tune_allocator;
-pub use headers::all_headers;
+pub use fetch_queue::{FetchQueue, Fetched};
+pub use message::{MessageRef, all_headers, last_header};
 pub use position::Position;
 pub(crate) use topic_id::describe_topic_id;
 
@@ -27,7 +29,7 @@ use rdkafka::client::{Client, ClientContext};
 use rdkafka::message::BorrowedMessage;
 use rdkafka::types::RDKafkaErrorCode as Code;
 use std::collections::BTreeMap;
-use std::ffi::{CStr, CString, c_char, c_int, c_void};
+use std::ffi::{CStr, CString, c_char, c_int};
 use std::time::{Duration, Instant};
 
 /// Whether the broker has stored a message, as far as the client knows.
@@ -59,27 +61,6 @@ pub fn message_status(message: &BorrowedMessage<'_>) -> MessageStatus {
 /// the broker thread as soon as it has queued the delivery report.
 pub fn broker_words(_: &BorrowedMessage<'_>) -> Option<String> {
     None
-}
-
-/// The value of the message's last header of this name; `None` when there is none or its value is
-/// null. Other headers may have names that are not UTF-8.
-pub fn last_header<'m>(message: &'m BorrowedMessage<'_>, name: &str) -> Option<&'m [u8]> {
-    let name = CString::new(name).ok()?;
-    let mut headers: *mut rd_kafka_headers_t = std::ptr::null_mut();
-    let mut value: *const c_void = std::ptr::null();
-    let mut size = 0_usize;
-
-    // SAFETY: the message outlives the calls and keeps ownership of the header list. The name is
-    // NUL-terminated, and all out-pointers are valid.
-    let found = unsafe {
-        rd_kafka_message_headers(message.ptr(), &raw mut headers) == OK
-            && !headers.is_null()
-            && rd_kafka_header_get_last(headers, name.as_ptr(), &raw mut value, &raw mut size) == OK
-    };
-
-    // SAFETY: the value has `size` bytes inside the message's headers, which nothing changes as
-    // long as the message is borrowed.
-    (found && !value.is_null()).then(|| unsafe { std::slice::from_raw_parts(value.cast(), size) })
 }
 
 /// The cluster id from the client's latest metadata.

@@ -40,9 +40,9 @@ pub use connection::{Connection, creation_failure};
 #[doc(hidden)]
 pub use durability::Durability;
 pub use evidence::{Evidence, EvidenceError};
-pub use ffi::{MessageStatus, all_headers, broker_words, cluster_id, last_header, message_status};
 #[doc(hidden)]
-pub use ffi::{Position, tune_allocator};
+pub use ffi::{FetchQueue, Fetched, MessageRef, Position, tune_allocator};
+pub use ffi::{MessageStatus, all_headers, broker_words, cluster_id, last_header, message_status};
 pub use identity::identify;
 pub use login::LoginError;
 pub use metadata::{Access, Partition, Topic};

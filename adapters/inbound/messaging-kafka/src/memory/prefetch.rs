@@ -1,13 +1,13 @@
-//! Empties the Kafka client's partition queues into bounded buffers, and pauses the partitions that
-//! have no room.
+//! Empties the Kafka client's queue into a bounded buffer for each partition, and pauses the
+//! partitions that have no room.
 //!
-//! librdkafka limits only each partition's queue, and one queued record keeps its whole fetch
-//! response in memory. Paused partitions therefore take *turns*: each resumes with an allowance of
-//! bytes, which `turns` assigns.
+//! All partitions share that queue, so the client stops fetching whenever this thread falls behind.
+//! Pausing keeps a blocked partition from filling it. Paused partitions take *turns*: each resumes
+//! with an allowance of bytes, which `turns` assigns.
 //!
-//! Invariant: one thread reads all queues, and never waits for a handler. A paused partition
-//! resumes with a seek to the first record that was dropped, and the client's own position means
-//! nothing until then.
+//! Invariant: one thread reads the queue, and never waits for a handler. A paused partition resumes
+//! with a seek to the first record that was dropped, and the client's own position means nothing
+//! until then.
 
 use super::Wakeup;
 use super::buffer::Buffer;
@@ -16,8 +16,7 @@ use crate::record::copy;
 use crate::shared::Shared;
 use crate::sync::lock;
 use domain_core::inbox::Grant;
-use library_kafka::Position;
-use rdkafka::consumer::base_consumer::PartitionQueue;
+use library_kafka::{FetchQueue, Fetched, MessageRef, Position};
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::types::RDKafkaErrorCode as Code;
@@ -27,13 +26,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// How often every queue is read, and idle partitions are checked for trailing transaction markers.
+/// How often idle partitions are checked for trailing transaction markers.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A buffer from which no record was taken for this long may be dropped.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 /// How long a resumed partition has to fill its turn, before the others may use the rest.
 const RESERVATION: Duration = Duration::from_secs(1);
-/// The most records that are copied from one partition before the next is served.
+/// The most records that one round takes from the queue.
 const CHUNK: usize = 1_000;
 
 /// The context of a group member's client.
@@ -42,23 +41,27 @@ pub(crate) trait Context: ConsumerContext {
 }
 
 pub(crate) struct Prefetcher<C: Context> {
-    partitions: Mutex<Vec<Partition<C>>>,
+    assignment: Mutex<Option<Assignment<C>>>,
     wakeup: Wakeup,
     stopped: AtomicBool,
 }
 
-struct Partition<C: Context> {
+/// Exists only while it has a partition, because its queue keeps the client alive.
+struct Assignment<C: Context> {
+    queue: FetchQueue<C>,
+    partitions: Vec<Partition>,
+}
+
+struct Partition {
     grant: Grant,
-    queue: PartitionQueue<C>,
-    has_events: Arc<AtomicBool>,
     buffer: Arc<Mutex<Buffer>>,
     /// Wakes the partition's worker, which takes the records from `buffer`.
     ready: Arc<Notify>,
     /// When the partition's turn began.
     /// Its allowance stays reserved until it pauses or `RESERVATION` has passed.
     resumed_at: Option<Instant>,
-    /// An error that arrived during a pause.
-    deferred_error: Option<KafkaError>,
+    /// Fetch errors that are not reported yet, because they arrived during a pause.
+    errors: Vec<Code>,
 }
 
 pub(crate) struct Stop<'a>(&'a AtomicBool, &'a Wakeup);
@@ -72,41 +75,48 @@ impl Drop for Stop<'_> {
 
 impl<C: Context> Prefetcher<C> {
     pub(crate) fn new(wakeup: Wakeup) -> Self {
-        Self { partitions: Mutex::default(), wakeup, stopped: AtomicBool::new(false) }
+        Self { assignment: Mutex::default(), wakeup, stopped: AtomicBool::new(false) }
     }
 
-    /// Starts to fill a buffer from the queue. `ready` is notified when its records may be used.
+    /// Starts to fill a buffer for a partition. `ready` is notified when its records may be used.
     pub(crate) fn add(
         &self,
+        client: &Arc<BaseConsumer<C>>,
         grant: Grant,
-        mut queue: PartitionQueue<C>,
         ready: &Arc<Notify>,
     ) -> Arc<Mutex<Buffer>> {
-        let has_events = Arc::new(AtomicBool::new(true));
-        let buffer = Arc::default();
-        let flag = Arc::clone(&has_events);
-        let wakeup = self.wakeup.clone();
-        queue.set_nonempty_callback(move || {
-            flag.store(true, Ordering::Release);
-            wakeup.wake();
+        let mut assignment = lock(&self.assignment);
+        let Assignment { queue, partitions } = assignment.get_or_insert_with(|| {
+            let wakeup = self.wakeup.clone();
+            let queue = FetchQueue::new(Arc::clone(client), move || wakeup.wake());
+            Assignment { queue, partitions: Vec::new() }
         });
 
-        lock(&self.partitions).push(Partition {
+        let shared = client.context().shared();
+        if !queue.add(&shared.topic, grant.partition) {
+            shared.session.end();
+        }
+
+        let buffer = Arc::default();
+        partitions.push(Partition {
             grant,
-            queue,
-            has_events,
             buffer: Arc::clone(&buffer),
             ready: Arc::clone(ready),
             resumed_at: None,
-            deferred_error: None,
+            errors: Vec::new(),
         });
         buffer
     }
 
     pub(crate) fn remove(&self, client: &BaseConsumer<C>, number: i32) {
         let shared = client.context().shared();
-        for partition in
-            lock(&self.partitions).extract_if(.., |partition| partition.grant.partition == number)
+        let mut assignment = lock(&self.assignment);
+        let Some(Assignment { queue, partitions }) = &mut *assignment else {
+            return;
+        };
+
+        queue.remove(number);
+        for partition in partitions.extract_if(.., |partition| partition.grant.partition == number)
         {
             // Resume the partition first, or it would still be paused when it is assigned again.
             if lock(&partition.buffer).is_paused()
@@ -116,35 +126,41 @@ impl<C: Context> Prefetcher<C> {
                 shared.session.end();
             }
         }
+
+        if partitions.is_empty() {
+            *assignment = None;
+        }
     }
 
     pub(crate) fn stop_on_drop(&self) -> Stop<'_> {
         Stop(&self.stopped, &self.wakeup)
     }
 
-    /// Blocks until it is stopped.
+    /// Blocks until it is stopped, or ends the session.
     pub(crate) fn run(&self, client: &BaseConsumer<C>) {
         let shared = client.context().shared();
         let mut swept_at = Instant::now();
         self.wakeup.0.get_or_init(std::thread::current);
 
         while !self.stopped.load(Ordering::Acquire) {
-            let mut partitions = lock(&self.partitions);
-            if swept_at.elapsed() >= SWEEP_INTERVAL {
+            let is_sweep_due = swept_at.elapsed() >= SWEEP_INTERVAL;
+            if is_sweep_due {
                 swept_at = Instant::now();
-                pass_markers(client, &partitions);
-                for partition in &*partitions {
-                    partition.has_events.store(true, Ordering::Release);
-                }
             }
 
-            if let Err(error) = serve(client, &mut partitions)
-                && !shared.session.is_ended()
-            {
-                tracing::info!(%error, "cannot pause or rewind a partition; resuming from the saved offsets");
-                shared.session.end();
+            if let Some(Assignment { queue, partitions }) = &mut *lock(&self.assignment) {
+                if is_sweep_due {
+                    pass_markers(client, partitions);
+                }
+
+                // A failed round may have dropped records, so no later record must be buffered.
+                if let Err(error) = serve(client, queue, partitions) {
+                    if !shared.session.is_ended() {
+                        tracing::info!(%error, "cannot pause or rewind a partition; resuming from the saved offsets");
+                    }
+                    return shared.session.end();
+                }
             }
-            drop(partitions);
             std::thread::park_timeout(SWEEP_INTERVAL.saturating_sub(swept_at.elapsed()));
         }
     }
@@ -153,8 +169,13 @@ impl<C: Context> Prefetcher<C> {
 /// Runs one round: trims the buffers if memory is short, empties stuck ones, resumes the partitions
 /// whose turn has come, and copies queued records into the buffers. `turn` is one partition's
 /// allowance in bytes.
-fn serve<C: Context>(client: &BaseConsumer<C>, partitions: &mut [Partition<C>]) -> KafkaResult<()> {
-    let limit = client.context().shared().share.prefetched();
+fn serve<C: Context>(
+    client: &BaseConsumer<C>,
+    queue: &FetchQueue<C>,
+    partitions: &mut [Partition],
+) -> KafkaResult<()> {
+    let shared = client.context().shared();
+    let limit = shared.share.prefetched();
     let backlogs = partitions.iter().filter(|partition| partition.has_backlog()).count();
     let turn = turns::size(limit, backlogs);
 
@@ -186,28 +207,42 @@ fn serve<C: Context>(client: &BaseConsumer<C>, partitions: &mut [Partition<C>]) 
         partitions[index].resume(client)?;
     }
 
-    for partition in partitions {
-        if !partition.has_events.swap(false, Ordering::AcqRel) {
-            continue;
-        }
+    let fetched: Vec<_> = std::iter::from_fn(|| queue.poll()).take(CHUNK).collect();
+    if fetched.len() == CHUNK {
+        shared.prefetcher.wake();
+    }
 
-        if lock(&partition.buffer).is_paused() {
-            partition.discard();
-        } else {
+    for run in fetched.chunk_by(are_records_of_one_partition) {
+        let number = run[0].partition();
+        let Some(partition) =
+            partitions.iter_mut().find(|partition| partition.grant.partition == number)
+        else {
+            // The partition has been revoked.
+            continue;
+        };
+
+        if let Err(code) = run[0].message() {
+            partition.errors.push(code);
+            partition.report_errors(client);
+        } else if !lock(&partition.buffer).is_paused() {
             let rest_of_turn = turn.saturating_sub(lock(&partition.buffer).bytes);
             let reserved = partition.resumed_at.map_or(0, |_| rest_of_turn);
             let room =
                 (reserved + turns::spare(limit, changes.free)).max(rest_of_turn.min(changes.free));
-            let added = partition.fill(client, room)?;
+            let added = partition.fill(client, run.iter().flat_map(Fetched::message), room)?;
             changes.free = changes.free.saturating_sub(added.saturating_sub(reserved));
         }
     }
     Ok(())
 }
 
+fn are_records_of_one_partition(first: &Fetched<'_>, second: &Fetched<'_>) -> bool {
+    first.partition() == second.partition() && first.message().is_ok() && second.message().is_ok()
+}
+
 /// Commits past transaction markers and aborted records at the end of the log, which would count as
 /// lag forever.
-fn pass_markers<C: Context>(client: &BaseConsumer<C>, partitions: &[Partition<C>]) {
+fn pass_markers<C: Context>(client: &BaseConsumer<C>, partitions: &[Partition]) {
     let shared = client.context().shared();
     let Ok(positions) = client.position() else {
         return;
@@ -230,7 +265,7 @@ fn pass_markers<C: Context>(client: &BaseConsumer<C>, partitions: &[Partition<C>
     }
 }
 
-impl<C: Context> Partition<C> {
+impl Partition {
     fn has_backlog(&self) -> bool {
         let buffer = lock(&self.buffer);
         self.resumed_at.is_some() || buffer.is_paused() || !buffer.is_empty()
@@ -249,61 +284,41 @@ impl<C: Context> Partition<C> {
     }
 
     /// Copies records until `room` is used up, and returns their bytes. The last one may exceed it.
-    fn fill(&mut self, client: &BaseConsumer<C>, room: usize) -> KafkaResult<usize> {
+    fn fill<'m, C: Context>(
+        &mut self,
+        client: &BaseConsumer<C>,
+        mut messages: impl Iterator<Item = MessageRef<'m>>,
+        room: usize,
+    ) -> KafkaResult<usize> {
         let shared = client.context().shared();
-        let number = self.grant.partition;
 
         let mut records = Vec::new();
         let mut bytes = 0;
-        let mut dropped = None;
-        let mut error = self.deferred_error.take();
-        while records.len() < CHUNK && dropped.is_none() && error.is_none() {
-            match self.queue.poll(Duration::ZERO) {
-                Some(Ok(message)) if bytes >= room => dropped = Some(Position::of(&message)),
-                Some(Ok(message)) => {
-                    let record = copy(&message, &shared.origin);
-                    bytes += record.memory();
-                    records.push((record, Position::of(&message)));
-                }
-                Some(Err(found)) => error = Some(found),
-                None => break,
-            }
+        while bytes < room
+            && let Some(message) = messages.next()
+        {
+            let record = copy(message, &shared.origin);
+            bytes += record.memory();
+            records.push((record, message.position()));
         }
 
-        if let Some(position) = dropped {
-            self.pause(client, position)?;
-        } else if records.len() == CHUNK || error.is_some() {
-            self.has_events.store(true, Ordering::Release);
-            shared.prefetcher.wake();
+        if let Some(dropped) = messages.next() {
+            self.pause(client, dropped.position())?;
         }
 
-        let is_out_of_range = error
-            .take_if(|error| error.rdkafka_error_code() == Some(Code::AutoOffsetReset))
-            .is_some();
-        if is_out_of_range {
-            shared.watch.confirm_leaders(client.client(), &shared.topic, &[number], Instant::now());
-        }
-
-        // Neither the records nor the offset errors of another cluster count.
-        // The client is about to be replaced.
+        // The records of another cluster do not count. The client is about to be replaced.
         if shared.watch.is_foreign(client.client()) {
             return Ok(0);
         }
 
-        if let Some(error) = error {
-            shared.status.fetch_failed(number, error.to_string());
-        } else if !records.is_empty() || dropped.is_some() {
-            shared.status.fetched(number);
-        }
-
-        if is_out_of_range || !records.is_empty() {
+        shared.status.fetched(self.grant.partition);
+        if !records.is_empty() {
             let may_filter = records
                 .iter()
                 .filter_map(|(record, _)| record.decoded())
                 .any(|record| shared.may_filter(record));
             let mut buffer = lock(&self.buffer);
             let ticket = shared.session.request_check(&self.ready, may_filter);
-            buffer.out_of_range = buffer.out_of_range.or(is_out_of_range.then_some(ticket));
             for (record, position) in records {
                 buffer.push(record, position, ticket, may_filter);
             }
@@ -311,8 +326,44 @@ impl<C: Context> Partition<C> {
         Ok(bytes)
     }
 
+    /// Reports the fetch errors, unless the partition is paused.
+    fn report_errors<C: Context>(&mut self, client: &BaseConsumer<C>) {
+        let shared = client.context().shared();
+        let number = self.grant.partition;
+        if lock(&self.buffer).is_paused() {
+            return;
+        }
+
+        for code in std::mem::take(&mut self.errors) {
+            let is_out_of_range = code == Code::AutoOffsetReset;
+            if is_out_of_range {
+                shared.watch.confirm_leaders(
+                    client.client(),
+                    &shared.topic,
+                    &[number],
+                    Instant::now(),
+                );
+            }
+
+            // The errors of another cluster do not count.
+            if shared.watch.is_foreign(client.client()) {
+                return;
+            }
+
+            if is_out_of_range {
+                let mut buffer = lock(&self.buffer);
+                let ticket = shared.session.request_check(&self.ready, false);
+                buffer.out_of_range.get_or_insert(ticket);
+            } else {
+                shared
+                    .status
+                    .fetch_failed(number, KafkaError::MessageConsumption(code).to_string());
+            }
+        }
+    }
+
     /// Pauses the partition until it is resumed at `next`. librdkafka discards its queued records.
-    fn pause(&mut self, client: &BaseConsumer<C>, next: Position) -> KafkaResult<()> {
+    fn pause<C: Context>(&mut self, client: &BaseConsumer<C>, next: Position) -> KafkaResult<()> {
         lock(&self.buffer).pause(next);
         self.resumed_at = None;
         // An idle worker then asks for a turn.
@@ -320,17 +371,7 @@ impl<C: Context> Partition<C> {
         client.pause(&self.list(client.context().shared()))
     }
 
-    /// Frees the response to a fetch that was in flight at the pause.
-    /// The client keeps it until the queue is polled.
-    fn discard(&mut self) {
-        while self.deferred_error.is_none()
-            && let Some(result) = self.queue.poll(Duration::ZERO)
-        {
-            self.deferred_error = result.err();
-        }
-    }
-
-    fn resume(&mut self, client: &BaseConsumer<C>) -> KafkaResult<()> {
+    fn resume<C: Context>(&mut self, client: &BaseConsumer<C>) -> KafkaResult<()> {
         let shared = client.context().shared();
         let next = lock(&self.buffer).paused_at;
         let Some(next) = next.filter(|_| !shared.session.is_ended()) else {
@@ -342,9 +383,9 @@ impl<C: Context> Partition<C> {
         let mut buffer = lock(&self.buffer);
         (buffer.paused_at, buffer.starving_since, self.resumed_at) =
             (None, None, Some(Instant::now()));
+        drop(buffer);
 
-        // An error may be left in the queue, and the callback fires only when an empty one fills.
-        self.has_events.store(true, Ordering::Release);
+        self.report_errors(client);
         Ok(())
     }
 

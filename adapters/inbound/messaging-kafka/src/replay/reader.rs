@@ -10,7 +10,7 @@ use application_core::inbox::replay::{Bounds, Tally};
 use contracts::{Preparation, Subscription};
 use domain_core::identity::ConsumerId;
 use domain_core::instant::DatabaseInstant;
-use library_kafka::WatchedConsumer;
+use library_kafka::{MessageRef, WatchedConsumer};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
@@ -110,7 +110,7 @@ impl Reader {
                 Some(Err(KafkaError::PartitionEOF(partition))) => partition,
                 Some(Err(error)) => return Err(error),
                 Some(Ok(message)) => {
-                    let record = copy(&message, &origin).into_record(subscription);
+                    let record = copy(MessageRef::of(&message), &origin).into_record(subscription);
                     let partition = record.partition;
                     let offset = record.offset;
                     let end = ends.get(&partition).copied().unwrap_or(0);

@@ -1,9 +1,10 @@
 //! Leader epochs, which the Rust wrapper does not expose.
 
-use rdkafka::bindings::{rd_kafka_message_leader_epoch, rd_kafka_topic_partition_set_leader_epoch};
+use super::MessageRef;
+use rdkafka::bindings::rd_kafka_topic_partition_set_leader_epoch;
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::KafkaResult;
-use rdkafka::message::{BorrowedMessage, Message as _};
+use rdkafka::message::BorrowedMessage;
 use rdkafka::{Offset, TopicPartitionList};
 use std::time::Duration;
 
@@ -15,16 +16,14 @@ const SEEK_TIMEOUT: Duration = Duration::from_secs(10);
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct Position {
-    offset: i64,
-    epoch: i32,
+    pub(super) offset: i64,
+    pub(super) epoch: i32,
 }
 
 impl Position {
     /// The position of a fetched record.
     pub fn of(message: &BorrowedMessage<'_>) -> Self {
-        // SAFETY: the message is borrowed for the call, which only reads it.
-        let epoch = unsafe { rd_kafka_message_leader_epoch(message.ptr()) };
-        Self { offset: message.offset(), epoch }
+        MessageRef::of(message).position()
     }
 
     /// Makes this the next record that the consumer returns for a partition.

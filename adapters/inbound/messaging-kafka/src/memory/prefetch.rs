@@ -174,8 +174,7 @@ fn serve<C: Context>(
     queue: &FetchQueue<C>,
     partitions: &mut [Partition],
 ) -> KafkaResult<()> {
-    let shared = client.context().shared();
-    let limit = shared.share.prefetched();
+    let limit = client.context().shared().share.prefetched();
     let backlogs = partitions.iter().filter(|partition| partition.has_backlog()).count();
     let turn = turns::size(limit, backlogs);
 
@@ -190,7 +189,7 @@ fn serve<C: Context>(
         }
     }
 
-    let mut changes = turns::plan(limit, turn, &usage);
+    let changes = turns::plan(limit, turn, &usage);
     for index in changes.rewind {
         let partition = &mut partitions[index];
         let first = lock(&partition.buffer).clear();
@@ -206,6 +205,21 @@ fn serve<C: Context>(
     for index in changes.resume {
         partitions[index].resume(client)?;
     }
+
+    distribute(client, queue, partitions, turn, changes.free)
+}
+
+/// Copies queued records into their partitions' buffers, and drops those of paused partitions.
+/// `free` is the number of bytes that may be added beyond the reserved turns.
+fn distribute<C: Context>(
+    client: &BaseConsumer<C>,
+    queue: &FetchQueue<C>,
+    partitions: &mut [Partition],
+    turn: usize,
+    mut free: usize,
+) -> KafkaResult<()> {
+    let shared = client.context().shared();
+    let limit = shared.share.prefetched();
 
     let fetched: Vec<_> = std::iter::from_fn(|| queue.poll()).take(CHUNK).collect();
     if fetched.len() == CHUNK {
@@ -227,10 +241,9 @@ fn serve<C: Context>(
         } else if !lock(&partition.buffer).is_paused() {
             let rest_of_turn = turn.saturating_sub(lock(&partition.buffer).bytes);
             let reserved = partition.resumed_at.map_or(0, |_| rest_of_turn);
-            let room =
-                (reserved + turns::spare(limit, changes.free)).max(rest_of_turn.min(changes.free));
+            let room = (reserved + turns::spare(limit, free)).max(rest_of_turn.min(free));
             let added = partition.fill(client, run.iter().flat_map(Fetched::message), room)?;
-            changes.free = changes.free.saturating_sub(added.saturating_sub(reserved));
+            free = free.saturating_sub(added.saturating_sub(reserved));
         }
     }
     Ok(())

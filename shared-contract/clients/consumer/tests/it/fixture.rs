@@ -275,7 +275,10 @@ impl ConsumerFixture {
             let mut all = TopicPartitionList::new();
             all.add_partition_range(&topic, 0, partitions - 1);
 
-            let committed = consumer.committed_offsets(all, LIMIT).unwrap();
+            // A new broker rejects the request until it has loaded its offsets topic.
+            let committed = testkit::wait::until("the group's coordinator answers", || {
+                consumer.committed_offsets(all.clone(), LIMIT).ok()
+            });
             let lag = committed.elements().into_iter().map(|found| {
                 let (_, end) = consumer.fetch_watermarks(&topic, found.partition(), LIMIT).unwrap();
                 let next = match found.offset() {

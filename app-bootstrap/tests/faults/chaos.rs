@@ -31,7 +31,8 @@ pub(crate) const UNSENT: &str = "SELECT (SELECT count(*) FROM countersign.outbox
                            + (SELECT count(*) FROM countersign.outbox_parked)";
 const LANES_OF: &str = "SELECT count(*) FROM countersign.outbox_lane l
                           JOIN countersign.outbox_worker w ON w.token = l.owner WHERE w.worker LIKE '%:' || $1";
-const AUDIT_ROWS: &str = "SELECT count(*) FROM countersign.outbox_audit";
+/// `serve` audits its own settings, which is not an operator's action.
+const AUDIT_ROWS: &str = "SELECT count(*) FROM countersign.outbox_audit WHERE act <> 'use_profile'";
 pub(crate) const FAILED_EVENTS: &str = "SELECT count(*) FROM countersign.outbox_delivery";
 const DELETED: &str =
     "SELECT (SELECT count(*) FROM appended) - (SELECT count(*) FROM countersign.outbox_event)";

@@ -105,7 +105,7 @@ async fn preflight_reports_every_setup_problem() {
     // Preflight compares the schema files and the profile with the published catalog.
     let schema = app.path().join("messaging/contracts/shop.order.placed.v1.schema.json");
     let published = std::fs::read_to_string(&schema).unwrap();
-    testkit::replace_file(&schema, format!("{published}\n"));
+    testkit::replace_file(&schema, published.replace("\"integer\"", "\"number\""));
     let misspelt = "[subscriptions.mail]\ndestination = \"shop-events\"\ncontracts = [\"shop.order.plced\"]\n\
                     url = \"http://localhost/events\"\nsecret = \"MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\"\n\n[kafka]";
     app.edit("[kafka]", misspelt);

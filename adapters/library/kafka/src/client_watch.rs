@@ -12,7 +12,7 @@
 //! | State | Entered when | Left when | Replaced |
 //! |---|---|---|---|
 //! | healthy | it is created, or a check succeeds | another state is entered | never |
-//! | failing | a check finds no broker | a check succeeds, or only times out | after failing for `RECONNECT_GRACE` while the cluster is reachable |
+//! | failing | a check finds no broker | a check succeeds, or only times out | after failing for `RECONNECT_GRACE`, or `STARTUP_GRACE` if no check has succeeded yet, while the cluster is reachable |
 //! | moved | a broker has another address than at first | never | once the cluster is reachable |
 //! | foreign | it has, or may have, reached another cluster | never | once the cluster is reachable |
 //!
@@ -48,6 +48,9 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a client may fail while the cluster is reachable.
 /// After a plain outage, it reconnects in less.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
+/// How long a client may fail before its first answer. It logs in to a listed broker, an advertised
+/// one and its coordinator in turn, for up to five seconds each. So would its replacement.
+const STARTUP_GRACE: Duration = Duration::from_secs(15);
 /// The limits for hearing from a leader. librdkafka sends each Metadata request to a random
 /// recently used broker.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -235,12 +238,13 @@ impl ClientWatch {
             _ => return false,
         };
         let failed_at = state.failing.filter(|_| state.foreign_at.or(state.moved_at).is_none());
+        let grace = if state.answered_at.is_some() { RECONNECT_GRACE } else { STARTUP_GRACE };
         drop(state);
         self.cluster.alert();
 
         let reachable = self.cluster.reachable().filter(|series| series.asked_at >= since);
         let is_outdated = reachable.is_some_and(|series| match failed_at {
-            Some((_, latest)) => latest >= since.max(series.since) + RECONNECT_GRACE + self.jitter,
+            Some((_, latest)) => latest >= since.max(series.since) + grace + self.jitter,
             None => since.elapsed() >= self.jitter,
         });
         if is_outdated {

@@ -32,7 +32,11 @@ pub(crate) fn check_application(commit: &str) {
 fn run_tests(rustc: &mut Command, filters: &str) {
     run(rustc.args(["--test", "-o", "released-tests"]));
     let package = rustc.get_current_dir().unwrap();
+
+    // Some tests capture their thread's log. They miss a line if another thread is the first to
+    // reach it, because `tracing` then caches that it is disabled.
     let report = run(Command::new(package.join("released-tests"))
+        .arg("--test-threads=1")
         .args(filters.split_whitespace())
         .current_dir(package));
     assert!(!report.contains(" 0 passed"), "no test ran in {}", package.display());

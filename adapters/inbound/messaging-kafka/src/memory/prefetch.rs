@@ -94,6 +94,10 @@ impl<C: Context> Prefetcher<C> {
 
         let shared = client.context().shared();
         if !queue.add(&shared.topic, grant.partition) {
+            tracing::info!(
+                partition = grant.partition,
+                "cannot fetch from a partition; resuming from the saved offsets"
+            );
             shared.session.end();
         }
 

@@ -43,6 +43,10 @@ mkdir -p "$logs"
 work=$(mktemp -d /var/tmp/countersign-deploy.XXXXXX)
 chmod 711 "$work"
 
+# A part has its own /var/tmp, which would hide a binary from build.sh.
+[ "$part" = testcontainers ] || install -D "$binary" "$work/deployed/countersign"
+binary=$work/deployed/countersign
+
 # Cgroups outlive namespaces, so the containers' are created below one that can be removed.
 cgroups=()
 while IFS=: read -r _ controller path; do

@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod admin;
+mod bench;
 #[cfg(feature = "containers")]
 mod containers;
 mod count;
@@ -38,9 +39,7 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 
 use nextest::Selection;
-use server::Server;
 use services::Services;
-use step::{LONG_LIMIT, Step};
 use suite::Suite;
 use tiers::Tier;
 use workspace::{cargo, root, state};
@@ -100,16 +99,7 @@ enum Task {
     /// Run the store suites on PostgreSQL 16, 17 and 18, and the broker suites on Kafka 3.9 and 4.
     Matrix(matrix::Matrix),
     /// Measure in release mode; figures go to target/bench.
-    Bench {
-        /// The benchmark, as its crate calls it: live, outbox, journal, …
-        name: String,
-        /// Measure others beside ours: Debezium for live and outbox, Watermill for the inbox.
-        #[arg(long)]
-        peers: bool,
-        /// Arguments for the benchmark, such as --quick.
-        #[arg(last = true)]
-        arguments: Vec<String>,
-    },
+    Bench(bench::Bench),
     /// Build the packages of a release in target/dist, then install and run each one.
     Dist {
         /// Package this binary instead of building a stamped one.
@@ -229,7 +219,7 @@ fn perform(task: Task) -> Result<bool> {
             println!("{}", evidence::stamp(root(), &result)?);
             Ok(true)
         }
-        Task::Bench { name, peers, arguments } => bench(&name, peers, &arguments),
+        Task::Bench(bench) => bench.run(),
         Task::Faults { minutes, seed, admin, options } => {
             setup::install([])?;
             if admin {
@@ -239,38 +229,4 @@ fn perform(task: Task) -> Result<bool> {
             }
         }
     }
-}
-
-fn bench(name: &str, peers: bool, arguments: &[String]) -> Result<bool> {
-    let services = Services::for_benchmark()?;
-    // `live` is a mode of the outbox benchmark.
-    let (target, mode) = match name {
-        "live" => ("outbox", Some("--live")),
-        _ => (name, None),
-    };
-
-    let mut command = cargo();
-    command
-        .args(["bench", "--workspace", "--exclude", "xtask"])
-        .args(["--bench", target, "--"])
-        .args(mode)
-        .args(arguments);
-
-    // The server stops when this is dropped.
-    let mut peer = None;
-    if peers && target != "outbox" {
-        command.arg("--peers");
-    } else if peers {
-        let [port] = ports::reserve();
-        let connect = peer.insert(Server::spawn(
-            "connect",
-            port,
-            &[services.kafka()?],
-            &[services::BENCHMARK],
-        )?);
-        connect.wait()?;
-        command.args(["--connect", connect.url()]);
-        command.args(["--connect-pid", &connect.pid().to_string()]);
-    }
-    run::steps(vec![Step::new(name, command).within(3 * LONG_LIMIT)], &services)
 }

@@ -3,6 +3,7 @@
 use crate::report::Report;
 use crate::setup::{BenchOutbox, LOOK_EVERY, Load, Topology, resident_mib, settle, until};
 use rustix::process::{Pid, Signal, kill_process};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 pub(crate) struct Drained {
@@ -41,7 +42,7 @@ pub(crate) async fn measure(bench: &BenchOutbox, load: Load) -> Drained {
 
 /// Compares a build with its baseline in five alternating turns.
 pub(crate) async fn compare(
-    binaries: [&str; 2],
+    binaries: [&Path; 2],
     topology: Topology,
     events: u32,
     report: &mut Report,

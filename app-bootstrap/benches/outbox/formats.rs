@@ -2,7 +2,7 @@
 
 use crate::drain::{self, Drained};
 use crate::report::Report;
-use crate::setup::{BINARY, BenchOutbox, Load, Topology};
+use crate::setup::{BenchOutbox, Load, Topology};
 use testkit::server::Server;
 
 const SCHEMA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/outbox/order.avsc");
@@ -14,7 +14,7 @@ pub(crate) async fn measure(events: u32, report: &mut Report) {
     let mut turns = [("payload", Vec::new()), ("avro", Vec::new())];
     for _ in 0..TURNS {
         for (format, results) in &mut turns {
-            let bench = BenchOutbox::unpublished(BINARY, Topology::LOCAL).await;
+            let bench = BenchOutbox::unpublished(&testkit::binary(), Topology::LOCAL).await;
             bench.configure(&format!("format = '{format}'\n[registry]\nurl = '{url}'\n"));
             let added = bench
                 .command(&["contracts", "add", "--name", "bench.order.placed", "--avro", SCHEMA])

@@ -22,6 +22,7 @@ use live::Length;
 use report::Report;
 use setup::{BenchOutbox, Load, Topology};
 use sqlx::Executor as _;
+use std::path::Path;
 use std::time::Duration;
 use testkit::report;
 
@@ -149,7 +150,7 @@ async fn main() {
     }
 
     if let Some(baseline) = &sizes.baseline {
-        let binaries = [setup::BINARY, baseline];
+        let binaries = [&testkit::binary(), Path::new(baseline)];
         return if sizes.live {
             live::compare(binaries, sizes.topology, &mut report).await
         } else {

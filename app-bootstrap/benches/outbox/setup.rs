@@ -10,6 +10,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rustix::process::{Pid, Signal, kill_process};
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -231,15 +232,12 @@ fn admin() -> AdminClient<DefaultClientContext> {
     settings.create().expect("an admin client")
 }
 
-/// The binary of this checkout.
-pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_countersign");
-
 /// An outbox as a user sets it up.
 pub(crate) struct BenchOutbox {
     pub(crate) database: BenchDatabase,
     pub(crate) topic: Topic,
     folder: tempfile::TempDir,
-    binary: String,
+    binary: PathBuf,
 }
 
 impl BenchOutbox {
@@ -253,7 +251,7 @@ impl BenchOutbox {
             database: BenchDatabase::create().await,
             topic: Topic::create().await,
             folder: tempfile::tempdir().expect("a folder"),
-            binary: BINARY.to_owned(),
+            binary: testkit::binary(),
         };
         bench.database.run(ROUTER_TABLE.to_owned()).await;
 
@@ -272,17 +270,17 @@ impl BenchOutbox {
     }
 
     pub(crate) async fn with_topology(topology: Topology) -> Self {
-        Self::with_binary(BINARY, topology).await
+        Self::with_binary(&testkit::binary(), topology).await
     }
 
-    pub(crate) async fn with_binary(binary: &str, topology: Topology) -> Self {
+    pub(crate) async fn with_binary(binary: &Path, topology: Topology) -> Self {
         let bench = Self::unpublished(binary, topology).await;
         bench.run("contracts publish");
         bench
     }
 
     /// A migrated outbox, whose profile ends in its destination's table.
-    pub(crate) async fn unpublished(binary: &str, topology: Topology) -> Self {
+    pub(crate) async fn unpublished(binary: &Path, topology: Topology) -> Self {
         let database = BenchDatabase::create().await;
         let topic = Topic::with_partitions(topology.partitions).await;
         let folder = tempfile::tempdir().expect("a folder");

@@ -51,7 +51,12 @@ pub fn built(name: &str) -> PathBuf {
 }
 
 /// The `countersign` binary. Cargo builds it only for the tests of its own package.
+/// `cargo xtask bench --binary` selects another.
 pub fn binary() -> PathBuf {
+    if let Some(binary) = std::env::var_os(variables::BINARY) {
+        return binary.into();
+    }
+
     let binary = built("countersign");
     assert!(
         binary.exists(),

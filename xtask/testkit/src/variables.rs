@@ -1,10 +1,12 @@
-//! The addresses of the test servers, as `cargo xtask services up` writes them to
-//! `target/services/env`.
+//! The variables that xtask passes to tests and benchmarks.
 
 use std::fs::File;
 use std::path::Path;
 
-/// The variables of the servers that are up.
+/// Names a `countersign` binary to run instead of the one that Cargo built.
+pub const BINARY: &str = "COUNTERSIGN_BENCHMARK_BINARY";
+
+/// The servers' addresses, as `cargo xtask services up` writes them to `target/services/env`.
 /// A file that their process has left behind does not count.
 pub fn of_running_services(workspace: &Path) -> Option<Vec<(String, String)>> {
     let folder = workspace.join("target/services");

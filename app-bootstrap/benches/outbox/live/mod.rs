@@ -11,6 +11,7 @@ mod usage;
 use crate::debezium::{Pipeline, Worker};
 use crate::report::Report;
 use crate::setup::{BenchOutbox, Topology, settle};
+use std::path::Path;
 use std::time::Duration;
 use subject::{Figures, Subject};
 use traffic::{APPEND, INSERT, Rate};
@@ -214,7 +215,7 @@ impl Comparison<'_> {
 
 /// Compares a build with its baseline in five alternating turns: idle, at the steady rate and
 /// saturated.
-pub(crate) async fn compare(binaries: [&str; 2], topology: Topology, report: &mut Report) {
+pub(crate) async fn compare(binaries: [&Path; 2], topology: Topology, report: &mut Report) {
     let (mut outboxes, mut subjects) = (Vec::new(), Vec::new());
     for binary in binaries {
         outboxes.push(BenchOutbox::with_binary(binary, topology).await);

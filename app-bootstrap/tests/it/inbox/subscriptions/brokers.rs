@@ -34,8 +34,8 @@ async fn a_change_of_letter_case_replaces_no_client() {
 }
 
 /// A new subscription reads its group's offsets at startup, which can need several connections in
-/// turn. Each login takes 3.5 seconds here. Their total must neither make that read time out, nor get
-/// a client replaced before it has connected.
+/// turn. Each login takes 3.5 seconds here. Their total must neither make that read time out, nor
+/// get a client replaced before it has connected.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_subscriptions_start_although_three_logins_exceed_the_timeout() {
     const FIND_COORDINATOR: i16 = 10;

@@ -5,7 +5,7 @@
 use crate::app::{TestApp, eventually};
 use crate::libraries::{Libraries, Package};
 use crate::postgres::{column, execute, wait_for_sql_value};
-use crate::programs::NEWEST;
+use crate::programs::{LAST_APPLICATION, NEWEST};
 use crate::release::{checkout, releases, run};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -48,9 +48,18 @@ older_releases!(
     release_ce1b2f37 = "ce1b2f37",
     release_e5148734 = "e5148734",
     release_464a1b6c = "464a1b6c",
-    release_95f545d4 = "95f545d4"
+    release_95f545d4 = "95f545d4",
+    release_e14dafd9 = "e14dafd9"
 );
 client_suites!(crate::programs::NEWEST);
+
+#[test]
+fn earlier_rust_applications_compile() {
+    let commits = releases().into_iter().map(|release| release.commit);
+    for commit in commits.take_while(|commit| commit != LAST_APPLICATION) {
+        crate::rust::check_application(&commit);
+    }
+}
 
 const AGGREGATES: u64 = 60;
 /// A line of a new profile that 0.1.3 does not know.

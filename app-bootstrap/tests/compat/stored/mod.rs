@@ -8,6 +8,7 @@ mod adoption;
 mod cdc;
 mod consumers;
 mod cursors;
+mod decisions;
 mod decoded_keys;
 mod erasure;
 mod external;

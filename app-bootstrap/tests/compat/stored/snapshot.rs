@@ -51,6 +51,21 @@ pub(super) struct Commit {
     pub(super) metadata: String,
 }
 
+impl Commit {
+    async fn send(&self, app: &TestApp) {
+        let mut offsets = TopicPartitionList::new();
+        let mut entry = offsets.add_partition(&app.topic, self.partition);
+        entry.set_offset(Offset::Offset(self.offset)).unwrap();
+        entry.set_metadata(&self.metadata);
+
+        let member = member(app, &self.group);
+        eventually("the group's coordinator accepts the offset", async || {
+            member.commit(&offsets, CommitMode::Sync).ok()
+        })
+        .await;
+    }
+}
+
 /// Saves the app's topic and those with these suffixes. Each has [`PARTITIONS`] partitions.
 pub(super) async fn save(app: &TestApp, suffixes: &[&str], output: &Path) {
     for directory in ["messaging", "adoptions"] {
@@ -144,20 +159,21 @@ pub(super) async fn restore(fixture: &Path) -> TestApp {
     app.edit(BROKERS, &app.brokers.replace(',', "\", \""));
 
     for commit in kafka.commits {
-        let mut offsets = TopicPartitionList::new();
-        let mut entry = offsets.add_partition(&app.topic, commit.partition);
-        entry.set_offset(Offset::Offset(commit.offset)).unwrap();
-        entry.set_metadata(rename(commit.metadata));
-        let member = member(&app, &rename(commit.group));
-        eventually("the group's coordinator accepts the offset", async || {
-            member.commit(&offsets, CommitMode::Sync).ok()
-        })
-        .await;
+        let group = rename(commit.group);
+        let metadata = rename(commit.metadata);
+        Commit { group, metadata, ..commit }.send(&app).await;
     }
 
     load(&app).await;
     migrate_whole(&app).await;
     app
+}
+
+/// Moves every commit back to 0 and keeps its metadata, as if the later commits were lost.
+pub(super) async fn lose_commits(app: &TestApp) {
+    for commit in commits(app).await {
+        Commit { offset: 0, ..commit }.send(app).await;
+    }
 }
 
 /// The committed offsets of every consumer that the database knows.

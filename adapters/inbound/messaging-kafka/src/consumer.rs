@@ -7,7 +7,7 @@ use crate::mode::ByKey;
 use crate::start::Start;
 use crate::status::ConsumerStatus;
 use application_core::inbox::consume::Observer;
-use application_core::inbox::ports::{Consumer, Inbox, RetryStore};
+use application_core::inbox::ports::{Consumer, DefaultGroup, Inbox, RetryStore};
 use application_core::stop::with_stop;
 use contracts::Subscription;
 use domain_core::inbox::schedule::Policy;
@@ -41,6 +41,7 @@ impl KafkaConsumer {
         let status = Arc::new(ConsumerStatus::named(consumer.to_string()));
         let member = Member {
             configuration,
+            default_group: None,
             options: Options::default(),
             by_key: None,
             drain_timeout: None,
@@ -68,6 +69,15 @@ impl KafkaConsumer {
     pub fn by_key(mut self, policy: Policy, retries: Arc<dyn RetryStore>) -> Self {
         self.member.status.deliver_by_key(policy.attempt_timeout);
         self.member.by_key = Some(ByKey { policy, retries });
+        self
+    }
+
+    /// Joins the group in which the subscription last ran, even if the database's name has changed
+    /// since. The configuration's group then serves only an inbox that stores none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_default_group(mut self, default: DefaultGroup) -> Self {
+        self.member.default_group = Some(default);
         self
     }
 

@@ -6,7 +6,7 @@ use crate::mode::ByKey;
 use crate::start::Start;
 use crate::status::ConsumerStatus;
 use application_core::inbox::consume::Observer;
-use application_core::inbox::ports::{Consumer, Inbox, TopicStore};
+use application_core::inbox::ports::{Consumer, DefaultGroup, Inbox, TopicStore};
 use application_core::inbox::replay::Plan;
 use contracts::Subscription;
 use library_kafka::{Options, Security};
@@ -18,6 +18,8 @@ use std::time::Duration;
 #[derive(Clone)]
 pub(crate) struct Member {
     pub(crate) configuration: Configuration,
+    /// Set if the store chooses the group, in place of the configuration's.
+    pub(crate) default_group: Option<DefaultGroup>,
     pub(crate) options: Options,
     pub(crate) by_key: Option<ByKey>,
     /// Replaces the default time that a stopping partition has for its work in flight.

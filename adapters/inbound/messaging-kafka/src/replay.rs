@@ -147,6 +147,7 @@ impl Session for KafkaSession<'_> {
 
         let member = Member {
             configuration: self.configuration.clone(),
+            default_group: None,
             options: live.options.clone(),
             // Set only if the live consumer's scheduler delivers the records that this replay
             // stores.

@@ -108,11 +108,16 @@ BEGIN
     ELSIF (origin = 'CHECKPOINT' OR saved.checkpointed) AND inbox_lost_progress(checkpoint, commit_offset, NULL) THEN
         resumed := checkpoint;
         action := 'offset_rewound';
+    -- The commit is from an earlier use of this group, such as the previous restore of a staging copy.
+    ELSIF saved.group_changed THEN
+        resumed := greatest(checkpoint, commit_offset);
     END IF;
 
     INSERT INTO inbox_partition (consumer_id, topic, partition, group_id, next_offset, truncated, checkpointed)
     VALUES (consumer, topic_name, part, group_name, resumed, false, true)
-        ON CONFLICT (consumer_id, topic, partition) DO UPDATE SET group_id = group_name, next_offset = resumed, checkpointed = true;
+        ON CONFLICT (consumer_id, topic, partition) DO UPDATE
+       SET group_id = group_name, next_offset = resumed, checkpointed = true,
+           group_changed = (saved.group_changed AND commit_offset < resumed) IS TRUE;
     PERFORM track_skipped_range(consumer, topic_name, part, checkpoint, resumed, action = 'offset_skipped');
 
     -- A rewind with Kafka's tools asks for the finished records again, however recent they are.

@@ -96,11 +96,16 @@ BEGIN
         g.instance := here;
     END IF;
 
+    -- A claim gives a rank also in groups that this database has never joined.
+    IF g.rank IS NOT NULL AND (joining OR held IS NOT NULL) THEN
+        g.joined_objects := database_objects();
+    END IF;
+
     g.highest_rank := greatest(g.highest_rank, g.rank, g.rival_rank);
     IF g IS DISTINCT FROM stored THEN
         UPDATE inbox_group
-           SET (instance, rank, highest_rank, rival_rank, rival_host, rival_seen_at, refused_since)
-             = (g.instance, g.rank, g.highest_rank, g.rival_rank, g.rival_host, g.rival_seen_at, g.refused_since)
+           SET (instance, rank, highest_rank, rival_rank, rival_host, rival_seen_at, refused_since, joined_objects)
+             = (g.instance, g.rank, g.highest_rank, g.rival_rank, g.rival_host, g.rival_seen_at, g.refused_since, g.joined_objects)
          WHERE group_id = name AND cluster_id = cluster;
     END IF;
     RETURN g.rank;

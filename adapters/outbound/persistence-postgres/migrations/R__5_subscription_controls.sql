@@ -92,37 +92,3 @@ BEGIN
     RETURN NULL;
 END $$;
 CREATE OR REPLACE TRIGGER discard_skipped_record AFTER INSERT ON inbox_hold FOR EACH ROW EXECUTE FUNCTION discard_skipped_record();
-
--- Moves a subscription whose `group-prefix` has changed to `group_name`, which resumes at the checkpoints. Returns null once
--- that is done. Otherwise it returns the former group, which the caller inspects and passes as `vacated` if it is empty.
-CREATE OR REPLACE FUNCTION change_group_prefix(consumer text, wanted text, group_name text, vacated text) RETURNS text
-    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
-AS $$
-DECLARE
-    former text;
-BEGIN
-    IF wanted IS NULL AND NOT EXISTS (SELECT FROM inbox_group_prefix WHERE consumer_id = consumer AND prefix IS NOT NULL) THEN
-        RETURN NULL;
-    END IF;
-
-    PERFORM FROM inbox_subscription WHERE consumer_id = consumer FOR NO KEY UPDATE;
-    former := (SELECT min(group_id) FROM inbox_subscription WHERE consumer_id = consumer AND group_id <> group_name AND moved_to IS NULL);
-    IF former IS NOT NULL THEN
-        -- A member that is rejoining is briefly absent from its group, but has reported recently.
-        IF former IS DISTINCT FROM vacated OR EXISTS (SELECT FROM refusing_group()) OR EXISTS (
-            SELECT FROM inbox_partition WHERE consumer_id = consumer
-               AND reported_at BETWEEN clock_timestamp() - interval '10 s' AND clock_timestamp()
-        ) THEN
-            RETURN former;
-        END IF;
-
-        UPDATE outbox_handover SET groups = array_replace(groups, former, group_name) WHERE former = ANY (groups);
-        UPDATE inbox_subscription SET group_id = group_name WHERE consumer_id = consumer;
-        UPDATE inbox_partition SET group_id = group_name, reported_at = clock_timestamp() WHERE (consumer_id, group_id) = (consumer, former);
-        INSERT INTO outbox_audit (operator, act, subject, details)
-        VALUES ('local:' || session_user, 'group_changed', consumer, json_build_object('from', former, 'to', group_name));
-    END IF;
-
-    INSERT INTO inbox_group_prefix VALUES (consumer, wanted) ON CONFLICT (consumer_id) DO UPDATE SET prefix = wanted;
-    RETURN NULL;
-END $$;

@@ -182,7 +182,7 @@ GRANT SELECT ON inbox_pause, inbox_stored_record TO countersign_consumer, counte
 GRANT UPDATE (retry_at) ON inbox_stored_record TO countersign_operator;
 GRANT SELECT ON inbox_failed_record TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION subscription_health TO countersign_relay, countersign_reader, countersign_operator;
-GRANT EXECUTE ON FUNCTION note_incident, change_group_prefix TO countersign_consumer;
+GRANT EXECUTE ON FUNCTION note_incident, change_group_prefix, enter_default_group TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION save_delivery_counts TO countersign_consumer;
 GRANT SELECT ON inbox_delivery_count TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION set_subscription_pause, hold_record, skip_record TO countersign_operator;
@@ -254,6 +254,7 @@ GRANT EXECUTE ON FUNCTION is_erased TO countersign_consumer;
 -- Database copies and retired subscriptions. Only these functions change their tables.
 GRANT SELECT ON inbox_group, outbox_former_store TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION own_group, unchecked_groups, check_group, refusing_group TO countersign_relay, countersign_consumer;
+GRANT EXECUTE ON FUNCTION default_group TO countersign_relay, countersign_consumer, countersign_operator;
 GRANT EXECUTE ON FUNCTION mark_served, unjoined_groups, unserved_subscriptions TO countersign_relay;
 GRANT EXECUTE ON FUNCTION refusing_group, is_in_service, claim_groups, detach_outbox, is_served, retire_subscription
    TO countersign_operator;

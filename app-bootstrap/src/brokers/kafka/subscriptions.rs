@@ -241,8 +241,13 @@ async fn consumer(shared: &Shared, profile: &Profile, name: &str) -> anyhow::Res
         }),
     )?;
 
-    let consumer =
+    let mut consumer =
         KafkaConsumer::new(configuration, consumer, traces.applying(inbox.clone()), contracts)?;
+    if profile.group_prefix(subscription).is_none() {
+        let default = super::topics::default_group(&stores.relay, subscription).await?;
+        consumer = consumer.in_default_group(default);
+    }
+
     Ok(consumer
         .starting_at(profile.start(subscription))
         .by_key(profile.webhook(subscription).policy, inbox)

@@ -8,6 +8,7 @@ use crate::config::{Profile, Subscription};
 use crate::runtime::LiveProfile;
 use crate::runtime::database::Stores;
 use anyhow::Context as _;
+use application_core::inbox::ports::{DefaultGroup, GroupStore as _};
 use application_core::jobs::TopicWatch;
 use application_core::jobs::ports::{PartitionOffsets, TopicInspector};
 use application_core::operator::ports::reconciliation::LogBounds;
@@ -34,18 +35,31 @@ pub(crate) fn watch(profile: &LiveProfile, stores: &Stores, broker: &KafkaBroker
     }
 }
 
-/// A subscription's Kafka group. The store id separates databases that have the same name.
+/// A subscription's Kafka group.
 pub(crate) async fn group(
     profile: &Profile,
     store: &PostgresStore,
     subscription: &Subscription,
 ) -> Result<String, StoreError> {
+    let default = default_group(store, subscription).await?;
+    match profile.group_prefix(subscription) {
+        Some(prefix) => Ok(format!("{prefix}{}", default.ending)),
+        None => store.default_group(&default).await,
+    }
+}
+
+/// The store id in the group's name separates databases that have the same name.
+pub(super) async fn default_group(
+    store: &PostgresStore,
+    subscription: &Subscription,
+) -> Result<DefaultGroup, StoreError> {
     let id = store.store_id().await?;
-    Ok(format!(
-        "{}.{}.{id}",
-        profile.group_prefix(subscription).map_or_else(|| store.database(), str::to_owned),
-        subscription.consumer
-    ))
+    Ok(DefaultGroup {
+        consumer: subscription.consumer.to_string(),
+        topic: subscription.topic.clone(),
+        database: store.database(),
+        ending: format!(".{}.{id}", subscription.consumer),
+    })
 }
 
 /// The group that a subscription joins.

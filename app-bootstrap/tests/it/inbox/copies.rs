@@ -24,8 +24,13 @@ const ORDER: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
 
 /// Restores a dump of the original into a new database.
 /// The copy has a topic of its own, which is not published yet.
-async fn logical_copy(original: &TestApp) -> TestApp {
+pub(super) async fn logical_copy(original: &TestApp) -> TestApp {
     let copy = TestApp::new().await;
+    restore_dump(original, &copy);
+    copy
+}
+
+pub(super) fn restore_dump(original: &TestApp, copy: &TestApp) {
     let fetch = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/services/fetch.sh");
     let script = r#"set -o pipefail; source "$0"; bin=$(postgres_home)/bin
                     "$bin/pg_dump" "$1" | "$bin/psql" -q -1 -v ON_ERROR_STOP=1 "$2""#;
@@ -35,8 +40,6 @@ async fn logical_copy(original: &TestApp) -> TestApp {
         .unwrap();
     let errors = String::from_utf8_lossy(&restored.stderr);
     assert!(restored.status.success(), "{errors}");
-
-    copy
 }
 
 /// Waits until the app's process reports a finding, and returns it.

@@ -13,6 +13,7 @@ mod external_records;
 mod external_topics;
 mod liveness;
 mod memory;
+mod renames;
 mod retirement;
 mod retry_now;
 pub(crate) mod rust_consumer;

@@ -20,6 +20,18 @@ pub trait GroupStore: Send + Sync {
     /// It differs from the configured one after `countersign outbox detach`.
     async fn own_group(&self, configured: &str) -> Result<String, StoreError>;
 
+    /// The group of a subscription that sets none. That is the one in which it last ran, unless it
+    /// is new, or this database was detached or is a restored copy under another name.
+    async fn default_group(&self, default: &DefaultGroup) -> Result<String, StoreError>;
+
+    /// Makes `group` the subscription's stored group, and moves its position there. The database
+    /// MUST have a rank in it.
+    async fn enter_default_group(
+        &self,
+        default: &DefaultGroup,
+        group: &str,
+    ) -> Result<GroupEntry, StoreError>;
+
     /// The groups to inspect before anything is published or a rank is taken: those that another
     /// database owns, and the configured and recorded ones that were not inspected since this
     /// database was started or copied.
@@ -30,6 +42,31 @@ pub trait GroupStore: Send + Sync {
 
     /// Why this database is refused, if it is.
     async fn refusal(&self) -> Result<Option<CopyRefusal>, StoreError>;
+}
+
+/// A subscription whose group is named after its database. It displays as the name that a new
+/// subscription gets.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DefaultGroup {
+    /// The subscription's name.
+    pub consumer: String,
+    /// Its topic.
+    pub topic: String,
+    /// The database's name in the URL.
+    pub database: String,
+    /// The rest of the group's name, from the dot after the database's name on.
+    pub ending: String,
+}
+
+/// The outcome of [`GroupStore::enter_default_group`].
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GroupEntry {
+    /// The member may join the group.
+    Entered,
+    /// Another process has given the subscription a different group meanwhile.
+    Outdated,
 }
 
 /// What a process knows about a group.
@@ -77,6 +114,12 @@ pub struct CopyRefusal {
     pub group: String,
     /// The address of one of the other database's members.
     pub host: String,
+}
+
+impl fmt::Display for DefaultGroup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.database, self.ending)
+    }
 }
 
 impl fmt::Display for CopyRefusal {

@@ -28,7 +28,9 @@ pub use checkpoints::{
 };
 #[doc(hidden)]
 pub use decisions::{Decisions, Fingerprint};
-pub use groups::{CopyRefusal, GroupCheck, GroupRole, GroupStore, RankedMember};
+pub use groups::{
+    CopyRefusal, DefaultGroup, GroupCheck, GroupEntry, GroupRole, GroupStore, RankedMember,
+};
 pub use handler::{
     ApplyError, Consumer, Endpoint, FailedAttempt, Handler, Later, Response, call_handler,
 };

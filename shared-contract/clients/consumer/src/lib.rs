@@ -67,7 +67,7 @@ pub mod testing;
 pub mod types;
 
 use application_core::SendHandler;
-use application_core::inbox::ports::{Consumer as Identity, Received as Raw};
+use application_core::inbox::ports::{Consumer as Identity, DefaultGroup, Received as Raw};
 use contracts::{Check, Subscription};
 use countersign::Contract;
 use domain_core::identity::ConsumerId;
@@ -328,7 +328,8 @@ impl Consumer {
     }
 
     /// Creates the Kafka consumer for a topic, without connecting. Its group is `DATABASE.NAME` by
-    /// default, so two services that use the same consumer name each receive every event.
+    /// default, so two services that use the same consumer name each receive every event. It keeps
+    /// that group if the database is renamed.
     ///
     /// # Errors
     /// Lists every invalid handler and setting.
@@ -336,12 +337,24 @@ impl Consumer {
         mut self,
         mut topic: Configuration,
     ) -> Result<KafkaConsumer, ConfigurationError> {
-        topic.group.get_or_insert_with(|| format!("{}.{}", self.store.database(), self.name));
+        let default_group = topic.group.is_none().then(|| DefaultGroup {
+            consumer: self.name.clone(),
+            topic: topic.topic.clone(),
+            database: self.store.database(),
+            ending: format!(".{}", self.name),
+        });
+        if let Some(default) = &default_group {
+            topic.group = Some(default.to_string());
+        }
+
         let policy = self.policy.take();
         let connections = self.connections;
         let drain_timeout = self.drain_timeout;
         let Parts { identity, inbox, subscription } = self.into_parts()?;
         let mut consumer = KafkaConsumer::new(topic, identity, inbox.clone(), subscription)?;
+        if let Some(default) = default_group {
+            consumer = consumer.in_default_group(default);
+        }
         if let Some(timeout) = drain_timeout {
             consumer = consumer.with_drain_timeout(timeout);
         }

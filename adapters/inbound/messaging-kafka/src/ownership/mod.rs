@@ -20,7 +20,7 @@ use crate::time::Sleep;
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::chain;
 use application_core::inbox::ports::{
-    CopyRefusal, GroupCheck, GroupRole, GroupStore, RankedMember,
+    CopyRefusal, GroupCheck, GroupEntry, GroupRole, GroupStore, RankedMember,
 };
 use application_core::stop::{Stopped, with_stop};
 use application_core::store::StoreError;
@@ -158,7 +158,7 @@ impl Ownership<'_> {
     async fn try_admit(&mut self, survey: &mut GroupSurvey) -> Result<Admission, NotAdmitted> {
         let store = self.store;
         let configuration = &self.member.configuration;
-        let group = store.own_group(self.member.group()).await?;
+        let group = self.group().await?;
         self.probe.take_if(|(name, _)| *name != group);
 
         let (_, probe) = self.probe.get_or_insert_with(|| {
@@ -196,16 +196,31 @@ impl Ownership<'_> {
             rank = store.check_group(check).await?;
         }
 
-        match rank {
-            Some(rank) => Ok(Admission { group, cluster: view.cluster, rank }),
-            None => Err(match store.refusal().await? {
+        let Some(rank) = rank else {
+            return Err(match store.refusal().await? {
                 Some(refusal) => NotAdmitted::Copy(refusal),
                 None => NotAdmitted::Transient(format!("the owner of group {group} has changed")),
-            }),
+            });
+        };
+
+        if let Some(default) = &self.member.default_group
+            && store.enter_default_group(default, &group).await? == GroupEntry::Outdated
+        {
+            return Err(NotAdmitted::Transient(format!("the subscription has left group {group}")));
+        }
+        Ok(Admission { group, cluster: view.cluster, rank })
+    }
+
+    /// The group that the member must join now.
+    async fn group(&self) -> Result<String, StoreError> {
+        match &self.member.default_group {
+            Some(default) => self.store.default_group(default).await,
+            None => self.store.own_group(self.member.group()).await,
         }
     }
 
-    /// Returns when the database has lost the admission's rank, or has a better one.
+    /// Returns when the database has lost the admission's rank or has a better one, or when the
+    /// subscription has another group.
     async fn confirm(&self, admission: &Admission) {
         let mut changes = Changes::of(&*self.member.inbox);
         loop {
@@ -245,7 +260,7 @@ impl Ownership<'_> {
         }
     }
 
-    /// Whether the database's rank has changed.
+    /// Whether the database's rank or the subscription's group has changed.
     /// `None` if the request failed; the partitions report that outage.
     async fn is_revoked(
         &self,
@@ -258,7 +273,14 @@ impl Ownership<'_> {
             members,
             role: GroupRole::Member(admission.rank),
         };
-        let rank = self.store.check_group(check).await;
-        rank.ok().map(|rank| rank != Some(admission.rank))
+        if self.store.check_group(check).await.ok()? != Some(admission.rank) {
+            return Some(true);
+        }
+
+        // A process of 0.1.8 names the group after its own URL. Two groups would both deliver.
+        let Some(default) = &self.member.default_group else {
+            return Some(false);
+        };
+        Some(self.store.default_group(default).await.ok()? != admission.group)
     }
 }

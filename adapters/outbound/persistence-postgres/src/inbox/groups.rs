@@ -1,11 +1,14 @@
 //! Keeps a copy of the database, such as a restored backup, out of the original's Kafka consumer
-//! groups, where it would take the original's records (`R__5_copies.sql`). Also lists unserved
-//! subscriptions (`R__5_retirement.sql`).
+//! groups, where it would take the original's records (`R__5_copies.sql`). Also chooses each
+//! subscription's group (`R__5_groups.sql`), and lists unserved subscriptions
+//! (`R__5_retirement.sql`).
 
 use crate::PostgresStore;
 use crate::errors::Fault;
-use crate::store::Tx;
-use application_core::inbox::ports::{CopyRefusal, GroupCheck, GroupRole, GroupStore};
+use crate::store::{Statement, Tx};
+use application_core::inbox::ports::{
+    CopyRefusal, DefaultGroup, GroupCheck, GroupEntry, GroupRole, GroupStore,
+};
 use application_core::operator::ports::rows::Row as _;
 use application_core::store::StoreError;
 
@@ -14,6 +17,22 @@ impl GroupStore for PostgresStore {
     async fn own_group(&self, configured: &str) -> Result<String, StoreError> {
         let name = || sqlx::query("SELECT countersign.own_group($1) AS name").bind(configured);
         Ok(self.run_query(name).await?.scalar()?)
+    }
+
+    async fn default_group(&self, default: &DefaultGroup) -> Result<String, StoreError> {
+        let name = || query_about(default, "SELECT countersign.default_group($1, $2, $3, $4)");
+        Ok(self.run_query(name).await?.scalar()?)
+    }
+
+    async fn enter_default_group(
+        &self,
+        default: &DefaultGroup,
+        group: &str,
+    ) -> Result<GroupEntry, StoreError> {
+        let enter = "SELECT countersign.enter_default_group($1, $2, $3, $4, $5)";
+        let enter = || query_about(default, enter).bind(group);
+        let has_entered = self.run_query(enter).await?.scalar()?;
+        Ok(if has_entered { GroupEntry::Entered } else { GroupEntry::Outdated })
     }
 
     async fn unchecked_groups(&self, configured: &[String]) -> Result<Vec<String>, StoreError> {
@@ -121,6 +140,12 @@ impl PostgresStore {
         let rows = self.run_query(|| sqlx::query(list)).await?;
         Ok(rows.each(|row| Ok((row.get("consumer")?, row.count("records")?)))?)
     }
+}
+
+/// A statement whose first four parameters describe a subscription.
+fn query_about<'a>(default: &'a DefaultGroup, sql: &'static str) -> Statement<'a> {
+    let DefaultGroup { consumer, topic, database, ending } = default;
+    sqlx::query(sql).bind(consumer).bind(topic).bind(database).bind(ending)
 }
 
 async fn refusal(tx: &mut Tx) -> Result<Option<CopyRefusal>, Fault> {

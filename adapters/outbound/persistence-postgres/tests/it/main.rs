@@ -12,6 +12,7 @@ mod decisions;
 mod delivery_counts;
 mod depth;
 mod gate;
+mod groups;
 mod growth;
 mod inbox;
 mod interactions;

@@ -1,0 +1,118 @@
+//! The group of a subscription that sets none, as its URL, its database and its topic change.
+
+use crate::test_db::{Login, run};
+use application_core::inbox::ports::{DefaultGroup, GroupEntry, GroupStore as _};
+use outbound_persistence_postgres::PostgresStore;
+use sqlx::{AssertSqlSafe, Executor as _};
+use testkit::postgres;
+
+/// The statements with which a member of any release joins a group and attaches to topic `t`.
+fn join(group: &str) -> String {
+    format!(
+        "SET search_path = countersign;
+         SELECT check_group('{group}', 'cluster', '{{}}', '{{}}', NULL, true);
+         INSERT INTO inbox_subscription (consumer_id, topic, group_id) VALUES ('a', 't', '{group}')
+             ON CONFLICT (consumer_id, topic) DO UPDATE SET group_id = excluded.group_id;"
+    )
+}
+
+fn subscription(database: &str, topic: &str) -> DefaultGroup {
+    DefaultGroup {
+        consumer: "a".to_owned(),
+        topic: topic.to_owned(),
+        database: database.to_owned(),
+        ending: ".a".to_owned(),
+    }
+}
+
+/// The subscription first ran in `old.a`, and last ran with the name `shop` in its URL.
+#[test]
+fn only_a_copy_under_another_name_leaves_the_stored_group() {
+    const RESTART: &str = "UPDATE inbox_group SET instance = 'before', rank = NULL";
+    const RESTORE: &str = "UPDATE inbox_group SET instance = '0/1/2', joined_objects = '1/2'";
+
+    run(async |test_db| {
+        let store = test_db.store(Login::Consumer);
+        let mut owner = test_db.session(Login::Owner).await;
+        let inspected = format!(
+            "{RESTORE}; SELECT check_group('old.a', 'cluster', '{{}}', '{{}}', NULL, false)"
+        );
+        let claimed = format!(
+            "{RESTORE}; SELECT claim_groups(), check_group('old.a', 'cluster', NULL, NULL, NULL, false)"
+        );
+
+        for (situation, statements, database, topic, expected) in [
+            ("a rename", "", "new", "t", "old.a"),
+            ("a rename and a restart", RESTART, "new", "t", "old.a"),
+            ("a rename and another topic", "", "new", "u", "old.a"),
+            ("a restore under the same name", RESTORE, "shop", "t", "old.a"),
+            ("a restore under another name", RESTORE, "new", "t", "new.a"),
+            ("a copy that has inspected the group", &inspected, "new", "t", "new.a"),
+            ("a copy that has claimed the group", &claimed, "new", "t", "new.a"),
+            (
+                "a removed prefix",
+                "INSERT INTO inbox_group_prefix VALUES ('a', 'old')",
+                "new",
+                "t",
+                "new.a",
+            ),
+            ("a removed explicit group", &join("mine"), "new", "t", "new.a"),
+            ("another topic's explicit group", &join("team.a"), "new", "u", "new.a"),
+            ("a move by an earlier release", &join("other.a"), "new", "t", "other.a"),
+            ("a retirement", "SELECT retire_subscription('a', NULL)", "new", "t", "new.a"),
+        ] {
+            let reset = "TRUNCATE countersign.inbox_group, countersign.inbox_group_prefix";
+            owner.execute(AssertSqlSafe(format!("{reset}; {}", join("old.a")))).await.unwrap();
+            let entry = store.enter_default_group(&subscription("shop", "t"), "old.a").await;
+            assert_eq!(entry.unwrap(), GroupEntry::Entered);
+
+            owner.execute(AssertSqlSafe(statements)).await.unwrap();
+
+            let group = store.default_group(&subscription(database, topic)).await.unwrap();
+            assert_eq!(group, expected, "{situation}");
+        }
+    });
+}
+
+/// Two processes of a renamed snapshot reach it under different names.
+#[test]
+fn a_detached_database_takes_one_group_of_its_own_name() {
+    run(async |test_db| {
+        let store = test_db.store(Login::Consumer);
+        let mut owner = test_db.session(Login::Owner).await;
+        owner.execute(AssertSqlSafe(join("shop.a") + "SELECT detach_outbox()")).await.unwrap();
+        let id = test_db.store(Login::Owner).store_id().await.unwrap();
+
+        let mut entries = Vec::new();
+        for database in ["staging", "pooled"] {
+            let group = format!("{database}.a.{id}");
+            let rank = format!("SELECT check_group('{group}', 'cluster', NULL, NULL, NULL, true)");
+            owner.execute(AssertSqlSafe(rank)).await.unwrap();
+            let entry = store.enter_default_group(&subscription(database, "t"), &group).await;
+            entries.push(entry.unwrap());
+        }
+
+        assert_eq!(entries, [GroupEntry::Entered, GroupEntry::Outdated]);
+        let group = store.default_group(&subscription("pooled", "t")).await.unwrap();
+        assert_eq!(group, format!("staging.a.{id}"));
+    });
+}
+
+#[tokio::test]
+async fn the_migration_tells_a_database_of_0_1_8_from_its_copy() {
+    let server = postgres::server();
+    let [original, copy] = ["original", "copy"].map(testkit::unique_name);
+    postgres::create_empty(&original).await;
+    for statements in [include_str!("../../packaged/0065.sql"), &join("shop.a")] {
+        postgres::execute(&postgres::url(&server, &original), statements).await;
+    }
+    postgres::create(&server, &copy, &original).await;
+
+    for (database, expected) in [(original, "shop.a"), (copy, "new.a")] {
+        let store = PostgresStore::new(postgres::url(&server, &database).parse().unwrap(), 1);
+        store.migrate().await.unwrap();
+
+        assert_eq!(store.default_group(&subscription("new", "t")).await.unwrap(), expected);
+        postgres::drop_database(&database).await;
+    }
+}

@@ -1,6 +1,6 @@
 //! The memory of `countersign serve` during a backlog, and its cost while idle.
-//! `cargo xtask bench memory` runs it; name any of `backlog`, `relay`, `drain`, `fetch`, `idle` and
-//! `blocked` after `--` to run only those.
+//! `cargo xtask bench memory` runs it; name any of `backlog`, `relay`, `drain`, `busy`, `fetch`,
+//! `idle` and `blocked` after `--` to run only those.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use testkit::report::Report;
 use testkit::service::app::{Serving, TestApp};
-use testkit::service::backlog::{Backlog, app, database_load, fetch_ratio};
+use testkit::service::backlog::{Backlog, app, database_load, fetch_ratio, fetches_behind_backlog};
 use testkit::service::billing::{await_row_count, query_column};
 use testkit::service::receiver::Receiver;
 use testkit::wait::pass;
@@ -25,7 +25,7 @@ async fn main() {
     let runs = |part: &str| named.is_empty() || named.iter().any(|word| word == part);
     let mut report = Report::default();
     if std::env::args().any(|argument| argument == "--quick") {
-        drain(&mut report, "drain", 0, 100).await;
+        drain(&mut report, "drain", 0, &Backlog::new("key", 0..12, 100)).await;
         return report.write("memory");
     }
 
@@ -50,9 +50,22 @@ async fn main() {
         report.value("relay_1_mb_events_300_partitions", relay().await, "MiB");
     }
     if runs("drain") {
-        let alone = drain(&mut report, "drain", 0, 3_000).await;
-        let beside = drain(&mut report, "drain_beside_5_dead_receivers", 5, 3_000).await;
+        let backlog = Backlog::new("key", 0..12, 3_000);
+        let alone = drain(&mut report, "drain", 0, &backlog).await;
+        let beside = drain(&mut report, "drain_beside_5_dead_receivers", 5, &backlog).await;
         report.ratio("drain_beside_vs_alone", beside / alone);
+    }
+
+    if runs("busy") {
+        let backlog =
+            Backlog { keys: 1_200, compression: "zstd", ..Backlog::new("key", 0..1, 72_000) };
+        drain(&mut report, "drain_1_zstd_partition", 0, &backlog).await;
+
+        for compression in ["zstd", "lz4", "none"] {
+            let fetches =
+                fetches_behind_backlog(compression, &Backlog::new("late", 1..24, 1)).await;
+            report.value(&format!("wait_behind_{compression}_backlog"), fetches as f64, "fetches");
+        }
     }
 
     if runs("fetch") {
@@ -150,20 +163,19 @@ async fn relay() -> f64 {
     peak.mib()
 }
 
-/// Starts on a backlog of this many records in each of 12 partitions.
-/// Returns the healthy receiver's rate.
-async fn drain(report: &mut Report, name: &str, dead: usize, records: usize) -> f64 {
+/// Starts on a backlog in a topic of 12 partitions. Returns the healthy receiver's rate.
+async fn drain(report: &mut Report, name: &str, dead: usize, backlog: &Backlog) -> f64 {
     let (receiver, mut addresses) = (Receiver::start(Duration::ZERO), dead_receivers(dead));
     addresses.push(receiver.address);
     let app = app(12, &addresses, "", "").await;
-    Backlog::new("key", 0..12, records).write(&app);
+    backlog.write(&app);
     let serving = app.serve();
     let peak = AnonymousPeak::watch(&serving);
 
     // Timing from the first request would leave out the records that are decoded ahead of it.
     serving.logged(&format!("subscription=\"s{dead}\"}}: partitions assigned")).await;
     let start = std::time::Instant::now();
-    receiver.accepts(12 * records).await;
+    receiver.accepts(backlog.partitions.len() * backlog.records).await;
     receiver.assert_each_once_in_order();
 
     let requests = receiver.requests();

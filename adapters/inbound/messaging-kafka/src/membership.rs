@@ -59,7 +59,7 @@ impl Context for Membership {
 }
 
 impl Membership {
-    fn begin(&self, partition: i32) {
+    fn begin(&self, partition: i32, first: Offset) {
         let Some(client) = self.client.get().and_then(Weak::upgrade) else {
             // The client is being closed.
             return;
@@ -68,7 +68,7 @@ impl Membership {
         let grant = self.shared.ownership().assign(partition);
         self.shared.status.assigned(partition);
         let ready = Arc::default();
-        let buffer = self.prefetcher.add(&client, grant, &ready);
+        let buffer = self.prefetcher.add(&client, grant, first, &ready);
         let worker = Worker::start(&self.runtime, Arc::clone(&self.shared), grant, buffer, ready);
         lock(&self.workers).insert(partition, worker);
     }
@@ -304,8 +304,8 @@ impl ConsumerContext for Membership {
             self.shared.consume.observer.rebalanced();
             tracing::info!(partitions = ?numbers, "partitions assigned");
             self.seek(client, partitions);
-            for partition in numbers {
-                self.begin(partition);
+            for element in partitions.elements() {
+                self.begin(element.partition(), element.offset());
             }
 
             if cooperative {

@@ -83,9 +83,11 @@ impl Member {
         config.set("statistics.interval.ms", "5000");
         // librdkafka requires that a fetch is no smaller than `message.max.bytes`, which limits
         // only producers.
-        for limit in ["fetch.max.bytes", "fetch.message.max.bytes", "message.max.bytes"] {
+        for limit in ["fetch.message.max.bytes", "message.max.bytes"] {
             config.set(limit, share.fetch_bytes().to_string());
         }
+        // One partition's backlog leaves an eighth more for the new records of the others.
+        config.set("fetch.max.bytes", (share.fetch_bytes() / 8 * 9).to_string());
 
         // The client backs off at this limit, so a single response should stay below it.
         config.set("queued.max.messages.kbytes", (2 * share.fetch_bytes() / 1_024).to_string());

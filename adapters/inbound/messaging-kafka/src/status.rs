@@ -198,6 +198,11 @@ impl ConsumerStatus {
         };
     }
 
+    /// The first offset of the partition's oldest open transaction, at the last statistics report.
+    pub(crate) fn open_transaction(&self, partition: i32) -> Option<i64> {
+        self.state().open_transactions.get(&partition).copied()
+    }
+
     /// The partitions that it owns now.
     pub fn partitions(&self) -> Vec<i32> {
         self.state().partitions.keys().copied().collect()

@@ -169,6 +169,14 @@ impl ClientWatch {
         state.foreign_at.is_some() || state.failing.is_some()
     }
 
+    /// The address of a partition's leader in the latest metadata.
+    pub fn leader(&self, topic: &str, partition: i32) -> Option<String> {
+        let state = lock(&self.state);
+        let mut leaders = state.leaders.get(topic)?.iter();
+        let (address, _) = leaders.find(|(_, partitions)| partitions.contains(&partition))?;
+        Some(address.clone())
+    }
+
     /// The cluster's id, for a client that has just had an answer.
     /// Blocks until the listed brokers have answered once.
     ///

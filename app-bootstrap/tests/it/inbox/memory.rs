@@ -5,7 +5,7 @@ use crate::app::TestApp;
 use crate::receiver::Receiver;
 use crate::status::await_status_problems;
 use std::time::Duration;
-use testkit::service::backlog::{Backlog, app, database_load};
+use testkit::service::backlog::{Backlog, app, database_load, fetches_behind_backlog};
 use testkit::service::billing::{await_row_count, query_column};
 
 /// About 100 records.
@@ -82,6 +82,34 @@ async fn a_slow_receiver_with_sixty_partitions_raises_no_alert() {
     assert_eq!(serving.warnings(), "");
 
     await_status_problems(&app, &[]).await;
+}
+
+/// Small records fit beside the backlog in one response.
+fn small_records() -> Backlog {
+    Backlog::new("late", 1..24, 1)
+}
+
+/// These do not, so the backlog's partition must be paused.
+fn large_records() -> Backlog {
+    Backlog { bytes: 200_000, ..Backlog::new("late", 1..3, 1) }
+}
+
+async fn assert_not_starved(compression: &'static str, late: Backlog) {
+    let fetches = fetches_behind_backlog(compression, &late).await;
+    assert!(fetches <= 5, "{compression}, {} bytes: {fetches} fetches", late.bytes);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_compressed_backlog_does_not_starve_other_partitions() {
+    assert_not_starved("zstd", large_records()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_codec_lets_a_backlog_starve_other_partitions() {
+    for compression in ["none", "gzip", "snappy", "lz4", "zstd"] {
+        assert_not_starved(compression, small_records()).await;
+        assert_not_starved(compression, large_records()).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,9 +14,9 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// The protocol's API keys.
 pub const PRODUCE: i16 = 0;
+pub const FETCH: i16 = 1;
 pub const METADATA: i16 = 3;
 pub const DESCRIBE_CONFIGS: i16 = 32;
-const FETCH: i16 = 1;
 const API_VERSIONS: i16 = 18;
 const HOST: &[u8] = b"127.0.0.1";
 
@@ -32,6 +32,8 @@ pub struct Gateway {
     advertised: Ports,
     edit: Mutex<Edit>,
     login_delay: Mutex<Duration>,
+    /// The time that a mebibyte of responses takes.
+    transfer_time: Mutex<Duration>,
 }
 
 impl Gateway {
@@ -60,6 +62,7 @@ impl Gateway {
             advertised,
             edit: Mutex::new(Box::new(|_, _| {})),
             login_delay: Mutex::default(),
+            transfer_time: Mutex::default(),
         });
         let shared = Arc::clone(&gateway);
         tokio::spawn(async move {
@@ -83,6 +86,11 @@ impl Gateway {
     /// Delays the handshake of every later connection, as a slow authentication service does.
     pub fn delay_logins(&self, delay: Duration) {
         *self.login_delay.lock().unwrap() = delay;
+    }
+
+    /// Delays every later response by this much per mebibyte, as a slow link does.
+    pub fn slow_down(&self, transfer_time: Duration) {
+        *self.transfer_time.lock().unwrap() = transfer_time;
     }
 
     /// Removes the brokers from every Metadata response, until the next edit.
@@ -145,6 +153,12 @@ impl Gateway {
                     for (own, advertised) in &*self.advertised.lock().unwrap() {
                         replace(&mut response, &endpoint(*own), &endpoint(*advertised));
                     }
+                }
+
+                let mebibytes = response.len() as f64 / f64::from(1 << 20);
+                let delay = self.transfer_time.lock().unwrap().mul_f64(mebibytes);
+                if !delay.is_zero() {
+                    crate::wait::pass(delay).await;
                 }
 
                 self.edit.lock().unwrap()(key, &mut response);

@@ -3,15 +3,18 @@
 use super::app::{LIMIT, TestApp};
 use super::billing::query_column;
 use super::receiver::Receiver;
-use crate::kafka::gateway::Gateway;
-use crate::wait::pass;
+use crate::kafka::gateway::{FETCH, Gateway, find};
+use crate::wait::{eventually, pass};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+
+/// A response without records lists the partitions in fewer bytes.
+const EMPTY_FETCH_BYTES: usize = 4_000;
 
 /// Subscribes `s0`, `s1` and so on, one for each receiver.
 /// `kafka` and `each` are further settings of those tables.
@@ -87,8 +90,6 @@ impl Backlog {
 /// Delivers a backlog of small records from one of 60 partitions. Returns the bytes that the
 /// subscription fetched, as a multiple of a plain consumer's, and the peak memory in MiB.
 pub async fn fetch_ratio(records: usize, compression: &'static str) -> (f64, f64) {
-    /// The API key of Fetch.
-    const FETCH: i16 = 1;
     let receiver = Receiver::start(Duration::ZERO);
     let app = app(60, &[receiver.address], "", "").await;
     Backlog { bytes: 160, compression, ..Backlog::new("key", 0..1, records) }.write(&app);
@@ -96,9 +97,8 @@ pub async fn fetch_ratio(records: usize, compression: &'static str) -> (f64, f64
     let (gateway, fetched) = (Gateway::to(&app.brokers).await, Arc::new(AtomicUsize::new(0)));
     let counter = Arc::clone(&fetched);
     gateway.edit(move |key, response| {
-        // A response without records lists the partitions in under 4 kB. Their number depends only
-        // on the run's duration.
-        if key == FETCH && response.len() > 4_000 {
+        // The number of responses without records depends only on the run's duration.
+        if key == FETCH && response.len() > EMPTY_FETCH_BYTES {
             counter.fetch_add(response.len(), Relaxed);
         }
     });
@@ -118,6 +118,56 @@ pub async fn fetch_ratio(records: usize, compression: &'static str) -> (f64, f64
 
     receiver.assert_each_once_in_order();
     (fetched.load(Relaxed) as f64 / plain as f64, serving.peak_memory())
+}
+
+/// Reads a backlog in the first of 24 partitions over a slow link, and meanwhile writes `late`
+/// to others, uncompressed. Returns the number of fetches with records until its last one has
+/// arrived, including the fetch in flight. `late` must be larger than an empty response.
+pub async fn fetches_behind_backlog(compression: &'static str, late: &Backlog) -> usize {
+    const BACKLOG_RECORDS: usize = 600;
+    const TRANSFER_TIME: Duration = Duration::from_millis(500);
+    let receiver = Receiver::start(Duration::ZERO);
+    let app = app(24, &[receiver.address], "", "").await;
+    Backlog { bytes: 200_000, compression, ..Backlog::new("key", 0..1, BACKLOG_RECORDS) }
+        .write(&app);
+
+    // Whether each response with records has a late one.
+    let responses = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&responses);
+    let gateway = Gateway::to(&app.brokers).await;
+    // At first it is slower still, so that most of the backlog remains after the late records.
+    gateway.slow_down(4 * TRANSFER_TIME);
+    let late_key = format!("{}-", late.prefix);
+    gateway.edit(move |key, response| {
+        if key == FETCH && response.len() > EMPTY_FETCH_BYTES {
+            seen.lock().unwrap().push(find(response, late_key.as_bytes()).is_some());
+        }
+    });
+
+    app.edit(&app.brokers, &gateway.address.to_string());
+    let _serving = app.serve();
+    eventually("the backlog is being fetched", async || {
+        (!responses.lock().unwrap().is_empty()).then_some(())
+    })
+    .await;
+
+    late.write(&app);
+    let before = responses.lock().unwrap().len();
+    gateway.slow_down(TRANSFER_TIME);
+    eventually("the late records are delivered", async || {
+        let requests = receiver.requests();
+        let arrived = requests.iter().filter(|request| request.aggregate.starts_with(late.prefix));
+        (arrived.count() == late.partitions.len() * late.records).then_some(())
+    })
+    .await;
+
+    let last = responses.lock().unwrap().iter().rposition(|is_late| *is_late).unwrap();
+
+    // A pause must neither skip nor repeat a record of the backlog.
+    gateway.slow_down(Duration::ZERO);
+    receiver.accepts(BACKLOG_RECORDS + late.partitions.len() * late.records).await;
+    receiver.assert_each_once_in_order();
+    (last + 1).saturating_sub(before)
 }
 
 fn read_first_partition(broker: &str, topic: &str, records: usize) {

@@ -12,6 +12,7 @@
 mod buffer;
 mod pool;
 mod prefetch;
+mod rotation;
 mod turns;
 
 pub(crate) use buffer::Buffer;

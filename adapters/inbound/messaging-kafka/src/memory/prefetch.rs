@@ -3,7 +3,8 @@
 //!
 //! All partitions share that queue, so the client stops fetching whenever this thread falls behind.
 //! Pausing keeps a blocked partition from filling it. Paused partitions take *turns*: each resumes
-//! with an allowance of bytes, which `turns` assigns.
+//! with an allowance of bytes, which `turns` assigns. A partition is also paused while its backlog
+//! keeps others waiting, which `rotation` decides.
 //!
 //! Invariant: one thread reads the queue, and never waits for a handler. A paused partition resumes
 //! with a seek to the first record that was dropped, and the client's own position means nothing
@@ -11,6 +12,7 @@
 
 use super::Wakeup;
 use super::buffer::Buffer;
+use super::rotation::Rotation;
 use super::turns::{self, Usage};
 use crate::record::copy;
 use crate::shared::Shared;
@@ -21,6 +23,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use rdkafka::{Offset, TopicPartitionList};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -50,6 +53,7 @@ pub(crate) struct Prefetcher<C: Context> {
 struct Assignment<C: Context> {
     queue: FetchQueue<C>,
     partitions: Vec<Partition>,
+    rotation: Rotation,
 }
 
 struct Partition {
@@ -57,6 +61,11 @@ struct Partition {
     buffer: Arc<Mutex<Buffer>>,
     /// Wakes the partition's worker, which takes the records from `buffer`.
     ready: Arc<Notify>,
+    /// The client fetches no earlier offset. This stands in for its position, which is unknown from
+    /// an assignment or a seek until the next record.
+    first_offset: i64,
+    /// The last record that was buffered since then.
+    last_buffered: Option<Position>,
     /// When the partition's turn began.
     /// Its allowance stays reserved until it pauses or `RESERVATION` has passed.
     resumed_at: Option<Instant>,
@@ -78,18 +87,20 @@ impl<C: Context> Prefetcher<C> {
         Self { assignment: Mutex::default(), wakeup, stopped: AtomicBool::new(false) }
     }
 
-    /// Starts to fill a buffer for a partition. `ready` is notified when its records may be used.
+    /// Starts to fill a buffer for a partition that is assigned at `first`.
+    /// `ready` is notified when its records may be used.
     pub(crate) fn add(
         &self,
         client: &Arc<BaseConsumer<C>>,
         grant: Grant,
+        first: Offset,
         ready: &Arc<Notify>,
     ) -> Arc<Mutex<Buffer>> {
         let mut assignment = lock(&self.assignment);
-        let Assignment { queue, partitions } = assignment.get_or_insert_with(|| {
+        let Assignment { queue, partitions, .. } = assignment.get_or_insert_with(|| {
             let wakeup = self.wakeup.clone();
             let queue = FetchQueue::new(Arc::clone(client), move || wakeup.wake());
-            Assignment { queue, partitions: Vec::new() }
+            Assignment { queue, partitions: Vec::new(), rotation: Rotation::default() }
         });
 
         let shared = client.context().shared();
@@ -106,6 +117,12 @@ impl<C: Context> Prefetcher<C> {
             grant,
             buffer: Arc::clone(&buffer),
             ready: Arc::clone(ready),
+            first_offset: match first {
+                Offset::Offset(offset) => offset,
+                Offset::End => i64::MAX,
+                _ => 0,
+            },
+            last_buffered: None,
             resumed_at: None,
             errors: Vec::new(),
         });
@@ -115,7 +132,7 @@ impl<C: Context> Prefetcher<C> {
     pub(crate) fn remove(&self, client: &BaseConsumer<C>, number: i32) {
         let shared = client.context().shared();
         let mut assignment = lock(&self.assignment);
-        let Some(Assignment { queue, partitions }) = &mut *assignment else {
+        let Some(Assignment { queue, partitions, .. }) = &mut *assignment else {
             return;
         };
 
@@ -152,13 +169,13 @@ impl<C: Context> Prefetcher<C> {
                 swept_at = Instant::now();
             }
 
-            if let Some(Assignment { queue, partitions }) = &mut *lock(&self.assignment) {
+            if let Some(assignment) = &mut *lock(&self.assignment) {
                 if is_sweep_due {
-                    pass_markers(client, partitions);
+                    pass_markers(client, &assignment.partitions);
                 }
 
                 // A failed round may have dropped records, so no later record must be buffered.
-                if let Err(error) = serve(client, queue, partitions) {
+                if let Err(error) = serve(client, assignment) {
                     if !shared.session.is_ended() {
                         tracing::info!(%error, "cannot pause or rewind a partition; resuming from the saved offsets");
                     }
@@ -173,22 +190,20 @@ impl<C: Context> Prefetcher<C> {
 /// Runs one round: trims the buffers if memory is short, empties stuck ones, resumes the partitions
 /// whose turn has come, and copies queued records into the buffers. `turn` is one partition's
 /// allowance in bytes.
-fn serve<C: Context>(
-    client: &BaseConsumer<C>,
-    queue: &FetchQueue<C>,
-    partitions: &mut [Partition],
-) -> KafkaResult<()> {
+fn serve<C: Context>(client: &BaseConsumer<C>, assignment: &mut Assignment<C>) -> KafkaResult<()> {
+    let Assignment { partitions, rotation, .. } = assignment;
     let limit = client.context().shared().share.prefetched();
     let backlogs = partitions.iter().filter(|partition| partition.has_backlog()).count();
     let turn = turns::size(limit, backlogs);
 
-    let mut usage: Vec<_> = partitions.iter_mut().map(|partition| partition.usage(turn)).collect();
+    let mut usage: Vec<_> =
+        partitions.iter_mut().map(|partition| partition.usage(turn, rotation)).collect();
     if turns::is_short(limit, turn, &usage) {
         for (partition, usage) in partitions.iter_mut().zip(&mut usage) {
             let dropped = lock(&partition.buffer).truncate(turn);
             if let Some(first) = dropped {
                 partition.pause(client, first)?;
-                *usage = partition.usage(turn);
+                *usage = partition.usage(turn, rotation);
             }
         }
     }
@@ -208,28 +223,81 @@ fn serve<C: Context>(
 
     for index in changes.resume {
         partitions[index].resume(client)?;
+        rotation.resumed(partitions[index].grant.partition, Instant::now());
     }
 
-    distribute(client, queue, partitions, turn, changes.free)
+    let is_emptied = distribute(client, assignment, turn, changes.free)? < CHUNK;
+    if is_emptied {
+        rotate(client, assignment)?;
+    }
+
+    let may_resume = assignment.rotation.end_wait(Instant::now());
+    if may_resume || !is_emptied {
+        client.context().shared().prefetcher.wake();
+    }
+    Ok(())
+}
+
+/// Pauses the partitions that keep others out of the responses. The queue must have been emptied,
+/// so that each partition's position is that of its next fetch.
+fn rotate<C: Context>(client: &BaseConsumer<C>, assignment: &mut Assignment<C>) -> KafkaResult<()> {
+    let shared = client.context().shared();
+    let Assignment { queue, partitions, rotation } = assignment;
+    if !rotation.is_check_due(shared.share.fetch_bytes()) {
+        return Ok(());
+    }
+    let Ok(positions) = client.position() else {
+        return Ok(());
+    };
+
+    let mut behind = BTreeMap::<_, Vec<_>>::new();
+    for partition in partitions.iter().filter(|partition| !lock(&partition.buffer).is_paused()) {
+        let number = partition.grant.partition;
+        let Some(log) = queue.watermarks(&shared.topic, number) else {
+            continue;
+        };
+
+        let next = position_in(&positions, shared, number)
+            .unwrap_or(partition.first_offset.max(log.start));
+        let is_blocked = shared.status.open_transaction(number).is_some_and(|first| first <= next);
+        if next < log.end && !is_blocked {
+            behind.entry(shared.watch.leader(&shared.topic, number)).or_default().push(number);
+        }
+    }
+
+    let yielding = rotation.check(behind.values(), Instant::now());
+    for partition in partitions {
+        if yielding.contains(&partition.grant.partition)
+            && let Some(last) = partition.last_buffered
+        {
+            partition.pause(client, last.after())?;
+        }
+    }
+    Ok(())
+}
+
+/// The offset after the last record or transaction marker that was taken from the queue.
+fn position_in(positions: &TopicPartitionList, shared: &Shared, partition: i32) -> Option<i64> {
+    match positions.find_partition(&shared.topic, partition)?.offset() {
+        Offset::Offset(next) => Some(next),
+        _ => None,
+    }
 }
 
 /// Copies queued records into their partitions' buffers, and drops those of paused partitions.
-/// `free` is the number of bytes that may be added beyond the reserved turns.
+/// `free` is the number of bytes that may be added beyond the reserved turns. Returns the number of
+/// records and errors that it took from the queue.
 fn distribute<C: Context>(
     client: &BaseConsumer<C>,
-    queue: &FetchQueue<C>,
-    partitions: &mut [Partition],
+    assignment: &mut Assignment<C>,
     turn: usize,
     mut free: usize,
-) -> KafkaResult<()> {
+) -> KafkaResult<usize> {
     let shared = client.context().shared();
+    let Assignment { queue, partitions, rotation } = assignment;
     let limit = shared.share.prefetched();
 
     let fetched: Vec<_> = std::iter::from_fn(|| queue.poll()).take(CHUNK).collect();
-    if fetched.len() == CHUNK {
-        shared.prefetcher.wake();
-    }
-
     for run in fetched.chunk_by(are_records_of_one_partition) {
         let number = run[0].partition();
         let Some(partition) =
@@ -248,9 +316,10 @@ fn distribute<C: Context>(
             let room = (reserved + turns::spare(limit, free)).max(rest_of_turn.min(free));
             let added = partition.fill(client, run.iter().flat_map(Fetched::message), room)?;
             free = free.saturating_sub(added.saturating_sub(reserved));
+            rotation.fetched(number, added, Instant::now());
         }
     }
-    Ok(())
+    Ok(fetched.len())
 }
 
 fn are_records_of_one_partition(first: &Fetched<'_>, second: &Fetched<'_>) -> bool {
@@ -274,8 +343,7 @@ fn pass_markers<C: Context>(client: &BaseConsumer<C>, partitions: &[Partition]) 
             && !buffer.is_paused()
             && !shared.status.is_truncated(grant.partition)
             && shared.ownership().next(grant.partition) >= buffer.taken_to
-            && let Some(found) = positions.find_partition(&shared.topic, grant.partition)
-            && let Offset::Offset(next) = found.offset()
+            && let Some(next) = position_in(&positions, shared, grant.partition)
         {
             shared.ownership().pass(*grant, next);
         }
@@ -288,15 +356,17 @@ impl Partition {
         self.resumed_at.is_some() || buffer.is_paused() || !buffer.is_empty()
     }
 
-    fn usage(&mut self, turn: usize) -> Usage {
+    /// A partition that yields asks for no turn.
+    fn usage(&mut self, turn: usize, rotation: &Rotation) -> Usage {
+        let may_resume = !rotation.is_yielding(self.grant.partition);
         self.resumed_at.take_if(|at| at.elapsed() > RESERVATION);
         let buffer = lock(&self.buffer);
         let is_unused = buffer.used_at.is_some_and(|at| at.elapsed() > STUCK_AFTER);
         Usage {
             bytes: buffer.bytes.max(self.resumed_at.map_or(0, |_| turn)),
-            is_paused: buffer.is_paused(),
+            is_paused: buffer.is_paused() && may_resume,
             is_stuck: is_unused && buffer.bytes > 0 && buffer.out_of_range.is_none(),
-            starving_since: buffer.starving_since,
+            starving_since: buffer.starving_since.filter(|_| may_resume),
         }
     }
 
@@ -338,6 +408,7 @@ impl Partition {
             let ticket = shared.session.request_check(&self.ready, may_filter);
             for (record, position) in records {
                 buffer.push(record, position, ticket, may_filter);
+                self.last_buffered = Some(position);
             }
         }
         Ok(bytes)
@@ -397,6 +468,9 @@ impl Partition {
 
         client.resume(&self.list(shared))?;
         next.seek(client, &shared.topic, self.grant.partition)?;
+        self.first_offset = next.offset();
+        self.last_buffered = None;
+
         let mut buffer = lock(&self.buffer);
         (buffer.paused_at, buffer.starving_since, self.resumed_at) =
             (None, None, Some(Instant::now()));

@@ -12,6 +12,7 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use std::collections::BTreeMap;
 use std::ffi::{CString, c_void};
 use std::marker::PhantomData;
+use std::ops::Range;
 use std::ptr::null_mut;
 use std::sync::Arc;
 
@@ -83,6 +84,27 @@ impl<C: ConsumerContext> FetchQueue<C> {
     /// Stops receiving a partition's records. Those that have arrived stay in the queue.
     pub fn remove(&mut self, partition: i32) {
         self.partitions.remove(&partition);
+    }
+
+    /// A partition's first offset and high watermark, from the latest response to a fetch of it.
+    /// That need not have had room for its records.
+    pub fn watermarks(&self, topic: &str, partition: i32) -> Option<Range<i64>> {
+        let topic = CString::new(topic).ok()?;
+        let client = self.consumer.client().native_ptr();
+        let (mut start, mut end) = (-1, -1);
+
+        // SAFETY: the client is alive, the name is NUL-terminated, and both offsets are writable.
+        // The call leaves them unchanged if it fails.
+        unsafe {
+            rd_kafka_get_watermark_offsets(
+                client,
+                topic.as_ptr(),
+                partition,
+                &raw mut start,
+                &raw mut end,
+            );
+        }
+        (end >= 0).then_some(start..end)
     }
 
     /// Takes the next record or error without waiting. The consumer's context also receives each

@@ -26,6 +26,17 @@ impl Position {
         MessageRef::of(message).position()
     }
 
+    /// The record's offset.
+    pub fn offset(self) -> i64 {
+        self.offset
+    }
+
+    /// The position just after the record.
+    #[must_use]
+    pub fn after(self) -> Self {
+        Self { offset: self.offset + 1, ..self }
+    }
+
     /// Makes this the next record that the consumer returns for a partition.
     ///
     /// # Errors

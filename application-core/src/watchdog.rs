@@ -119,14 +119,26 @@ impl Liveness {
 
     /// Awaits a step that has no time limit.
     pub async fn unwatched<T>(&self, step: impl Future<Output = T>) -> T {
-        self.0.unwatched_steps.fetch_add(1, Relaxed);
-        let _step = UnwatchedStep(self);
+        let _step = UnwatchedStep::start(self);
         step.await
+    }
+
+    /// Like [`Self::unwatched`], for a step that blocks its thread.
+    pub fn unwatched_blocking<T>(&self, step: impl FnOnce() -> T) -> T {
+        let _step = UnwatchedStep::start(self);
+        step()
     }
 
     /// Selects the longer limit, for a task that waits for the broker or has long transactions.
     pub fn allow_long_calls(&self) {
         self.0.has_long_calls.store(true, Relaxed);
+    }
+}
+
+impl<'a> UnwatchedStep<'a> {
+    fn start(liveness: &'a Liveness) -> Self {
+        liveness.0.unwatched_steps.fetch_add(1, Relaxed);
+        Self(liveness)
     }
 }
 

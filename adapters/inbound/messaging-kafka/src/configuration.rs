@@ -100,7 +100,8 @@ impl Configuration {
             // `Options::session_timeout` overrides it.
             .set("session.timeout.ms", "10000")
             .set("heartbeat.interval.ms", "2000")
-            // The polling thread runs no handlers, so exceeding this means that it has hung.
+            // This bounds a rebalance. The prefetcher's polls reset the timer too, so it takes the
+            // partitions of a hung polling thread only once `poll_loop` has stopped the prefetcher.
             .set("max.poll.interval.ms", "120000")
             // The client's prefetch limits. A group member fits them to its memory share.
             .set("queued.min.messages", "5000")

@@ -3,7 +3,7 @@
 //! a *stamp* with the topic id, so that it is ignored if the topic is recreated. Ending the
 //! *session* makes the consumer rejoin with a new client.
 //!
-//! Invariant: everything here runs on the polling thread. A partition is given to the
+//! Invariant: everything here but `abandon` runs on the polling thread. A partition is given to the
 //! prefetcher before its first record is fetched. A revoked partition gets a grace period to finish
 //! its batch, and later progress changes no offset.
 
@@ -14,6 +14,7 @@ use crate::partition::Worker;
 use crate::shared::Shared;
 use crate::sync::lock;
 use application_core::inbox::ports::AssignedPartition;
+use application_core::watchdog::Liveness;
 use library_kafka::{Throttle, provider_refusal};
 use rdkafka::client::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
@@ -24,6 +25,7 @@ use rdkafka::statistics::Statistics;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use rdkafka::types::{RDKafkaErrorCode as Code, RDKafkaRespErr};
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
@@ -50,6 +52,10 @@ pub(crate) struct Membership {
     pub(crate) client: OnceLock<Weak<Client>>,
     pub(crate) workers: Mutex<BTreeMap<i32, Worker>>,
     pub(crate) prefetcher: Prefetcher<Self>,
+    /// Shows that the polling thread is running.
+    pub(crate) liveness: Liveness,
+    /// Set once that thread has hung. If it continues after all, another member has its partitions.
+    pub(crate) abandoned: AtomicBool,
 }
 
 impl Context for Membership {
@@ -59,8 +65,27 @@ impl Context for Membership {
 }
 
 impl Membership {
+    /// Stops all work of a member whose polling thread has hung. The client is then no longer
+    /// polled, and leaves its group after `max.poll.interval.ms`.
+    pub(crate) fn abandon(&self) {
+        self.abandoned.store(true, Ordering::Release);
+        self.shared.session.end();
+        self.prefetcher.stop();
+        lock(&self.workers).values().for_each(Worker::abort);
+
+        let status = &self.shared.status;
+        for partition in status.partitions() {
+            status.revoked(partition);
+        }
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.abandoned.load(Ordering::Acquire)
+    }
+
     fn begin(&self, partition: i32, first: Offset) {
-        let Some(client) = self.client.get().and_then(Weak::upgrade) else {
+        let client = self.client.get().and_then(Weak::upgrade);
+        let Some(client) = client.filter(|_| !self.is_abandoned()) else {
             // The client is being closed.
             return;
         };
@@ -96,10 +121,10 @@ impl Membership {
         let revoked: Vec<_> =
             revoked.into_iter().map(|(partition, worker)| (partition, worker.stop())).collect();
         for (_, stopping) in &revoked {
-            stopping.wait(until);
+            self.liveness.unwatched_blocking(|| stopping.wait(until));
         }
 
-        if !lost {
+        if !lost && !self.is_abandoned() {
             if checkpoints.is_some_and(|checkpoints| checkpoints.is_behind(&self.shared.ownership))
             {
                 let shared = Arc::clone(&self.shared);
@@ -108,7 +133,8 @@ impl Membership {
             // A synchronous commit can block for minutes.
             // Closing the client waits for an asynchronous one.
             let is_closing = self.shared.session.is_ended() || self.shared.watch.is_lost();
-            self.commit(client, if is_closing { CommitMode::Async } else { CommitMode::Sync });
+            let mode = if is_closing { CommitMode::Async } else { CommitMode::Sync };
+            self.liveness.unwatched_blocking(|| self.commit(client, mode));
         }
 
         for (partition, _) in revoked {
@@ -117,14 +143,18 @@ impl Membership {
                 checkpoints.revoke(partition);
             }
             self.shared.ownership().revoke(partition);
-            self.shared.status.revoked(partition);
+            // The consumer may be running again, with the same status.
+            if !self.is_abandoned() {
+                self.shared.status.revoked(partition);
+            }
+            self.liveness.stamp();
         }
     }
 
     /// Commits every offset that has advanced.
     pub(crate) fn commit(&self, client: &Client, mode: CommitMode) {
         let due = self.shared.committable().take();
-        if due.is_empty() || self.shared.watch.is_foreign(client.client()) {
+        if due.is_empty() || self.is_abandoned() || self.shared.watch.is_foreign(client.client()) {
             return;
         }
 
@@ -166,6 +196,7 @@ impl Membership {
             }
 
             let asked = client.committed_offsets(partitions.clone(), Duration::from_secs(5));
+            self.liveness.stamp();
             match asked {
                 _ if self.shared.watch.is_foreign(client.client()) => {
                     return self.shared.session.end();

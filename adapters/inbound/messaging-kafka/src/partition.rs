@@ -89,6 +89,11 @@ impl Worker {
         Self { stop, ended, task: task.abort_handle() }
     }
 
+    /// Cancels the work in flight, and does not wait for the task to end.
+    pub(crate) fn abort(&self) {
+        self.task.abort();
+    }
+
     pub(crate) fn stop(self) -> Stopping {
         let Self { stop, ended, task } = self;
         drop(stop);

@@ -1,5 +1,6 @@
 //! Runs one *session*, the life of one Kafka client in the consumer group: creates the client, and
-//! polls it on a thread of its own until the consumer stops or must rejoin.
+//! polls it on a thread of its own until the consumer stops or must rejoin. The consumer fails if
+//! that thread hangs.
 
 use crate::checkpoints::Checkpoints;
 use crate::dead_letters::DeadLetterTopic;
@@ -18,6 +19,7 @@ use crate::time::Sleep;
 use application_core::inbox::DRAIN_TIMEOUT;
 use application_core::inbox::consume::{Consume, DeadLetters, Reading};
 use application_core::inbox::ports::CheckpointOwner;
+use application_core::watchdog::{Limits, Watchdog};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use library_kafka::{ClientWatch, Security, creation_failure};
 use rdkafka::config::ClientConfig;
@@ -33,6 +35,9 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 /// The timeout of one poll, and therefore the interval of offset commits.
 const POLL: Duration = Duration::from_millis(50);
+/// How long the polling thread may go without finishing a call. The waits for handlers and for a
+/// synchronous commit do not count, and every other call has a timeout of at most 15 seconds.
+const HANG_LIMIT: Duration = Duration::from_secs(60);
 /// How long to wait for other holders of the client before closing it.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often unavailable brokers are probed.
@@ -151,6 +156,7 @@ impl Member {
         });
 
         let grace = by_key.map_or(DRAIN_TIMEOUT, |by_key| by_key.policy.drain_timeout);
+        let watchdog = Watchdog::default();
         let membership = Membership {
             shared: Arc::clone(&shared),
             grace: self.drain_timeout.unwrap_or(grace),
@@ -158,6 +164,8 @@ impl Member {
             client: OnceLock::new(),
             prefetcher: Prefetcher::new(shared.prefetcher.clone()),
             workers: std::sync::Mutex::default(),
+            liveness: watchdog.watch("the polling thread"),
+            abandoned: AtomicBool::new(false),
         };
         let client =
             connection.create(&config, membership, Client::client).map_err(client_error)?;
@@ -168,6 +176,7 @@ impl Member {
         let stopping = StopOnDrop::default();
         let flag = stopping.flag();
         let (ending, ended) = oneshot::channel();
+        let mut ended = pin!(thread_end(ended, &watchdog, Arc::clone(client.context())));
         let (closing, closed) = oneshot::channel::<()>();
         let outdated =
             watch.outdated(Arc::downgrade(&client), Client::client, &self.configuration.topic);
@@ -191,7 +200,6 @@ impl Member {
             .map_err(|error| ConsumerError::Client(error.to_string()))?;
 
         // Run until the consumer stops or fails, or its client has to be replaced.
-        let mut ended = pin!(ended);
         let mut is_replaced = false;
         let failure = tokio::select! {
             () = stop => None,
@@ -201,16 +209,14 @@ impl Member {
                 None
             }
             failure = failures.recv() => failure,
-            end = &mut ended => {
-                return end.unwrap_or(Err("the group membership thread panicked".to_owned())).map_err(ConsumerError::Client);
-            }
+            end = &mut ended => return end.map_err(ConsumerError::Client),
             never = cleanup => match never {},
             never = shared.keep_checkpoints() => match never {},
         };
 
         // Stop the thread, which first lets the partitions finish their batches.
         drop(stopping);
-        let end = ended.await.unwrap_or(Err("the group membership thread panicked".to_owned()));
+        let end = ended.await;
 
         // A client that cannot leave its group closes in the background.
         if !is_replaced && !watch.is_lost() {
@@ -221,6 +227,24 @@ impl Member {
         match failure.or_else(|| failures.try_recv().ok()) {
             Some(failure) => Err(failure),
             None => end.map_err(ConsumerError::Client),
+        }
+    }
+}
+
+/// Waits for the polling thread's result, and abandons the thread if it hangs.
+async fn thread_end(
+    ended: oneshot::Receiver<Result<(), String>>,
+    watchdog: &Watchdog,
+    membership: Arc<Membership>,
+) -> Result<(), String> {
+    tokio::select! {
+        end = ended => end.unwrap_or(Err("the group membership thread panicked".to_owned())),
+        _ = watchdog.run(&Sleep, || Limits::new(HANG_LIMIT, HANG_LIMIT)) => {
+            membership.abandon();
+            Err(format!(
+                "its polling thread has hung for {HANG_LIMIT:?}. Kafka reassigns its partitions \
+                 within two minutes. Look for an observer or a log writer that blocks"
+            ))
         }
     }
 }
@@ -255,6 +279,7 @@ fn keep_membership(
     let mut probed_at = Instant::now();
 
     while end.is_ok() && !stop.load(Ordering::Acquire) {
+        membership.liveness.stamp();
         match client.poll(POLL) {
             None => {}
             // Most errors are transient, and the client's context receives all of them.

@@ -73,12 +73,11 @@ struct Partition {
     errors: Vec<Code>,
 }
 
-pub(crate) struct Stop<'a>(&'a AtomicBool, &'a Wakeup);
+pub(crate) struct Stop<'a, C: Context>(&'a Prefetcher<C>);
 
-impl Drop for Stop<'_> {
+impl<C: Context> Drop for Stop<'_, C> {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::Release);
-        self.1.wake();
+        self.0.stop();
     }
 }
 
@@ -153,8 +152,13 @@ impl<C: Context> Prefetcher<C> {
         }
     }
 
-    pub(crate) fn stop_on_drop(&self) -> Stop<'_> {
-        Stop(&self.stopped, &self.wakeup)
+    pub(crate) fn stop(&self) {
+        self.stopped.store(true, Ordering::Release);
+        self.wakeup.wake();
+    }
+
+    pub(crate) fn stop_on_drop(&self) -> Stop<'_, C> {
+        Stop(self)
     }
 
     /// Blocks until it is stopped, or ends the session.

@@ -10,6 +10,7 @@ mod by_key;
 mod dead_letters;
 mod errors;
 mod fixture;
+mod hangs;
 mod membership;
 mod misbehaviour;
 mod moves;

@@ -167,7 +167,7 @@ impl SubscriptionFaultRun {
     }
 
     fn serve(&mut self) {
-        let log = ("RUST_LOG", "info,inbound_messaging_kafka::memory=debug");
+        let log = ("RUST_LOG", "info,inbound_messaging_kafka::prefetch=debug");
         self.serving =
             Some(self.app.serve_with("countersign.toml", &[TestApp::SHORT_INTERVALS, log]));
     }

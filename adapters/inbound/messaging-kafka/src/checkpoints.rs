@@ -1,6 +1,6 @@
-//! Saves a consumer's offsets in the database, as *checkpoints*, before they are committed to
-//! Kafka. After a database restore, the consumer can then resume from the restored offsets instead
-//! of Kafka's later ones.
+//! Saves a consumer's offsets in the database, as *checkpoints*, before they are committed to its
+//! source. After a database restore, the consumer can then resume from the restored offsets instead
+//! of the source's later ones.
 //!
 //! Invariant: only saved offsets are committed. After a conflict (the database was restarted or
 //! restored, or the subscription was reset) nothing more is saved, and the consumer rejoins its
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// The prefixes of a *stamp*, the metadata of a Kafka commit. A `+` marks an offset that was saved
+/// The prefixes of a *stamp*, the metadata of a commit. A `+` marks an offset that was saved
 /// as a checkpoint first. Older releases still parse such a stamp, because they read the `+` as the
 /// sign of the number that follows.
 const STAMP: &str = "countersign:";
@@ -27,10 +27,10 @@ const CHECKPOINTED_STAMP: &str = "countersign:+";
 pub(crate) struct Checkpoints {
     inbox: Arc<dyn Inbox>,
     owner: CheckpointOwner,
-    /// The saved offset of each owned partition, and whether Kafka has it.
+    /// The saved offset of each owned partition, and whether the source has it.
     pub(crate) saved: Mutex<Ownership>,
     grants: Mutex<BTreeMap<i32, Grant>>,
-    /// The offsets that Kafka has committed for the owned partitions.
+    /// The offsets that the source has committed for the owned partitions.
     committed: Mutex<BTreeMap<i32, i64>>,
     /// Those offsets when the decisions before them were last deleted.
     forgotten: Mutex<BTreeMap<i32, i64>>,
@@ -96,8 +96,8 @@ impl Checkpoints {
         lock(&self.committed).remove(&partition);
     }
 
-    /// Notes Kafka's committed offset. One beyond the checkpoint is left from before a restore or a
-    /// reset.
+    /// Notes the source's committed offset. One beyond the checkpoint is left from before a restore
+    /// or a reset.
     pub(crate) fn note_commit(&self, partition: i32, offset: i64) {
         let checkpoint = lock(&self.saved).next(partition);
         if offset > 0 && Some(offset) <= checkpoint {
@@ -106,7 +106,7 @@ impl Checkpoints {
     }
 
     /// Deletes the dead letters and skips that no owner will fetch again. A checkpoint is not
-    /// enough for that, because a partition resumes at Kafka's offset if that is lower.
+    /// enough for that, because a partition resumes at the committed offset if that is lower.
     pub(crate) async fn forget_decisions(&self) -> Result<(), CheckpointError> {
         let committed = lock(&self.committed).clone();
         if self.owner.replay.is_some() || committed == *lock(&self.forgotten) {

@@ -3,10 +3,11 @@
 //! Invariant: the timing of offset commits and the handling of out-of-range offsets are not
 //! configurable.
 
-use domain_core::identity::ConsumerId;
+use crate::error::ConfigurationError;
 use domain_core::inbox::Tries;
-use library_kafka::{Compression, Connection};
+use library_kafka::{Connection, Options, Security, Throttle};
 use rdkafka::config::ClientConfig;
+use std::sync::Arc;
 
 /// The configuration of a subscription to one topic.
 #[derive(Debug, Clone)]
@@ -31,10 +32,22 @@ pub struct Configuration {
     pub eager: bool,
 }
 
-/// All problems found in a configuration, displayed one per line.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}", .0.join("\n"))]
-pub struct ConfigurationError(pub Vec<String>);
+/// The settings of a member's Kafka clients.
+#[derive(Clone)]
+pub(crate) struct ClientSettings {
+    pub(crate) connection: Connection,
+    pub(crate) options: Options,
+    pub(crate) record_bytes: u32,
+    pub(crate) eager: bool,
+    pub(crate) dead_letter_security: Option<Security>,
+    /// Whether the topic is a destination of this outbox. `None` if only its records can tell.
+    pub(crate) is_own_destination: Option<bool>,
+    /// A Kafka client id that tells this database's members from those of a copy of the database;
+    /// see `ownership`.
+    pub(crate) client_id: Option<String>,
+    /// The quota delays of the member's fetches and dead letters.
+    pub(crate) throttle: Arc<Throttle>,
+}
 
 impl Configuration {
     /// The default for `window_records`.
@@ -76,9 +89,23 @@ impl Configuration {
         }
         if findings.is_empty() { Ok(()) } else { Err(ConfigurationError(findings)) }
     }
+}
 
-    pub(crate) fn consumer(&self, name: &ConsumerId) -> ClientConfig {
-        let group = self.group.as_deref().unwrap_or(name.as_str());
+impl ClientSettings {
+    pub(crate) fn new(configuration: &Configuration) -> Self {
+        Self {
+            connection: configuration.connection.clone(),
+            options: Options::default(),
+            record_bytes: configuration.record_bytes,
+            eager: configuration.eager,
+            dead_letter_security: None,
+            is_own_destination: None,
+            client_id: None,
+            throttle: Arc::default(),
+        }
+    }
+
+    pub(crate) fn consumer(&self, group: &str) -> ClientConfig {
         let strategy = if self.eager { "range" } else { "cooperative-sticky" };
 
         let mut config = self.connection.client_config();
@@ -112,11 +139,7 @@ impl Configuration {
         config
     }
 
-    pub(crate) fn producer(
-        &self,
-        connection: &Connection,
-        compression: Compression,
-    ) -> ClientConfig {
+    pub(crate) fn producer(&self, connection: &Connection) -> ClientConfig {
         // Leaves room for the dead-letter headers.
         let bytes = self.record_bytes + 4_096;
         let deadline = connection.timeout * 3;
@@ -129,7 +152,7 @@ impl Configuration {
             .set("delivery.timeout.ms", deadline.as_millis().to_string())
             .set("message.max.bytes", bytes.to_string())
             .set("partitioner", "murmur2_random")
-            .set("compression.type", compression.as_str())
+            .set("compression.type", self.options.compression.as_str())
             // Statistics carry the quota delays.
             .set("statistics.interval.ms", "5000")
             .set("linger.ms", "0");

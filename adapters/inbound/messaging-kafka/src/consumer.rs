@@ -1,8 +1,10 @@
 //! The public consumer: its builder and its entry point.
 
-use crate::configuration::{Configuration, ConfigurationError};
-use crate::error::ConsumerError;
+use crate::configuration::{ClientSettings, Configuration};
+use crate::error::{ConfigurationError, ConsumerError};
+use crate::kafka_member::KafkaMember;
 use crate::member::Member;
+use crate::memory::Running;
 use crate::mode::ByKey;
 use crate::start::Start;
 use crate::status::ConsumerStatus;
@@ -13,11 +15,11 @@ use contracts::Subscription;
 use domain_core::inbox::schedule::Policy;
 use library_kafka::{Options, Security};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Consumes one topic.
 pub struct KafkaConsumer {
-    member: Member,
+    kafka: KafkaMember,
 }
 
 impl KafkaConsumer {
@@ -38,27 +40,19 @@ impl KafkaConsumer {
             return Err(ConfigurationError(vec![nothing]));
         }
 
-        let status = Arc::new(ConsumerStatus::named(consumer.to_string()));
+        let settings = ClientSettings::new(&configuration);
+        let defaults = Member::new(&configuration.topic, consumer, inbox, subscription);
         let member = Member {
-            configuration,
-            default_group: None,
-            options: Options::default(),
-            by_key: None,
-            drain_timeout: None,
-            dead_letter_security: None,
-            is_own_destination: None,
-            consumer,
-            inbox,
-            subscription: Arc::new(subscription),
-            status,
-            observer: None,
-            sessions: Arc::default(),
-            moved_from: Vec::new(),
-            start: Start::Earliest,
-            replay: None,
-            client_id: None,
+            group: configuration.group.unwrap_or(defaults.group),
+            dead_letter_topic: configuration.dead_letter_topic,
+            batch_records: configuration.window_records,
+            tries: configuration.tries,
+            ..defaults
         };
-        Ok(Self { member })
+
+        let throttle = Arc::clone(&settings.throttle);
+        member.status.measure_throttling(move || throttle.recent(Instant::now()));
+        Ok(Self { kafka: KafkaMember::new(member, settings) })
     }
 
     /// Delivers keys in parallel, one event at a time, with durable retries and a circuit breaker,
@@ -67,8 +61,8 @@ impl KafkaConsumer {
     #[doc(hidden)]
     #[must_use]
     pub fn by_key(mut self, policy: Policy, retries: Arc<dyn RetryStore>) -> Self {
-        self.member.status.deliver_by_key(policy.attempt_timeout);
-        self.member.by_key = Some(ByKey { policy, retries });
+        self.kafka.member.status.deliver_by_key(policy.attempt_timeout);
+        self.kafka.member.by_key = Some(ByKey { policy, retries });
         self
     }
 
@@ -77,7 +71,7 @@ impl KafkaConsumer {
     #[doc(hidden)]
     #[must_use]
     pub fn in_default_group(mut self, default: DefaultGroup) -> Self {
-        self.member.default_group = Some(default);
+        self.kafka.default_group = Some(default);
         self
     }
 
@@ -86,14 +80,14 @@ impl KafkaConsumer {
     #[doc(hidden)]
     #[must_use]
     pub fn with_drain_timeout(mut self, timeout: Duration) -> Self {
-        self.member.drain_timeout = Some(timeout);
+        self.kafka.member.drain_timeout = Some(timeout);
         self
     }
 
     /// Adds an observer, such as a metrics recorder.
     #[must_use]
     pub fn observed_by(mut self, observer: Arc<dyn Observer>) -> Self {
-        self.member.observer = Some(observer);
+        self.kafka.member.observer = Some(observer);
         self
     }
 
@@ -101,14 +95,14 @@ impl KafkaConsumer {
     #[doc(hidden)]
     #[must_use]
     pub fn on_own_destination(mut self, is_own: bool) -> Self {
-        self.member.is_own_destination = Some(is_own);
+        self.kafka.settings.is_own_destination = Some(is_own);
         self
     }
 
     /// Produces dead letters with these credentials instead of the consumer's.
     #[must_use]
     pub fn with_dead_letter_security(mut self, security: Security) -> Self {
-        self.member.dead_letter_security = Some(security);
+        self.kafka.settings.dead_letter_security = Some(security);
         self
     }
 
@@ -116,7 +110,8 @@ impl KafkaConsumer {
     /// `retention.ms` to assume for topics that report none.
     #[must_use]
     pub fn with_options(mut self, options: Options) -> Self {
-        self.member.options = options;
+        self.kafka.member.memory_budget = options.consumer_memory;
+        self.kafka.settings.options = options;
         self
     }
 
@@ -128,20 +123,20 @@ impl KafkaConsumer {
     /// either topic.
     #[must_use]
     pub fn moved_from(mut self, topic: &str) -> Self {
-        self.member.moved_from.push(topic.to_owned());
+        self.kafka.moved_from.push(topic.to_owned());
         self
     }
 
     /// Sets where the consumer begins if its inbox has not read the topic before.
     #[must_use]
     pub fn starting_at(mut self, start: Start) -> Self {
-        self.member.start = start;
+        self.kafka.member.start = start;
         self
     }
 
     /// The consumer's live status.
     pub fn status(&self) -> Arc<ConsumerStatus> {
-        Arc::clone(&self.member.status)
+        Arc::clone(&self.kafka.member.status)
     }
 
     /// Consumes and serves replays until `stop` completes. It then finishes the batches in flight,
@@ -151,7 +146,7 @@ impl KafkaConsumer {
     /// # Errors
     /// [`ConsumerError`]; the group continues without this member.
     pub async fn run(&self, stop: impl Future<Output = ()>) -> Result<(), ConsumerError> {
-        let _running = crate::memory::Running::start();
-        with_stop(stop, |stopped| crate::ownership::run(&self.member, stopped)).await
+        let _running = Running::start();
+        with_stop(stop, |stopped| crate::ownership::run(&self.kafka, stopped)).await
     }
 }

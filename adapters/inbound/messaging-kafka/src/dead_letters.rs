@@ -6,7 +6,7 @@
 
 mod producer;
 
-use crate::member::Member;
+use crate::configuration::ClientSettings;
 use crate::session::Session;
 use crate::sync::lock;
 use application_core::inbox::consume::DeadLetters;
@@ -38,21 +38,26 @@ pub(crate) struct DeadLetterTopic {
 }
 
 impl DeadLetterTopic {
-    pub(crate) fn new(owner: &Member, session: &Arc<Session>, topic: &str) -> Self {
-        let mut connection = owner.configuration.connection.clone();
-        if let Some(security) = &owner.dead_letter_security {
+    pub(crate) fn new(
+        consumer: &Consumer,
+        settings: &ClientSettings,
+        session: &Arc<Session>,
+        topic: &str,
+    ) -> Self {
+        let mut connection = settings.connection.clone();
+        if let Some(security) = &settings.dead_letter_security {
             connection.security = security.clone();
         }
 
-        let config = owner.configuration.producer(&connection, owner.options.compression);
-        let diagnostics = Diagnostics::new(Arc::clone(&owner.status.throttle));
+        let config = settings.producer(&connection);
+        let diagnostics = Diagnostics::new(Arc::clone(&settings.throttle));
         Self {
             producer: Producer::new(connection, config, diagnostics),
             failing: Mutex::default(),
             session: Arc::clone(session),
             topic: topic.to_owned(),
-            consumer: owner.consumer.clone(),
-            is_own_destination: owner.is_own_destination,
+            consumer: consumer.clone(),
+            is_own_destination: settings.is_own_destination,
         }
     }
 

@@ -1,8 +1,11 @@
 //! The errors that stop a consumer.
 
-use crate::configuration::ConfigurationError;
-use application_core::inbox::consume::chain;
 use application_core::store::StoreError;
+
+/// All problems found in a configuration, displayed one per line.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .0.join("\n"))]
+pub struct ConfigurationError(pub Vec<String>);
 
 /// Why a consumer stopped without being asked to.
 #[derive(Debug, thiserror::Error)]
@@ -19,20 +22,4 @@ pub enum ConsumerError {
     /// The Kafka client failed fatally.
     #[error("the Kafka consumer stopped: {0}")]
     Client(String),
-}
-
-/// Why a session could not begin.
-pub(crate) enum AttachError {
-    Transient(String),
-    ClusterChanged(String),
-    Store(StoreError),
-}
-
-impl From<StoreError> for AttachError {
-    fn from(error: StoreError) -> Self {
-        match error {
-            StoreError::Refused { .. } => Self::Store(error),
-            _ => Self::Transient(chain(&error)),
-        }
-    }
 }

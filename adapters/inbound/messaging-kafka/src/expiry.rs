@@ -1,91 +1,111 @@
 //! Warns before Kafka's retention deletes records that a paused subscription has not read.
 
+use crate::configuration::ClientSettings;
 use crate::member::Member;
 use crate::membership::Client;
 use crate::session::Session;
 use crate::sync::lock;
+use crate::time::Sleep;
+use application_core::clock::Timer as _;
 use domain_core::severity::code;
 use rdkafka::consumer::Consumer as _;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::UNIX_EPOCH;
+use std::convert::Infallible;
+use std::sync::Weak;
+use std::time::{Duration, UNIX_EPOCH};
+
+const INTERVAL: Duration = Duration::from_mins(5);
+/// The delay after a failed check, which leaves the last result in place.
+const RETRY: Duration = Duration::from_secs(5);
 
 /// Offsets by partition.
 type Offsets = BTreeMap<i32, i64>;
 
-impl Member {
-    /// Checks every partition, so that all members come to the same result.
-    /// A failed check leaves the last result in place.
-    pub(crate) async fn check_expiry(&self, client: Arc<Client>, session: &Session) {
+/// Checks a paused session periodically until the future is dropped. It checks every partition, so
+/// that all members come to the same result.
+pub(crate) async fn watch(
+    member: &Member,
+    settings: &ClientSettings,
+    client: Weak<Client>,
+    session: &Session,
+) -> Infallible {
+    if !session.is_paused {
+        return std::future::pending().await;
+    }
+
+    loop {
         let partitions = lock(&session.state).partitions.clone().into_iter();
         let positions: Offsets = partitions
             .filter_map(|(partition, state)| Some((partition, state.checkpoint?)))
             .collect();
 
-        let member = self.clone();
-        let check = tokio::task::spawn_blocking(move || member.expiring(&client, &positions));
-        if let Ok(Some(partitions)) = check.await {
-            let detail = partitions.first().map(|first| {
-                format!(
-                    "unread records have used over half of the retention of topic {}, \
-                     in partition {first} and {} others",
-                    self.configuration.topic,
-                    partitions.len() - 1
-                )
-            });
-            self.note_incident(code::PAUSE_NEARS_RETENTION, detail.as_deref()).await;
-        }
+        let (client, settings) = (client.clone(), settings.clone());
+        let check = move || expiring(&*client.upgrade()?, &settings, &positions);
+        let Ok(Some(partitions)) = tokio::task::spawn_blocking(check).await else {
+            Sleep.sleep(RETRY).await;
+            continue;
+        };
+
+        let detail = partitions.first().map(|first| {
+            format!(
+                "unread records have used over half of the retention of topic {}, \
+                 in partition {first} and {} others",
+                member.topic,
+                partitions.len() - 1
+            )
+        });
+        member.note_incident(code::PAUSE_NEARS_RETENTION, detail.as_deref()).await;
+        Sleep.sleep(INTERVAL).await;
     }
+}
 
-    /// The partitions whose next record is older than half of `retention.ms`, or in the older half
-    /// of a log that `retention.bytes` may be shortening. `None` if the brokers did not answer.
-    fn expiring(&self, client: &Client, positions: &Offsets) -> Option<Vec<i32>> {
-        let topic = &self.configuration.topic;
-        let timeout = self.configuration.connection.timeout;
-        let settings =
-            self.options.inspect_settings(client.client(), topic, timeout).ok()?.settings;
-        let deletes = settings.get("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
-        let limit = |name: &str| {
-            settings.get(name)?.parse::<i64>().ok().filter(|limit| deletes && *limit >= 0)
-        };
+/// The partitions whose next record is older than half of `retention.ms`, or in the older half
+/// of a log that `retention.bytes` may be shortening. `None` if the brokers did not answer.
+fn expiring(client: &Client, settings: &ClientSettings, positions: &Offsets) -> Option<Vec<i32>> {
+    let topic = &*client.context().shared.topic;
+    let timeout = settings.connection.timeout;
+    let settings =
+        settings.options.inspect_settings(client.client(), topic, timeout).ok()?.settings;
+    let deletes = settings.get("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
+    let limit =
+        |name: &str| settings.get(name)?.parse::<i64>().ok().filter(|limit| deletes && *limit >= 0);
 
-        // A partition without a record after the given time is left out.
-        let list = |at: Offset| -> Option<Offsets> {
-            let mut request = TopicPartitionList::new();
-            for partition in positions.keys() {
-                request.add_partition_offset(topic, *partition, at).ok()?;
-            }
+    // A partition without a record after the given time is left out.
+    let list = |at: Offset| -> Option<Offsets> {
+        let mut request = TopicPartitionList::new();
+        for partition in positions.keys() {
+            request.add_partition_offset(topic, *partition, at).ok()?;
+        }
 
-            let mut offsets = Offsets::new();
-            for found in client.offsets_for_times(request, timeout).ok()?.elements() {
-                found.error().ok()?;
-                if let Offset::Offset(offset) = found.offset() {
-                    offsets.insert(found.partition(), offset);
-                }
-            }
-            Some(offsets)
-        };
-        let starts = list(Offset::Beginning)?;
-
-        let ends = list(Offset::End)?;
-        let now = i64::try_from(UNIX_EPOCH.elapsed().ok()?.as_millis()).ok()?;
-        let young = match limit("retention.ms") {
-            Some(millis) => list(Offset::Offset((now - millis / 2).max(0)))?,
-            None => starts.clone(),
-        };
-
-        let mut expiring = Vec::new();
-        for (partition, next) in positions {
-            let start = *starts.get(partition)?;
-            let end = *ends.get(partition)?;
-            let is_shortened = start > 0 && limit("retention.bytes").is_some();
-            if next < young.get(partition).unwrap_or(&end)
-                || is_shortened && *next < start.midpoint(end)
-            {
-                expiring.push(*partition);
+        let mut offsets = Offsets::new();
+        for found in client.offsets_for_times(request, timeout).ok()?.elements() {
+            found.error().ok()?;
+            if let Offset::Offset(offset) = found.offset() {
+                offsets.insert(found.partition(), offset);
             }
         }
-        Some(expiring)
+        Some(offsets)
+    };
+    let starts = list(Offset::Beginning)?;
+
+    let ends = list(Offset::End)?;
+    let now = i64::try_from(UNIX_EPOCH.elapsed().ok()?.as_millis()).ok()?;
+    let young = match limit("retention.ms") {
+        Some(millis) => list(Offset::Offset((now - millis / 2).max(0)))?,
+        None => starts.clone(),
+    };
+
+    let mut expiring = Vec::new();
+    for (partition, next) in positions {
+        let start = *starts.get(partition)?;
+        let end = *ends.get(partition)?;
+        let is_shortened = start > 0 && limit("retention.bytes").is_some();
+        if next < young.get(partition).unwrap_or(&end)
+            || is_shortened && *next < start.midpoint(end)
+        {
+            expiring.push(*partition);
+        }
     }
+    Some(expiring)
 }

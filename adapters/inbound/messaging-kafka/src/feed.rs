@@ -1,7 +1,7 @@
 //! Hands one partition's prefetched records to its worker, once the topic is verified and there is
 //! memory for them.
 //!
-//! librdkafka silently follows a recreated topic at its old offset. So each record waits for a
+//! A source can silently follow a recreated topic at its old offset. So each record waits for a
 //! check of the topic id that started after the fetch; its *ticket* is that check's number. If this
 //! member may filter the record out, the check also reads the contracts of its *peers*, the group's
 //! other members, which can differ during a rolling deploy.
@@ -175,7 +175,7 @@ impl Feed {
         self.stored.set(stored);
     }
 
-    /// Whether further records wait in the buffer or in Kafka, and the worker has used at least
+    /// Whether further records wait in the buffer or in the source, and the worker has used at least
     /// half of its memory.
     pub(crate) fn is_crowded(&self) -> bool {
         let buffer = lock(&self.buffer);

@@ -7,7 +7,9 @@
 
 mod client;
 
-use crate::sync::{DropOffThread, lock};
+use crate::source::SourceError;
+use crate::sync::lock;
+use crate::threads::DropOffThread;
 use client::SharedClient;
 use domain_core::topic::{Commit, OffsetStamp, TopicIdentity};
 use library_kafka::{Connection, WatchedConsumer, creation_failure, identify, on_thread};
@@ -60,14 +62,16 @@ impl Inspector {
     /// # Errors
     /// The brokers are unavailable, reject the login or do not have the topic.
     pub async fn identify(&self) -> Result<(TopicIdentity, i32), String> {
+        self.describe().await.map_err(|error| error.to_string())
+    }
+
+    /// Like [`Self::identify`]. A topic is `Missing` only if the previous call did not succeed.
+    pub(crate) async fn describe(&self) -> Result<(TopicIdentity, i32), SourceError> {
         let shared = Arc::clone(&self.shared);
         let is_connected = self.connected.load(Ordering::Relaxed);
 
         let request = self.ask(move |client, topic, timeout| {
-            if !is_connected {
-                let metadata = client.fetch_metadata(Some(topic), timeout);
-                metadata.map_err(|error| format!("no Kafka broker answered: {error}"))?;
-            }
+            let is_missing = !is_connected && is_missing(client, topic, timeout)?;
 
             let found = identify(
                 client.client(),
@@ -75,7 +79,14 @@ impl Inspector {
                 if is_connected { SHORT_TIMEOUT } else { timeout },
             )
             .and_then(|found| client.verify(topic, &[]).map(|_| found))
-            .map_err(|failure| failure.to_string())?;
+            .map_err(|failure| {
+                let reason = failure.to_string();
+                if is_missing {
+                    SourceError::Missing { reason }
+                } else {
+                    SourceError::Unavailable { reason }
+                }
+            })?;
             if let Some(id) = &found.0.topic_id {
                 shared.note_topic_id(client, topic, id);
             }
@@ -85,16 +96,6 @@ impl Inspector {
 
         self.connected.store(result.is_ok(), Ordering::Relaxed);
         result
-    }
-
-    /// Whether a broker answers that the topic does not exist.
-    pub(crate) async fn is_missing(&self) -> bool {
-        let request = self.ask(|client, topic, _| {
-            let metadata = client.fetch_metadata(Some(topic), SHORT_TIMEOUT);
-            let error = metadata.ok().and_then(|found| found.topics().first()?.error());
-            Ok(error.map(Code::from) == Some(Code::UnknownTopicOrPartition) && !client.is_foreign())
-        });
-        request.await == Ok(true)
     }
 
     /// The offsets of these partitions.
@@ -121,7 +122,7 @@ impl Inspector {
 
         let mut commits =
             request.await.ok_or(NO_THREAD)?.inspect_err(|_| self.close_group_client())?;
-        let mut offsets = self.bounds(partitions).await?;
+        let mut offsets = self.bounds(partitions).await.map_err(|error| error.to_string())?;
         for (partition, found) in &mut offsets {
             found.commit = commits.remove(partition).flatten();
         }
@@ -132,7 +133,7 @@ impl Inspector {
     pub(crate) async fn bounds(
         &self,
         partitions: Vec<i32>,
-    ) -> Result<BTreeMap<i32, PartitionOffsets>, String> {
+    ) -> Result<BTreeMap<i32, PartitionOffsets>, SourceError> {
         if partitions.is_empty() {
             return Ok(BTreeMap::new());
         }
@@ -144,7 +145,7 @@ impl Inspector {
                 if is_connected && client.fetch_metadata(Some(topic), SHORT_TIMEOUT).is_ok() {
                     shared.note_leader_failure(client);
                 }
-                unreadable(topic, &error)
+                SourceError::unavailable(unreadable(topic, &error))
             })
         });
         request.await
@@ -153,24 +154,26 @@ impl Inspector {
     /// Runs a blocking request with the shared client, the topic and the timeout.
     pub(crate) async fn ask<T: Send + 'static>(
         &self,
-        request: impl FnOnce(&WatchedConsumer, &str, Duration) -> Result<T, String> + Send + 'static,
-    ) -> Result<T, String> {
+        request: impl FnOnce(&WatchedConsumer, &str, Duration) -> Result<T, SourceError>
+        + Send
+        + 'static,
+    ) -> Result<T, SourceError> {
         let shared = Arc::clone(&self.shared);
         let topic = Arc::clone(&self.topic);
         let answer = on_thread(move || {
             let start = Instant::now();
             let client = shared.get();
-            request(&client, &topic, shared.connection.timeout).map_err(|reason| {
+            request(&client, &topic, shared.connection.timeout).map_err(|error| {
                 shared.note_failure(&client, &topic);
                 let rejection = shared
                     .connection
                     .security
                     .token_failure()
                     .or_else(|| client.context().rejection(start));
-                rejection.map_or(reason, |failure| failure.to_string())
+                rejection.map_or(error, SourceError::unavailable)
             })
         });
-        answer.await.ok_or(NO_THREAD)?
+        answer.await.ok_or_else(|| SourceError::unavailable(NO_THREAD))?
     }
 
     pub(crate) fn close_group_client(&self) {
@@ -193,6 +196,20 @@ impl Inspector {
         *open = Some(DropOffThread::new(Arc::clone(&client)));
         Ok(client)
     }
+}
+
+/// Whether a broker answers that the topic does not exist.
+fn is_missing(
+    client: &WatchedConsumer,
+    topic: &str,
+    timeout: Duration,
+) -> Result<bool, SourceError> {
+    let metadata = client
+        .fetch_metadata(Some(topic), timeout)
+        .map_err(|error| SourceError::unavailable(format!("no Kafka broker answered: {error}")))?;
+
+    let error = metadata.topics().first().and_then(|topic| topic.error());
+    Ok(error.map(Code::from) == Some(Code::UnknownTopicOrPartition) && !client.is_foreign())
 }
 
 fn unreadable(topic: &str, error: &KafkaError) -> String {

@@ -12,6 +12,8 @@
 //! owned.
 #![forbid(unsafe_code)]
 
+mod attach;
+mod attach_error;
 mod changes;
 mod checkpoints;
 mod cleanup;
@@ -25,31 +27,41 @@ mod expiry;
 mod feed;
 mod filter;
 mod inspector;
+mod kafka_member;
+mod kafka_source;
 mod log;
 mod member;
 mod membership;
 mod memory;
+mod message;
 mod mode;
+mod monitor;
 mod moves;
 mod ownership;
 mod partition;
+mod permanent;
 mod poll_loop;
+mod prefetch;
 mod record;
 mod replay;
+mod replay_requests;
 mod session;
 mod shared;
+mod source;
 mod start;
+mod start_offsets;
 mod status;
 mod supervisor;
 mod sync;
+mod threads;
 mod time;
 mod topic_status;
 
-pub use configuration::{Configuration, ConfigurationError};
+pub use configuration::Configuration;
 pub use consumer::KafkaConsumer;
 #[expect(deprecated, reason = "released names stay exported")]
 pub use deprecated::Standing;
-pub use error::ConsumerError;
+pub use error::{ConfigurationError, ConsumerError};
 pub use inspector::{Inspector, PartitionOffsets};
 pub use ownership::{GroupSurvey, SurveyError};
 pub use start::Start;

@@ -1,15 +1,14 @@
-//! The configuration and dependencies of one consumer group member.
+//! The settings and dependencies of one member of a consumer group, whatever its source.
 
-use crate::configuration::Configuration;
-use crate::inspector::Inspector;
+use crate::checkpoints::store_of;
 use crate::mode::ByKey;
 use crate::start::Start;
 use crate::status::ConsumerStatus;
 use application_core::inbox::consume::Observer;
-use application_core::inbox::ports::{Consumer, DefaultGroup, Inbox, TopicStore};
+use application_core::inbox::ports::{CheckpointStore, Consumer, Inbox, Replay, TopicStore};
 use application_core::inbox::replay::Plan;
 use contracts::Subscription;
-use library_kafka::{Options, Security};
+use domain_core::inbox::Tries;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -17,37 +16,84 @@ use std::time::Duration;
 /// A member of the subscription's group, or of a replay's group.
 #[derive(Clone)]
 pub(crate) struct Member {
-    pub(crate) configuration: Configuration,
-    /// Set if the store chooses the group, in place of the configuration's.
-    pub(crate) default_group: Option<DefaultGroup>,
-    pub(crate) options: Options,
+    pub(crate) topic: String,
+    pub(crate) group: String,
+    pub(crate) dead_letter_topic: Option<String>,
+    /// The most records of a partition that one transaction applies.
+    pub(crate) batch_records: usize,
+    pub(crate) tries: Tries,
     pub(crate) by_key: Option<ByKey>,
     /// Replaces the default time that a stopping partition has for its work in flight.
     pub(crate) drain_timeout: Option<Duration>,
-    pub(crate) dead_letter_security: Option<Security>,
-    /// Whether the topic is a destination of this outbox. `None` if only its records can tell.
-    pub(crate) is_own_destination: Option<bool>,
+    /// Replaces the default memory budget of the process's consumers.
+    pub(crate) memory_budget: Option<usize>,
     pub(crate) consumer: Consumer,
     pub(crate) inbox: Arc<dyn Inbox>,
     pub(crate) subscription: Arc<Subscription>,
     pub(crate) status: Arc<ConsumerStatus>,
     pub(crate) observer: Option<Arc<dyn Observer>>,
-    /// The consumer's running Kafka clients (its own and a replay's), which divide its share of
-    /// memory.
+    /// The consumer's running sessions (its own and a replay's), which divide its share of memory.
     pub(crate) sessions: Arc<AtomicUsize>,
-    /// The previous topics that the application has declared, oldest first.
-    pub(crate) moved_from: Vec<String>,
     pub(crate) start: Start,
     /// Set in a member of a replay's group.
     pub(crate) replay: Option<Arc<Plan>>,
-    /// A Kafka client id that tells this database's members from those of a copy of the database;
-    /// see `ownership`.
-    pub(crate) client_id: Option<String>,
 }
 
 impl Member {
-    pub(crate) fn inspector(&self, topic: &str) -> Result<Inspector, String> {
-        Inspector::new(&self.configuration.connection, topic, self.group())
+    /// A member of a group that is named after the consumer. It applies one record at a time.
+    pub(crate) fn new(
+        topic: &str,
+        consumer: Consumer,
+        inbox: Arc<dyn Inbox>,
+        subscription: Subscription,
+    ) -> Self {
+        Self {
+            topic: topic.to_owned(),
+            group: consumer.id.to_string(),
+            dead_letter_topic: None,
+            batch_records: 1,
+            tries: Tries::DEFAULT,
+            by_key: None,
+            drain_timeout: None,
+            memory_budget: None,
+            status: Arc::new(ConsumerStatus::named(consumer.to_string())),
+            consumer,
+            inbox,
+            subscription: Arc::new(subscription),
+            observer: None,
+            sessions: Arc::default(),
+            start: Start::Earliest,
+            replay: None,
+        }
+    }
+
+    /// A member of a replay's own group. It needs the replay's inbox and plan before it consumes.
+    pub(crate) fn for_replay(&self, replay: &Replay) -> Self {
+        let shares_scheduler = replay.consumer == self.consumer && replay.topic == self.topic;
+        let may_dead_letter = replay.may_dead_letter(&self.topic);
+
+        Self {
+            topic: replay.topic.clone(),
+            // A prefixed ACL on the live group covers this one.
+            group: format!("{}.replay.{}", self.group, replay.id),
+            dead_letter_topic: self.dead_letter_topic.clone().filter(|_| may_dead_letter),
+            batch_records: replay.batch_size(self.batch_records),
+            // Set only if the live consumer's scheduler delivers the records that this replay
+            // stores.
+            by_key: self.by_key.clone().filter(|_| shares_scheduler),
+            consumer: replay.consumer.clone(),
+            status: Arc::new(ConsumerStatus::named(replay.consumer.to_string())),
+            start: Start::Earliest,
+            ..self.clone()
+        }
+    }
+
+    /// Shows a problem in the deployment's status, or clears it.
+    /// The caller repeats the note, because it can be lost.
+    pub(crate) async fn note_incident(&self, code: &str, detail: Option<&str>) {
+        if let Some(store) = store_of(&*self.inbox) {
+            let _ = store.note_incident(code, detail).await;
+        }
     }
 
     /// The store of the subscription's position.
@@ -56,7 +102,15 @@ impl Member {
         self.inbox.topics().filter(|_| self.replay.is_none())
     }
 
-    pub(crate) fn group(&self) -> &str {
-        self.configuration.group.as_deref().unwrap_or(self.consumer.id.as_str())
+    /// That store, if the subscription resumes from checkpoints (offsets saved in the database)
+    /// instead of its source's commits.
+    pub(crate) fn checkpoint_store(&self) -> Option<&dyn CheckpointStore> {
+        self.topic_store().and_then(TopicStore::checkpoints)
+    }
+
+    /// Whether the subscription was paused at the last attach or report.
+    /// The store withholds a paused one's replays.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.checkpoint_store().is_some_and(|store| store.is_paused())
     }
 }

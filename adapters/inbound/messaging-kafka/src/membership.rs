@@ -9,13 +9,14 @@
 
 use crate::checkpoints::{Checkpoints, checkpointed_stamp, origin_of};
 use crate::inspector::commit_of;
-use crate::memory::{Context, Prefetcher};
+use crate::message::Origin;
 use crate::partition::Worker;
+use crate::prefetch::{Context, Prefetcher};
 use crate::shared::Shared;
 use crate::sync::lock;
 use application_core::inbox::ports::AssignedPartition;
 use application_core::watchdog::Liveness;
-use library_kafka::{Throttle, provider_refusal};
+use library_kafka::{ClientWatch, Throttle, provider_refusal};
 use rdkafka::client::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::BaseConsumer;
@@ -46,8 +47,9 @@ pub(crate) type Client = BaseConsumer<Membership>;
 /// The Kafka client's context, which receives its rebalance, error and statistics callbacks.
 pub(crate) struct Membership {
     pub(crate) shared: Arc<Shared>,
-    /// How long a revoked partition may take to finish its work in flight.
-    pub(crate) grace: Duration,
+    pub(crate) origin: Origin,
+    pub(crate) watch: Arc<ClientWatch>,
+    pub(crate) throttle: Arc<Throttle>,
     pub(crate) runtime: Handle,
     pub(crate) client: OnceLock<Weak<Client>>,
     pub(crate) workers: Mutex<BTreeMap<i32, Worker>>,
@@ -61,6 +63,14 @@ pub(crate) struct Membership {
 impl Context for Membership {
     fn shared(&self) -> &Shared {
         &self.shared
+    }
+
+    fn watch(&self) -> &ClientWatch {
+        &self.watch
+    }
+
+    fn origin(&self) -> &Origin {
+        &self.origin
     }
 }
 
@@ -113,8 +123,8 @@ impl Membership {
         let checkpoints = self.shared.checkpoints.as_ref();
         let grace = match (lost, checkpoints.is_some_and(Checkpoints::has_conflict)) {
             (true, _) => Duration::ZERO,
-            (false, true) => self.grace.min(CONFLICT_GRACE),
-            (false, false) => self.grace,
+            (false, true) => self.shared.drain_timeout.min(CONFLICT_GRACE),
+            (false, false) => self.shared.drain_timeout,
         };
 
         let until = Instant::now() + grace;
@@ -132,7 +142,7 @@ impl Membership {
             }
             // A synchronous commit can block for minutes.
             // Closing the client waits for an asynchronous one.
-            let is_closing = self.shared.session.is_ended() || self.shared.watch.is_lost();
+            let is_closing = self.shared.session.is_ended() || self.watch.is_lost();
             let mode = if is_closing { CommitMode::Async } else { CommitMode::Sync };
             self.liveness.unwatched_blocking(|| self.commit(client, mode));
         }
@@ -154,7 +164,7 @@ impl Membership {
     /// Commits every offset that has advanced.
     pub(crate) fn commit(&self, client: &Client, mode: CommitMode) {
         let due = self.shared.committable().take();
-        if due.is_empty() || self.is_abandoned() || self.shared.watch.is_foreign(client.client()) {
+        if due.is_empty() || self.is_abandoned() || self.watch.is_foreign(client.client()) {
             return;
         }
 
@@ -198,7 +208,7 @@ impl Membership {
             let asked = client.committed_offsets(partitions.clone(), Duration::from_secs(5));
             self.liveness.stamp();
             match asked {
-                _ if self.shared.watch.is_foreign(client.client()) => {
+                _ if self.watch.is_foreign(client.client()) => {
                     return self.shared.session.end();
                 }
                 Ok(committed) if is_complete(&committed) => break committed,
@@ -277,11 +287,11 @@ fn is_complete(committed: &TopicPartitionList) -> bool {
 
 impl ClientContext for Membership {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
-        self.shared.watch.log(level, facility, line);
+        self.watch.log(level, facility, line);
     }
 
     fn stats(&self, statistics: Statistics) {
-        self.shared.status.throttle.record(Throttle::delay_in(&statistics), Instant::now());
+        self.throttle.record(Throttle::delay_in(&statistics), Instant::now());
         let topic = statistics.topics.get(&*self.shared.topic);
         for partition in topic.iter().flat_map(|topic| topic.partitions.values()) {
             // The client does not report a rejected asynchronous commit, which is common during a

@@ -6,10 +6,11 @@
 //! accepted that the topic is gone.
 
 use crate::changes::Changes;
-use crate::configuration::Configuration;
 use crate::error::ConsumerError;
 use crate::inspector::Inspector;
-use crate::member::Member;
+use crate::kafka_member::KafkaMember;
+use crate::source::SourceError;
+use crate::start::Start;
 use crate::time::Sleep;
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::chain;
@@ -31,15 +32,15 @@ const OUTAGE_GRACE: Duration = Duration::from_secs(3);
 /// A restarting broker can briefly deny that a topic exists.
 const MISSING_GRACE: Duration = Duration::from_secs(5);
 
-impl Member {
+impl KafkaMember {
     /// Consumes until `stop` completes.
     pub(crate) async fn follow_topics(&self, mut stop: Stopped) -> Result<(), ConsumerError> {
-        let topics = self.inbox.topics();
+        let topics = self.member.inbox.topics();
         let Some((topics, moves)) = topics.zip(topics.and_then(|topics| topics.moves())) else {
             return self.consume(stop).await;
         };
 
-        let topic = self.configuration.topic.as_str();
+        let topic = self.member.topic.as_str();
         loop {
             let previous = tokio::select! {
                 () = &mut stop => return Ok(()),
@@ -53,7 +54,7 @@ impl Member {
             };
 
             if !old.is_read {
-                let subscription = self.consumer.id.as_str();
+                let subscription = self.member.consumer.id.as_str();
                 tracing::info!(
                     subscription,
                     topic = old.name,
@@ -71,7 +72,7 @@ impl Member {
             let next = previous.get(1).map_or(topic, |next| next.name.as_str());
             tokio::select! {
                 () = &mut stop => return Ok(()),
-                moved = self.retry(|| moves.complete_move(&old.name, next, self.group())) => moved?,
+                moved = self.retry(|| moves.complete_move(&old.name, next, &self.member.group)) => moved?,
             }
         }
     }
@@ -94,22 +95,21 @@ impl Member {
     }
 
     fn on_topic(&self, topic: &str) -> Self {
-        Self {
-            configuration: Configuration { topic: topic.to_owned(), ..self.configuration.clone() },
-            start: crate::Start::Earliest,
-            ..self.clone()
-        }
+        let mut reader = self.clone();
+        reader.member.topic = topic.to_owned();
+        reader.member.start = Start::Earliest;
+        reader
     }
 
     /// Completes when the configured topic has an unfinished predecessor.
     /// `consume` reports store errors meanwhile.
     async fn moved(&self, moves: &dyn TopicMoveStore) {
-        let mut changes = Changes::of(&*self.inbox);
+        let mut changes = Changes::of(&*self.member.inbox);
         loop {
             Sleep.sleep(WATCH_INTERVAL).await;
             if changes.any()
                 && let Ok(previous) =
-                    moves.previous_topics(&self.configuration.topic, &self.moved_from).await
+                    moves.previous_topics(&self.member.topic, &self.moved_from).await
             {
                 if !previous.is_empty() {
                     return;
@@ -125,19 +125,24 @@ impl Member {
         let mut end = None::<TopicEnd>;
         let mut missing_since = None::<Instant>;
         loop {
-            let finished = if let Ok((identity, partitions)) = inspector.identify().await {
-                missing_since = None;
-                // Measured once, because another destination may still be publishing to the topic.
-                if end.as_ref().is_none_or(|end| end.identity != identity) {
-                    end = TopicEnd::measure(inspector, identity, partitions).await;
+            let finished = match inspector.describe().await {
+                Ok((identity, partitions)) => {
+                    missing_since = None;
+                    // Measured once, because another destination may still be publishing to the
+                    // topic.
+                    if end.as_ref().is_none_or(|end| end.identity != identity) {
+                        end = TopicEnd::measure(inspector, identity, partitions).await;
+                    }
+                    self.has_reached(topics, end.as_ref()).await
                 }
-                self.has_reached(topics, end.as_ref()).await
-            } else if inspector.is_missing().await {
-                missing_since.get_or_insert_with(Instant::now).elapsed() > MISSING_GRACE
-                    && self.is_loss_accepted(topics).await.unwrap_or(false)
-            } else {
-                missing_since = None;
-                false
+                Err(SourceError::Missing { .. }) => {
+                    missing_since.get_or_insert_with(Instant::now).elapsed() > MISSING_GRACE
+                        && self.is_loss_accepted(topics).await.unwrap_or(false)
+                }
+                Err(SourceError::Unavailable { .. }) => {
+                    missing_since = None;
+                    false
+                }
             };
 
             if finished {
@@ -149,9 +154,10 @@ impl Member {
 
     async fn has_reached(&self, topics: &dyn TopicStore, end: Option<&TopicEnd>) -> bool {
         // An empty report only reads the state.
-        let topic = &self.configuration.topic;
+        let topic = &self.member.topic;
         let empty = MemberReport::default();
-        let (Some(end), Ok(state)) = (end, topics.checkpoint(topic, self.group(), &empty).await)
+        let (Some(end), Ok(state)) =
+            (end, topics.checkpoint(topic, &self.member.group, &empty).await)
         else {
             return false;
         };
@@ -166,9 +172,9 @@ impl Member {
     /// Treats a deleted topic as a truncated log, and returns whether an operator has reset the
     /// subscription since.
     async fn is_loss_accepted(&self, topics: &dyn TopicStore) -> Result<bool, StoreError> {
-        let topic = &self.configuration.topic;
+        let topic = &self.member.topic;
         let unknown = TopicIdentity::default();
-        let attached = topics.attach(topic, self.group(), &unknown, i32::MAX);
+        let attached = topics.attach(topic, &self.member.group, &unknown, i32::MAX);
         let AttachOutcome::Ready(mut state) = attached.await? else {
             return Ok(false);
         };
@@ -194,8 +200,8 @@ impl Member {
             )),
             partitions: state.partitions.keys().map(truncated).collect(),
         };
-        let state = topics.checkpoint(topic, self.group(), &report).await?;
-        self.status.checkpointed(&state);
+        let state = topics.checkpoint(topic, &self.member.group, &report).await?;
+        self.member.status.checkpointed(&state);
         Ok(false)
     }
 
@@ -210,7 +216,7 @@ impl Member {
                 Ok(value) => return Ok(value),
                 Err(error @ StoreError::Refused { .. }) => return Err(ConsumerError::Store(error)),
                 Err(error) if start.elapsed() > OUTAGE_GRACE => {
-                    self.status.topic_unavailable(Some(chain(&error)));
+                    self.member.status.topic_unavailable(Some(chain(&error)));
                 }
                 Err(_) => {}
             }

@@ -1,24 +1,7 @@
-//! Copies a Kafka message into the inbox's record.
+//! A fetched record, from the time when it is copied out of its source until it is decoded.
 
-use application_core::inbox::ports::{Headers, Record};
-use application_core::wire::{Captured, ORIGIN_HEADER, metadata};
-use contracts::{Subscription, names_contract};
-use domain_core::identity::ConsumerId;
-use library_kafka::MessageRef;
-use shared_contract::header;
-use std::sync::Arc;
-
-/// Longer header values are truncated. A valid event's headers have at most 512 bytes.
-const HEADER_BYTES: usize = 1_000;
-
-/// The topic that a consumer reads.
-pub(crate) struct Origin {
-    pub(crate) topic: Arc<str>,
-    pub(crate) topic_id: Option<String>,
-    pub(crate) consumer: ConsumerId,
-    /// Whether the headers of envelopes are needed too.
-    pub(crate) forwards_headers: bool,
-}
+use application_core::inbox::ports::Record;
+use contracts::Subscription;
 
 /// A copied message. Copying must keep up with the network, so the slower decoding is a separate
 /// step.
@@ -34,6 +17,20 @@ struct Raw {
 }
 
 impl Copied {
+    /// One of the relay's envelopes, whose other headers are not needed.
+    pub(crate) fn envelope(record: Record) -> Self {
+        Self { record, raw: None }
+    }
+
+    /// Any other record, with all its headers. `is_null` tells a missing value from an empty one.
+    pub(crate) fn undecoded(
+        record: Record,
+        headers: Vec<(String, Option<Vec<u8>>)>,
+        is_null: bool,
+    ) -> Self {
+        Self { record, raw: Some(Raw { headers, is_null }) }
+    }
+
     pub(crate) fn memory(&self) -> usize {
         let headers = self.raw.iter().flat_map(|raw| &raw.headers);
         let sizes = headers.map(|header| {
@@ -64,51 +61,4 @@ impl Copied {
         self.decode(subscription);
         self.record
     }
-}
-
-pub(crate) fn copy(message: MessageRef<'_>, origin: &Origin) -> Copied {
-    // Invalid UTF-8 and NUL become U+FFFD, so a malformed header can be stored and matches no
-    // event.
-    let text = |name| {
-        let value = message.last_header(name)?;
-        let value = value.get(..HEADER_BYTES).unwrap_or(value);
-        Some(String::from_utf8_lossy(value).replace('\0', "\u{fffd}"))
-    };
-
-    let record = Record {
-        topic: Arc::clone(&origin.topic),
-        partition: message.partition(),
-        offset: message.offset(),
-        key: message.key().map(<[u8]>::to_vec),
-        value: message.payload().unwrap_or_default().to_vec(),
-        headers: Headers {
-            id: text(header::ID),
-            contract_id: text(header::CONTRACT_ID),
-            payload_version: text(header::PAYLOAD_VERSION),
-            traceparent: text(header::TRACEPARENT),
-            tracestate: text(header::TRACESTATE),
-        },
-        timestamp: message.timestamp(),
-    };
-
-    // The relay's envelopes need no further inspection.
-    let is_envelope =
-        names_contract(&record.headers) && message.last_header(metadata::SEQUENCE.header).is_none();
-    if is_envelope && !origin.forwards_headers && !Captured::is_packed(&record.value) {
-        return Copied { record, raw: None };
-    }
-
-    let mut headers = message.all_headers();
-    // Record where the message was read.
-    // The consumer's own dead letter keeps the position of its first read instead.
-    if message.last_header(header::DEAD_LETTER_CONSUMER)
-        != Some(origin.consumer.as_str().as_bytes())
-    {
-        let topic = origin.topic_id.as_deref().unwrap_or(&origin.topic);
-        let position = format!("{topic}/{}/{}", record.partition, record.offset);
-        headers.push((ORIGIN_HEADER.to_owned(), Some(position.into_bytes())));
-    }
-
-    let is_null = message.payload().is_none();
-    Copied { record, raw: Some(Raw { headers, is_null }) }
 }

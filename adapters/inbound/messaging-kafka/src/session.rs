@@ -1,14 +1,14 @@
-//! The state of a *session*: the life of one Kafka client in the consumer group. Its *stamp* holds
+//! The state of a *session*: the life of one source in the consumer group. Its *stamp* holds
 //! the cluster id, the topic id and the *revision*, which counts the subscription's offset resets.
 //! Fetched records wait for an *identity check*, a metadata request that shows that the topic was
 //! not recreated meanwhile.
 //!
 //! Invariant: a session's stamp never changes. When the topic or the revision does, the session
-//! ends and the consumer rejoins its group with a new client.
+//! ends and the consumer rejoins its group with a new source.
 
 use crate::sync::lock;
 use application_core::inbox::ports::{PeerContracts, TopicState};
-use domain_core::topic::{Commit, OffsetStamp};
+use domain_core::topic::{Commit, OffsetStamp, TopicIdentity};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -67,6 +67,14 @@ impl Session {
             resumed: Mutex::default(),
             ended: AtomicBool::new(false),
         }
+    }
+
+    /// Whether the topic has changed, or its source has begun to report an id that the session
+    /// should record.
+    pub(crate) fn is_outdated(&self, observed: &TopicIdentity) -> bool {
+        let known = &self.stamp.identity;
+        known.change_to(observed).is_some()
+            || (known.topic_id.is_none() && observed.topic_id.is_some())
     }
 
     /// A commit's offset, unless it was made for another topic id or before the partition's reset.

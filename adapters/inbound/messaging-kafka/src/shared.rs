@@ -1,26 +1,27 @@
-//! The state that the polling thread shares with the partitions' tasks. It also decides whether a
+//! The state that a session's source shares with the partitions' tasks. It also decides whether a
 //! record must wait, and periodically saves finished offsets in the database as *checkpoints*,
-//! after which they may be committed to Kafka.
+//! after which they may be committed to the source.
 
 use crate::changes::Changes;
 use crate::checkpoints::{CheckpointError, Checkpoints};
 use crate::error::ConsumerError;
+use crate::member::Member;
 use crate::memory::{Pool, Share, Wakeup};
 use crate::mode::Mode;
-use crate::record::Origin;
 use crate::session::Session;
 use crate::status::ConsumerStatus;
 use crate::sync::lock;
 use crate::time::Sleep;
 use application_core::clock::Timer as _;
-use application_core::inbox::consume::{Consume, Reading, chain};
-use application_core::inbox::ports::Record;
+use application_core::inbox::DRAIN_TIMEOUT;
+use application_core::inbox::consume::{Consume, DeadLetters, Reading, chain};
+use application_core::inbox::ports::{CheckpointOwner, Record};
 use application_core::inbox::replay::Plan;
 use application_core::store::StoreError;
 use contracts::{Preparation, Subscription};
 use domain_core::inbox::Ownership;
-use library_kafka::ClientWatch;
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, mpsc};
@@ -31,6 +32,8 @@ const SAVE_INTERVAL: Duration = Duration::from_millis(250);
 const FORGET_INTERVAL: Duration = Duration::from_secs(10);
 /// How often, at most, an idle member verifies that the database still has its checkpoints.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(2);
+/// How many batched partitions retry released records at once.
+const CONCURRENT_RELEASES: usize = 4;
 
 /// What a record waits for before it can be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,10 +48,11 @@ pub(crate) enum Wait {
 
 pub(crate) struct Shared {
     pub(crate) topic: Arc<str>,
-    pub(crate) origin: Origin,
     pub(crate) mode: Mode,
     /// The most records that are applied in one transaction.
     pub(crate) batch_records: usize,
+    /// How long a stopping partition may take to finish its work in flight.
+    pub(crate) drain_timeout: Duration,
     pub(crate) consume: Arc<Consume>,
     pub(crate) subscription: Arc<Subscription>,
     pub(crate) status: Arc<ConsumerStatus>,
@@ -61,11 +65,10 @@ pub(crate) struct Shared {
     pub(crate) failed: mpsc::UnboundedSender<ConsumerError>,
     pub(crate) replay: Option<Arc<Plan>>,
     pub(crate) session: Arc<Session>,
-    pub(crate) watch: Arc<ClientWatch>,
     pub(crate) share: Share,
     pub(crate) prefetcher: Wakeup,
-    /// The memory that workers use for records fetched from Kafka, and for those read back from the
-    /// inbox for a retry.
+    /// The memory that workers use for records fetched from the source, and for those read back
+    /// from the inbox for a retry.
     pub(crate) fetched: Arc<Mutex<Pool>>,
     pub(crate) stored: Arc<Mutex<Pool>>,
     /// Limits the batched partitions that have released records in memory.
@@ -73,6 +76,47 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    pub(crate) fn new(
+        member: &Member,
+        session: &Arc<Session>,
+        dead_letters: Option<Arc<dyn DeadLetters>>,
+        failed: mpsc::UnboundedSender<ConsumerError>,
+    ) -> Self {
+        let consume = Arc::new(use_case(member, session, dead_letters));
+        let by_key = member.by_key.as_ref();
+        let default_drain = by_key.map_or(DRAIN_TIMEOUT, |by_key| by_key.policy.drain_timeout);
+        let owner = CheckpointOwner {
+            topic: member.topic.clone(),
+            group: member.group.clone(),
+            revision: session.stamp.revision,
+            replay: member.replay.as_ref().map(|plan| plan.id().clone()),
+        };
+
+        Self {
+            topic: member.topic.as_str().into(),
+            mode: match (by_key, &member.replay) {
+                (None, _) => Mode::Batched,
+                (Some(_), Some(_)) => Mode::BesideScheduler,
+                (Some(by_key), None) => Mode::ByKey(by_key.start(&consume)),
+            },
+            batch_records: member.batch_records,
+            drain_timeout: member.drain_timeout.unwrap_or(default_drain),
+            consume,
+            subscription: Arc::clone(&member.subscription),
+            status: Arc::clone(&member.status),
+            ownership: Mutex::default(),
+            checkpoints: Checkpoints::new(&member.inbox, owner),
+            failed,
+            replay: member.replay.clone(),
+            session: Arc::clone(session),
+            share: Share::new(member.memory_budget, &member.sessions),
+            prefetcher: Wakeup::default(),
+            fetched: Arc::default(),
+            stored: Arc::default(),
+            releases: Semaphore::new(CONCURRENT_RELEASES),
+        }
+    }
+
     pub(crate) fn ownership(&self) -> MutexGuard<'_, Ownership> {
         lock(&self.ownership)
     }
@@ -122,7 +166,7 @@ impl Shared {
         }
     }
 
-    /// The offsets that may be committed to Kafka.
+    /// The offsets that may be committed to the source.
     pub(crate) fn committable(&self) -> MutexGuard<'_, Ownership> {
         let saved = self.checkpoints.as_ref().map(|checkpoints| &checkpoints.saved);
         lock(saved.unwrap_or(&self.ownership))
@@ -182,5 +226,34 @@ impl Shared {
                 tracing::debug!(subscription, error = chain(&error), "checkpoint failed; retrying");
             }
         }
+    }
+}
+
+fn use_case(
+    member: &Member,
+    session: &Arc<Session>,
+    dead_letters: Option<Arc<dyn DeadLetters>>,
+) -> Consume {
+    let subscription = Arc::clone(&member.subscription);
+    let session = Arc::clone(session);
+    let is_replay = member.replay.is_some();
+    let reader = move |record| {
+        let reading = subscription.read(record);
+        if matches!(reading, Reading::NotSubscribed(_)) && !is_replay {
+            session.filtered.fetch_add(1, Ordering::Relaxed);
+        }
+        reading
+    };
+
+    Consume {
+        inbox: Arc::clone(&member.inbox),
+        reader: Arc::new(reader),
+        dead_letters,
+        tries: member.tries,
+        timer: Arc::new(Sleep),
+        observer: match &member.observer {
+            Some(observer) => Arc::new((Arc::clone(&member.status), Arc::clone(observer))),
+            None => member.status.clone(),
+        },
     }
 }

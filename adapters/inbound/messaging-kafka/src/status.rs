@@ -13,9 +13,9 @@ use application_core::inbox::ports::Record;
 use domain_core::identity::EventId;
 use domain_core::inbox::{Answer, Trouble};
 use domain_core::severity::code;
-use library_kafka::Throttle;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 /// A rejected client retries, and reports the rejection again, within this time.
@@ -40,8 +40,17 @@ pub struct ConsumerStatus {
     state: Mutex<State>,
     pub(crate) log: Log,
     pub(crate) topic: Mutex<TopicStatus>,
-    pub(crate) throttle: Arc<Throttle>,
+    throttling: OnceLock<Throttling>,
     pub(crate) deliveries: Mutex<DeliveryCounts>,
+}
+
+/// Asks a source for its recent quota delay.
+struct Throttling(Box<dyn Fn() -> Option<Duration> + Send + Sync + UnwindSafe + RefUnwindSafe>);
+
+impl std::fmt::Debug for Throttling {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Throttling").field(&(self.0)()).finish()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -126,7 +135,15 @@ impl ConsumerStatus {
 
     /// The longest quota delay on fetches or dead letters in force during the last 15 seconds.
     pub fn throttling(&self) -> Option<Duration> {
-        self.throttle.recent(Instant::now())
+        self.throttling.get().and_then(|Throttling(recent)| recent())
+    }
+
+    /// Sets where [`Self::throttling`] comes from. Only the first call has an effect.
+    pub(crate) fn measure_throttling(
+        &self,
+        recent: impl Fn() -> Option<Duration> + Send + Sync + UnwindSafe + RefUnwindSafe + 'static,
+    ) {
+        self.throttling.get_or_init(|| Throttling(Box::new(recent)));
     }
 
     /// The consumer's counters.

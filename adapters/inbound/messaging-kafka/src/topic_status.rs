@@ -118,6 +118,16 @@ impl ConsumerStatus {
         }
     }
 
+    pub(crate) fn joins_unchecked(&self, reason: &str) {
+        report!(
+            self,
+            warn,
+            code::CONSUMER_WAITS,
+            reason,
+            "joining the group without checking for a database copy"
+        );
+    }
+
     pub(crate) fn cluster_changed(&self, reason: String) {
         self.topic_unavailable(None);
         if let Some(reason) = update(&mut lock(&self.topic).cluster_changed, Some(reason)) {

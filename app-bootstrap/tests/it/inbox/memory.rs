@@ -28,7 +28,7 @@ async fn delivers_each_record_once_after_stuck_partitions_were_rewound() {
 
     let serving = app.serve_with(
         "countersign.toml",
-        &[("RUST_LOG", "info,inbound_messaging_kafka::memory=debug")],
+        &[("RUST_LOG", "info,inbound_messaging_kafka::prefetch=debug")],
     );
     serving.logged("rewinding a stuck partition").await;
     receiver.stalled.send_replace(false);

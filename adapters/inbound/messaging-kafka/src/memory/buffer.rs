@@ -1,13 +1,20 @@
-//! The records of one partition that are copied out of the Kafka client, and that its worker has
+//! The records of one partition that are copied out of the source, and that its worker has
 //! not taken yet. The worker borrows the first record to decode it outside the lock (`lend`), then
 //! takes it (`release`) or returns it.
 
 use crate::record::Copied;
 use application_core::inbox::ports::Record;
 use contracts::Subscription;
-use library_kafka::Position;
 use std::collections::VecDeque;
 use std::time::Instant;
+
+/// Where a source fetches a dropped record again.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Position {
+    pub(crate) offset: i64,
+    /// Lets the source detect that its log was truncated meanwhile. It is -1 if unknown.
+    pub(crate) leader_epoch: i32,
+}
 
 pub(crate) struct Prefetched {
     pub(crate) record: Copied,
@@ -15,26 +22,26 @@ pub(crate) struct Prefetched {
     pub(crate) ticket: u64,
     /// Whether that check also reads the other members' contracts.
     pub(crate) checks_peers: bool,
-    pub(super) position: Position,
-    pub(super) bytes: usize,
+    position: Position,
+    bytes: usize,
 }
 
 #[derive(Default)]
 pub(crate) struct Buffer {
     records: VecDeque<Prefetched>,
     is_lent: bool,
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
     /// Set if the offset after these records is not in the log.
     /// The value is the check that must pass to report that.
     pub(crate) out_of_range: Option<u64>,
     /// The offset after the last record that the worker has taken.
-    pub(super) taken_to: Option<i64>,
+    pub(crate) taken_to: Option<i64>,
     /// The bytes that it has taken since the prefetcher was last notified.
     freed: usize,
     /// When the worker last took a record, or could first have taken one.
-    pub(super) used_at: Option<Instant>,
+    pub(crate) used_at: Option<Instant>,
     /// Where fetching continues, while the partition is paused.
-    pub(super) paused_at: Option<Position>,
+    pub(crate) paused_at: Option<Position>,
     /// Since when the worker of a paused partition has had nothing to do.
     pub(crate) starving_since: Option<Instant>,
 }
@@ -95,7 +102,7 @@ impl Buffer {
         record
     }
 
-    pub(super) fn push(
+    pub(crate) fn push(
         &mut self,
         record: Copied,
         position: Position,
@@ -110,14 +117,14 @@ impl Buffer {
         self.records.push_back(Prefetched { record, ticket, checks_peers, position, bytes });
     }
 
-    pub(super) fn pause(&mut self, next: Position) {
+    pub(crate) fn pause(&mut self, next: Position) {
         self.paused_at = Some(next);
         self.used_at.get_or_insert_with(Instant::now);
     }
 
     /// Drops the records after the one that reaches `keep` bytes, and returns the position of the
     /// first of them.
-    pub(super) fn truncate(&mut self, keep: usize) -> Option<Position> {
+    pub(crate) fn truncate(&mut self, keep: usize) -> Option<Position> {
         let mut first = None;
         while self.out_of_range.is_none()
             && let Some(last) = self.records.pop_back_if(|last| self.bytes - last.bytes >= keep)
@@ -130,7 +137,7 @@ impl Buffer {
 
     /// Drops the records, and returns the position of the first.
     /// It drops nothing while that one is lent.
-    pub(super) fn clear(&mut self) -> Option<Position> {
+    pub(crate) fn clear(&mut self) -> Option<Position> {
         if self.is_lent {
             return None;
         }

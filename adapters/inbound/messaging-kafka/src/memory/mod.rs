@@ -1,7 +1,7 @@
-//! Divides the consumers' memory budget, so that a backlog stays in Kafka instead of in memory.
+//! Divides the consumers' memory budget, so that a backlog stays in its source instead of in memory.
 //!
 //! The process has one budget, of which each consumer gets an equal [`Share`]. Half of a share
-//! holds prefetched records, which `prefetch` can drop and fetch again. The rest holds the records
+//! holds prefetched records, which the source can drop and fetch again. The rest holds the records
 //! that the partitions' workers have taken, and is divided by `pool`. An eighth of the share is
 //! reserved for *stored* records, which are read back from the inbox for a retry, because
 //! delivering those frees storage.
@@ -11,31 +11,31 @@
 
 mod buffer;
 mod pool;
-mod prefetch;
-mod rotation;
-mod turns;
 
-pub(crate) use buffer::Buffer;
+pub(crate) use buffer::{Buffer, Position};
 pub(crate) use pool::{Account, Pool};
-pub(crate) use prefetch::{Context, Prefetcher};
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
-use std::thread::Thread;
 
 const DEFAULT_BUDGET: usize = 256 << 20;
 
 /// The consumers of this process that are running.
 static CONSUMERS: AtomicUsize = AtomicUsize::new(0);
 
-/// Wakes the prefetcher's thread, once that runs.
-#[derive(Clone, Default)]
-pub(crate) struct Wakeup(Arc<OnceLock<Thread>>);
+/// Tells the source that a buffer has room, or that its worker is waiting for records.
+#[derive(Default)]
+pub(crate) struct Wakeup(OnceLock<Box<dyn Fn() + Send + Sync>>);
 
 impl Wakeup {
+    /// Sets the source's callback, which must not block. Only the first call has an effect.
+    pub(crate) fn set(&self, callback: impl Fn() + Send + Sync + 'static) {
+        self.0.get_or_init(|| Box::new(callback));
+    }
+
     pub(crate) fn wake(&self) {
-        if let Some(thread) = self.0.get() {
-            thread.unpark();
+        if let Some(callback) = self.0.get() {
+            callback();
         }
     }
 }
@@ -73,7 +73,7 @@ impl Share {
         (self.budget / parts / 8).max(1) * count
     }
 
-    fn prefetched(&self) -> usize {
+    pub(crate) fn prefetched(&self) -> usize {
         self.eighths(4)
     }
 

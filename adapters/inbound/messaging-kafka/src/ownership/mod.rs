@@ -14,8 +14,8 @@ pub use survey::{GroupSurvey, SurveyError};
 use crate::changes::Changes;
 use crate::error::ConsumerError;
 use crate::inspector::Inspector;
-use crate::log::report;
-use crate::member::Member;
+use crate::kafka_member::KafkaMember;
+use crate::replay_requests::serve_replays;
 use crate::time::Sleep;
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::chain;
@@ -24,7 +24,6 @@ use application_core::inbox::ports::{
 };
 use application_core::stop::{Stopped, with_stop};
 use application_core::store::StoreError;
-use domain_core::severity::code;
 use probe::{Members, Probe, ProbeError};
 use std::time::{Duration, Instant};
 
@@ -53,7 +52,7 @@ enum NotAdmitted {
 
 /// One consumer's attempts to join, and then its watch over the group.
 struct Ownership<'a> {
-    member: &'a Member,
+    kafka: &'a KafkaMember,
     store: &'a dyn GroupStore,
     /// The client that lists the group's members, with the group's name.
     /// Detaching the database changes that name.
@@ -89,11 +88,11 @@ impl From<ProbeError> for NotAdmitted {
 
 /// Consumes and serves replays until `stop` completes, whenever the member's database owns the
 /// group.
-pub(crate) async fn run(member: &Member, mut stop: Stopped) -> Result<(), ConsumerError> {
-    let Some(store) = member.inbox.groups() else {
-        return consume(member, stop).await;
+pub(crate) async fn run(kafka: &KafkaMember, mut stop: Stopped) -> Result<(), ConsumerError> {
+    let Some(store) = kafka.member.inbox.groups() else {
+        return consume(kafka, stop).await;
     };
-    let mut ownership = Ownership { member, store, probe: None };
+    let mut ownership = Ownership { kafka, store, probe: None };
 
     while !stop.is_requested() {
         let admission = tokio::select! {
@@ -101,13 +100,12 @@ pub(crate) async fn run(member: &Member, mut stop: Stopped) -> Result<(), Consum
             admission = ownership.admit() => admission.map_err(ConsumerError::Store)?,
         };
 
-        let mut admitted = member.clone();
-        admitted.configuration.group = Some(admission.group.clone());
-        admitted.client_id = Some(probe::client_id(admission.rank));
+        let mut admitted = kafka.clone();
+        admitted.member.group.clone_from(&admission.group);
+        admitted.settings.client_id = Some(probe::client_id(admission.rank));
         ownership.probe = None;
 
-        let inspector =
-            admitted.inspector(&member.configuration.topic).map_err(ConsumerError::Client)?;
+        let inspector = admitted.inspector(&kafka.member.topic).map_err(ConsumerError::Client)?;
         let leave = async {
             tokio::select! {
                 () = &mut stop => {}
@@ -120,18 +118,18 @@ pub(crate) async fn run(member: &Member, mut stop: Stopped) -> Result<(), Consum
     Ok(())
 }
 
-async fn consume(member: &Member, stop: impl Future<Output = ()>) -> Result<(), ConsumerError> {
+async fn consume(kafka: &KafkaMember, stop: impl Future<Output = ()>) -> Result<(), ConsumerError> {
     tokio::select! {
-        end = with_stop(stop, |stopped| member.follow_topics(stopped)) => end,
-        never = member.serve_replays() => match never {},
+        end = with_stop(stop, |stopped| kafka.follow_topics(stopped)) => end,
+        never = serve_replays(&kafka.member, kafka) => match never {},
     }
 }
 
 impl Ownership<'_> {
     /// Retries until the database has a rank in the group.
     async fn admit(&mut self) -> Result<Admission, StoreError> {
-        let status = &self.member.status;
-        let mut survey = GroupSurvey::new(&self.member.configuration.topic);
+        let status = &self.kafka.member.status;
+        let mut survey = GroupSurvey::new(&self.kafka.member.topic);
         let mut since = Instant::now();
         loop {
             match self.try_admit(&mut survey).await {
@@ -157,13 +155,13 @@ impl Ownership<'_> {
 
     async fn try_admit(&mut self, survey: &mut GroupSurvey) -> Result<Admission, NotAdmitted> {
         let store = self.store;
-        let configuration = &self.member.configuration;
+        let KafkaMember { member, settings, .. } = self.kafka;
         let group = self.group().await?;
         self.probe.take_if(|(name, _)| *name != group);
 
         let (_, probe) = self.probe.get_or_insert_with(|| {
-            let connection = configuration.connection.clone();
-            let probe = Probe::new(connection, &configuration.topic, &group);
+            let connection = settings.connection.clone();
+            let probe = Probe::new(connection, &member.topic, &group);
             (group.clone(), probe)
         });
         let view = probe.view().await?;
@@ -181,16 +179,10 @@ impl Ownership<'_> {
             match &view.members {
                 Members::Listed(_) => {}
                 Members::Failed(reason) => return Err(NotAdmitted::Transient(reason.clone())),
-                Members::Unlistable(reason) => report!(
-                    self.member.status,
-                    warn,
-                    code::CONSUMER_WAITS,
-                    reason,
-                    "joining the group without checking for a database copy"
-                ),
+                Members::Unlistable(reason) => member.status.joins_unchecked(reason),
             }
 
-            let login = |_: &str| Ok(configuration.connection.clone());
+            let login = |_: &str| Ok(settings.connection.clone());
             survey.run(store, &[], &login).await?;
             check.role = GroupRole::Candidate;
             rank = store.check_group(check).await?;
@@ -203,7 +195,7 @@ impl Ownership<'_> {
             });
         };
 
-        if let Some(default) = &self.member.default_group
+        if let Some(default) = &self.kafka.default_group
             && store.enter_default_group(default, &group).await? == GroupEntry::Outdated
         {
             return Err(NotAdmitted::Transient(format!("the subscription has left group {group}")));
@@ -213,16 +205,16 @@ impl Ownership<'_> {
 
     /// The group that the member must join now.
     async fn group(&self) -> Result<String, StoreError> {
-        match &self.member.default_group {
+        match &self.kafka.default_group {
             Some(default) => self.store.default_group(default).await,
-            None => self.store.own_group(self.member.group()).await,
+            None => self.store.own_group(&self.kafka.member.group).await,
         }
     }
 
     /// Returns when the database has lost the admission's rank or has a better one, or when the
     /// subscription has another group.
     async fn confirm(&self, admission: &Admission) {
-        let mut changes = Changes::of(&*self.member.inbox);
+        let mut changes = Changes::of(&*self.kafka.member.inbox);
         loop {
             Sleep.sleep(CONFIRM_INTERVAL).await;
             if changes.any() {
@@ -242,7 +234,8 @@ impl Ownership<'_> {
         let mut inspected = Instant::now();
         loop {
             Sleep.sleep(RETRY).await;
-            let previous = std::mem::replace(&mut assignment, self.member.status.partitions());
+            let previous =
+                std::mem::replace(&mut assignment, self.kafka.member.status.partitions());
             if previous == assignment && inspected.elapsed() < INSPECT_INTERVAL {
                 continue;
             }
@@ -278,7 +271,7 @@ impl Ownership<'_> {
         }
 
         // A process of 0.1.8 names the group after its own URL. Two groups would both deliver.
-        let Some(default) = &self.member.default_group else {
+        let Some(default) = &self.kafka.default_group else {
             return Some(false);
         };
         Some(self.store.default_group(default).await.ok()? != admission.group)

@@ -10,6 +10,7 @@
 //! `list_groups` alone omits a group that the principal may not describe.
 
 use crate::inspector::Inspector;
+use crate::source::SourceError;
 use application_core::inbox::ports::RankedMember;
 use library_kafka::{Connection, WatchedConsumer as Client, creation_failure};
 use rdkafka::consumer::Consumer as _;
@@ -206,12 +207,14 @@ impl Blocking {
 pub(super) async fn members(
     inspector: &Inspector,
     group: &str,
-) -> Result<(String, Vec<RankedMember>), String> {
+) -> Result<(String, Vec<RankedMember>), SourceError> {
     let group = group.to_owned();
     let ask = inspector.ask(move |client, topic, timeout| {
-        client.fetch_metadata(Some(topic), timeout).map_err(|error| error.to_string())?;
+        client.fetch_metadata(Some(topic), timeout).map_err(SourceError::unavailable)?;
         let members = list(client, &group, timeout).unwrap_or_default();
-        let cluster = client.verify(topic, &[]).map_err(|failure| failure.reason)?;
+        let cluster = client
+            .verify(topic, &[])
+            .map_err(|failure| SourceError::unavailable(failure.reason))?;
         Ok((cluster.unwrap_or_default(), members))
     });
     ask.await

@@ -3,8 +3,9 @@
 //! Invariant: this client never joins a group and never commits.
 
 use crate::checkpoints::origin_of;
-use crate::configuration::Configuration;
-use crate::record::{Origin, copy};
+use crate::configuration::ClientSettings;
+use crate::member::Member;
+use crate::message::{Origin, copy};
 use application_core::inbox::ports::{CommitOrigin, OffsetRange, Record, ReplayScope};
 use application_core::inbox::replay::{Bounds, Tally};
 use contracts::{Preparation, Subscription};
@@ -32,15 +33,15 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn new(configuration: &Configuration, consumer: &ConsumerId) -> KafkaResult<Self> {
-        let mut settings = configuration.consumer(consumer);
+    pub(super) fn new(member: &Member, settings: &ClientSettings) -> KafkaResult<Self> {
+        let mut config = settings.consumer(&member.group);
         // A range may end with a transaction marker instead of a record.
-        settings.set("enable.partition.eof", "true");
+        config.set("enable.partition.eof", "true");
         Ok(Self {
-            client: WatchedConsumer::new(&configuration.connection, &settings)?,
-            topic: configuration.topic.as_str().into(),
-            consumer: consumer.clone(),
-            timeout: configuration.connection.timeout,
+            client: WatchedConsumer::new(&settings.connection, &config)?,
+            topic: member.topic.as_str().into(),
+            consumer: member.consumer.id.clone(),
+            timeout: settings.connection.timeout,
         })
     }
 

@@ -26,15 +26,19 @@ impl Position {
         MessageRef::of(message).position()
     }
 
+    /// A position that was taken apart with [`Self::offset`] and [`Self::leader_epoch`].
+    pub fn new(offset: i64, leader_epoch: i32) -> Self {
+        Self { offset, epoch: leader_epoch }
+    }
+
     /// The record's offset.
     pub fn offset(self) -> i64 {
         self.offset
     }
 
-    /// The position just after the record.
-    #[must_use]
-    pub fn after(self) -> Self {
-        Self { offset: self.offset + 1, ..self }
+    /// Its leader epoch, or -1 if that is unknown.
+    pub fn leader_epoch(self) -> i32 {
+        self.epoch
     }
 
     /// Makes this the next record that the consumer returns for a partition.

@@ -10,24 +10,27 @@
 //! with a seek to the first record that was dropped, and the client's own position means nothing
 //! until then.
 
-use super::Wakeup;
-use super::buffer::Buffer;
-use super::rotation::Rotation;
-use super::turns::{self, Usage};
-use crate::record::copy;
+mod rotation;
+mod turns;
+
+use crate::memory::{Buffer, Position};
+use crate::message::{Origin, copy};
 use crate::shared::Shared;
 use crate::sync::lock;
 use domain_core::inbox::Grant;
-use library_kafka::{FetchQueue, Fetched, MessageRef, Position};
+use library_kafka::{ClientWatch, FetchQueue, Fetched, MessageRef};
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use rdkafka::{Offset, TopicPartitionList};
+use rotation::Rotation;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::Thread;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
+use turns::Usage;
 
 /// How often idle partitions are checked for trailing transaction markers.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,12 +44,26 @@ const CHUNK: usize = 1_000;
 /// The context of a group member's client.
 pub(crate) trait Context: ConsumerContext {
     fn shared(&self) -> &Shared;
+    fn watch(&self) -> &ClientWatch;
+    fn origin(&self) -> &Origin;
 }
 
 pub(crate) struct Prefetcher<C: Context> {
     assignment: Mutex<Option<Assignment<C>>>,
     wakeup: Wakeup,
     stopped: AtomicBool,
+}
+
+/// Wakes the prefetcher's thread, once that runs.
+#[derive(Clone, Default)]
+struct Wakeup(Arc<OnceLock<Thread>>);
+
+impl Wakeup {
+    fn wake(&self) {
+        if let Some(thread) = self.0.get() {
+            thread.unpark();
+        }
+    }
 }
 
 /// Exists only while it has a partition, because its queue keeps the client alive.
@@ -82,7 +99,11 @@ impl<C: Context> Drop for Stop<'_, C> {
 }
 
 impl<C: Context> Prefetcher<C> {
-    pub(crate) fn new(wakeup: Wakeup) -> Self {
+    pub(crate) fn new(shared: &Shared) -> Self {
+        let wakeup = Wakeup::default();
+        let for_workers = wakeup.clone();
+        shared.prefetcher.set(move || for_workers.wake());
+
         Self { assignment: Mutex::default(), wakeup, stopped: AtomicBool::new(false) }
     }
 
@@ -179,7 +200,7 @@ impl<C: Context> Prefetcher<C> {
                 }
 
                 // A failed round may have dropped records, so no later record must be buffered.
-                if let Err(error) = serve(client, assignment) {
+                if let Err(error) = serve(client, assignment, &self.wakeup) {
                     if !shared.session.is_ended() {
                         tracing::info!(%error, "cannot pause or rewind a partition; resuming from the saved offsets");
                     }
@@ -194,7 +215,11 @@ impl<C: Context> Prefetcher<C> {
 /// Runs one round: trims the buffers if memory is short, empties stuck ones, resumes the partitions
 /// whose turn has come, and copies queued records into the buffers. `turn` is one partition's
 /// allowance in bytes.
-fn serve<C: Context>(client: &BaseConsumer<C>, assignment: &mut Assignment<C>) -> KafkaResult<()> {
+fn serve<C: Context>(
+    client: &BaseConsumer<C>,
+    assignment: &mut Assignment<C>,
+    wakeup: &Wakeup,
+) -> KafkaResult<()> {
     let Assignment { partitions, rotation, .. } = assignment;
     let limit = client.context().shared().share.prefetched();
     let backlogs = partitions.iter().filter(|partition| partition.has_backlog()).count();
@@ -237,7 +262,7 @@ fn serve<C: Context>(client: &BaseConsumer<C>, assignment: &mut Assignment<C>) -
 
     let may_resume = assignment.rotation.end_wait(Instant::now());
     if may_resume || !is_emptied {
-        client.context().shared().prefetcher.wake();
+        wakeup.wake();
     }
     Ok(())
 }
@@ -265,7 +290,10 @@ fn rotate<C: Context>(client: &BaseConsumer<C>, assignment: &mut Assignment<C>) 
             .unwrap_or(partition.first_offset.max(log.start));
         let is_blocked = shared.status.open_transaction(number).is_some_and(|first| first <= next);
         if next < log.end && !is_blocked {
-            behind.entry(shared.watch.leader(&shared.topic, number)).or_default().push(number);
+            behind
+                .entry(client.context().watch().leader(&shared.topic, number))
+                .or_default()
+                .push(number);
         }
     }
 
@@ -274,7 +302,7 @@ fn rotate<C: Context>(client: &BaseConsumer<C>, assignment: &mut Assignment<C>) 
         if yielding.contains(&partition.grant.partition)
             && let Some(last) = partition.last_buffered
         {
-            partition.pause(client, last.after())?;
+            partition.pause(client, Position { offset: last.offset + 1, ..last })?;
         }
     }
     Ok(())
@@ -326,6 +354,11 @@ fn distribute<C: Context>(
     Ok(fetched.len())
 }
 
+fn position_of(message: MessageRef<'_>) -> Position {
+    let position = message.position();
+    Position { offset: position.offset(), leader_epoch: position.leader_epoch() }
+}
+
 fn are_records_of_one_partition(first: &Fetched<'_>, second: &Fetched<'_>) -> bool {
     first.partition() == second.partition() && first.message().is_ok() && second.message().is_ok()
 }
@@ -337,7 +370,7 @@ fn pass_markers<C: Context>(client: &BaseConsumer<C>, partitions: &[Partition]) 
     let Ok(positions) = client.position() else {
         return;
     };
-    if shared.session.is_ended() || shared.watch.is_foreign(client.client()) {
+    if shared.session.is_ended() || client.context().watch().is_foreign(client.client()) {
         return;
     }
 
@@ -388,17 +421,17 @@ impl Partition {
         while bytes < room
             && let Some(message) = messages.next()
         {
-            let record = copy(message, &shared.origin);
+            let record = copy(message, client.context().origin());
             bytes += record.memory();
-            records.push((record, message.position()));
+            records.push((record, position_of(message)));
         }
 
         if let Some(dropped) = messages.next() {
-            self.pause(client, dropped.position())?;
+            self.pause(client, position_of(dropped))?;
         }
 
         // The records of another cluster do not count. The client is about to be replaced.
-        if shared.watch.is_foreign(client.client()) {
+        if client.context().watch().is_foreign(client.client()) {
             return Ok(0);
         }
 
@@ -429,7 +462,7 @@ impl Partition {
         for code in std::mem::take(&mut self.errors) {
             let is_out_of_range = code == Code::AutoOffsetReset;
             if is_out_of_range {
-                shared.watch.confirm_leaders(
+                client.context().watch().confirm_leaders(
                     client.client(),
                     &shared.topic,
                     &[number],
@@ -438,7 +471,7 @@ impl Partition {
             }
 
             // The errors of another cluster do not count.
-            if shared.watch.is_foreign(client.client()) {
+            if client.context().watch().is_foreign(client.client()) {
                 return;
             }
 
@@ -471,8 +504,9 @@ impl Partition {
         };
 
         client.resume(&self.list(shared))?;
-        next.seek(client, &shared.topic, self.grant.partition)?;
-        self.first_offset = next.offset();
+        let position = library_kafka::Position::new(next.offset, next.leader_epoch);
+        position.seek(client, &shared.topic, self.grant.partition)?;
+        self.first_offset = next.offset;
         self.last_buffered = None;
 
         let mut buffer = lock(&self.buffer);

@@ -1,0 +1,36 @@
+//! A member of a consumer group on Kafka.
+
+use crate::configuration::ClientSettings;
+use crate::error::ConsumerError;
+use crate::inspector::Inspector;
+use crate::member::Member;
+use application_core::inbox::ports::DefaultGroup;
+
+/// A member with the settings that only Kafka has.
+#[derive(Clone)]
+pub(crate) struct KafkaMember {
+    pub(crate) member: Member,
+    pub(crate) settings: ClientSettings,
+    /// Set if the store chooses the group, in place of the member's.
+    pub(crate) default_group: Option<DefaultGroup>,
+    /// The previous topics that the application has declared, oldest first.
+    pub(crate) moved_from: Vec<String>,
+}
+
+impl KafkaMember {
+    pub(crate) fn new(member: Member, settings: ClientSettings) -> Self {
+        Self { member, settings, default_group: None, moved_from: Vec::new() }
+    }
+
+    /// Consumes the member's topic until `stop` completes.
+    pub(crate) async fn consume(
+        &self,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), ConsumerError> {
+        self.member.consume(&self.settings, stop).await
+    }
+
+    pub(crate) fn inspector(&self, topic: &str) -> Result<Inspector, String> {
+        Inspector::new(&self.settings.connection, topic, &self.member.group)
+    }
+}

@@ -1,0 +1,107 @@
+//! The settings that become permanent when a subscription first reads a topic: its first offsets,
+//! the rule that gives other producers' records an event id, and whether Avro unions are unwrapped.
+//!
+//! Invariant: the first offsets are resolved once. They are saved in the database and also
+//! committed to the source, so that after a database restore the commits still show that the
+//! subscription had started.
+
+use crate::attach_error::AttachError;
+use crate::checkpoints::{checkpointed_stamp, store_of};
+use crate::member::Member;
+use crate::source::{SourceError, TopicSource};
+use crate::start::Start;
+use application_core::inbox::ports::{CheckpointStore, IGNORES_ID_HEADER, StartState};
+use application_core::store::StoreError;
+use domain_core::topic::{OffsetStamp, TopicIdentity};
+
+const ID_HEADER_CHANGED: &str = "the subscription's `id-header` cannot change back from \"ignore\", because records would \
+                                 get the ids of earlier ones; restore it, or use a new subscription name";
+const UNIONS_CHANGED: &str = "the subscription's `unions` cannot change back from \"unwrap\", because redelivered records \
+                              would get other bodies; restore it, or use a new subscription name";
+
+/// Stores the first offsets of a subscription that has none.
+pub(crate) async fn start_if_new(
+    member: &Member,
+    source: &dyn TopicSource,
+    identity: &TopicIdentity,
+    partitions: i32,
+) -> Result<(), AttachError> {
+    let topic = &member.topic;
+    let state = match member.start {
+        Start::Earliest => StartState::Started,
+        _ => settings_store(member)?.start_state(topic).await?,
+    };
+    if state == StartState::Started {
+        return Ok(());
+    }
+
+    let first = match (state, &member.start) {
+        (StartState::TopicWasMissing, Start::Latest) => (0..partitions).map(|_| 0).collect(),
+        (_, start) => source.resolve_start(start, partitions).await?,
+    };
+
+    if settings_store(member)?.start_at(topic, &member.group, identity, &first).await? {
+        let stamp = checkpointed_stamp(&OffsetStamp { identity: identity.clone(), revision: 0 });
+        // The source may refuse this if a replica has joined the group meanwhile.
+        // Members commit their checkpoints too.
+        source.commit_start(&first, &stamp).await?;
+    }
+    Ok(())
+}
+
+/// Makes `latest` include the first records of a topic that does not exist yet.
+pub(crate) async fn record_missing_topic(
+    member: &Member,
+    error: &SourceError,
+) -> Result<(), StoreError> {
+    if member.start != Start::Latest || member.replay.is_some() {
+        return Ok(());
+    }
+    let store = settings_store(member)?;
+    let topic = &member.topic;
+    if store.start_state(topic).await? == StartState::New
+        && matches!(error, SourceError::Missing { .. })
+    {
+        store.record_missing_topic(topic).await?;
+    }
+    Ok(())
+}
+
+/// Refuses an id rule under which applied records would get new ids.
+/// A rule that `is_used` becomes permanent.
+pub(crate) async fn pin_id_rule(member: &Member, is_used: bool) -> Result<(), StoreError> {
+    let Some(rule) = member.subscription.id_rule() else {
+        return Ok(());
+    };
+
+    match settings_store(member)?.pin_id_rule(&member.topic, &rule, is_used).await? {
+        Some(stored) if stored.strip_suffix(IGNORES_ID_HEADER) == Some(&rule) => {
+            Err(refused(ID_HEADER_CHANGED.to_owned()))
+        }
+        Some(stored) if stored != rule => Err(refused(format!(
+            "the subscription's `id` cannot change from \"{stored}\" to \"{rule}\", because applied records would be applied again; restore it, or use a new subscription name"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses to wrap the records of a union once the subscription has unwrapped them.
+pub(crate) async fn pin_union_format(member: &Member) -> Result<(), StoreError> {
+    let unwraps = member.subscription.unwraps_unions();
+    if let Some(store) = store_of(&*member.inbox)
+        && store.pin_union_format(unwraps).await?
+        && !unwraps
+    {
+        return Err(refused(UNIONS_CHANGED.to_owned()));
+    }
+    Ok(())
+}
+
+fn settings_store(member: &Member) -> Result<&dyn CheckpointStore, StoreError> {
+    store_of(&*member.inbox)
+        .ok_or_else(|| refused("`start` and `id` need an inbox in PostgreSQL".to_owned()))
+}
+
+fn refused(what: String) -> StoreError {
+    StoreError::Refused { what, unready: false }
+}

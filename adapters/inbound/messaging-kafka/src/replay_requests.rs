@@ -1,0 +1,53 @@
+//! Serves operators' requests for *replays*, which consume a range of a subscription's topic, or of
+//! its dead-letter topic, again. The subscription's normal consumer, called *live*, keeps running
+//! meanwhile.
+
+use crate::log::report;
+use crate::member::Member;
+use crate::time::{Sleep, Uptime};
+use application_core::inbox::replay::{Broker, Observation, Observer, Replays};
+use domain_core::severity::code;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+/// Logs the replays of a live member.
+struct ReplayLog<'a> {
+    live: &'a Member,
+}
+
+/// Runs until the future is dropped.
+pub(crate) async fn serve_replays(live: &Member, broker: &dyn Broker) -> Infallible {
+    let subscription = Arc::clone(&live.subscription);
+    let mut topics = vec![live.topic.as_str()];
+    topics.extend(live.dead_letter_topic.as_deref());
+
+    let replays = Replays {
+        inbox: &*live.inbox,
+        broker,
+        topics,
+        reader: Arc::new(move |record| subscription.read(record)),
+        clock: Arc::new(Uptime::start()),
+        timer: &Sleep,
+        observer: &ReplayLog { live },
+    };
+    replays.run().await
+}
+
+impl Observer for ReplayLog<'_> {
+    fn observe(&self, observation: Observation<'_>) {
+        match observation {
+            Observation::Started(id) => {
+                let subscription = self.live.consumer.id.as_str();
+                tracing::info!(subscription, replay = id.as_str(), "replay started");
+            }
+            Observation::Failed(id, error) => report!(
+                self.live.status,
+                warn,
+                code::CONSUMER_WAITS,
+                replay = id.as_str(),
+                error,
+                "replay interrupted; retrying"
+            ),
+        }
+    }
+}

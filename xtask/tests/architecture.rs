@@ -13,7 +13,7 @@ use serde::Deserialize;
 /// Production code depends only on crates of a lower rank. So an adapter never uses another
 /// adapter, and suites and tools are used only by tests. The first prefix that matches a crate's
 /// folder applies.
-const RANKS: [(&str, u8); 19] = [
+const RANKS: [(&str, u8); 20] = [
     ("application-core/conformance", 10),
     ("shared-contract/clients/rust", 5),
     // These crates compose adapters for use inside an application.
@@ -28,6 +28,7 @@ const RANKS: [(&str, u8); 19] = [
     ("domain-core", 0),
     ("shared-contract", 0),
     ("application-core", 1),
+    ("adapters/library/contracts", 3),
     ("adapters/library/http", 3),
     ("adapters/library/input", 2),
     ("adapters/library/", 4),
@@ -203,6 +204,24 @@ fn drivers_are_used_by_their_wrappers_and_by_core_and_bootstrap_in_tests_only() 
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// Each source of records brings its own driver.
+#[test]
+fn the_consumer_runtime_depends_on_neither_rdkafka_nor_sqlx() {
+    let workspace = workspace();
+    let mut reached = Names::new();
+    let mut pending = vec![&workspace["library-consumer"]];
+    while let Some(found) = pending.pop() {
+        for dependency in found.production_dependencies() {
+            if reached.insert(dependency.name.clone()) {
+                pending.extend(workspace.get(&dependency.name));
+            }
+        }
+    }
+
+    assert!(reached.contains("shared-contract"), "indirect dependencies count: {reached:?}");
+    assert!(!reached.contains("rdkafka") && !reached.contains("sqlx"), "{reached:?}");
 }
 
 #[test]

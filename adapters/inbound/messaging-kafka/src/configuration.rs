@@ -3,8 +3,8 @@
 //! Invariant: the timing of offset commits and the handling of out-of-range offsets are not
 //! configurable.
 
-use crate::error::ConfigurationError;
 use domain_core::inbox::Tries;
+use library_consumer::ConfigurationError;
 use library_kafka::{Connection, Options, Security, Throttle};
 use rdkafka::config::ClientConfig;
 use std::sync::Arc;

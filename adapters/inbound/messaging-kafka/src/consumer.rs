@@ -1,18 +1,18 @@
 //! The public consumer: its builder and its entry point.
 
 use crate::configuration::{ClientSettings, Configuration};
-use crate::error::{ConfigurationError, ConsumerError};
 use crate::kafka_member::KafkaMember;
-use crate::member::Member;
-use crate::memory::Running;
-use crate::mode::ByKey;
-use crate::start::Start;
-use crate::status::ConsumerStatus;
 use application_core::inbox::consume::Observer;
 use application_core::inbox::ports::{Consumer, DefaultGroup, Inbox, RetryStore};
 use application_core::stop::with_stop;
 use contracts::Subscription;
 use domain_core::inbox::schedule::Policy;
+use library_consumer::ConsumerStatus;
+use library_consumer::Start;
+use library_consumer::member::Member;
+use library_consumer::memory::Running;
+use library_consumer::mode::ByKey;
+use library_consumer::{ConfigurationError, ConsumerError};
 use library_kafka::{Options, Security};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -7,13 +7,13 @@
 mod producer;
 
 use crate::configuration::ClientSettings;
-use crate::session::Session;
-use crate::sync::lock;
 use application_core::inbox::consume::DeadLetters;
 use application_core::inbox::ports::{Consumer, Record};
 use application_core::wire::DERIVED_HEADERS;
 use domain_core::hashing::Sha256Digest;
 use domain_core::inbox::Trouble;
+use library_consumer::session::Session;
+use library_consumer::sync::lock;
 use library_kafka::Diagnostics;
 use producer::Producer;
 use rdkafka::message::{Header, OwnedHeaders};

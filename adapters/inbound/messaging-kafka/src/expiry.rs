@@ -1,13 +1,13 @@
 //! Warns before Kafka's retention deletes records that a paused subscription has not read.
 
 use crate::configuration::ClientSettings;
-use crate::member::Member;
 use crate::membership::Client;
-use crate::session::Session;
-use crate::sync::lock;
-use crate::time::Sleep;
 use application_core::clock::Timer as _;
 use domain_core::severity::code;
+use library_consumer::member::Member;
+use library_consumer::session::Session;
+use library_consumer::sync::lock;
+use library_consumer::time::Sleep;
 use rdkafka::consumer::Consumer as _;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use std::collections::BTreeMap;

@@ -7,11 +7,11 @@
 
 mod client;
 
-use crate::source::SourceError;
-use crate::sync::lock;
 use crate::threads::DropOffThread;
 use client::SharedClient;
 use domain_core::topic::{Commit, OffsetStamp, TopicIdentity};
+use library_consumer::source::SourceError;
+use library_consumer::sync::lock;
 use library_kafka::{Connection, WatchedConsumer, creation_failure, identify, on_thread};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, KafkaResult};

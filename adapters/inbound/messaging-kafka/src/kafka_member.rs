@@ -1,10 +1,10 @@
 //! A member of a consumer group on Kafka.
 
 use crate::configuration::ClientSettings;
-use crate::error::ConsumerError;
 use crate::inspector::Inspector;
-use crate::member::Member;
 use application_core::inbox::ports::DefaultGroup;
+use library_consumer::ConsumerError;
+use library_consumer::member::Member;
 
 /// A member with the settings that only Kafka has.
 #[derive(Clone)]

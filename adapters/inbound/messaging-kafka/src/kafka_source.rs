@@ -3,17 +3,17 @@
 
 use crate::configuration::ClientSettings;
 use crate::dead_letters::DeadLetterTopic;
-use crate::error::ConsumerError;
 use crate::inspector::{Inspector, PartitionOffsets};
-use crate::member::Member;
-use crate::session::Session;
-use crate::shared::Shared;
-use crate::source::{Commits, SourceError, SourceFactory, TopicSource};
-use crate::start::Start;
 use crate::start_offsets::{StartOffsets, Unresolved};
 use application_core::inbox::consume::DeadLetters;
 use application_core::inbox::replay::Stop;
 use domain_core::topic::TopicIdentity;
+use library_consumer::ConsumerError;
+use library_consumer::Start;
+use library_consumer::member::Member;
+use library_consumer::session::Session;
+use library_consumer::shared::Shared;
+use library_consumer::source::{Commits, SourceError, SourceFactory, TopicSource};
 use library_kafka::{Options, WatchedConsumer};
 use rdkafka::consumer::Consumer as _;
 use std::collections::BTreeMap;

@@ -7,15 +7,15 @@
 //! prefetcher before its first record is fetched. A revoked partition gets a grace period to finish
 //! its batch, and later progress changes no offset.
 
-use crate::checkpoints::{Checkpoints, checkpointed_stamp, origin_of};
 use crate::inspector::commit_of;
 use crate::message::Origin;
-use crate::partition::Worker;
 use crate::prefetch::{Context, Prefetcher};
-use crate::shared::Shared;
-use crate::sync::lock;
 use application_core::inbox::ports::AssignedPartition;
 use application_core::watchdog::Liveness;
+use library_consumer::checkpoints::{Checkpoints, checkpointed_stamp, origin_of};
+use library_consumer::partition::Worker;
+use library_consumer::shared::Shared;
+use library_consumer::sync::lock;
 use library_kafka::{ClientWatch, Throttle, provider_refusal};
 use rdkafka::client::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;

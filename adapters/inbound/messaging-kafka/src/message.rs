@@ -1,10 +1,10 @@
 //! Copies a Kafka message into the inbox's record.
 
-use crate::record::Copied;
 use application_core::inbox::ports::{Headers, Record};
 use application_core::wire::{Captured, ORIGIN_HEADER, metadata};
 use contracts::names_contract;
 use domain_core::identity::ConsumerId;
+use library_consumer::record::Copied;
 use library_kafka::MessageRef;
 use shared_contract::header;
 use std::sync::Arc;

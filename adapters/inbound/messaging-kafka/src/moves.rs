@@ -5,13 +5,8 @@
 //! database) of all its partitions have reached the end of the log, or when an operator has
 //! accepted that the topic is gone.
 
-use crate::changes::Changes;
-use crate::error::ConsumerError;
 use crate::inspector::Inspector;
 use crate::kafka_member::KafkaMember;
-use crate::source::SourceError;
-use crate::start::Start;
-use crate::time::Sleep;
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::chain;
 use application_core::inbox::ports::{
@@ -20,6 +15,11 @@ use application_core::inbox::ports::{
 use application_core::stop::Stopped;
 use application_core::store::StoreError;
 use domain_core::topic::TopicIdentity;
+use library_consumer::ConsumerError;
+use library_consumer::Start;
+use library_consumer::changes::Changes;
+use library_consumer::source::SourceError;
+use library_consumer::time::Sleep;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

@@ -3,22 +3,22 @@
 //! that thread hangs.
 
 use crate::configuration::ClientSettings;
-use crate::error::ConsumerError;
 use crate::expiry;
-use crate::member::Member;
 use crate::membership::{Client, Membership};
-use crate::memory::Share;
 use crate::message::Origin;
-use crate::partition::FailOnPanic;
 use crate::prefetch::Prefetcher;
-use crate::shared::Shared;
-use crate::status::ConsumerStatus;
-use crate::sync::lock;
 use crate::threads::StopOnDrop;
-use crate::time::Sleep;
 use application_core::inbox::replay::Stop;
 use application_core::watchdog::{Limits, Watchdog};
 use domain_core::failure::{Certainty, Failure, FailureClass};
+use library_consumer::ConsumerError;
+use library_consumer::ConsumerStatus;
+use library_consumer::member::Member;
+use library_consumer::memory::Share;
+use library_consumer::partition::FailOnPanic;
+use library_consumer::shared::Shared;
+use library_consumer::sync::lock;
+use library_consumer::time::Sleep;
 use library_kafka::{ClientWatch, Security, creation_failure};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{CommitMode, Consumer as _};

@@ -9,16 +9,16 @@
 
 mod reader;
 
-use crate::checkpoints::store_of;
 use crate::configuration::ClientSettings;
 use crate::kafka_member::KafkaMember;
-use crate::member::Member;
-use crate::sync::lock;
 use crate::threads::{DropOffThread, StopOnDrop};
 use application_core::inbox::consume::chain;
 use application_core::inbox::ports::{CommitOrigin, Inbox, OffsetRange, Replay};
 use application_core::inbox::replay::{Bounds, Broker, Plan, Session, Stop, Tally};
 use domain_core::topic::TopicIdentity;
+use library_consumer::checkpoints::store_of;
+use library_consumer::member::Member;
+use library_consumer::sync::lock;
 use library_kafka::creation_failure;
 use rdkafka::error::KafkaResult;
 use reader::Reader;

@@ -4,9 +4,9 @@
 
 use crate::configuration::ClientSettings;
 use crate::inspector::commit_of;
-use crate::member::Member;
-use crate::start::Start;
 use domain_core::topic::Commit;
+use library_consumer::Start;
+use library_consumer::member::Member;
 use library_kafka::WatchedConsumer;
 use rdkafka::consumer::{CommitMode, Consumer as _};
 use rdkafka::error::{KafkaError, KafkaResult};
@@ -36,6 +36,8 @@ pub(crate) enum Unresolved {
         "group {0} has read this topic, but the database has no record of that, as after a restore; resolving `start` again could skip records. Set `start` to a time before the subscription first ran, or to \"earliest\". If the subscription is meant to be new, delete the group"
     )]
     Forgotten(String),
+    #[error("Kafka cannot start a subscription at {0:?}; choose another `start`")]
+    Unsupported(Start),
 }
 
 impl StartOffsets {
@@ -67,6 +69,7 @@ impl StartOffsets {
                 let millis = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
                 (bound(Offset::End)?, bound(Offset::Offset(millis.try_into().unwrap_or(i64::MAX)))?)
             }
+            _ => return Err(Unresolved::Unsupported(start.clone())),
         };
 
         let first = fallback

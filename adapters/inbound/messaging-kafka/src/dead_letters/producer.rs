@@ -3,8 +3,8 @@
 //! Invariant: an acknowledgement from another cluster does not count. The client starts on first
 //! use, and is replaced when it has lost the cluster.
 
-use crate::sync::lock;
 use crate::threads::DropOffThread;
+use library_consumer::sync::lock;
 use library_kafka::{ClientWatch, Connection, Diagnostics, creation_failure};
 use rdkafka::config::ClientConfig;
 use rdkafka::error::KafkaResult;

@@ -1,8 +1,8 @@
 //! Shares one metadata client among all `Inspector`s with the same login, and replaces it when it
 //! becomes stale.
 
-use crate::sync::lock;
 use crate::threads::DropOffThread;
+use library_consumer::sync::lock;
 use library_kafka::{Connection, WatchedConsumer};
 use rdkafka::error::KafkaResult;
 use std::collections::BTreeMap;

@@ -11,12 +11,8 @@ mod survey;
 
 pub use survey::{GroupSurvey, SurveyError};
 
-use crate::changes::Changes;
-use crate::error::ConsumerError;
 use crate::inspector::Inspector;
 use crate::kafka_member::KafkaMember;
-use crate::replay_requests::serve_replays;
-use crate::time::Sleep;
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::chain;
 use application_core::inbox::ports::{
@@ -24,6 +20,10 @@ use application_core::inbox::ports::{
 };
 use application_core::stop::{Stopped, with_stop};
 use application_core::store::StoreError;
+use library_consumer::ConsumerError;
+use library_consumer::changes::Changes;
+use library_consumer::replay_requests::serve_replays;
+use library_consumer::time::Sleep;
 use probe::{Members, Probe, ProbeError};
 use std::time::{Duration, Instant};
 

@@ -10,8 +10,8 @@
 //! `list_groups` alone omits a group that the principal may not describe.
 
 use crate::inspector::Inspector;
-use crate::source::SourceError;
 use application_core::inbox::ports::RankedMember;
+use library_consumer::source::SourceError;
 use library_kafka::{Connection, WatchedConsumer as Client, creation_failure};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, KafkaResult};

@@ -13,11 +13,11 @@
 mod rotation;
 mod turns;
 
-use crate::memory::{Buffer, Position};
 use crate::message::{Origin, copy};
-use crate::shared::Shared;
-use crate::sync::lock;
 use domain_core::inbox::Grant;
+use library_consumer::memory::{Buffer, Position};
+use library_consumer::shared::Shared;
+use library_consumer::sync::lock;
 use library_kafka::{ClientWatch, FetchQueue, Fetched, MessageRef};
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::{KafkaError, KafkaResult};

@@ -2,15 +2,15 @@
 //!
 //! Invariant: this client never joins a group and never commits.
 
-use crate::checkpoints::origin_of;
 use crate::configuration::ClientSettings;
-use crate::member::Member;
 use crate::message::{Origin, copy};
 use application_core::inbox::ports::{CommitOrigin, OffsetRange, Record, ReplayScope};
 use application_core::inbox::replay::{Bounds, Tally};
 use contracts::{Preparation, Subscription};
 use domain_core::identity::ConsumerId;
 use domain_core::instant::DatabaseInstant;
+use library_consumer::checkpoints::origin_of;
+use library_consumer::member::Member;
 use library_kafka::{MessageRef, WatchedConsumer};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, KafkaResult};

@@ -27,7 +27,7 @@ const CHECK_SPACING: Duration = Duration::from_millis(10);
 
 impl Member {
     /// Consumes until `stop` completes.
-    pub(crate) async fn consume(
+    pub async fn consume(
         &self,
         sources: &dyn SourceFactory,
         stop: impl Future<Output = ()>,

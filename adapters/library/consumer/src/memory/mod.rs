@@ -12,7 +12,7 @@
 mod buffer;
 mod pool;
 
-pub(crate) use buffer::{Buffer, Position};
+pub use buffer::{Buffer, Position};
 pub(crate) use pool::{Account, Pool};
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -25,11 +25,11 @@ static CONSUMERS: AtomicUsize = AtomicUsize::new(0);
 
 /// Tells the source that a buffer has room, or that its worker is waiting for records.
 #[derive(Default)]
-pub(crate) struct Wakeup(OnceLock<Box<dyn Fn() + Send + Sync>>);
+pub struct Wakeup(OnceLock<Box<dyn Fn() + Send + Sync>>);
 
 impl Wakeup {
     /// Sets the source's callback, which must not block. Only the first call has an effect.
-    pub(crate) fn set(&self, callback: impl Fn() + Send + Sync + 'static) {
+    pub fn set(&self, callback: impl Fn() + Send + Sync + 'static) {
         self.0.get_or_init(|| Box::new(callback));
     }
 
@@ -41,10 +41,10 @@ impl Wakeup {
 }
 
 /// Counts a consumer as running until it is dropped.
-pub(crate) struct Running(());
+pub struct Running(());
 
 impl Running {
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         CONSUMERS.fetch_add(1, Relaxed);
         Self(())
     }
@@ -57,7 +57,7 @@ impl Drop for Running {
 }
 
 /// One session's part of the budget. A consumer has a second session while it replays.
-pub(crate) struct Share {
+pub struct Share {
     budget: usize,
     sessions: Arc<AtomicUsize>,
 }
@@ -73,7 +73,7 @@ impl Share {
         (self.budget / parts / 8).max(1) * count
     }
 
-    pub(crate) fn prefetched(&self) -> usize {
+    pub fn prefetched(&self) -> usize {
         self.eighths(4)
     }
 
@@ -87,7 +87,7 @@ impl Share {
 
     /// The size of one fetch, which is wasted when a partition is paused.
     /// A broker always returns at least one batch.
-    pub(crate) fn fetch_bytes(&self) -> usize {
+    pub fn fetch_bytes(&self) -> usize {
         (self.eighths(1) / 2).clamp(64 << 10, 1 << 20)
     }
 }

@@ -139,7 +139,8 @@ impl ConsumerStatus {
     }
 
     /// Sets where [`Self::throttling`] comes from. Only the first call has an effect.
-    pub(crate) fn measure_throttling(
+    #[doc(hidden)]
+    pub fn measure_throttling(
         &self,
         recent: impl Fn() -> Option<Duration> + Send + Sync + UnwindSafe + RefUnwindSafe + 'static,
     ) {
@@ -206,7 +207,8 @@ impl ConsumerStatus {
 
     /// Records a partition's last stable offset and high watermark.
     /// They differ while a transaction is open.
-    pub(crate) fn watermarks(&self, partition: i32, stable: i64, high: i64) {
+    #[doc(hidden)]
+    pub fn watermarks(&self, partition: i32, stable: i64, high: i64) {
         let open = &mut self.state().open_transactions;
         if (0..high).contains(&stable) {
             open.insert(partition, stable);
@@ -216,7 +218,8 @@ impl ConsumerStatus {
     }
 
     /// The first offset of the partition's oldest open transaction, at the last statistics report.
-    pub(crate) fn open_transaction(&self, partition: i32) -> Option<i64> {
+    #[doc(hidden)]
+    pub fn open_transaction(&self, partition: i32) -> Option<i64> {
         self.state().open_transactions.get(&partition).copied()
     }
 
@@ -225,16 +228,19 @@ impl ConsumerStatus {
         self.state().partitions.keys().copied().collect()
     }
 
-    pub(crate) fn deliver_by_key(&self, attempt_timeout: Option<Duration>) {
+    #[doc(hidden)]
+    pub fn deliver_by_key(&self, attempt_timeout: Option<Duration>) {
         let mut state = self.state();
         (state.by_key, state.attempt_timeout) = (true, attempt_timeout);
     }
 
-    pub(crate) fn assigned(&self, partition: i32) {
+    #[doc(hidden)]
+    pub fn assigned(&self, partition: i32) {
         self.state().partitions.insert(partition, None);
     }
 
-    pub(crate) fn revoked(&self, partition: i32) {
+    #[doc(hidden)]
+    pub fn revoked(&self, partition: i32) {
         let mut state = self.state();
         state.partitions.remove(&partition);
         state.fetch_errors.remove(&partition);
@@ -259,7 +265,8 @@ impl ConsumerStatus {
 
     /// An authentication, TLS or ACL error is reported at once.
     /// Any other is reported if a probe confirms it.
-    pub(crate) fn client_error(&self, message: String, refused: bool) {
+    #[doc(hidden)]
+    pub fn client_error(&self, message: String, refused: bool) {
         let mut state = self.state();
         state.needs_probe = true;
         if refused {
@@ -273,11 +280,13 @@ impl ConsumerStatus {
         }
     }
 
-    pub(crate) fn needs_probe(&self) -> bool {
+    #[doc(hidden)]
+    pub fn needs_probe(&self) -> bool {
         self.state().needs_probe
     }
 
-    pub(crate) fn probed(&self, found: Result<(), String>) {
+    #[doc(hidden)]
+    pub fn probed(&self, found: Result<(), String>) {
         let mut state = self.state();
         let refused = state.refused.is_some_and(|at| at.elapsed() < REPEATED_WITHIN);
         match found {
@@ -309,7 +318,8 @@ impl ConsumerStatus {
     }
 
     /// Records a fetch error, which the client retries.
-    pub(crate) fn fetch_failed(&self, partition: i32, reason: String) {
+    #[doc(hidden)]
+    pub fn fetch_failed(&self, partition: i32, reason: String) {
         let mut state = self.state();
         let known = state.fetch_errors.get(&partition).map(|(known, _)| known);
         if known != Some(&reason) {
@@ -327,7 +337,8 @@ impl ConsumerStatus {
 
     /// Records a recent successful fetch.
     /// Clears the partition's fetch error unless that is recent too.
-    pub(crate) fn reads(&self, partition: i32) {
+    #[doc(hidden)]
+    pub fn reads(&self, partition: i32) {
         let mut state = self.state();
         let fetch_error = state.fetch_errors.get(&partition);
         if fetch_error.is_some_and(|(_, since)| since.elapsed() > REPEATED_WITHIN) {
@@ -336,7 +347,8 @@ impl ConsumerStatus {
     }
 
     /// Records arrived, so an earlier fetch error is over.
-    pub(crate) fn fetched(&self, partition: i32) {
+    #[doc(hidden)]
+    pub fn fetched(&self, partition: i32) {
         self.state().fetch_errors.remove(&partition);
     }
 

@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex};
 const STAMP: &str = "countersign:";
 const CHECKPOINTED_STAMP: &str = "countersign:+";
 
-pub(crate) struct Checkpoints {
+pub struct Checkpoints {
     inbox: Arc<dyn Inbox>,
     owner: CheckpointOwner,
     /// The saved offset of each owned partition, and whether the source has it.
@@ -42,7 +42,7 @@ pub(crate) struct Checkpoints {
 
 /// Why offsets could not be resumed or saved.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CheckpointError {
+pub enum CheckpointError {
     #[error("the database was restarted or restored, or the subscription was reset")]
     Conflict,
     #[error(transparent)]
@@ -64,13 +64,13 @@ impl Checkpoints {
         })
     }
 
-    pub(crate) fn has_conflict(&self) -> bool {
+    pub fn has_conflict(&self) -> bool {
         self.conflict.load(Ordering::Acquire)
     }
 
     /// Returns the first offset of each partition.
     /// Those offsets are committed too, which replaces a rewound commit.
-    pub(crate) async fn resume(
+    pub async fn resume(
         &self,
         partitions: &[AssignedPartition],
     ) -> Result<BTreeMap<i32, Option<i64>>, CheckpointError> {
@@ -90,7 +90,7 @@ impl Checkpoints {
         Ok(points.offsets)
     }
 
-    pub(crate) fn revoke(&self, partition: i32) {
+    pub fn revoke(&self, partition: i32) {
         lock(&self.grants).remove(&partition);
         lock(&self.saved).revoke(partition);
         lock(&self.committed).remove(&partition);
@@ -98,7 +98,7 @@ impl Checkpoints {
 
     /// Notes the source's committed offset. One beyond the checkpoint is left from before a restore
     /// or a reset.
-    pub(crate) fn note_commit(&self, partition: i32, offset: i64) {
+    pub fn note_commit(&self, partition: i32, offset: i64) {
         let checkpoint = lock(&self.saved).next(partition);
         if offset > 0 && Some(offset) <= checkpoint {
             lock(&self.committed).insert(partition, offset);
@@ -119,7 +119,7 @@ impl Checkpoints {
     }
 
     /// Whether any partition has finished records beyond its checkpoint.
-    pub(crate) fn is_behind(&self, finished: &Mutex<Ownership>) -> bool {
+    pub fn is_behind(&self, finished: &Mutex<Ownership>) -> bool {
         let updates = self.updates(finished);
         updates.iter().any(|(_, update)| update.finished > update.previous)
     }
@@ -175,16 +175,16 @@ impl Checkpoints {
     }
 }
 
-pub(crate) fn store_of(inbox: &dyn Inbox) -> Option<&dyn CheckpointStore> {
+pub fn store_of(inbox: &dyn Inbox) -> Option<&dyn CheckpointStore> {
     inbox.topics()?.checkpoints()
 }
 
 /// The metadata of a commit whose offset is saved as a checkpoint.
-pub(crate) fn checkpointed_stamp(stamp: &OffsetStamp) -> String {
+pub fn checkpointed_stamp(stamp: &OffsetStamp) -> String {
     stamp.to_string().replacen(STAMP, CHECKPOINTED_STAMP, 1)
 }
 
-pub(crate) fn origin_of(metadata: &str) -> CommitOrigin {
+pub fn origin_of(metadata: &str) -> CommitOrigin {
     match OffsetStamp::parse(metadata) {
         None => CommitOrigin::OtherClient,
         Some(_) if metadata.starts_with(CHECKPOINTED_STAMP) => CommitOrigin::Checkpoint,

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// A poll runs at least this often, whatever the heartbeat shows.
 const LONGEST_PAUSE: Duration = Duration::from_mins(5);
 
-pub(crate) struct Changes<'a> {
+pub struct Changes<'a> {
     inbox: &'a dyn Inbox,
     latest: Option<String>,
     /// The heartbeat from before the last poll that succeeded, and the time of that poll.
@@ -17,12 +17,12 @@ pub(crate) struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    pub(crate) fn of(inbox: &'a dyn Inbox) -> Self {
+    pub fn of(inbox: &'a dyn Inbox) -> Self {
         Self { inbox, latest: None, polled: None }
     }
 
     /// Whether the poll must run. That stays so until [`Self::polled`] is called.
-    pub(crate) fn any(&mut self) -> bool {
+    pub fn any(&mut self) -> bool {
         self.latest = store_of(self.inbox).and_then(|store| store.heartbeat());
         self.polled.take_if(|(seen, at)| {
             Some(&*seen) != self.latest.as_ref() || at.elapsed() >= LONGEST_PAUSE
@@ -30,7 +30,7 @@ impl<'a> Changes<'a> {
         self.polled.is_none()
     }
 
-    pub(crate) fn polled(&mut self) {
+    pub fn polled(&mut self) {
         self.polled = self.latest.take().map(|seen| (seen, Instant::now()));
     }
 }

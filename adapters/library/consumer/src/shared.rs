@@ -46,27 +46,27 @@ pub(crate) enum Wait {
     Peer,
 }
 
-pub(crate) struct Shared {
-    pub(crate) topic: Arc<str>,
+pub struct Shared {
+    pub topic: Arc<str>,
     pub(crate) mode: Mode,
     /// The most records that are applied in one transaction.
     pub(crate) batch_records: usize,
     /// How long a stopping partition may take to finish its work in flight.
-    pub(crate) drain_timeout: Duration,
-    pub(crate) consume: Arc<Consume>,
-    pub(crate) subscription: Arc<Subscription>,
-    pub(crate) status: Arc<ConsumerStatus>,
+    pub drain_timeout: Duration,
+    pub consume: Arc<Consume>,
+    pub subscription: Arc<Subscription>,
+    pub status: Arc<ConsumerStatus>,
     /// The offset after the last finished record of each owned partition.
-    pub(crate) ownership: Mutex<Ownership>,
+    pub ownership: Mutex<Ownership>,
     /// Absent if the inbox keeps no checkpoints.
-    pub(crate) checkpoints: Option<Checkpoints>,
+    pub checkpoints: Option<Checkpoints>,
     /// Stops the consumer when the store rejects a partition's request or a partition's task
     /// panics.
-    pub(crate) failed: mpsc::UnboundedSender<ConsumerError>,
-    pub(crate) replay: Option<Arc<Plan>>,
-    pub(crate) session: Arc<Session>,
-    pub(crate) share: Share,
-    pub(crate) prefetcher: Wakeup,
+    pub failed: mpsc::UnboundedSender<ConsumerError>,
+    pub replay: Option<Arc<Plan>>,
+    pub session: Arc<Session>,
+    pub share: Share,
+    pub prefetcher: Wakeup,
     /// The memory that workers use for records fetched from the source, and for those read back
     /// from the inbox for a retry.
     pub(crate) fetched: Arc<Mutex<Pool>>,
@@ -117,12 +117,12 @@ impl Shared {
         }
     }
 
-    pub(crate) fn ownership(&self) -> MutexGuard<'_, Ownership> {
+    pub fn ownership(&self) -> MutexGuard<'_, Ownership> {
         lock(&self.ownership)
     }
 
     /// Whether this member may filter a record out, judging only by its header.
-    pub(crate) fn may_filter(&self, record: &Record) -> bool {
+    pub fn may_filter(&self, record: &Record) -> bool {
         let contract = record.headers.contract_id.as_deref();
         !self.subscription.accepts(contract.unwrap_or(Subscription::ANY))
     }
@@ -167,7 +167,7 @@ impl Shared {
     }
 
     /// The offsets that may be committed to the source.
-    pub(crate) fn committable(&self) -> MutexGuard<'_, Ownership> {
+    pub fn committable(&self) -> MutexGuard<'_, Ownership> {
         let saved = self.checkpoints.as_ref().map(|checkpoints| &checkpoints.saved);
         lock(saved.unwrap_or(&self.ownership))
     }
@@ -201,7 +201,7 @@ impl Shared {
     }
 
     /// Returns whether that succeeded.
-    pub(crate) async fn save_checkpoints(&self) -> bool {
+    pub async fn save_checkpoints(&self) -> bool {
         let Some(checkpoints) = &self.checkpoints else {
             return true;
         };
@@ -209,7 +209,7 @@ impl Shared {
         saved.map_err(|error| self.checkpoint_failed(error)).is_ok()
     }
 
-    pub(crate) fn checkpoint_failed(&self, error: CheckpointError) {
+    pub fn checkpoint_failed(&self, error: CheckpointError) {
         let subscription = self.status.log.subscription.as_str();
         match error {
             CheckpointError::Conflict if self.session.is_ended() => {}

@@ -15,33 +15,33 @@ use std::time::Duration;
 
 /// A member of the subscription's group, or of a replay's group.
 #[derive(Clone)]
-pub(crate) struct Member {
-    pub(crate) topic: String,
-    pub(crate) group: String,
-    pub(crate) dead_letter_topic: Option<String>,
+pub struct Member {
+    pub topic: String,
+    pub group: String,
+    pub dead_letter_topic: Option<String>,
     /// The most records of a partition that one transaction applies.
-    pub(crate) batch_records: usize,
-    pub(crate) tries: Tries,
-    pub(crate) by_key: Option<ByKey>,
+    pub batch_records: usize,
+    pub tries: Tries,
+    pub by_key: Option<ByKey>,
     /// Replaces the default time that a stopping partition has for its work in flight.
-    pub(crate) drain_timeout: Option<Duration>,
+    pub drain_timeout: Option<Duration>,
     /// Replaces the default memory budget of the process's consumers.
-    pub(crate) memory_budget: Option<usize>,
-    pub(crate) consumer: Consumer,
-    pub(crate) inbox: Arc<dyn Inbox>,
-    pub(crate) subscription: Arc<Subscription>,
-    pub(crate) status: Arc<ConsumerStatus>,
-    pub(crate) observer: Option<Arc<dyn Observer>>,
+    pub memory_budget: Option<usize>,
+    pub consumer: Consumer,
+    pub inbox: Arc<dyn Inbox>,
+    pub subscription: Arc<Subscription>,
+    pub status: Arc<ConsumerStatus>,
+    pub observer: Option<Arc<dyn Observer>>,
     /// The consumer's running sessions (its own and a replay's), which divide its share of memory.
-    pub(crate) sessions: Arc<AtomicUsize>,
-    pub(crate) start: Start,
+    pub sessions: Arc<AtomicUsize>,
+    pub start: Start,
     /// Set in a member of a replay's group.
-    pub(crate) replay: Option<Arc<Plan>>,
+    pub replay: Option<Arc<Plan>>,
 }
 
 impl Member {
     /// A member of a group that is named after the consumer. It applies one record at a time.
-    pub(crate) fn new(
+    pub fn new(
         topic: &str,
         consumer: Consumer,
         inbox: Arc<dyn Inbox>,
@@ -68,7 +68,7 @@ impl Member {
     }
 
     /// A member of a replay's own group. It needs the replay's inbox and plan before it consumes.
-    pub(crate) fn for_replay(&self, replay: &Replay) -> Self {
+    pub fn for_replay(&self, replay: &Replay) -> Self {
         let shares_scheduler = replay.consumer == self.consumer && replay.topic == self.topic;
         let may_dead_letter = replay.may_dead_letter(&self.topic);
 
@@ -90,7 +90,7 @@ impl Member {
 
     /// Shows a problem in the deployment's status, or clears it.
     /// The caller repeats the note, because it can be lost.
-    pub(crate) async fn note_incident(&self, code: &str, detail: Option<&str>) {
+    pub async fn note_incident(&self, code: &str, detail: Option<&str>) {
         if let Some(store) = store_of(&*self.inbox) {
             let _ = store.note_incident(code, detail).await;
         }

@@ -14,13 +14,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
-pub(crate) struct Session {
-    pub(crate) stamp: OffsetStamp,
+pub struct Session {
+    pub stamp: OffsetStamp,
     /// A paused session keeps its partitions and delivers nothing. A pause or an unpause ends the
     /// session, so a report of the pause proves that no request is in flight.
-    pub(crate) is_paused: bool,
+    pub is_paused: bool,
     /// The latest stored state with this stamp.
-    pub(crate) state: Mutex<TopicState>,
+    pub state: Mutex<TopicState>,
     /// Notified when a batch waits for an identity check, and when the session ends.
     pub(crate) attention: Notify,
     /// The contracts that only other members accept, as last read.
@@ -78,13 +78,13 @@ impl Session {
     }
 
     /// A commit's offset, unless it was made for another topic id or before the partition's reset.
-    pub(crate) fn valid_offset(&self, partition: i32, commit: &Commit) -> Option<i64> {
+    pub fn valid_offset(&self, partition: i32, commit: &Commit) -> Option<i64> {
         let reset_revision = lock(&self.state).reset_revision_of(partition);
         commit.offset_in(&self.stamp.identity, reset_revision)
     }
 
     /// Records the first offset of a newly assigned partition; `None` for the start of its log.
-    pub(crate) fn assign(&self, partition: i32, offset: Option<i64>) {
+    pub fn assign(&self, partition: i32, offset: Option<i64>) {
         lock(&self.resumed).insert(partition, offset.is_some());
     }
 
@@ -94,7 +94,7 @@ impl Session {
 
     /// Distinguishes a partition's offsets from equal ones before a reset; `None` if it was never
     /// reset.
-    pub(crate) fn incarnation(&self, partition: i32) -> Option<String> {
+    pub fn incarnation(&self, partition: i32) -> Option<String> {
         let revision = lock(&self.state).reset_revision_of(partition);
         let topic_id = self.stamp.identity.topic_id.as_deref().unwrap_or_default();
         (revision > 0).then(|| format!("{topic_id}/{revision}"))
@@ -102,7 +102,7 @@ impl Session {
 
     /// Returns the ticket for a batch that has just been fetched.
     /// `ready` is notified when it is verified.
-    pub(crate) fn request_check(&self, ready: &Arc<Notify>, may_filter: bool) -> u64 {
+    pub fn request_check(&self, ready: &Arc<Notify>, may_filter: bool) -> u64 {
         if self.stamp.identity.topic_id.is_none() && !may_filter {
             ready.notify_one();
             return 0;
@@ -158,12 +158,12 @@ impl Session {
         self.id_rule_saved.store(true, Ordering::Release);
     }
 
-    pub(crate) fn end(&self) {
+    pub fn end(&self) {
         self.ended.store(true, Ordering::Release);
         self.attention.notify_one();
     }
 
-    pub(crate) fn is_ended(&self) -> bool {
+    pub fn is_ended(&self) -> bool {
         self.ended.load(Ordering::Acquire)
     }
 }

@@ -16,7 +16,7 @@ struct ReplayLog<'a> {
 }
 
 /// Runs until the future is dropped.
-pub(crate) async fn serve_replays(live: &Member, broker: &dyn Broker) -> Infallible {
+pub async fn serve_replays(live: &Member, broker: &dyn Broker) -> Infallible {
     let subscription = Arc::clone(&live.subscription);
     let mut topics = vec![live.topic.as_str()];
     topics.extend(live.dead_letter_topic.as_deref());

@@ -17,9 +17,9 @@ pub(crate) enum Mode {
 
 /// The settings and ports for delivery by key.
 #[derive(Clone)]
-pub(crate) struct ByKey {
-    pub(crate) policy: Policy,
-    pub(crate) retries: Arc<dyn RetryStore>,
+pub struct ByKey {
+    pub policy: Policy,
+    pub retries: Arc<dyn RetryStore>,
 }
 
 impl ByKey {

@@ -36,7 +36,7 @@ const LOOKAHEAD: usize = 10;
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A task that works on a partition.
-pub(crate) struct Worker {
+pub struct Worker {
     /// Dropping it asks the task to stop.
     stop: watch::Sender<()>,
     ended: Receiver<()>,
@@ -44,14 +44,14 @@ pub(crate) struct Worker {
 }
 
 /// A worker that has been asked to stop.
-pub(crate) struct Stopping {
+pub struct Stopping {
     ended: Receiver<()>,
     task: AbortHandle,
 }
 
 /// Stops the consumer if a partition's task panics.
 /// Otherwise it would keep the partition without consuming it.
-pub(crate) struct FailOnPanic(pub(crate) mpsc::UnboundedSender<ConsumerError>);
+pub struct FailOnPanic(pub mpsc::UnboundedSender<ConsumerError>);
 
 impl Drop for FailOnPanic {
     fn drop(&mut self) {
@@ -63,7 +63,7 @@ impl Drop for FailOnPanic {
 }
 
 impl Worker {
-    pub(crate) fn start(
+    pub fn start(
         runtime: &Handle,
         shared: Arc<Shared>,
         grant: Grant,
@@ -90,11 +90,11 @@ impl Worker {
     }
 
     /// Cancels the work in flight, and does not wait for the task to end.
-    pub(crate) fn abort(&self) {
+    pub fn abort(&self) {
         self.task.abort();
     }
 
-    pub(crate) fn stop(self) -> Stopping {
+    pub fn stop(self) -> Stopping {
         let Self { stop, ended, task } = self;
         drop(stop);
         Stopping { ended, task }
@@ -103,7 +103,7 @@ impl Worker {
 
 impl Stopping {
     /// Waits for the worker to end, and aborts it at `until`.
-    pub(crate) fn wait(&self, until: Instant) {
+    pub fn wait(&self, until: Instant) {
         let left = until.saturating_duration_since(Instant::now());
         if self.ended.recv_timeout(left) == Err(RecvTimeoutError::Timeout) {
             self.task.abort();

@@ -10,10 +10,10 @@ use std::time::Instant;
 
 /// Where a source fetches a dropped record again.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Position {
-    pub(crate) offset: i64,
+pub struct Position {
+    pub offset: i64,
     /// Lets the source detect that its log was truncated meanwhile. It is -1 if unknown.
-    pub(crate) leader_epoch: i32,
+    pub leader_epoch: i32,
 }
 
 pub(crate) struct Prefetched {
@@ -27,27 +27,27 @@ pub(crate) struct Prefetched {
 }
 
 #[derive(Default)]
-pub(crate) struct Buffer {
+pub struct Buffer {
     records: VecDeque<Prefetched>,
     is_lent: bool,
-    pub(crate) bytes: usize,
+    pub bytes: usize,
     /// Set if the offset after these records is not in the log.
     /// The value is the check that must pass to report that.
-    pub(crate) out_of_range: Option<u64>,
+    pub out_of_range: Option<u64>,
     /// The offset after the last record that the worker has taken.
-    pub(crate) taken_to: Option<i64>,
+    pub taken_to: Option<i64>,
     /// The bytes that it has taken since the prefetcher was last notified.
     freed: usize,
     /// When the worker last took a record, or could first have taken one.
-    pub(crate) used_at: Option<Instant>,
+    pub used_at: Option<Instant>,
     /// Where fetching continues, while the partition is paused.
-    pub(crate) paused_at: Option<Position>,
+    pub paused_at: Option<Position>,
     /// Since when the worker of a paused partition has had nothing to do.
-    pub(crate) starving_since: Option<Instant>,
+    pub starving_since: Option<Instant>,
 }
 
 impl Buffer {
-    pub(crate) fn is_paused(&self) -> bool {
+    pub fn is_paused(&self) -> bool {
         self.paused_at.is_some()
     }
 
@@ -63,7 +63,7 @@ impl Buffer {
     }
 
     /// A record that is lent still counts.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 
@@ -102,13 +102,7 @@ impl Buffer {
         record
     }
 
-    pub(crate) fn push(
-        &mut self,
-        record: Copied,
-        position: Position,
-        ticket: u64,
-        checks_peers: bool,
-    ) {
+    pub fn push(&mut self, record: Copied, position: Position, ticket: u64, checks_peers: bool) {
         if self.is_empty() {
             (self.used_at, self.starving_since) = (Some(Instant::now()), None);
         }
@@ -117,14 +111,14 @@ impl Buffer {
         self.records.push_back(Prefetched { record, ticket, checks_peers, position, bytes });
     }
 
-    pub(crate) fn pause(&mut self, next: Position) {
+    pub fn pause(&mut self, next: Position) {
         self.paused_at = Some(next);
         self.used_at.get_or_insert_with(Instant::now);
     }
 
     /// Drops the records after the one that reaches `keep` bytes, and returns the position of the
     /// first of them.
-    pub(crate) fn truncate(&mut self, keep: usize) -> Option<Position> {
+    pub fn truncate(&mut self, keep: usize) -> Option<Position> {
         let mut first = None;
         while self.out_of_range.is_none()
             && let Some(last) = self.records.pop_back_if(|last| self.bytes - last.bytes >= keep)
@@ -137,7 +131,7 @@ impl Buffer {
 
     /// Drops the records, and returns the position of the first.
     /// It drops nothing while that one is lent.
-    pub(crate) fn clear(&mut self) -> Option<Position> {
+    pub fn clear(&mut self) -> Option<Position> {
         if self.is_lent {
             return None;
         }

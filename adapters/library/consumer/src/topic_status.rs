@@ -87,7 +87,8 @@ impl ConsumerStatus {
         self.checkpointed(state);
     }
 
-    pub(crate) fn checkpointed(&self, state: &TopicState) {
+    #[doc(hidden)]
+    pub fn checkpointed(&self, state: &TopicState) {
         for (partition, _) in state.partitions.iter().filter(|(_, partition)| partition.truncated) {
             self.truncated(*partition);
         }
@@ -100,7 +101,8 @@ impl ConsumerStatus {
         }
     }
 
-    pub(crate) fn topic_unavailable(&self, reason: Option<String>) {
+    #[doc(hidden)]
+    pub fn topic_unavailable(&self, reason: Option<String>) {
         if let Some(reason) = update(&mut lock(&self.topic).unavailable, reason) {
             report!(self, warn, code::CONSUMER_WAITS, reason, "cannot verify the topic; retrying");
         }
@@ -112,13 +114,15 @@ impl ConsumerStatus {
         }
     }
 
-    pub(crate) fn refused_as_copy(&self, reason: Option<String>) {
+    #[doc(hidden)]
+    pub fn refused_as_copy(&self, reason: Option<String>) {
         if let Some(reason) = update(&mut lock(&self.topic).copy, reason) {
             report!(self, warn, code::DATABASE_COPY, "{reason}");
         }
     }
 
-    pub(crate) fn joins_unchecked(&self, reason: &str) {
+    #[doc(hidden)]
+    pub fn joins_unchecked(&self, reason: &str) {
         report!(
             self,
             warn,
@@ -148,7 +152,8 @@ impl ConsumerStatus {
         }
     }
 
-    pub(crate) fn is_truncated(&self, partition: i32) -> bool {
+    #[doc(hidden)]
+    pub fn is_truncated(&self, partition: i32) -> bool {
         lock(&self.topic).truncated.contains(&partition)
     }
 

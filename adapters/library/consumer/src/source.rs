@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Opens a source for each session of a member.
-pub(crate) trait SourceFactory: Send + Sync {
+pub trait SourceFactory: Send + Sync {
     /// Opens the member's topic for its group, without connecting.
     fn open(&self, member: &Member) -> Result<Box<dyn TopicSource>, SourceError>;
 }
@@ -26,7 +26,7 @@ pub(crate) trait SourceFactory: Send + Sync {
 /// One topic, as one member of a group sees it. Each request MAY fail with
 /// [`SourceError::Unavailable`], and is then repeated.
 #[async_trait::async_trait]
-pub(crate) trait TopicSource: Send + Sync {
+pub trait TopicSource: Send + Sync {
     /// The topic's identity and partition count, from a request that starts during the call. While
     /// the topic does not exist, every call but the first MUST fail with [`SourceError::Missing`].
     async fn identify(&self) -> Result<(TopicIdentity, i32), SourceError>;
@@ -60,14 +60,14 @@ pub(crate) trait TopicSource: Send + Sync {
 
 /// Whether [`TopicSource::offsets`] also reads the group's commits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Commits {
+pub enum Commits {
     Read,
     Omit,
 }
 
 /// Why a source could not answer. Each reason is a message for operators.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SourceError {
+pub enum SourceError {
     /// The broker has answered that the topic does not exist.
     #[error("{reason}")]
     Missing { reason: String },
@@ -77,7 +77,7 @@ pub(crate) enum SourceError {
 }
 
 impl SourceError {
-    pub(crate) fn unavailable(reason: impl std::fmt::Display) -> Self {
+    pub fn unavailable(reason: impl std::fmt::Display) -> Self {
         Self::Unavailable { reason: reason.to_string() }
     }
 }

@@ -5,7 +5,7 @@ use contracts::Subscription;
 
 /// A copied message. Copying must keep up with the network, so the slower decoding is a separate
 /// step.
-pub(crate) struct Copied {
+pub struct Copied {
     record: Record,
     /// Set until the record is decoded. The relay's own envelopes usually need no decoding.
     raw: Option<Raw>,
@@ -18,12 +18,12 @@ struct Raw {
 
 impl Copied {
     /// One of the relay's envelopes, whose other headers are not needed.
-    pub(crate) fn envelope(record: Record) -> Self {
+    pub fn envelope(record: Record) -> Self {
         Self { record, raw: None }
     }
 
     /// Any other record, with all its headers. `is_null` tells a missing value from an empty one.
-    pub(crate) fn undecoded(
+    pub fn undecoded(
         record: Record,
         headers: Vec<(String, Option<Vec<u8>>)>,
         is_null: bool,
@@ -31,7 +31,7 @@ impl Copied {
         Self { record, raw: Some(Raw { headers, is_null }) }
     }
 
-    pub(crate) fn memory(&self) -> usize {
+    pub fn memory(&self) -> usize {
         let headers = self.raw.iter().flat_map(|raw| &raw.headers);
         let sizes = headers.map(|header| {
             size_of_val(header) + header.0.len() + header.1.as_ref().map_or(0, Vec::len)
@@ -39,7 +39,7 @@ impl Copied {
         self.record.memory() + sizes.sum::<usize>()
     }
 
-    pub(crate) fn decoded(&self) -> Option<&Record> {
+    pub fn decoded(&self) -> Option<&Record> {
         self.raw.is_none().then_some(&self.record)
     }
 
@@ -57,7 +57,7 @@ impl Copied {
         &mut self.record
     }
 
-    pub(crate) fn into_record(mut self, subscription: &Subscription) -> Record {
+    pub fn into_record(mut self, subscription: &Subscription) -> Record {
         self.decode(subscription);
         self.record
     }

@@ -25,7 +25,7 @@ impl Clock for Uptime {
     }
 }
 
-pub(crate) struct Sleep;
+pub struct Sleep;
 
 #[async_trait::async_trait]
 impl Timer for Sleep {

@@ -1,0 +1,63 @@
+//! Runs a subscription, whatever its records come from.
+//!
+//! A `Member` of a consumer group reads one topic through one port (`source`), as a series of
+//! sessions (`supervisor`). Each session first has the store accept the topic (`attach`), and then
+//! reports its lag (`monitor`). The source fills a buffer for each partition that it owns, within
+//! the process's budget (`memory`). Each partition has its own task (`partition`), which takes
+//! records from that buffer (`feed`), so a slow partition blocks no other. Finished offsets are saved
+//! in the database before the source commits them (`checkpoints`).
+//!
+//! Invariant: a partition's offset passes a record only after that record was applied, recognised
+//! as a duplicate, stored or acknowledged by the dead-letter topic, and only while the partition is
+//! owned.
+//!
+//! The hidden items are for sources and for the code that starts a member. They can change in any
+//! release.
+#![forbid(unsafe_code)]
+
+mod attach;
+mod attach_error;
+#[doc(hidden)]
+pub mod changes;
+#[doc(hidden)]
+pub mod checkpoints;
+mod cleanup;
+mod delivery_counts;
+mod deprecated;
+mod error;
+mod feed;
+mod filter;
+mod log;
+#[doc(hidden)]
+pub mod member;
+#[doc(hidden)]
+pub mod memory;
+#[doc(hidden)]
+pub mod mode;
+mod monitor;
+#[doc(hidden)]
+pub mod partition;
+mod permanent;
+#[doc(hidden)]
+pub mod record;
+#[doc(hidden)]
+pub mod replay_requests;
+#[doc(hidden)]
+pub mod session;
+#[doc(hidden)]
+pub mod shared;
+#[doc(hidden)]
+pub mod source;
+mod start;
+mod status;
+mod supervisor;
+#[doc(hidden)]
+pub mod sync;
+#[doc(hidden)]
+pub mod time;
+mod topic_status;
+
+pub use error::{ConfigurationError, ConsumerError};
+pub use start::Start;
+pub use status::{ConsumerStatus, Progress};
+pub use topic_status::TopicIncident;

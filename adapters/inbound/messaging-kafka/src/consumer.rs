@@ -1,7 +1,7 @@
 //! The public consumer: its builder and its entry point.
 
 use crate::configuration::{ClientSettings, Configuration};
-use crate::kafka_member::KafkaMember;
+use crate::member::KafkaMember;
 use application_core::inbox::consume::Observer;
 use application_core::inbox::ports::{Consumer, DefaultGroup, Inbox, RetryStore};
 use application_core::stop::with_stop;

@@ -1,6 +1,6 @@
 //! Consumes one Kafka topic for one consumer.
 //!
-//! `library-consumer` runs the subscription, and this crate is its source of records (`kafka_source`).
+//! `library-consumer` runs the subscription, and this crate is its source of records (`source`).
 //! `KafkaConsumer::run` waits until its database may join the group (`ownership`), and reads any
 //! previous topics first (`moves`). Each session has one Kafka client. One thread polls it
 //! (`poll_loop`) and handles rebalances and commits (`membership`), however slow the handlers are. A
@@ -16,8 +16,7 @@ mod dead_letters;
 mod deprecated;
 mod expiry;
 mod inspector;
-mod kafka_member;
-mod kafka_source;
+mod member;
 mod membership;
 mod message;
 mod moves;
@@ -25,6 +24,7 @@ mod ownership;
 mod poll_loop;
 mod prefetch;
 mod replay;
+mod source;
 mod start_offsets;
 mod threads;
 

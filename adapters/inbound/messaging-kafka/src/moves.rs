@@ -6,7 +6,7 @@
 //! accepted that the topic is gone.
 
 use crate::inspector::Inspector;
-use crate::kafka_member::KafkaMember;
+use crate::member::KafkaMember;
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::chain;
 use application_core::inbox::ports::{

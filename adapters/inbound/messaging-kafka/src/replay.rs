@@ -10,7 +10,7 @@
 mod reader;
 
 use crate::configuration::ClientSettings;
-use crate::kafka_member::KafkaMember;
+use crate::member::KafkaMember;
 use crate::threads::{DropOffThread, StopOnDrop};
 use application_core::inbox::consume::chain;
 use application_core::inbox::ports::{CommitOrigin, Inbox, OffsetRange, Replay};

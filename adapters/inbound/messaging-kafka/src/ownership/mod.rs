@@ -12,7 +12,7 @@ mod survey;
 pub use survey::{GroupSurvey, SurveyError};
 
 use crate::inspector::Inspector;
-use crate::kafka_member::KafkaMember;
+use crate::member::KafkaMember;
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::chain;
 use application_core::inbox::ports::{

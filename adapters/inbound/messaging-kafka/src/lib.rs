@@ -3,8 +3,8 @@
 //! `library-consumer` runs the subscription, and this crate is its source of records (`source`).
 //! `KafkaConsumer::run` waits until its database may join the group (`ownership`), and reads any
 //! previous topics first (`moves`). Each session has one Kafka client. One thread polls it
-//! (`poll_loop`) and handles rebalances and commits (`membership`), however slow the handlers are. A
-//! second thread fills the partitions' buffers (`prefetch`).
+//! (`poll_loop`) and handles rebalances and commits (`membership`), however slow the handlers are.
+//! A second thread fills the partitions' buffers (`prefetch`).
 //!
 //! Invariant: an offset is committed only after its records are finished, and only while the
 //! partition is owned.

@@ -15,11 +15,10 @@ use application_core::inbox::ports::{
 use application_core::stop::Stopped;
 use application_core::store::StoreError;
 use domain_core::topic::TopicIdentity;
-use library_consumer::ConsumerError;
-use library_consumer::Start;
 use library_consumer::changes::Changes;
 use library_consumer::source::SourceError;
 use library_consumer::time::Sleep;
+use library_consumer::{ConsumerError, Start};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

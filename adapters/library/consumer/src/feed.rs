@@ -175,8 +175,8 @@ impl Feed {
         self.stored.set(stored);
     }
 
-    /// Whether further records wait in the buffer or in the source, and the worker has used at least
-    /// half of its memory.
+    /// Whether further records wait in the buffer or in the source, and the worker has used at
+    /// least half of its memory.
     pub(crate) fn is_crowded(&self) -> bool {
         let buffer = lock(&self.buffer);
         (buffer.is_paused() || !buffer.is_empty())

@@ -4,8 +4,8 @@
 //! sessions (`supervisor`). Each session first has the store accept the topic (`attach`), and then
 //! reports its lag (`monitor`). The source fills a buffer for each partition that it owns, within
 //! the process's budget (`memory`). Each partition has its own task (`partition`), which takes
-//! records from that buffer (`feed`), so a slow partition blocks no other. Finished offsets are saved
-//! in the database before the source commits them (`checkpoints`).
+//! records from that buffer (`feed`), so a slow partition blocks no other. Finished offsets are
+//! saved in the database before the source commits them (`checkpoints`).
 //!
 //! Invariant: a partition's offset passes a record only after that record was applied, recognised
 //! as a duplicate, stored or acknowledged by the dead-letter topic, and only while the partition is

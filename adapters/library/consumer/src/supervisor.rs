@@ -1,7 +1,7 @@
 //! Runs a member as a series of *sessions*, each with a new source. A session begins once `attach`
 //! has compared the topic's identity (cluster id and topic id) with the one that the saved offsets
-//! belong to. While it runs, that identity is rechecked and `monitor` reports lag. The member starts
-//! over if the topic changes or the subscription is reset, paused or resumed.
+//! belong to. While it runs, that identity is rechecked and `monitor` reports lag. The member
+//! starts over if the topic changes or the subscription is reset, paused or resumed.
 //!
 //! Invariant: a member joins its group only after the store has accepted the topic's identity.
 

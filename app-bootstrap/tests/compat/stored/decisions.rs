@@ -1,5 +1,5 @@
-//! After an upgrade, a subscription that fetches a dead-lettered record again must not post it after
-//! its successor.
+//! After an upgrade, a subscription that fetches a dead-lettered record again must not post it
+//! after its successor.
 
 use super::scenario;
 use super::snapshot::{committed, lose_commits, restore, save};

@@ -132,8 +132,8 @@ mod tests {
 
     const FETCH_TIME: Duration = Duration::from_millis(100);
 
-    /// The partition that fills each of 1,000 responses, if those in `brokers` stay behind. `choose`
-    /// picks it, by the response's number, from the partitions that do not yield.
+    /// The partition that fills each of 1,000 responses, if those in `brokers` stay behind.
+    /// `choose` picks it, by the response's number, from the partitions that do not yield.
     fn responses(
         brokers: &[Vec<i32>],
         choose: impl Fn(usize, &[i32]) -> Option<i32>,

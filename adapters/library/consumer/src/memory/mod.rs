@@ -1,4 +1,5 @@
-//! Divides the consumers' memory budget, so that a backlog stays in its source instead of in memory.
+//! Divides the consumers' memory budget, so that a backlog stays in its source instead of in
+//! memory.
 //!
 //! The process has one budget, of which each consumer gets an equal [`Share`]. Half of a share
 //! holds prefetched records, which the source can drop and fetch again. The rest holds the records

@@ -76,7 +76,7 @@ fn init_leaves_a_document_that_it_cannot_extend_unchanged() {
         (format!("{EXISTING}\n...\n"), "block style"),
         (EXISTING.replace("type: number", "prefixItems: []"), "use other keywords"),
         (EXISTING.replace("sku", "sku.id"), "`sku.id`"),
-        (r#"{"asyncapi": "3.1.0"}"#.to_owned(), "block style"),
+        ("  asyncapi: 3.1.0\n  info: {}".to_owned(), "block style"),
     ] {
         plant.edit(&["other/asyncapi.yaml", &text]);
         let output = bundle(&plant, &["init", "plant"]);

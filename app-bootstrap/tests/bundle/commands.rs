@@ -69,7 +69,7 @@ fn findings_are_json_lines_and_sarif_with_the_repository_s_path() {
 
     let rules = sarif["runs"][0]["tool"]["driver"]["rules"].as_array().unwrap();
     // SARIF lists every finding code as a rule.
-    assert_eq!(rules.len(), 57);
+    assert_eq!(rules.len(), 58);
 }
 
 /// The checker cannot prove that a peer id fits the edited schema of `site`.
@@ -150,6 +150,25 @@ fn diff_lists_changed_streams_and_consumers() {
         renamed.contains("consumer answers: removed\n")
             && renamed.contains("consumer replies: added\n"),
         "{renamed}"
+    );
+}
+
+#[test]
+fn diff_fails_for_a_renamed_interaction_in_a_new_version() {
+    let old = Plant::new();
+    let new = Plant::new();
+    new.edit(&["P", "version: 1.0.0}", "version: 2.0.0}"]);
+    new.edit(&["P", "    inspect:", "    survey:"]);
+    new.edit(&["P", "interaction: inspect", "interaction: survey"]);
+
+    let changed = bundle(&new, &["diff", old.folder().to_str().unwrap(), "plant"]);
+    assert_eq!(changed.code, Some(1));
+    assert_eq!(
+        changed.out,
+        "urn:example:planner: version changed from 1.0.0 to 2.0.0\n\
+         breaks: urn:example:planner interaction inspect: removed\n\
+         urn:example:planner interaction survey: added\n\
+         breaks: urn:example:planner pipeline approveSite: steps.0.interaction changed from \"inspect\" to \"survey\"\n"
     );
 }
 

@@ -8,7 +8,7 @@ use crate::files::{Files, LOCK};
 use crate::finding::{Finding, Findings};
 use crate::model::Model;
 use crate::profile::Profile;
-use crate::rules::{DRAFT, PHASES, Phase};
+use crate::rules::{DRAFT, PHASES, Phase, replies};
 use crate::{lock, schema, size, validate};
 use serde::Deserialize as _;
 use std::collections::{BTreeMap, HashSet};
@@ -92,8 +92,8 @@ impl Bundle {
     }
 
     /// Checks that files could be read and locked, before they are written.
-    pub(crate) fn check_lockable(files: Files, paths: Findings) -> Result<(), Refused> {
-        let bundle = Self::parse(Path::new(""), files, Findings::default(), paths)?;
+    pub(crate) fn check_lockable(files: Files) -> Result<(), Refused> {
+        let bundle = Self::parse(Path::new(""), files, Findings::default(), Findings::default())?;
         let mut findings = Findings::default();
         lock::contents(&bundle, None, &mut findings);
         bundle.refuse(findings, true)
@@ -138,14 +138,15 @@ impl Bundle {
             .filter(|path| *path != LOCK)
             .filter_map(|path| Some((path.clone(), self.files.sha256(path)?)))
             .collect();
-        for (path, text) in validate::PROFILE {
+        let schemas = validate::carried(self.profiles.values());
+        for (path, text) in schemas {
             entries.insert(path.to_owned(), crate::files::sha256(text.as_bytes()));
         }
 
         let path = self.folder.join(LOCK);
         let text = lock::text(&entries).map_err(std::io::Error::from).and_then(|text| {
             std::fs::create_dir_all(self.folder.join("profile"))?;
-            for (path, text) in validate::PROFILE {
+            for (path, text) in schemas {
                 std::fs::write(self.folder.join(path), text)?;
             }
             std::fs::write(&path, &text)?;
@@ -155,9 +156,14 @@ impl Bundle {
         Ok(Locked { path, files: entries.len(), sha256: crate::files::sha256(text.as_bytes()) })
     }
 
-    /// Runs every phase of checks.
+    /// Runs every phase of checks, and then compares the replies of linked operations.
     pub fn check(&self, options: &Options<'_>) -> Result<Proof, Refused> {
-        self.proved(options).map(|model| Proof::of(&model))
+        let model = self.proved(options)?;
+
+        let mut findings = Findings::default();
+        replies::check(&model, &mut findings);
+        self.refuse(findings, false)?;
+        Ok(Proof::of(&model))
     }
 
     /// Settings that are valid but probably mistakes. They do not fail [`check`](Self::check).
@@ -269,6 +275,8 @@ pub struct Proof {
     /// Pairs of a deployment binding's name and a permission rule that its NATS server must
     /// enforce.
     left: Vec<(String, String)>,
+    /// The number of channels that belong to other protocols.
+    ignored: usize,
 }
 
 impl Proof {
@@ -308,7 +316,8 @@ impl Proof {
 
         left.sort();
         left.dedup();
-        Self { counts, left }
+        let ignored = contracts.iter().map(|contract| contract.ignored.channels).sum();
+        Self { counts, left, ignored }
     }
 }
 
@@ -323,6 +332,11 @@ impl std::fmt::Display for Proof {
         write!(f, "{}: verified offline", counts.join(", "))?;
         for (binding, text) in &self.left {
             write!(f, "\nbinding `{binding}` must enforce: {text}")?;
+        }
+
+        if self.ignored > 0 {
+            let plural = if self.ignored == 1 { "" } else { "s" };
+            write!(f, "\nignored {} channel{plural} without a NATS server", self.ignored)?;
         }
         Ok(())
     }

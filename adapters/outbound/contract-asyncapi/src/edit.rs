@@ -1,4 +1,4 @@
-//! Replaces scalars in YAML text and keeps its comments and layout.
+//! Edits YAML or JSON text and keeps its comments and layout.
 
 use crate::strict;
 use serde_json::Value;
@@ -49,6 +49,31 @@ pub(crate) fn replace(text: &str, changes: &[(String, String)]) -> Option<String
 
     edited.push_str(&text[done..]);
     (parse(&edited)? == expected).then_some(edited)
+}
+
+/// Adds lines at the end of a document. Returns `None` unless its top level is an unindented map in
+/// block style.
+pub(crate) fn append(text: &str, lines: &[String]) -> Option<String> {
+    let newline = newline(text);
+    let separator = if text.ends_with('\n') { "" } else { newline };
+    let edited = format!("{text}{separator}{}{newline}", lines.join(newline));
+    parse(&edited).map(|_| edited)
+}
+
+/// Adds the members of an object as JSON before a document's closing brace. Returns `None` unless
+/// that brace closes the top level.
+pub(crate) fn insert(text: &str, members: &Value) -> Option<String> {
+    let mut expected = parse(text)?;
+    expected.as_object_mut()?.extend(members.as_object()?.clone());
+
+    let (before, after) = text.rsplit_once('}')?;
+    let added = format!("{members:#}").replace('\n', newline(text));
+    let edited = format!("{},{}{after}", before.trim_end(), added.strip_prefix('{')?);
+    (parse(&edited)? == expected).then_some(edited)
+}
+
+fn newline(text: &str) -> &'static str {
+    if text.contains("\r\n") { "\r\n" } else { "\n" }
 }
 
 #[cfg(test)]

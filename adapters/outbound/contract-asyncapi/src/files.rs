@@ -12,7 +12,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 /// The size limit of one file.
-const MAX_FILE_BYTES: u64 = 8 << 20;
+pub(crate) const MAX_FILE_BYTES: u64 = 8 << 20;
 /// The size limit of all files together.
 const MAX_BYTES: u64 = 128 << 20;
 const MAX_FILES: usize = 20_000;

@@ -4,13 +4,18 @@
 use crate::bundle::{Bundle, Refused};
 use crate::code::{READ_PROFILE, READ_SYNTAX};
 use crate::documents::{Documents, Node, is_application};
-use crate::files::Files;
+use crate::files::{Files, MAX_FILE_BYTES};
 use crate::finding::Findings;
+use crate::protocols::Ignored;
 use crate::{edit, update_imports};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
+
+/// The profile's version, and the oldest server version that it allows.
+const VERSION: &str = "0.2.0-draft";
+const SERVER: &str = "2.11.0";
 
 const STARTER: [(&str, &str); 4] = [
     ("billing/asyncapi.yaml", include_str!("../starter/billing.yaml")),
@@ -32,20 +37,27 @@ pub fn init(folder: &Path) -> Result<Vec<String>, Refused> {
     let mut findings = Findings::default();
     let mut paths = Findings::default();
     let files = Files::open(folder, &mut findings, &mut paths).map_err(unusable)?;
-    let empty = files.0.is_empty() && findings.is_empty();
-    let written = if empty {
-        STARTER.map(|(path, text)| (path, text.to_owned())).into()
-    } else if files.0.keys().any(|path| is_application(path)) {
-        extend(&files, &mut findings)
-    } else {
+    findings.append(paths);
+
+    let mut refusals = findings.located(|file| files.text(file));
+    let mut names = files.0.keys().chain(refusals.iter().map(|finding| &finding.file));
+    let empty = files.0.is_empty();
+    if !empty && !names.any(|path| is_application(path)) {
         return Err(unusable(io::Error::other(
             "the directory is not empty and has no asyncapi.yaml; choose an empty directory, or rename your AsyncAPI \
-             document to asyncapi.yaml",
+             document, whether YAML or JSON, to asyncapi.yaml",
         )));
-    };
+    }
 
-    if !findings.is_empty() {
-        return Err(Refused::Findings(findings.located(|file| files.text(file))));
+    let mut findings = Findings::default();
+    let written = if empty {
+        STARTER.map(|(path, text)| (path, text.to_owned())).into()
+    } else {
+        extend(&files, &mut findings)
+    };
+    refusals.extend(findings.located(|file| files.text(file)));
+    if !refusals.is_empty() {
+        return Err(Refused::Findings(refusals));
     }
 
     if !empty && !written.is_empty() {
@@ -53,7 +65,7 @@ pub fn init(folder: &Path) -> Result<Vec<String>, Refused> {
         extended.extend(
             written.iter().map(|(path, text)| ((*path).to_owned(), text.clone().into_bytes())),
         );
-        Bundle::check_lockable(Files(extended), paths)?;
+        Bundle::check_lockable(Files(extended))?;
     }
 
     for (path, text) in &written {
@@ -83,22 +95,32 @@ fn extend<'a>(files: &'a Files, findings: &mut Findings) -> Vec<(&'a str, String
             continue;
         }
 
+        let ignored = Ignored::of(&root);
         if !matches!(root.text("asyncapi"), Some("3.0.0" | "3.1.0")) {
             let reason =
                 "Only AsyncAPI 3.0.0 and 3.1.0 documents can be extended; convert this one first.";
             findings.add(READ_PROFILE, (path, "/asyncapi"), reason);
-        } else if let Some(ids) = invalid_ids(&root) {
+        } else if let Some(ids) = invalid_ids(&root, &ignored) {
             let reason = format!(
                 "No file was changed. The id of a channel, operation or parameter must be a letter followed by up to 63 \
-                 letters, digits, `_` or `-`. In FastStream, give each subscriber and publisher such a `title`. Otherwise \
-                 rename these ids and the references to them: {ids}."
+                 letters, digits, `_` or `-`; that of a channel or operation may also contain `.`. In FastStream, give \
+                 each subscriber and publisher such a `title`. Otherwise rename these ids and the references to them: \
+                 {ids}."
             );
             findings.add(READ_PROFILE, (path, ""), reason);
-        } else if let Some(text) = with_profile(&root, text) {
+        } else if let Some(text) = with_profile(&root, &ignored, text) {
+            if text.len() as u64 > MAX_FILE_BYTES {
+                let reason = format!(
+                    "With its profile, the document would exceed the limit of {} MiB per file; move its schemas to \
+                     another file.",
+                    MAX_FILE_BYTES >> 20
+                );
+                findings.add(READ_SYNTAX, (path, ""), reason);
+            }
             extended.push((path.as_str(), text));
         } else {
-            let reason = "The profile cannot be appended; write the document's top level in block style, unindented \
-                and without a closing `...`.";
+            let reason = "The profile cannot be appended; write the document as JSON, or write its top level in block \
+                style, unindented and without a closing `...`.";
             findings.add(READ_SYNTAX, (path, ""), reason);
         }
     }
@@ -106,90 +128,110 @@ fn extend<'a>(files: &'a Files, findings: &mut Findings) -> Vec<(&'a str, String
 }
 
 /// Lists the ids that cannot be keys of the profile.
-fn invalid_ids(root: &Node<'_>) -> Option<String> {
-    let channels = root.get("channels");
-    let parameters = channels
-        .iter()
-        .flat_map(Node::members)
-        .filter_map(|(_, channel)| channel.resolved().ok()?.get("parameters"));
-    let maps: Vec<_> = parameters.chain(channels.clone()).chain(root.get("operations")).collect();
+fn invalid_ids(root: &Node<'_>, ignored: &Ignored<'_>) -> Option<String> {
+    let channels = ignored.other_members(root, "channels");
+    let operations = ignored.other_members(root, "operations");
+    let parameters: Vec<_> =
+        channels.iter().filter_map(|(_, it)| it.resolved().ok()?.get("parameters")).collect();
     let is_name = |id: &str| {
         id.len() <= 64
             && id.starts_with(|first: char| first.is_ascii_alphabetic())
             && domain_core::subject::is_token(id)
     };
 
-    let ids = maps.iter().flat_map(Node::members).map(|(id, _)| id);
-    let invalid: BTreeSet<_> = ids.filter(|id| !is_name(id)).collect();
+    let ids = channels.iter().chain(&operations).map(|(id, _)| *id);
+    let mut invalid: BTreeSet<_> = ids.filter(|id| !is_name(&id.replace('.', "_"))).collect();
+    let names = parameters.iter().flat_map(Node::members).map(|(name, _)| name);
+    invalid.extend(names.filter(|name| !is_name(name)));
     (!invalid.is_empty()).then(|| format!("`{}`", Vec::from_iter(invalid).join("`, `")))
 }
 
-fn with_profile(root: &Node<'_>, text: &str) -> Option<String> {
-    let mut lines = Vec::new();
-    if root.value.get("id").is_none() {
-        let title = root.value["info"]["title"].as_str().unwrap_or_default();
-        let words: Vec<_> = title
-            .split(|next: char| !next.is_ascii_alphanumeric())
-            .filter(|word| !word.is_empty())
-            .collect();
-        let name = match words.join("-").to_lowercase() {
-            name if name.is_empty() => "application".to_owned(),
-            name => name,
-        };
-        lines.push(format!("id: urn:app:{name}"));
-    }
-
-    lines.extend(
-        [
-            "x-nats-contract:",
-            "  version: 0.2.0-draft",
-            "  deployment: {binding: default, minimumServerVersion: 2.11.0}",
-        ]
-        .map(str::to_owned),
-    );
-
+fn with_profile(root: &Node<'_>, ignored: &Ignored<'_>, text: &str) -> Option<String> {
     let mut types = Map::new();
-    let channels = members(root, "channels", |channel| channel_profile(channel, &mut types));
-    let operations = members(root, "operations", operation_profile);
-    for (section, members) in
-        [("tokenTypes", types), ("channels", channels), ("operations", operations)]
-    {
-        let empty = if members.is_empty() { " {}" } else { "" };
-        lines.push(format!("  {section}:{empty}"));
-        let line = |(name, value)| format!("    {}: {value}", Value::String(name));
-        lines.extend(members.into_iter().map(line));
-    }
+    let channels = profiles(ignored.other_members(root, "channels"), |channel| {
+        channel_profile(channel, &mut types)
+    });
+    let operations = profiles(ignored.other_members(root, "operations"), |operation| {
+        operation_profile(operation, ignored)
+    });
+    let addition = Addition {
+        id: root.value.get("id").is_none().then(|| id(root)),
+        sections: [("tokenTypes", types), ("channels", channels), ("operations", operations)],
+    };
 
     // 3.1.0 only adds to 3.0.0.
-    let mut text = match root.text("asyncapi") {
+    let text = match root.text("asyncapi") {
         Some("3.1.0") => text.to_owned(),
         _ => edit::replace(text, &[("/asyncapi".to_owned(), "3.1.0".to_owned())])?,
     };
-    let newline = if text.contains("\r\n") { "\r\n" } else { "\n" };
-    if !text.ends_with('\n') {
-        text.push_str(newline);
-    }
-
-    text += &(lines.join(newline) + newline);
-    edit::parse(&text)?.get("x-nats-contract").is_some().then_some(text)
+    edit::append(&text, &addition.yaml()).or_else(|| edit::insert(&text, &addition.json()))
 }
 
-/// Maps the members of `key`, following references.
-fn members(
-    node: &Node<'_>,
-    key: &str,
+/// The members that a document gains at its top level.
+struct Addition {
+    id: Option<String>,
+    sections: [(&'static str, Map<String, Value>); 3],
+}
+
+impl Addition {
+    fn yaml(&self) -> Vec<String> {
+        let mut lines = Vec::from_iter(self.id.iter().map(|id| format!("id: {id}")));
+        lines.push("x-nats-contract:".to_owned());
+        lines.push(format!("  version: {VERSION}"));
+        lines.push(format!("  deployment: {{binding: default, minimumServerVersion: {SERVER}}}"));
+
+        for (section, members) in &self.sections {
+            let empty = if members.is_empty() { " {}" } else { "" };
+            lines.push(format!("  {section}:{empty}"));
+            lines.extend(
+                members.iter().map(|(name, value)| format!("    {}: {value}", json!(name))),
+            );
+        }
+        lines
+    }
+
+    fn json(self) -> Value {
+        let mut profile = Value::from_iter(self.sections);
+        profile["version"] = VERSION.into();
+        profile["deployment"] = json!({"binding": "default", "minimumServerVersion": SERVER});
+
+        let mut members = json!({"x-nats-contract": profile});
+        if let Some(id) = self.id {
+            members["id"] = id.into();
+        }
+        members
+    }
+}
+
+/// An id that is derived from the document's title.
+fn id(root: &Node<'_>) -> String {
+    let title = root.value["info"]["title"].as_str().unwrap_or_default();
+    let words: Vec<_> = title
+        .split(|next: char| !next.is_ascii_alphanumeric())
+        .filter(|word| !word.is_empty())
+        .collect();
+
+    match words.join("-").to_lowercase().as_str() {
+        "" => "urn:app:application".to_owned(),
+        name => format!("urn:app:{name}"),
+    }
+}
+
+/// Maps each member to its entry in the profile, following references.
+fn profiles<'a>(
+    members: impl IntoIterator<Item = (&'a str, Node<'a>)>,
     mut map: impl FnMut(&Node<'_>) -> Value,
 ) -> Map<String, Value> {
-    let section = node.get(key);
-    let members = section.iter().flat_map(Node::members);
     members
+        .into_iter()
         .filter_map(|(name, member)| Some((name.to_owned(), map(&member.resolved().ok()?))))
         .collect()
 }
 
 /// A parameter takes the values of its `enum`, or else any token.
 fn channel_profile(channel: &Node<'_>, types: &mut Map<String, Value>) -> Value {
-    let parameters = members(channel, "parameters", |parameter| {
+    let declared = channel.get("parameters");
+    let parameters = profiles(declared.iter().flat_map(Node::members), |parameter| {
         let kind = match parameter.value.get("enum") {
             Some(values) => json!({"kind": "enum", "values": values}),
             None => json!({
@@ -206,13 +248,14 @@ fn channel_profile(channel: &Node<'_>, types: &mut Map<String, Value>) -> Value 
 }
 
 /// Every operation starts on Core NATS, which needs no stream.
-fn operation_profile(operation: &Node<'_>) -> Value {
+fn operation_profile(operation: &Node<'_>, ignored: &Ignored<'_>) -> Value {
     if operation.text("action") != Some("send") {
         return json!({"subscribe": {"api": "core"}});
     }
     let mut profile = json!({"publish": {"api": "core", "confirmation": "none"}});
     let reply = operation.get("reply").and_then(|reply| reply.get("channel"));
-    if reply.is_some_and(|channel| channel.text("address").is_none()) {
+    if reply.is_some_and(|channel| channel.text("address").is_none() && !ignored.contains(&channel))
+    {
         profile["requestReply"] =
             json!({"routing": "native-inbox", "completion": "first-response", "timeoutMs": 5000});
     }

@@ -9,6 +9,7 @@ mod bundle;
 pub mod code;
 #[cfg(feature = "command")]
 pub mod command;
+mod diff;
 mod documents;
 mod edit;
 mod files;
@@ -20,6 +21,7 @@ mod init;
 mod lock;
 mod model;
 mod profile;
+mod protocols;
 mod resources;
 mod rules;
 pub mod runtime;
@@ -31,10 +33,11 @@ mod validate;
 mod views;
 
 pub use bundle::{Bundle, Locked, Options, Proof, Refused};
+pub use diff::Change;
 pub use finding::Finding;
 pub use generate::{Generated, Language};
 pub use imports::update_imports;
 pub use init::init;
 pub use resources::{Resource, ResourcesError};
 pub use sarif::sarif;
-pub use views::{Change, Pair};
+pub use views::Pair;

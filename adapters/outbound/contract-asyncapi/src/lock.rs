@@ -8,7 +8,7 @@ use crate::code::{
 use crate::documents::is_application;
 use crate::files::{LOCK, plain, sha256};
 use crate::finding::Findings;
-use crate::validate::PROFILE;
+use crate::validate;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,7 +87,7 @@ pub(crate) fn check(bundle: &Bundle, expected: Option<&str>, findings: &mut Find
         }
     }
 
-    for (path, text) in PROFILE {
+    for (path, text) in validate::carried(bundle.profiles.values()) {
         if bundle.files.text(path) != Some(text) {
             let reason = "The file differs from the one in this version of countersign; run `countersign bundle \
                 lock`.";

@@ -7,6 +7,7 @@
 use crate::documents::{Documents, Node, is_application};
 use crate::files::Files;
 use crate::profile::{self, Profile, Reference};
+use crate::protocols::Ignored;
 use crate::schema::{self, Identity, Recursive, Schemas};
 use domain_core::subject::{Alphabet, Domain, DomainError, First, Pattern, PatternError, Shape};
 use serde_json::Value;
@@ -33,6 +34,8 @@ pub(crate) struct Contract<'a> {
     pub(crate) domains: BTreeMap<&'a str, Result<Domain, DomainError>>,
     pub(crate) channels: BTreeMap<&'a str, Channel<'a>>,
     pub(crate) operations: BTreeMap<&'a str, Operation<'a>>,
+    /// The parts that belong to other protocols. `channels` and `operations` leave them out.
+    pub(crate) ignored: Ignored<'a>,
 }
 
 pub(crate) struct Channel<'a> {
@@ -49,6 +52,27 @@ pub(crate) struct Operation<'a> {
     pub(crate) channel: &'a str,
     pub(crate) messages: Vec<Node<'a>>,
     pub(crate) node: Node<'a>,
+}
+
+/// The reply that a sending operation expects, or that a receiving one sends.
+pub(crate) struct Reply<'m, 'a> {
+    /// The name of that operation.
+    pub(crate) operation: &'m str,
+    /// `None` if the address comes with the request.
+    pub(crate) address: Option<&'a str>,
+    pub(crate) pattern: Option<&'m Pattern>,
+    /// Where the request carries that address, such as `$message.header#/replyTo`.
+    pub(crate) location: Option<&'a str>,
+    /// Without any, every payload is allowed.
+    pub(crate) messages: Vec<Node<'a>>,
+}
+
+/// A link whose two operations exist.
+pub(crate) struct Link<'m, 'a> {
+    pub(crate) send: OperationRef<'m, 'a>,
+    pub(crate) receive: OperationRef<'m, 'a>,
+    declared_by: &'m Contract<'a>,
+    position: usize,
 }
 
 impl<'a> Model<'a> {
@@ -103,9 +127,30 @@ impl<'a> Model<'a> {
         contract.own(name)
     }
 
+    /// The links of all contracts. The OPERATION phase reports operations that a profile lacks.
+    pub(crate) fn links<'m>(&'m self) -> impl Iterator<Item = Link<'m, 'a>> {
+        self.contracts.iter().flat_map(move |contract| {
+            contract.profile.links.iter().enumerate().filter_map(move |(position, link)| {
+                Some(Link {
+                    send: self.operation(contract, &link.send)?,
+                    receive: self.operation(contract, &link.receive)?,
+                    declared_by: contract,
+                    position,
+                })
+            })
+        })
+    }
+
     /// A message's identity. Messages with equal identities are interchangeable for a receiver.
     pub(crate) fn message(&self, message: &Node<'a>) -> Result<Vec<Identity>, Recursive> {
         schema::parts(message).iter().map(|part| self.schemas.identity(part)).collect()
+    }
+}
+
+impl<'a> Link<'_, 'a> {
+    /// The file and JSON pointer of the link's declaration.
+    pub(crate) fn place(&self) -> (&'a str, String) {
+        self.declared_by.at(format_args!("/links/{}", self.position))
     }
 }
 
@@ -119,9 +164,29 @@ pub(crate) struct OperationRef<'m, 'a> {
     pub(crate) profile: &'a profile::Operation,
 }
 
-impl<'m> OperationRef<'m, '_> {
+impl<'m, 'a> OperationRef<'m, 'a> {
     pub(crate) fn pattern(&self) -> Option<&'m Pattern> {
         self.channel.pattern.as_ref()?.as_ref().ok()
+    }
+
+    pub(crate) fn reply(&self) -> Option<Reply<'m, 'a>> {
+        let reply = self.operation.node.get("reply")?;
+        let channel = reply.get("channel");
+        let known = self.operation.reply_channel().and_then(|it| self.contract.channels.get(it));
+
+        let mut messages: Vec<_> = reply.get("messages").iter().flat_map(Node::items).collect();
+        if messages.is_empty() {
+            let all = channel.as_ref().and_then(|channel| channel.get("messages"));
+            messages.extend(all.iter().flat_map(Node::members).map(|(_, message)| message));
+        }
+
+        Some(Reply {
+            operation: self.name,
+            address: channel.and_then(|channel| channel.text("address")),
+            pattern: known.and_then(|channel| channel.pattern.as_ref()?.as_ref().ok()),
+            location: reply.get("address").and_then(|address| address.text("location")),
+            messages: messages.iter().filter_map(|message| message.resolved().ok()).collect(),
+        })
     }
 
     /// Whether the reply goes to an address that comes with the request.
@@ -136,10 +201,9 @@ impl<'a> Contract<'a> {
     fn new(root: Node<'a>, sha256: String, profile: &'a Profile) -> Option<Self> {
         let domains: BTreeMap<_, _> =
             profile.token_types.iter().map(|(name, kind)| (name.as_str(), domain(kind))).collect();
-        let of = |key| root.get(key);
+        let ignored = Ignored::of(&root);
+        let of = |key| ignored.other_members(&root, key).into_iter();
         let channels: BTreeMap<_, _> = of("channels")
-            .iter()
-            .flat_map(Node::members)
             .filter_map(|(name, channel)| {
                 let known = profile.channels.get(name);
                 Some((name, Channel::new(&channel.resolved().ok()?, known, &domains)))
@@ -147,8 +211,6 @@ impl<'a> Contract<'a> {
             .collect();
 
         let operations = of("operations")
-            .iter()
-            .flat_map(Node::members)
             .filter_map(|(name, operation)| {
                 Some((name, Operation::new(operation.resolved().ok()?, &channels)?))
             })
@@ -164,12 +226,18 @@ impl<'a> Contract<'a> {
             domains,
             channels,
             operations,
+            ignored,
         })
     }
 
     /// The file and JSON pointer of a location in the profile.
     pub(crate) fn at(&self, pointer: impl std::fmt::Display) -> (&'a str, String) {
         (self.file, format!("/x-nats-contract{pointer}"))
+    }
+
+    /// A member of one of the profile's maps, as it is written.
+    pub(crate) fn setting(&self, section: &str, name: &str) -> Option<&'a Value> {
+        self.root.value["x-nats-contract"][section].get(name)
     }
 
     /// An operation of this contract, if the profile also declares it.
@@ -229,6 +297,11 @@ impl<'a> Operation<'a> {
     /// The channel of the standard reply.
     pub(crate) fn reply_channel(&self) -> Option<&'a str> {
         named(self.node.get("reply")?.value.get("channel")?)
+    }
+
+    /// The standard NATS binding, which may name a queue group.
+    pub(crate) fn nats_binding(&self) -> Option<Node<'a>> {
+        self.node.get("bindings")?.get("nats")
     }
 
     fn new(node: Node<'a>, channels: &BTreeMap<&'a str, Channel<'a>>) -> Option<Self> {

@@ -6,6 +6,7 @@
 use crate::code::READ_SCHEMA;
 use crate::documents::{Documents, Node, reference};
 use crate::finding::Findings;
+use crate::protocols::Ignored;
 use domain_core::hashing::Sha256Digest;
 use serde_json::Value;
 use std::cell::RefCell;
@@ -249,14 +250,18 @@ pub(crate) fn sole_required<'a>(schema: &Node<'a>) -> Option<&'a str> {
     }
 }
 
-/// The schemas of a message's payload and headers, including the headers that its traits add.
+/// The schemas of a message's payload and [`headers`].
 pub(crate) fn parts<'a>(message: &Node<'a>) -> Vec<Node<'a>> {
-    let mut parts = Vec::from_iter(payload(message));
-    parts.extend(message.get("headers"));
+    payload(message).into_iter().chain(headers(message)).collect()
+}
+
+/// The schemas of a message's headers, including those that its traits add.
+pub(crate) fn headers<'a>(message: &Node<'a>) -> Vec<Node<'a>> {
+    let mut headers = Vec::from_iter(message.get("headers"));
     for one in message.get("traits").iter().flat_map(|all| all.items()) {
-        parts.extend(one.resolved().ok().and_then(|message| message.get("headers")));
+        headers.extend(one.resolved().ok().and_then(|message| message.get("headers")));
     }
-    parts
+    headers
 }
 
 /// The schema of a message's payload.
@@ -284,11 +289,12 @@ pub(crate) fn check<'a>(
     let default = root.text("defaultContentType");
     let mut messages = Vec::new();
     let mut schemas = Vec::new();
-    let channels = root.get("channels");
-    let of_channels = channels.iter().flat_map(|channels| channels.members());
-    let holders = of_channels.map(|(_, channel)| channel).chain(root.get("components"));
-    for holder in holders.filter_map(|holder| holder.resolved().ok()?.get("messages")) {
-        messages.extend(holder.members().filter_map(|(_, message)| message.resolved().ok()));
+    let ignored = Ignored::of(&root);
+    let channels = ignored.other_members(&root, "channels").into_iter();
+    let holders = channels.map(|(_, channel)| channel).chain(root.get("components"));
+    for holder in holders.filter_map(|holder| holder.resolved().ok()) {
+        let members = ignored.other_members(&holder, "messages");
+        messages.extend(members.iter().filter_map(|(_, message)| message.resolved().ok()));
     }
 
     for message in messages {
@@ -301,8 +307,8 @@ pub(crate) fn check<'a>(
         schemas.extend(message.get("headers"));
     }
 
-    let named = root.get("components").and_then(|all| all.get("schemas"));
-    schemas.extend(named.iter().flat_map(|named| named.members().map(|(_, schema)| schema)));
+    let named = root.get("components").map(|all| ignored.other_members(&all, "schemas"));
+    schemas.extend(named.into_iter().flatten().map(|(_, schema)| schema));
     check_keywords(schemas, seen, findings);
 }
 

@@ -2,31 +2,53 @@
 //!
 //! Invariant: validation never loads another file or uses the network.
 
+use crate::profile::Profile;
 use jsonschema::error::ValidationErrorKind;
 use jsonschema::{ValidationError, Validator};
 use serde_json::{Value, json};
 use std::sync::LazyLock;
 
-/// The schemas that a bundle carries, by the path that they have in it.
-pub(crate) const PROFILE: [(&str, &str); 3] = [
-    ("profile/adapters.schema.json", include_str!("../schemas/adapters.schema.json")),
-    ("profile/cancellation.schema.json", include_str!("../schemas/cancellation.schema.json")),
-    ("profile/contract.schema.json", include_str!("../schemas/contract.schema.json")),
-];
+pub(crate) const CONTRACT_SCHEMA: &str = include_str!("../schemas/contract.schema.json");
+
+/// The contract schema from before the ids of channels and operations could contain dots.
+const RELEASED_CONTRACT_SCHEMA: &str = include_str!("../schemas/released/contract.schema.json");
 
 pub(crate) static ASYNCAPI: LazyLock<Validator> =
     LazyLock::new(|| compiled(&parsed(include_str!("../schemas/asyncapi-3.1.0.json"))));
-pub(crate) static CONTRACT: LazyLock<Validator> = LazyLock::new(|| compiled(&parsed(PROFILE[2].1)));
+pub(crate) static CONTRACT: LazyLock<Validator> =
+    LazyLock::new(|| compiled(&parsed(CONTRACT_SCHEMA)));
 pub(crate) static STREAM: LazyLock<Validator> = LazyLock::new(|| definition("streamConfig"));
 pub(crate) static CONSUMER: LazyLock<Validator> = LazyLock::new(|| definition("consumerConfig"));
 pub(crate) static WORKFLOW: LazyLock<Validator> =
     LazyLock::new(|| compiled(&parsed(include_str!("../schemas/open-workflow-1.0.3.json"))));
+
+/// The contract schema's limit on the entries of a map, such as `channels`.
+const MAX_ENTRIES: u64 = 1000;
 
 /// The maximum number of errors reported for one value.
 const MAX_ERRORS: usize = 100;
 
 /// The largest [`weight`] whose errors are listed. A unit takes up to about 100 bytes.
 const MAX_WEIGHT: usize = 2_000_000;
+
+/// The schemas that a bundle with these profiles carries, by the path that they have in it.
+///
+/// It keeps the released contract schema for as long as that accepts its profiles. Its lock file,
+/// which evidence pins, then stays the same, and earlier releases can still load it.
+pub(crate) fn carried<'p>(
+    profiles: impl IntoIterator<Item = &'p Profile>,
+) -> [(&'static str, &'static str); 3] {
+    let mut ids =
+        profiles.into_iter().flat_map(|it| it.channels.keys().chain(it.operations.keys()));
+    let has_dots = ids.any(|id| id.contains('.'));
+    let contract = if has_dots { CONTRACT_SCHEMA } else { RELEASED_CONTRACT_SCHEMA };
+
+    [
+        ("profile/adapters.schema.json", include_str!("../schemas/adapters.schema.json")),
+        ("profile/cancellation.schema.json", include_str!("../schemas/cancellation.schema.json")),
+        ("profile/contract.schema.json", contract),
+    ]
+}
 
 /// Estimates the memory that listing a value's errors takes. The validator keeps the errors of
 /// every failed alternative at every level, each with its path, so this grows with the square of
@@ -150,13 +172,16 @@ fn sentence(error: &ValidationError<'_>) -> String {
         ValidationErrorKind::Pattern { pattern } => {
             format!("The value must match the pattern {pattern}.")
         }
+        ValidationErrorKind::MaxProperties { limit } if *limit == MAX_ENTRIES => {
+            format!("The limit is {limit} entries; split the application into several documents.")
+        }
         // Omit the value, which may be long. The finding already points to it.
         _ => format!("Invalid value: {}.", error.masked_with("the value")),
     }
 }
 
 fn definition(name: &str) -> Validator {
-    let mut schema = parsed(PROFILE[2].1);
+    let mut schema = parsed(CONTRACT_SCHEMA);
     schema["$ref"] = json!(format!("#/$defs/{name}"));
     for keyword in ["type", "additionalProperties", "required", "properties"] {
         if let Some(schema) = schema.as_object_mut() {
@@ -185,7 +210,7 @@ mod tests {
         for validator in [&ASYNCAPI, &CONTRACT, &STREAM, &CONSUMER, &WORKFLOW] {
             assert!(!validator.is_valid(&json!(1)));
         }
-        for (_, text) in PROFILE {
+        for (_, text) in carried([]) {
             compiled(&parsed(text));
         }
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Reports on a bundle: compatible operations, changes between versions, and the topology.
+//! Reports on a bundle: its compatible operations and its topology.
 //!
 //! Invariant: a report checks only the parts that it shows, so it also works on unfinished
 //! contracts.
@@ -7,11 +7,10 @@ use crate::bundle::{Bundle, Refused};
 use crate::code::READ_SYNTAX;
 use crate::finding::Findings;
 use crate::model::{Contract, Model, OperationRef};
-use crate::profile::Source;
+use crate::rules::replies::Replies;
 use crate::rules::{links, native};
 use domain_core::subject::Index;
 use serde::Serialize;
-use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -42,24 +41,6 @@ impl fmt::Display for Pair {
     }
 }
 
-/// A difference between two bundles.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Change {
-    /// Whether the change breaks a linked counterpart.
-    pub breaks: bool,
-    /// Contract, and operation if it is about one.
-    pub subject: String,
-    /// A description of the change.
-    pub text: String,
-}
-
-impl fmt::Display for Change {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let breaks = if self.breaks { "breaks: " } else { "" };
-        write!(f, "{breaks}{}: {}", self.subject, self.text)
-    }
-}
-
 fn title(of: &OperationRef<'_, '_>) -> String {
     format!("{} {}", of.contract.id, of.name)
 }
@@ -72,19 +53,8 @@ type End<'m> = (&'m str, &'m str);
 
 /// Both ends of every link, as file and operation.
 fn linked<'m>(model: &'m Model<'_>) -> BTreeSet<(End<'m>, End<'m>)> {
-    let mut linked = BTreeSet::new();
-    for contract in &model.contracts {
-        for link in &contract.profile.links {
-            let ends = [&link.send, &link.receive].map(|end| model.operation(contract, end));
-            if let [Some(send), Some(receive)] = ends {
-                linked.insert((
-                    (send.contract.file, send.name),
-                    (receive.contract.file, receive.name),
-                ));
-            }
-        }
-    }
-    linked
+    let end = |of: OperationRef<'m, '_>| (of.contract.file, of.name);
+    model.links().map(|link| (end(link.send), end(link.receive))).collect()
 }
 
 impl Bundle {
@@ -100,6 +70,7 @@ impl Bundle {
         }
 
         let linked = linked(&model);
+        let replies = Replies::of(&model);
         let mut pairs = Vec::new();
         for send in model.contracts.iter().flat_map(operations) {
             let (true, Some(pattern)) = (send.operation.sends, send.pattern()) else {
@@ -127,99 +98,19 @@ impl Bundle {
                         Some("recursive schemas cannot be compared.".to_owned())
                     }
                 };
+                let reply = || replies.compare(&send, &receive).err().map(|it| it.reason);
 
                 pairs.push(Pair {
                     send: title(&send),
                     receive: title(&receive),
                     linked: linked.contains(&ends),
-                    differs: links::subjects(&send, &receive).or_else(payloads),
+                    differs: links::subjects(&send, &receive).or_else(payloads).or_else(reply),
                 });
             }
         }
 
         pairs.sort();
         Ok(pairs)
-    }
-
-    /// Lists the changes in a newer bundle.
-    pub fn changes(&self, newer: &Self) -> Result<Vec<Change>, Refused> {
-        let old = self.draft()?;
-        let new = newer.draft()?;
-        // A bundle may hold several versions of a contract. Those are matched by version too.
-        let mut several = BTreeSet::new();
-        for model in [&old, &new] {
-            let mut seen = BTreeSet::new();
-            let ids = model.contracts.iter().map(|contract| contract.id);
-            several.extend(ids.filter(|id| !seen.insert(*id)));
-        }
-
-        let named = |contract: &Contract<'_>| {
-            if several.contains(contract.id) {
-                format!("{} {}", contract.id, contract.version)
-            } else {
-                contract.id.to_owned()
-            }
-        };
-
-        let [before, after] = [&old, &new].map(|model| {
-            model
-                .contracts
-                .iter()
-                .map(|contract| (named(contract), contract))
-                .collect::<BTreeMap<_, _>>()
-        });
-
-        let mut changes = Vec::new();
-        let mut add = |breaks, subject: &str, text: String| {
-            changes.push(Change { breaks, subject: subject.to_owned(), text });
-        };
-
-        for id in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
-            let (Some(one), Some(other)) = (before.get(id), after.get(id)) else {
-                let gone = before.contains_key(id);
-                add(gone, id, if gone { "removed" } else { "added" }.to_owned());
-                continue;
-            };
-
-            if one.version != other.version {
-                add(
-                    false,
-                    id,
-                    format!("version changed from {} to {}", one.version, other.version),
-                );
-            } else if one.sha256 != other.sha256 {
-                add(true, id, format!("content changed, but the version is still {}", one.version));
-            }
-
-            for name in
-                one.operations.keys().chain(other.operations.keys()).collect::<BTreeSet<_>>()
-            {
-                let subject = format!("{id} {name}");
-                match (one.own(name), other.own(name)) {
-                    (Some(one), Some(other)) => {
-                        for text in differences((&old, &one), (&new, &other)) {
-                            add(true, &subject, text);
-                        }
-                    }
-                    (Some(_), None) => add(true, &subject, "removed".to_owned()),
-                    _ => add(false, &subject, "added".to_owned()),
-                }
-            }
-
-            let one = settings(&old, one);
-            let other = settings(&new, other);
-            for resource in one.keys().chain(other.keys()).collect::<BTreeSet<_>>() {
-                let texts = match (one.get(resource), other.get(resource)) {
-                    (Some(one), Some(other)) => changed_fields(one, other),
-                    (Some(_), None) => vec!["removed".to_owned()],
-                    _ => vec!["added".to_owned()],
-                };
-                for text in texts {
-                    add(false, &format!("{id} {resource}"), text);
-                }
-            }
-        }
-        Ok(changes)
     }
 
     /// A Mermaid flowchart of the applications and the subjects between them.
@@ -264,74 +155,6 @@ impl Bundle {
         }
         Ok(lines.join("\n"))
     }
-}
-
-fn differences(
-    old: (&Model<'_>, &OperationRef<'_, '_>),
-    new: (&Model<'_>, &OperationRef<'_, '_>),
-) -> Vec<String> {
-    let (before, one) = old;
-    let (after, other) = new;
-    let mut texts = Vec::new();
-    if one.operation.sends != other.operation.sends {
-        texts.push("direction changed".to_owned());
-    }
-
-    match (one.pattern(), other.pattern()) {
-        (Some(one), Some(other)) => {
-            let lost =
-                one.example_outside(other).map(|subject| format!("no longer matches {subject}"));
-            let won =
-                other.example_outside(one).map(|subject| format!("now also matches {subject}"));
-            texts.extend(lost.into_iter().chain(won));
-        }
-        (None, None) => {}
-        _ => texts.push("address changed between null and a subject".to_owned()),
-    }
-
-    let messages = |model: &Model<'_>, of: &OperationRef<'_, '_>| -> BTreeSet<_> {
-        of.operation.messages.iter().map(|message| model.message(message).ok()).collect()
-    };
-    if messages(before, one) != messages(after, other) {
-        texts.push("messages changed".to_owned());
-    }
-    texts
-}
-
-/// The settings of each stream and consumer of a contract, by kind and name.
-fn settings<'a>(
-    model: &Model<'a>,
-    contract: &Contract<'a>,
-) -> BTreeMap<String, Map<String, Value>> {
-    let profile = contract.profile;
-    let mut all = BTreeMap::new();
-    for (kind, resources) in [("stream", &profile.streams), ("consumer", &profile.consumers)] {
-        for (name, resource) in resources {
-            let config = native::config(model, resource).and_then(Value::as_object);
-            let mut fields = config.cloned().unwrap_or_default();
-            let authority = match resource.source {
-                Source::Contract { .. } => "contract",
-                Source::External { .. } => "external",
-            };
-            fields.insert("authority".to_owned(), authority.into());
-            if let Some(stream) = &resource.stream {
-                fields.insert("stream".to_owned(), stream.as_str().into());
-            }
-            all.insert(format!("{kind} {name}"), fields);
-        }
-    }
-    all
-}
-
-fn changed_fields(old: &Map<String, Value>, new: &Map<String, Value>) -> Vec<String> {
-    let fields: BTreeSet<_> = old.keys().chain(new.keys()).collect();
-    let changed = fields.into_iter().filter(|field| old.get(*field) != new.get(*field));
-    let describe = |field: &String| {
-        let [from, to] =
-            [old, new].map(|it| it.get(field).map_or("unset".to_owned(), Value::to_string));
-        format!("{} changed from {from} to {to}", field.escape_debug())
-    };
-    changed.map(describe).collect()
 }
 
 /// Mermaid's own escape.

@@ -90,6 +90,10 @@ LINK_PAYLOAD:
 LINK_UNPROVED:
   fails: [[C, 'Site: {type: string}', "Site: {type: object, properties: {inside: {$ref: '#/Site'}}}"]]
   passes: [[C, 'Site: {type: string}', "Site: {type: object, properties: {inside: {type: string}}}"]]
+LINK_REPLY:
+  both: [[P, 'sendAsk: {action: send, ', "sendAsk: {action: send, reply: {channel: {$ref: '#/channels/answer'}}, "]]
+  fails: []
+  passes: [[W, 'onAsk: {action: receive, ', "onAsk: {action: receive, reply: {channel: {$ref: '#/channels/answer'}}, "]]
 
 OPERATION_COVERAGE:
   fails: [[P, 'sendNotice: {publish: {api: core, confirmation: none}}', 'sendNotice: {subscribe: {api: core}}']]

@@ -1,4 +1,6 @@
 //! Generates TypeScript source from a checked bundle of NATS contracts.
+//!
+//! Invariant: the source has only erasable syntax, so that Node.js can run it by removing its types.
 
 use super::Generated;
 use super::module::{Module, Part, Template, Token};
@@ -86,7 +88,10 @@ fn token(module: &Module<'_>, token: &Token<'_>) -> String {
         "
 /** {}: {}#{} */
 export class {name} {{
-  private constructor(private readonly text: string) {{}}
+  private readonly text: string;
+  private constructor(text: string) {{
+    this.text = text;
+  }}
   static parse(text: string): {name} | undefined {{
     return {condition} ? new {name}(text) : undefined;
   }}
@@ -101,7 +106,9 @@ export class {name} {{
 
 fn template(module: &Module<'_>, template: &Template<'_>) -> String {
     let name = &template.type_name;
-    let mut fields = Vec::new();
+    let mut fields = String::new();
+    let mut parameters = Vec::new();
+    let mut assignments = String::new();
     let mut checks = String::new();
     let mut reads = String::new();
     let mut values = Vec::new();
@@ -114,7 +121,9 @@ fn template(module: &Module<'_>, template: &Template<'_>) -> String {
             }
             Part::Parameter { name, type_name, .. } => {
                 let field = camel(name);
-                fields.push(format!("readonly {field}: {type_name}"));
+                fields += &format!("  readonly {field}: {type_name};\n");
+                parameters.push(format!("{field}: {type_name}"));
+                assignments += &format!("    this.{field} = {field};\n");
                 reads += &format!(
                     "    const {field} = {type_name}.parse(tokens[{position}] ?? \"\");\n"
                 );
@@ -129,9 +138,10 @@ fn template(module: &Module<'_>, template: &Template<'_>) -> String {
         "
 /** {}: {}#{} */
 export class {name} {{
-  /** Tells this type from others with the same parameters. */
+{fields}  /** Tells this type from others with the same parameters. */
   readonly address = {:?};
-  constructor({}) {{}}
+  constructor({}) {{
+{assignments}  }}
   static parse(text: string): {name} | undefined {{
     const tokens = text.split(\".\");
     if (tokens.length !== {}{checks}) return undefined;
@@ -146,7 +156,7 @@ export class {name} {{
         module.file,
         template.pointer,
         template.text,
-        fields.join(", "),
+        parameters.join(", "),
         template.parts.len(),
         values.join(", "),
         format.join("."),

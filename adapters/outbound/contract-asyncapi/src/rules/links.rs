@@ -4,41 +4,32 @@
 use crate::code::{LINK_DIRECTION, LINK_PAYLOAD, LINK_SUBJECTS, LINK_UNPROVED};
 use crate::documents::Node;
 use crate::finding::Findings;
-use crate::model::{Model, OperationRef};
+use crate::model::{Link, Model, OperationRef};
 use crate::schema::{self, Role};
 use domain_core::subject::{Domain, Segment};
 use std::collections::BTreeMap;
 
 pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
-    for contract in &model.contracts {
-        for (position, link) in contract.profile.links.iter().enumerate() {
-            let at = || contract.at(format_args!("/links/{position}"));
-            let ends = [&link.send, &link.receive].map(|end| model.operation(contract, end));
-            // The OPERATION phase reports operations that the profile lacks.
-            let [Some(send), Some(receive)] = ends else {
-                continue;
-            };
+    for link in model.links() {
+        let Link { send, receive, .. } = &link;
+        let same = send.contract.file == receive.contract.file;
+        if !send.operation.sends || receive.operation.sends || same {
+            let reason = "A link must connect a send operation of one contract to a receive operation of \
+                another.";
+            findings.add(LINK_DIRECTION, link.place(), reason);
+            continue;
+        }
 
-            let same = send.contract.file == receive.contract.file;
-            if !send.operation.sends || receive.operation.sends || same {
-                let reason = "A link must connect a send operation of one contract to a receive operation of \
-                    another.";
-                findings.add(LINK_DIRECTION, at(), reason);
-                continue;
-            }
+        if let Some(reason) = subjects(send, receive) {
+            findings.add(LINK_SUBJECTS, link.place(), reason);
+        }
 
-            if let Some(reason) = subjects(&send, &receive) {
-                findings.add(LINK_SUBJECTS, at(), reason);
-            }
-
-            match payloads(model, &send, &receive) {
-                Ok(None) => {}
-                Ok(Some(reason)) => findings.add(LINK_PAYLOAD, at(), reason),
-                Err(crate::schema::Recursive) => {
-                    let reason =
-                        "A schema is recursive and cannot be compared; remove the recursion.";
-                    findings.add(LINK_UNPROVED, at(), reason);
-                }
+        match payloads(model, send, receive) {
+            Ok(None) => {}
+            Ok(Some(reason)) => findings.add(LINK_PAYLOAD, link.place(), reason),
+            Err(crate::schema::Recursive) => {
+                let reason = "A schema is recursive and cannot be compared; remove the recursion.";
+                findings.add(LINK_UNPROVED, link.place(), reason);
             }
         }
     }
@@ -115,7 +106,8 @@ pub(crate) fn payloads<'a>(
     for message in &send.operation.messages {
         let count = known.get(&model.message(message)?).copied().unwrap_or(0);
         if count != 1 {
-            let difference = (count == 0).then(|| difference(model, message, receive)).flatten();
+            let received = &receive.operation.messages;
+            let difference = (count == 0).then(|| difference(model, message, received)).flatten();
             return Ok(Some(format!(
                 "{} sends `{}`, which matches {count} messages of {}; it must match exactly one.{}",
                 send.name,
@@ -128,17 +120,16 @@ pub(crate) fn payloads<'a>(
     Ok(None)
 }
 
-fn name<'s>(message: &'s Node<'_>) -> &'s str {
+pub(super) fn name<'s>(message: &'s Node<'_>) -> &'s str {
     message.pointer.rsplit('/').next().unwrap_or_default()
 }
 
 /// Compares a sent message with the received one of the same name, or else with the first.
-fn difference<'a>(
+pub(super) fn difference<'a>(
     model: &Model<'a>,
     sent: &Node<'a>,
-    receive: &OperationRef<'_, 'a>,
+    messages: &[Node<'a>],
 ) -> Option<String> {
-    let messages = &receive.operation.messages;
     let received = messages.iter().find(|it| name(it) == name(sent)).or(messages.first())?;
     let has_payload = schema::payload(sent).or(schema::payload(received)).is_some();
     let parts = [sent, received].map(schema::parts);

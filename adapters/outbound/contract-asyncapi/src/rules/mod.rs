@@ -9,6 +9,7 @@ pub(crate) mod links;
 pub(crate) mod native;
 mod operations;
 mod pipelines;
+pub(crate) mod replies;
 mod resolve;
 pub(crate) mod runnable;
 mod subjects;
@@ -20,7 +21,8 @@ use crate::model::Model;
 /// Checks the codes that share one prefix.
 pub(crate) type Phase = fn(&Model<'_>, &mut Findings);
 
-/// The phases that check the model. READ and LOCK run before it is built.
+/// The phases that check the model. READ and LOCK run before it is built, and [`replies`] after
+/// all of them.
 pub(crate) const PHASES: [Phase; 12] = [
     resolve::check,
     subjects::tokens,

@@ -44,9 +44,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                 findings.add(OPERATION_REPLY, at.clone(), reason);
             }
 
-            if let Some(reason) = queue(&of) {
-                findings.add(OPERATION_QUEUE, at.clone(), reason);
-            }
+            queue(&of, findings);
             if let Some(reason) = missed(model, &of) {
                 findings.add(OPERATION_STREAM, at, reason);
             }
@@ -72,17 +70,27 @@ fn reply(of: &OperationRef<'_, '_>) -> Option<&'static str> {
     }
 }
 
-fn queue(of: &OperationRef<'_, '_>) -> Option<&'static str> {
-    let binding = of.operation.node.get("bindings")?.get("nats")?;
-    let version = binding.text("bindingVersion");
-    let subscribes = of.profile.subscribe.as_ref();
-    let core = subscribes.is_some_and(|subscribe| subscribe.consumer.is_none());
-    if version.is_some_and(|version| version != "0.1.0") {
-        Some("bindingVersion must be 0.1.0.")
-    } else if binding.value.get("queue").is_some() && !core {
-        Some("`queue` requires a Core NATS subscription; remove it, or use `api: core`.")
-    } else {
-        None
+fn queue(of: &OperationRef<'_, '_>, findings: &mut Findings) {
+    let Some(binding) = of.operation.nats_binding() else {
+        return;
+    };
+
+    let at = of.contract.at(format_args!("/operations/{}", of.name));
+    if binding.text("bindingVersion").is_some_and(|version| version != "0.1.0") {
+        return findings.add(OPERATION_QUEUE, at, "bindingVersion must be 0.1.0.");
+    }
+
+    match (binding.member("queue"), &of.profile.subscribe) {
+        (Some(queue), None) => {
+            let reason = "`queue` applies only to receivers; remove it from this `send` operation.";
+            findings.add(OPERATION_QUEUE, queue.place(), reason);
+        }
+        (Some(_), Some(subscribe)) if subscribe.consumer.is_some() => {
+            let reason =
+                "`queue` requires a Core NATS subscription; remove it, or use `api: core`.";
+            findings.add(OPERATION_QUEUE, at, reason);
+        }
+        _ => {}
     }
 }
 

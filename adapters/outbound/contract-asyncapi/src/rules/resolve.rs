@@ -6,14 +6,18 @@ use crate::documents::{CYCLE_MESSAGE, Node, reference};
 use crate::finding::Findings;
 use crate::model::{Contract, Model};
 use crate::profile::{Artifact, InteractionSource, Named, Reference, Source};
+use crate::schema::ANNOTATIONS;
 use std::collections::{BTreeMap, HashSet};
+
+/// The keys with which AsyncAPI documents an object, besides those of JSON Schema.
+const ASYNCAPI_ANNOTATIONS: [&str; 4] = ["summary", "example", "externalDocs", "tags"];
 
 pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     let in_cycles = cycles(model);
     let mut seen = HashSet::new();
     for contract in &model.contracts {
         imports(model, contract, &in_cycles, findings);
-        references(contract.root.clone(), &mut seen, findings);
+        references(contract, &mut seen, findings);
         artifacts(model, contract, findings);
         names(model, contract, findings);
     }
@@ -101,14 +105,15 @@ fn cycles<'m>(model: &'m Model<'_>) -> HashSet<(&'m str, &'m str)> {
 }
 
 /// Follows every `$ref` below a document once.
-fn references<'a>(root: Node<'a>, seen: &mut HashSet<(&'a str, String)>, findings: &mut Findings) {
-    let mut left = vec![(root, false)];
+fn references<'a>(
+    contract: &Contract<'a>,
+    seen: &mut HashSet<(&'a str, String)>,
+    findings: &mut Findings,
+) {
+    let mut left = vec![(contract.root.clone(), false)];
     while let Some((node, names)) = left.pop() {
         if let (false, Some(reference)) = (names, reference(node.value)) {
-            if node.members().count() > 1 {
-                let reason = "Keys next to `$ref` are ignored; remove them.";
-                findings.add(RESOLVE_REFERENCE, node.place(), reason);
-            }
+            siblings(&node, findings);
 
             // If a chain breaks further on, only the broken reference is reported.
             let cycle = node.resolved().err().filter(|reason| reason == CYCLE_MESSAGE);
@@ -129,11 +134,31 @@ fn references<'a>(root: Node<'a>, seen: &mut HashSet<(&'a str, String)>, finding
             // Skip example data, which may look like a reference.
             // Members of `properties` can have any name.
             let data = ["const", "default", "enum", "example", "examples"].contains(&key);
-            if nests(&member) && (names || !(data || key.starts_with("x-"))) {
+            let is_checked = names || !(data || key.starts_with("x-"));
+            if is_checked && nests(&member) && !contract.ignored.contains(&member) {
                 left.push((member, !names && key == "properties"));
             }
         }
         left.extend(node.items().filter(nests).map(|item| (item, false)));
+    }
+}
+
+/// AsyncAPI ignores every key beside a `$ref`. That is harmless for an annotation, but the author
+/// of any other key expects it to have an effect.
+fn siblings(reference: &Node<'_>, findings: &mut Findings) {
+    let is_annotation = |key: &str| {
+        ANNOTATIONS.contains(&key) || ASYNCAPI_ANNOTATIONS.contains(&key) || key.starts_with("x-")
+    };
+    let keys = reference.members().map(|(key, _)| key);
+    let lost: Vec<_> = keys.filter(|key| *key != "$ref" && !is_annotation(key)).collect();
+
+    if !lost.is_empty() {
+        let reason = format!(
+            "Keys next to `$ref` have no effect: `{}`. Move them to the referenced object or remove them. In a \
+             schema, you can also keep them and put the reference in `allOf`.",
+            lost.join("`, `")
+        );
+        findings.add(RESOLVE_REFERENCE, reference.place(), reason);
     }
 }
 

@@ -7,7 +7,7 @@ use crate::code::{
     TOKEN_DOMAIN,
 };
 use crate::finding::Findings;
-use crate::model::{Channel, Contract, Model};
+use crate::model::{Channel, Contract, Link, Model};
 use domain_core::subject::{Index, Pattern, PatternError};
 use std::collections::{BTreeSet, HashMap};
 
@@ -132,15 +132,14 @@ fn overlap(contract: &Contract<'_>, findings: &mut Findings) {
 /// The LINK phase checks that their subjects are equal.
 fn foreign(model: &Model<'_>, findings: &mut Findings) {
     let mut groups = Groups::default();
-    for contract in &model.contracts {
-        for link in &contract.profile.links {
-            let ends = [&link.send, &link.receive].map(|end| model.operation(contract, end));
-            if let [Some(one), Some(other)] = ends {
-                groups.join(
-                    (one.contract.file, one.operation.channel),
-                    (other.contract.file, other.operation.channel),
-                );
-            }
+    for Link { send, receive, .. } in model.links() {
+        let [one, other] = [send, receive].map(|end| end.contract.file);
+        groups.join((one, send.operation.channel), (other, receive.operation.channel));
+
+        // The link also covers the channels of the two replies.
+        let replies = [send, receive].map(|end| end.operation.reply_channel());
+        if let [Some(expected), Some(declared)] = replies {
+            groups.join((one, expected), (other, declared));
         }
     }
 

@@ -186,20 +186,7 @@ impl<'m, 'a> Converter<'m, 'a> {
     fn sender(&mut self, name: &str) -> Result<Sender> {
         let of = self.operation(name)?;
         let reply = of.profile.request_reply.as_ref().map(|options| {
-            let listed = of.operation.node.get("reply").and_then(|reply| reply.get("messages"));
-            let mut messages: Vec<_> = listed
-                .iter()
-                .flat_map(Node::items)
-                .filter_map(|node| node.resolved().ok())
-                .collect();
-            if messages.is_empty() {
-                let channel =
-                    of.operation.reply_channel().and_then(|name| self.contract.channels.get(name));
-                messages.extend(
-                    channel.into_iter().flat_map(|channel| channel.messages.values().cloned()),
-                );
-            }
-
+            let messages = of.reply().map(|reply| reply.messages).unwrap_or_default();
             let timeout_ms = options["timeoutMs"].as_u64().unwrap_or_default();
             self.payloads(&messages).map(|payloads| Reply { timeout_ms, payloads })
         });

@@ -8,6 +8,7 @@ mod payload;
 mod permissions;
 
 pub use evidence::{Evidence, EvidenceError, Trust, WithoutEvidence};
+pub(crate) use payload::self_contained;
 
 use crate::bundle::{Bundle, Options, Refused};
 use crate::documents::reference;

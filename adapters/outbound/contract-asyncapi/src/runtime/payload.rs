@@ -60,7 +60,7 @@ impl Schemas for Validators {
 }
 
 /// Copies the schema and everything that it references into one document.
-fn self_contained(schema: &Node<'_>) -> Result<Value, String> {
+pub(crate) fn self_contained(schema: &Node<'_>) -> Result<Value, String> {
     let mut targets = Targets::default();
     let mut root = targets.reference_to(schema)?;
     let mut definitions = Map::new();

@@ -61,6 +61,7 @@ fn typescript_compiles_and_passes_its_cases() {
     run(Command::new("node")
         .arg(compiler())
         .args(["--strict", "--noUnusedLocals", "--noUncheckedIndexedAccess", "--target", "es2022"])
+        .arg("--erasableSyntaxOnly")
         .args(["--module", "es2022", "--moduleResolution", "bundler", "planner.ts", "worker.ts"])
         .current_dir(folder.path()));
 

@@ -3,9 +3,13 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod codes;
+mod diff;
 mod examples;
+mod folder;
 mod generated;
+mod init;
 mod modes;
+mod replies;
 mod runtime;
 
 use testkit::plant;

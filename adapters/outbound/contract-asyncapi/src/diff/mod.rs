@@ -1,0 +1,173 @@
+//! `bundle diff`: lists the changes between two bundles, and marks those that break a caller or a
+//! peer.
+//!
+//! Invariant: every field of the model is compared or explicitly passed over. The model's structs
+//! are destructured without `..`, and a test holds [`fields`] against the profile's schema.
+
+mod fields;
+mod operations;
+mod profile;
+mod resources;
+
+use crate::bundle::{Bundle, Refused};
+use crate::documents::Node;
+use crate::model::{Contract, Model};
+use crate::schema::Identity;
+use serde::Serialize;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+/// A difference between two bundles.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct Change {
+    /// Whether the change breaks a caller or a linked counterpart.
+    pub breaks: bool,
+    /// The contract, and the operation or other part if it is about one.
+    pub subject: String,
+    /// A description of the change.
+    pub text: String,
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let breaks = if self.breaks { "breaks: " } else { "" };
+        write!(f, "{breaks}{}: {}", self.subject, self.text)
+    }
+}
+
+/// One version of a contract.
+#[derive(Clone, Copy)]
+struct Version<'m, 'a> {
+    model: &'m Model<'a>,
+    contract: &'m Contract<'a>,
+}
+
+/// Collects the changes to one subject. Every pair in this module is `[old, new]`.
+struct Diff<'d, 'm, 'a> {
+    versions: [Version<'m, 'a>; 2],
+    subject: String,
+    changes: &'d mut Vec<Change>,
+}
+
+impl Bundle {
+    /// Lists the changes in a newer bundle.
+    pub fn changes(&self, newer: &Self) -> Result<Vec<Change>, Refused> {
+        let models = [self.draft()?, newer.draft()?];
+        let [before, after] = by_name(&models);
+
+        let mut changes = Vec::new();
+        for id in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
+            let subject = id.clone();
+            if let (Some(old), Some(new)) = (before.get(id), after.get(id)) {
+                Diff { versions: [*old, *new], subject, changes: &mut changes }.contract();
+            } else {
+                let is_gone = before.contains_key(id);
+                let text = if is_gone { "removed" } else { "added" }.to_owned();
+                changes.push(Change { breaks: is_gone, subject, text });
+            }
+        }
+        Ok(changes)
+    }
+}
+
+impl<'m, 'a> Diff<'_, 'm, 'a> {
+    fn contract(&mut self) {
+        let [old, new] = self.versions.map(|version| version.contract);
+        let Contract {
+            version,
+            sha256,
+            root,
+            operations,
+            // A contract is matched by its id, and its file may move.
+            id: _,
+            file: _,
+            // These are compared for each operation or input that uses them.
+            channels: _,
+            domains: _,
+            // This is compared as the JSON in `root`.
+            profile: _,
+            ignored: _,
+        } = old;
+
+        if *version != new.version {
+            self.compatible(format!("version changed from {version} to {}", new.version));
+        } else if *sha256 != new.sha256 {
+            self.breaking(format!("content changed, but the version is still {version}"));
+        }
+
+        for name in operations.keys().chain(new.operations.keys()).collect::<BTreeSet<_>>() {
+            let mut diff = self.about(name);
+            match (old.own(name), new.own(name)) {
+                (Some(old), Some(new)) => diff.operation([old, new]),
+                (Some(_), None) => diff.breaking("removed"),
+                (None, _) => diff.compatible("added"),
+            }
+        }
+
+        let profiles = [root, &new.root].map(|root| root.value.get("x-nats-contract"));
+        self.field(&fields::PROFILE, "", profiles);
+        self.resources();
+    }
+
+    /// Collects the changes to a part of this subject.
+    fn about(&mut self, part: &str) -> Diff<'_, 'm, 'a> {
+        let subject = format!("{} {part}", self.subject);
+        Diff { versions: self.versions, subject, changes: self.changes }
+    }
+
+    fn breaking(&mut self, text: impl Into<String>) {
+        self.add(true, text.into());
+    }
+
+    fn compatible(&mut self, text: impl Into<String>) {
+        self.add(false, text.into());
+    }
+
+    /// Reports two values if they differ.
+    fn value(&mut self, breaks: bool, name: &str, values: [Option<&Value>; 2]) {
+        if values[0] != values[1] {
+            let [from, to] = values.map(|it| it.map_or("unset".to_owned(), Value::to_string));
+            self.add(breaks, format!("{name} changed from {from} to {to}"));
+        }
+    }
+
+    fn add(&mut self, breaks: bool, text: String) {
+        // Keep a malicious key from sending control sequences to the terminal.
+        let text = text.trim_start().replace(char::is_control, "\u{fffd}");
+        self.changes.push(Change { breaks, subject: self.subject.clone(), text });
+    }
+}
+
+impl<'a> Version<'_, 'a> {
+    /// A digest that differs for different schemas. Two recursive schemas have the same one only if
+    /// their references are arranged in the same way.
+    fn fingerprint(&self, schema: &Node<'a>) -> Option<Identity> {
+        self.model.schemas.identity(schema).ok().or_else(|| {
+            let copy = crate::runtime::self_contained(schema).ok()?;
+            Some(Identity::of(copy.to_string().as_bytes()))
+        })
+    }
+}
+
+/// Each bundle's contracts by id. Several versions of one contract are named by version too.
+fn by_name<'m, 'a>(models: &'m [Model<'a>; 2]) -> [BTreeMap<String, Version<'m, 'a>>; 2] {
+    let mut several = BTreeSet::new();
+    for model in models {
+        let mut seen = BTreeSet::new();
+        let ids = model.contracts.iter().map(|contract| contract.id);
+        several.extend(ids.filter(|id| !seen.insert(*id)));
+    }
+
+    let name = |contract: &Contract<'_>| {
+        if several.contains(contract.id) {
+            format!("{} {}", contract.id, contract.version)
+        } else {
+            contract.id.to_owned()
+        }
+    };
+    models.each_ref().map(|model| {
+        let contracts = model.contracts.iter();
+        contracts.map(|contract| (name(contract), Version { model, contract })).collect()
+    })
+}

@@ -266,12 +266,7 @@ pub(crate) async fn open_and_test(
     }
 
     let (operations, policy) = open(nats, true, metrics).await?;
-    anyhow::ensure!(
-        operations.is_ready().await,
-        "the operation store is unreadable, or a stream or consumer is missing; run `countersign migrate` and \
-         `countersign bundle provision --apply`, and grant countersign_executor to the store's user"
-    );
-
+    operations.check_readiness().await?;
     Ok((operations, policy))
 }
 

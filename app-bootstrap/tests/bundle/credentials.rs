@@ -2,13 +2,12 @@
 //! a failure without printing a secret. It exits with 9 if it cannot connect, and with 2 for
 //! invalid settings.
 
+use crate::issuer::Issuer;
 use crate::plant::Plant;
 use crate::server::{Nats, VERSIONS, versions};
 use crate::{CommandOutput, bundle};
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use nkeys::KeyPair;
-use serde_json::{Value, json};
+use serde_json::json;
 
 const PASSWORD: &str = "hunter2:@/";
 const ENCODED: &str = "hunter2%3A%40%2F";
@@ -82,54 +81,28 @@ fn accepts_passwords_tokens_and_nkeys() {
     }
 }
 
-fn jwt(issuer: &KeyPair, subject: &KeyPair, mut nats: Value) -> String {
-    nats["version"] = 2.into();
-    let claims =
-        json!({"iat": 1, "iss": issuer.public_key(), "sub": subject.public_key(), "nats": nats});
-    let header = json!({"typ": "JWT", "alg": "ed25519-nkey"});
-    let signed = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
-    let signature = URL_SAFE_NO_PAD.encode(issuer.sign(signed.as_bytes()).unwrap());
-    format!("{signed}.{signature}")
-}
-
 #[test]
 fn accepts_a_credentials_file() {
     let plant = Plant::new();
-    let (operator, system, account) =
-        (KeyPair::new_operator(), KeyPair::new_account(), KeyPair::new_account());
-    let limits = json!({"subs": -1, "data": -1, "payload": -1, "conn": -1, "mem_storage": -1, "disk_storage": -1});
-    let accounts = json!({
-        system.public_key(): jwt(&operator, &system, json!({"type": "account"})),
-        account.public_key(): jwt(&operator, &account, json!({"type": "account", "limits": limits})),
-    });
-
-    let config = format!(
-        "operator: \"{}\"\nsystem_account: {}\nresolver: MEMORY\nresolver_preload: {accounts}",
-        jwt(&operator, &operator, json!({"type": "operator"})),
-        system.public_key()
-    );
-
-    let credentials = |name: &str, account: &KeyPair| {
-        let user = KeyPair::new_user();
-        let text = format!(
-            "-----BEGIN NATS USER JWT-----\n{}\n------END NATS USER JWT------\n\n\
-             -----BEGIN USER NKEY SEED-----\n{}\n------END USER NKEY SEED------\n",
-            jwt(account, &user, json!({"type": "user", "subs": -1, "data": -1, "payload": -1})),
-            user.seed().unwrap()
-        );
-        file(&plant, name, &text)
-    };
-    let (known, unknown) =
-        (credentials("a.creds", &account), credentials("b.creds", &KeyPair::new_account()));
+    let issuer = Issuer::new();
+    let text = issuer.credentials(None);
+    let forms = [
+        text.clone(),
+        text.trim_end().to_owned(),
+        text.replace("\n------END", "\n\n------END"),
+        format!("\u{feff}{}", text.replace('\n', " \r\n  ")),
+    ];
+    let unknown = file(&plant, "unknown.creds", &Issuer::new().credentials(None));
 
     for version in versions() {
-        let nats = Nats::configured(version, &config);
-        assert_accepted(&plan(&plant, &nats.url(), &["--credentials", &known]));
-        assert_rejected(
-            &plan(&plant, &nats.url(), &["--credentials", &unknown]),
-            9,
-            "authorization violation",
-        );
+        let nats = Nats::configured(version, &issuer.server_config());
+        for form in &forms {
+            let known = file(&plant, "known.creds", form);
+            assert_accepted(&plan(&plant, &nats.url(), &["--credentials", &known]));
+        }
+
+        let refused = plan(&plant, &nats.url(), &["--credentials", &unknown]);
+        assert_rejected(&refused, 9, "authorization violation");
     }
 }
 

@@ -11,6 +11,7 @@ mod commands;
 mod credentials;
 mod faults;
 mod hostile;
+mod issuer;
 mod native;
 mod operations;
 mod provision;

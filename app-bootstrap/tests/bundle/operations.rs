@@ -11,11 +11,12 @@ mod connections;
 mod outcomes;
 mod server;
 mod site;
+mod subjects;
 
 pub(crate) use site::Serve;
 
 use crate::server::until;
-use crate::{EXIT_INDETERMINATE, EXIT_REJECTED, capture};
+use crate::{EXIT_INDETERMINATE, EXIT_REJECTED, bundle, capture};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use site::{Site, get};
@@ -126,6 +127,37 @@ fn a_request_prints_its_reply_and_is_sent_once_per_key() {
     ] {
         assert!(site.operation(EXIT_REJECTED, &arguments).err.contains(code), "{arguments:?}");
     }
+}
+
+/// The linked responder declares a string as its reply, which fails only `check` and `init`. The
+/// service that answers sends what the planner expects.
+#[test]
+fn a_request_with_a_dot_in_its_id_runs_although_its_link_has_a_wrong_reply() {
+    let responder = "  plan: {address: 'plans.{peer}', parameters: {peer: {}}, messages: {site: {payload: {type: string}}}}\n  \
+           inbox: {address: null, messages: {verdict: {payload: {type: string}}}}\n\
+         operations:\n  \
+           onPlan: {action: receive, channel: {$ref: '#/channels/plan'}, reply: {channel: {$ref: '#/channels/inbox'}}}\n";
+    let profile = "    plan: {parameters: {peer: Peer}}\n    inbox: {parameters: {}}\n  \
+        operations:\n    onPlan: {subscribe: {api: core}}\n";
+    let link = "  links:\n    - {send: plan.get, receive: {contract: worker, operation: onPlan}}\n";
+    let edits = [
+        ["P", "getPlan", "plan.get"],
+        ["P", "getPlan", "plan.get"],
+        ["P", "  links:\n", link],
+        ["W", "  operations:\n", profile],
+        ["W", "operations:\n", responder],
+    ];
+    let site = Site::new(&[&REQUEST[..], &edits].concat());
+
+    for command in ["check", "init"] {
+        let refused = bundle(&site.plant, &[command, "plant"]);
+        assert_eq!(refused.code, Some(1));
+        assert!(refused.out.contains("LINK_REPLY"), "{}", refused.out);
+    }
+
+    site.respond("plans.ada", |_, reply| Some((reply?, json!({"approvals": 4}))));
+    let start = ["start", "plan.get", "--key=a", "--input=\"hall\"", "--parameter=peer=ada"];
+    assert_eq!(site.json(0, &start)["output"], json!({"approvals": 4}));
 }
 
 #[test]

@@ -4,11 +4,12 @@
 //! output contains one.
 
 use crate::Error;
+use crate::credentials::{SeedFile, Signer};
 use crate::permissions::ServerErrors;
 use crate::publish::{Failure, TIMEOUT};
 use async_nats::connection::State;
 use async_nats::{ClientError, ConnectErrorKind, ConnectOptions, Event, ServerAddr};
-use library_input::{CERTIFICATES, CREDENTIALS, Limit};
+use library_input::{CERTIFICATES, Limit};
 use percent_encoding::percent_decode_str;
 use secrecy::{ExposeSecret as _, SecretString};
 use std::path::{Path, PathBuf};
@@ -29,9 +30,9 @@ pub struct Settings {
     /// `nats://` or `tls://` URLs of one cluster.
     /// A URL may contain a percent-encoded `user:password@` or `token@`.
     pub servers: Vec<String>,
-    /// A credentials file with a user JWT and seed.
+    /// A credentials file with a user JWT and seed. It is read again if a reconnection is refused.
     pub credentials_file: Option<PathBuf>,
-    /// A file with a user's NKey seed.
+    /// A file with a user's NKey seed. It is read again if a reconnection is refused.
     pub nkey_file: Option<PathBuf>,
     /// The user name; requires `password`.
     pub user: Option<String>,
@@ -73,7 +74,7 @@ impl Connection {
     /// [`Error::Credentials`] for invalid settings, and [`Error::Connect`] if no server accepts the
     /// connection.
     pub async fn open(settings: &Settings) -> Result<Self, Error> {
-        Self::connect(settings, ConnectOptions::new()).await
+        Self::connect(settings, |options| options).await
     }
 
     /// Returns at once and connects when a server becomes available.
@@ -81,7 +82,7 @@ impl Connection {
     /// # Errors
     /// [`Error::Credentials`] for invalid settings.
     pub async fn open_in_background(settings: &Settings) -> Result<Self, Error> {
-        Self::connect(settings, ConnectOptions::new().retry_on_initial_connect()).await
+        Self::connect(settings, ConnectOptions::retry_on_initial_connect).await
     }
 
     /// Whether a server is connected now.
@@ -110,8 +111,12 @@ impl Connection {
         }))
     }
 
-    async fn connect(settings: &Settings, options: ConnectOptions) -> Result<Self, Error> {
-        let options = options.name("countersign").ping_interval(PING_INTERVAL);
+    async fn connect(
+        settings: &Settings,
+        customize: fn(ConnectOptions) -> ConnectOptions,
+    ) -> Result<Self, Error> {
+        let (servers, options, signer) = settings.client().map_err(Error::Credentials)?;
+        let options = customize(options).name("countersign").ping_interval(PING_INTERVAL);
         let (outcome, attempt) = watch::channel(None);
 
         let errors = ServerErrors::default();
@@ -121,6 +126,7 @@ impl Connection {
             match event {
                 Event::Connected => {
                     tracing::info!("connected to NATS");
+                    signer.iter().for_each(Signer::connected);
                     outcome.send_replace(Some(Ok(())));
                 }
                 Event::ClientError(ClientError::Other(cause)) => {
@@ -137,7 +143,6 @@ impl Connection {
             }
             std::future::ready(())
         });
-        let (servers, options) = settings.apply(options).map_err(Error::Credentials)?;
 
         Ok(Self {
             client: options.connect(servers).await.map_err(Error::Connect)?,
@@ -155,7 +160,8 @@ impl Connection {
 }
 
 impl Settings {
-    fn apply(&self, mut options: ConnectOptions) -> io::Result<(Vec<ServerAddr>, ConnectOptions)> {
+    /// The servers, the client's options, and the signer that those use for a file with a seed.
+    fn client(&self) -> io::Result<(Vec<ServerAddr>, ConnectOptions, Option<Signer>)> {
         let mut servers = Vec::new();
         // User and password, or a token alone.
         let mut logins = Vec::new();
@@ -186,29 +192,16 @@ impl Settings {
             ));
         }
 
+        let credentials = self.credentials_file.clone().map(SeedFile::Credentials);
+        let seed_file = credentials.or_else(|| self.nkey_file.clone().map(SeedFile::Nkey));
+        let signer = seed_file.map(Signer::open).transpose()?;
+
+        let mut options = signer.as_ref().map_or_else(ConnectOptions::new, Signer::options);
         options = match logins.pop() {
             Some((user, Some(password))) => options.user_and_password(user, password),
             Some((token, None)) => options.token(token),
             None => options,
         };
-
-        if let Some(file) = &self.credentials_file {
-            options = options.credentials(&read(file, CREDENTIALS)?).map_err(|_| {
-                let file = file.display();
-                invalid(format!("{file} is not a credentials file with a user JWT and seed"))
-            })?;
-        }
-
-        if let Some(file) = &self.nkey_file {
-            let text = read(file, CREDENTIALS)?;
-            let mut words = text.split_whitespace();
-            let seed = words.find(|word| word.starts_with("SU") && word.len() == 58);
-            let seed = seed.ok_or_else(|| {
-                let file = file.display();
-                invalid(format!("{file} has no NKey user seed (58 characters, starting with SU)"))
-            })?;
-            options = options.nkey(seed.to_owned());
-        }
 
         if let Some(prefix) = &self.inbox_prefix {
             if !prefix.split('.').all(domain_core::subject::is_token) {
@@ -218,7 +211,7 @@ impl Settings {
             }
             options = options.custom_inbox_prefix(prefix);
         }
-        Ok((servers, self.with_tls(options)?))
+        Ok((servers, self.with_tls(options)?, signer))
     }
 
     /// The texts of the CA, certificate and key files, if the client's own parser would miss a
@@ -316,7 +309,7 @@ fn unreadable(file: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot read {}: {error}", file.display()))
 }
 
-fn invalid(reason: impl Into<String>) -> io::Error {
+pub(crate) fn invalid(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, reason.into())
 }
 

@@ -9,6 +9,7 @@ mod acknowledgement;
 pub mod command;
 mod compare;
 mod connection;
+mod credentials;
 #[doc(hidden)]
 pub mod jetstream;
 mod permissions;
@@ -20,7 +21,7 @@ mod worker;
 
 pub use compare::Difference;
 pub use connection::{Connection, Settings};
-pub use transport::Presence;
+pub use transport::{Capture, Presence};
 pub use worker::{Closed, Worker};
 
 use compare::differences;

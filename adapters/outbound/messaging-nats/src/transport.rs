@@ -44,6 +44,17 @@ pub enum Presence {
     NoStream,
 }
 
+/// How messages get into a stream.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Capture {
+    /// The subjects that it listens on, with wildcards.
+    pub subjects: Vec<String>,
+    /// Whether it also copies the messages of other streams, as a mirror or from sources.
+    pub copies: bool,
+}
+
 #[derive(Deserialize)]
 struct Found {
     message: Stored,
@@ -149,14 +160,7 @@ impl Transport for Connection {
     }
 
     async fn is_full(&self, stream: &str) -> bool {
-        let call = format!("STREAM.INFO.{stream}");
-        let subject = format!("{}.{call}", self.api);
-        // The server does not answer a denied request.
-        tokio::select! {
-            biased;
-            () = self.errors.recent_denial(&subject) => false,
-            info = self.call::<Value>(&call, String::new(), &[]) => matches!(info, Ok(Ok(info)) if is_full(&info)),
-        }
+        self.stream_info(stream).await.is_some_and(|info| is_full(&info))
     }
 
     fn check_size(&self, message: &Outgoing) -> Result<(), String> {
@@ -227,6 +231,29 @@ impl Connection {
             Err(CONSUMER_NOT_FOUND) => Presence::NoConsumer,
             Err(_) => Presence::NoStream,
         })
+    }
+
+    /// Looks up a stream's subjects. Returns `None` if it does not exist, JetStream does not answer,
+    /// or the user may not ask.
+    #[doc(hidden)]
+    pub async fn capture(&self, stream: &str) -> Option<Capture> {
+        let config = &self.stream_info(stream).await?["config"];
+        let subjects = config["subjects"].as_array().into_iter().flatten();
+        Some(Capture {
+            subjects: subjects.filter_map(Value::as_str).map(str::to_owned).collect(),
+            copies: config["mirror"].is_object() || config["sources"][0].is_object(),
+        })
+    }
+
+    async fn stream_info(&self, stream: &str) -> Option<Value> {
+        let call = format!("STREAM.INFO.{stream}");
+        let subject = format!("{}.{call}", self.api);
+        // The server does not answer a denied request.
+        tokio::select! {
+            biased;
+            () = self.errors.recent_denial(&subject) => None,
+            info = self.call(&call, String::new(), &[]) => info.ok()?.ok(),
+        }
     }
 
     /// The first stored message that matches a query, with its sequence.

@@ -1,9 +1,11 @@
 //! While it runs NATS operations, `serve` must pick up new credentials and server addresses without
 //! a restart, even after the old ones have stopped working. Its readiness shows whether it is
-//! connected, and it logs rejected credentials once.
+//! connected, and it logs rejected credentials once. `operation start` picks up a renewed
+//! credentials file when it reconnects.
 
 use super::{INPUT, Serve, Site, get};
 use crate::bundle;
+use crate::issuer::Issuer;
 use crate::server::{Nats, VERSIONS, until};
 use serde_json::json;
 
@@ -103,4 +105,43 @@ fn serve_explains_rejected_credentials() {
         "not connected to NATS: authorization violation; check the user and password",
     );
     assert_eq!(log.matches("authorization violation").count(), 1, "{log}");
+}
+
+/// The server closes the connection when the JWT expires, and the results arrive after that.
+#[test]
+fn start_reconnects_with_a_renewed_credentials_file() {
+    let mut site = Site::new(&[
+        ["P", "deadlineMs: 1800000", "deadlineMs: 60000"],
+        ["P", "recoveryGraceMs: 600000", "recoveryGraceMs: 1000"],
+    ]);
+    let issuer = Issuer::new();
+    site.nats = Nats::configured(VERSIONS[1], &issuer.server_config());
+    site.configure("credentials-file = 'planner.creds'");
+
+    let lasting = site.plant.folder().with_file_name("lasting.creds");
+    testkit::replace_file(&lasting, issuer.credentials(None));
+    let url = site.nats.url();
+    let provision = ["provision", "plant", "--apply", "--value=peer=ada", "--server", &url];
+    let login = ["--credentials", "lasting.creds"];
+    assert_eq!(bundle(&site.plant, &[&provision[..], &login].concat()).code, Some(0));
+
+    let file = lasting.with_file_name("planner.creds");
+    let expiry = time::OffsetDateTime::now_utc().unix_timestamp() + 20;
+    testkit::replace_file(&file, issuer.credentials(Some(expiry)));
+    let mut start = site.spawn(&["operation", "start", "inspect", "--key=a", "--input", INPUT]);
+    let log = site.wait_for_log("waiting for op");
+    let id = log.split_once("waiting for ").unwrap().1.lines().next().unwrap();
+
+    site.wait_for_log("disconnected from NATS");
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let options = async_nats::ConnectOptions::with_credentials_file(&lasting).await.unwrap();
+        let client = options.connect(&url).await.unwrap();
+        for peer in ["ada", "bob"] {
+            let answer = json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": true});
+            client.request(format!("crew.{peer}.answer"), answer.to_string().into()).await.unwrap();
+        }
+    });
+    testkit::replace_file(&file, issuer.credentials(None));
+
+    assert_eq!(start.0.wait().unwrap().code(), Some(0));
 }

@@ -41,6 +41,8 @@ pub use attestation::Attestation;
 pub use domain_core::interaction::{BranchState, Outcome};
 pub use outbound_messaging_nats::Settings;
 pub use outbound_persistence_postgres::PostgresStore;
+#[doc(hidden)]
+pub use readiness::NotReady;
 
 use ambient::{Log, ProcessTime};
 use application_core::nats::{Directory, Identity, MemoryStore};
@@ -263,13 +265,24 @@ impl Operations {
     }
 
     /// Whether the store answers, and NATS is connected, recent enough and has the streams and
-    /// consumers that the operations need. A missing one is logged.
+    /// consumers that the operations need, with their subjects. A missing one is logged.
     pub async fn is_ready(&self) -> bool {
-        let contract = &self.contract;
+        self.check_readiness().await.is_ok()
+    }
+
+    /// Like [`is_ready`](Self::is_ready), with the reason.
+    ///
+    /// # Errors
+    /// The first problem that is found.
+    #[doc(hidden)]
+    pub async fn check_readiness(&self) -> Result<(), NotReady> {
+        if !self.connection.is_connected() {
+            return Err(NotReady::Disconnected);
+        }
+
+        self.store.load("", 0).await.map_err(NotReady::Store)?;
         let peers = self.directory.peers();
-        self.connection.is_connected()
-            && self.store.load("", 0).await.is_ok()
-            && self.resources.are_ready(&self.connection, contract, &peers).await
+        self.resources.check(&self.connection, &self.contract, &peers).await
     }
 }
 

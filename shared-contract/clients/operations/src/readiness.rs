@@ -1,12 +1,47 @@
-//! Checks that the streams and consumers that the operations need exist.
+//! Checks that the streams and consumers that the operations need exist, and that the streams
+//! capture the operations' subjects.
 
-use application_core::nats::definition::{Consumer, Contract, Token};
+use application_core::Cause;
+use application_core::nats::definition::{Address, Consumer, Contract, Receiver, Token};
+use application_core::store::StoreError;
+use domain_core::subject::Pattern;
 use outbound_messaging_nats::{Connection, Presence};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::Mutex;
 
 /// The peers' consumers that one check looks up. A large group takes several checks.
 const PEERS_PER_CHECK: usize = 16;
+
+/// Why an executor is not ready.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum NotReady {
+    #[error("not connected to NATS")]
+    Disconnected,
+    #[error(
+        "the operation store is unreadable; run `countersign migrate`, and grant countersign_executor to the \
+         store's user"
+    )]
+    Store(#[source] StoreError),
+    #[error("{0}")]
+    ServerVersion(String),
+    #[error("{0}")]
+    JetStream(Cause),
+    #[error("stream {0} does not exist; run `countersign bundle provision --apply`")]
+    NoStream(String),
+    #[error(
+        "consumer {} of stream {} does not exist; run `countersign bundle provision --apply`",
+        .0.name,
+        .0.stream
+    )]
+    NoConsumer(Consumer),
+    #[error(
+        "stream {stream} does not capture {subject}; add {filter} to its subjects. \
+         `countersign bundle provision --plan` shows the expected ones"
+    )]
+    NoSubject { stream: String, subject: String, filter: String },
+}
 
 #[derive(Default)]
 pub(crate) struct Resources(Mutex<State>);
@@ -21,21 +56,32 @@ struct State {
     logged: Option<String>,
 }
 
+/// The channels that one stream must hold.
+#[derive(Default)]
+struct Channels<'c> {
+    /// The stream must acknowledge these publications itself.
+    acknowledged: Vec<&'c Address>,
+    /// A consumer reads these, so the stream may also copy them from another one.
+    consumed: Vec<&'c Address>,
+}
+
 impl Resources {
-    /// Whether the server is recent enough and nothing is missing. Each new problem is logged.
-    pub(crate) async fn are_ready(
+    /// Checks that the server is recent enough and nothing is missing. Each new problem is logged.
+    pub(crate) async fn check(
         &self,
         connection: &Connection,
         contract: &Contract,
         peers: &BTreeSet<String>,
-    ) -> bool {
+    ) -> Result<(), NotReady> {
         let mut state = self.0.lock().await;
-        let problem = state.check(connection, contract, peers).await.err();
+        let checked = state.check(connection, contract, peers).await;
+
+        let problem = checked.as_ref().err().map(ToString::to_string);
         if let Some(problem) = problem.as_ref().filter(|_| problem != state.logged) {
             tracing::warn!(problem, "the NATS executor is not ready");
         }
         state.logged = problem;
-        state.logged.is_none()
+        checked
     }
 }
 
@@ -45,15 +91,15 @@ impl State {
         connection: &Connection,
         contract: &Contract,
         peers: &BTreeSet<String>,
-    ) -> Result<(), String> {
-        connection.check_version()?;
-        let results = result_consumers(contract);
+    ) -> Result<(), NotReady> {
+        connection.check_version().map_err(NotReady::ServerVersion)?;
+        let results: BTreeSet<_> = result_receivers(contract).flat_map(|it| &it.consumer).collect();
         for consumer in &results {
             let presence = connection.presence(consumer).await;
-            match presence.map_err(|cause| cause.to_string())? {
+            match presence.map_err(NotReady::JetStream)? {
                 Presence::Present => {}
-                Presence::NoConsumer => return Err(missing_consumer(consumer)),
-                Presence::NoStream => return Err(missing_stream(&consumer.stream)),
+                Presence::NoConsumer => return Err(NotReady::NoConsumer((*consumer).clone())),
+                Presence::NoStream => return Err(NotReady::NoStream(consumer.stream.clone())),
             }
         }
 
@@ -71,9 +117,11 @@ impl State {
             if !results.iter().any(|consumer| consumer.stream == *stream)
                 && matches!(connection.presence(&any).await, Ok(Presence::NoStream))
             {
-                return Err(missing_stream(stream));
+                return Err(NotReady::NoStream(stream.clone()));
             }
         }
+
+        check_subjects(connection, contract).await?;
 
         let consumers = peer_consumers(contract, peers);
         self.seen.retain(|consumer, _| consumers.contains(consumer));
@@ -91,13 +139,74 @@ impl State {
         }
 
         match self.seen.iter().find(|(_, exists)| !**exists) {
-            Some((consumer, _)) => Err(missing_consumer(consumer)),
+            Some((consumer, _)) => Err(NotReady::NoConsumer(consumer.clone())),
             None => Ok(()),
         }
     }
 }
 
-fn result_consumers(contract: &Contract) -> BTreeSet<&Consumer> {
+/// Fails if a stream is known not to capture a subject that an operation can use.
+async fn check_subjects(connection: &Connection, contract: &Contract) -> Result<(), NotReady> {
+    for (stream, channels) in channels_by_stream(contract) {
+        let Some(capture) = connection.capture(stream).await else {
+            continue;
+        };
+
+        let consumed = channels.consumed.iter().filter(|_| !capture.copies);
+        for address in channels.acknowledged.iter().chain(consumed) {
+            if let Some(subject) = missed_subject(address, &capture.subjects) {
+                let stream = stream.to_owned();
+                return Err(NotReady::NoSubject { stream, subject, filter: address.filter() });
+            }
+        }
+    }
+    Ok(())
+}
+
+fn channels_by_stream(contract: &Contract) -> BTreeMap<&str, Channels<'_>> {
+    let mut streams: BTreeMap<&str, Channels<'_>> = BTreeMap::new();
+    for sender in contract.senders.values() {
+        if let Some(stream) = &sender.stream {
+            streams.entry(&stream.name).or_default().acknowledged.push(&sender.address);
+        }
+    }
+
+    for receiver in result_receivers(contract) {
+        if let Some(consumer) = &receiver.consumer {
+            streams.entry(&consumer.stream).or_default().consumed.push(&receiver.address);
+        }
+    }
+
+    // Peers may read from a stream even if the request is published with Core NATS.
+    for interaction in contract.interactions.values() {
+        if let (Some(request), Some(consumer)) = (&interaction.request, &interaction.peer_consumer)
+        {
+            streams.entry(&consumer.stream).or_default().consumed.push(&request.address);
+        }
+    }
+    streams
+}
+
+/// A subject of the channel that matches none of a stream's subjects.
+fn missed_subject(address: &Address, subjects: &[String]) -> Option<String> {
+    let mut domains = BTreeMap::new();
+    let mut template = Vec::new();
+    for token in &address.0 {
+        match token {
+            Token::Literal(text) => template.push(text.clone()),
+            Token::Parameter(name, domain) => {
+                template.push(format!("{{{name}}}"));
+                domains.insert(name.as_str(), domain);
+            }
+        }
+    }
+
+    let pattern = Pattern::parse(&template.join("."), |name| domains.get(name).copied().cloned());
+    pattern.ok()?.missed_by(subjects)
+}
+
+/// The operations that receive the results and cancellation results of durable interactions.
+fn result_receivers(contract: &Contract) -> impl Iterator<Item = &Receiver> {
     let interactions = contract.interactions.values();
     interactions
         .filter(|interaction| interaction.delivery.durable)
@@ -106,8 +215,6 @@ fn result_consumers(contract: &Contract) -> BTreeSet<&Consumer> {
             let cancellation = results.cancellation.as_ref().map(|it| &it.result);
             cancellation.into_iter().chain([&results.receiver])
         })
-        .flat_map(|receiver| &receiver.consumer)
-        .collect()
 }
 
 /// The request consumers of the groups' members, and of the peers that a token type lists.
@@ -129,14 +236,4 @@ fn peer_consumers(contract: &Contract, peers: &BTreeSet<String>) -> BTreeSet<Con
         consumers.extend(peers.map(|peer| consumer.of(&filter.replace('*', peer))));
     }
     consumers
-}
-
-fn missing_stream(stream: &str) -> String {
-    format!("stream {stream} does not exist; run `countersign bundle provision --apply`")
-}
-
-fn missing_consumer(Consumer { stream, name }: &Consumer) -> String {
-    format!(
-        "consumer {name} of stream {stream} does not exist; run `countersign bundle provision --apply`"
-    )
 }

@@ -1,6 +1,7 @@
 //! The transport and the worker on real NATS servers.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod credentials;
 mod jetstream;
 mod transport;
 mod worker;

@@ -25,8 +25,9 @@ interface Compiled {
 }
 
 const observed = new WeakSet<object>();
-/** The result of each builder that has been started. */
-const started = new WeakMap<object, unknown>();
+/** The latest start of each builder: its result, and how many calls of handlers had begun by then. */
+const started = new WeakMap<object, { result: unknown; handlerCalls: number }>();
+let handlerCalls = 0;
 /** The syntax trees that Kysely has compiled. Builders that derive from each other share a query id. */
 const compiled = new WeakMap<object, object[]>();
 /** For each observed copy of Objection, the prototype that defines `execute`. */
@@ -37,6 +38,7 @@ let objectionImport: Promise<void> | undefined;
 export class Builders {
   /** A copy that is found later may already have run this handler's queries. */
   readonly #objectionPrototypes = new Set(objectionPrototypes);
+  readonly #earlierCalls = handlerCalls++;
 
   /** `tx` is the handle for the handler. */
   private constructor(readonly tx: Handle) {}
@@ -73,9 +75,15 @@ export class Builders {
     return isObserved ? "unstarted" : "unknown";
   }
 
+  /** False for a builder that the application reuses, and that has only run before this call of the handler. */
+  async startedInThisCall(builder: object): Promise<boolean> {
+    const state = await this.stateOf(builder);
+    return state === "started" && (started.get(builder)?.handlerCalls ?? 0) > this.#earlierCalls;
+  }
+
   /** The promise of a started builder, if its framework exposes one. */
   resultOf(builder: object): unknown {
-    return started.get(builder);
+    return started.get(builder)?.result;
   }
 
   /** False also for a builder that does not show its SQL. */
@@ -98,6 +106,10 @@ export function isBuilder(value: object): boolean {
 
 export function isObject(value: unknown): value is object {
   return (typeof value === "object" && value !== null) || typeof value === "function";
+}
+
+function recordStart(builder: object, result?: unknown): void {
+  started.set(builder, { result, handlerCalls });
 }
 
 /** Objection's builders come from its models and not from the transaction, so only their class can be observed. */
@@ -123,7 +135,7 @@ function observeObjection(builder: object): object {
     const execute = Reflect.get(builder, "execute") as Method;
     Reflect.set(builder, "execute", function (this: object, ...values: unknown[]): unknown {
       const result = execute.apply(this, values);
-      started.set(this, result);
+      recordStart(this, result);
       return result;
     });
   }
@@ -138,7 +150,7 @@ function observeTransaction(tx: Handle): Handle {
         return node;
       },
       transformResult({ queryId, result }: { queryId: object; result: unknown }): unknown {
-        started.set(queryId, undefined);
+        recordStart(queryId);
         return result;
       },
     });
@@ -146,7 +158,7 @@ function observeTransaction(tx: Handle): Handle {
 
   const knex = "getTransactionContext" in tx ? tx.getTransactionContext() : tx;
   if (has(knex, "queryBuilder")) {
-    (knex as { client: EventEmitter }).client.on("start", (builder: object) => started.set(builder, undefined));
+    (knex as { client: EventEmitter }).client.on("start", (builder: object) => recordStart(builder));
   }
 
   observe(tx, has(tx, "selectDistinctOn") ? BUILDER_METHODS : ["createQueryBuilder"]);
@@ -169,7 +181,7 @@ function observe(instance: unknown, methods: string[]): void {
       }
       const result = original.apply(this, values);
       if (name === "execute") {
-        started.set(instance, result);
+        recordStart(instance, result);
       }
       observe(result, BUILDER_METHODS);
       return result;

@@ -17,7 +17,11 @@ const HAS_WRITTEN = `EXISTS (SELECT FROM pg_catalog.pg_locks JOIN pg_catalog.pg_
 /** Calls the handler. Work in its result has then run once, or this throws. */
 export async function runHandler(handle: Handle, handler: (tx: Handle) => unknown): Promise<void> {
   const builders = await Builders.observe(handle);
-  const result = await handler(builders.tx);
+  const returned = handler(builders.tx);
+
+  // Awaiting a builder that the handler has started would run it a second time.
+  const isStarted = isObject(returned) && isBuilder(returned) && has(returned, "then") && await builders.startedInThisCall(returned);
+  const result = await (isStarted ? builders.resultOf(returned) : returned);
 
   const work = new ReturnedWork(builders);
   const warning = setTimeout(() => process.emitWarning(STILL_PENDING, { code: "COUNTERSIGN_PENDING_RESULT" }), WARN_AFTER_MILLIS);

@@ -122,6 +122,20 @@ export function testHandlers(
     });
   }
 
+  test("a handler that is not async, and returns a statement that it has started", async () => {
+    for (const usesBuilder of [false, true]) {
+      await column("DELETE FROM countersign.inbox_receipt; DELETE FROM orders; INSERT INTO orders VALUES ('effect', 0)");
+
+      await framework.handle(event, ({ execute, increment }) => {
+        const query = usesBuilder && increment ? increment() : execute(INCREMENT);
+        void ("then" in query ? (query as PromiseLike<unknown>).then(ignore, ignore) : start(query));
+        return query as Promise<unknown>;
+      });
+
+      assert.deepEqual(await column("SELECT total FROM orders UNION ALL SELECT 1 FROM countersign.inbox_receipt"), [1, 1]);
+    }
+  });
+
   test("a handler that returns a savepoint's statements", async () => {
     const acknowledged = await framework.handle(event, (work) =>
       write(work).then(() => work.savepoint(({ execute }) => Promise.resolve([execute(INCREMENT)])))).catch(() => false);

@@ -60,6 +60,27 @@ describe("returned work", () => {
     assert.deepEqual(await column(TOTALS), [3]);
   });
 
+  test("an Objection query that a handler starts and returns runs once, and its error fails the event", async () => {
+    function handler(trx: Knex.Transaction): unknown {
+      const query = Order.query(trx).insert({ id: "a", total: 0 } as object);
+      query.catch(() => undefined);
+      return query;
+    }
+
+    await inbox.handle(knex, received, handler);
+    await assert.rejects(inbox.handle(knex, { ...received, id: "another" }, handler), { name: "UniqueViolationError" });
+
+    assert.deepEqual(await column(TOTALS), [0]);
+  });
+
+  test("a builder that has run for an earlier event runs again", async () => {
+    for (const shared of [knex("orders").increment("total"), Order.query(knex).increment("total", 1)]) {
+      const handler = (trx: Knex.Transaction): PromiseLike<unknown> => shared.transacting(trx);
+
+      await assertSameRows(column, () => knex.transaction(async (trx) => await handler(trx)), (event) => inbox.handle(knex, event, handler));
+    }
+  });
+
   test("a nested builder whose state is unknown fails the event, although the handler has written", async () => {
     for (const create of [(trx: Knex.Transaction) => new Increment(trx), () => knex("orders").increment("total")]) {
       const handled = inbox.handle(knex, received, (trx) => trx.raw(INSERT).then(() => [create(trx)]));
@@ -69,7 +90,7 @@ describe("returned work", () => {
     }
   });
 
-  test("the result itself is awaited, whatever its state", () => assertSameRows(column,
+  test("the result itself is awaited if its state is unknown", () => assertSameRows(column,
     () => knex.transaction(async (trx) => await new Increment(trx)),
     (event) => inbox.handle(knex, event, (trx) => new Increment(trx))));
 

@@ -18,6 +18,7 @@ import org.postgresql.core.TransactionState;
 
 /** The thread's JTA transaction and its connection, with unchecked exceptions. The entity manager may be null. */
 record Jta(TransactionManager manager, DataSource dataSource, EntityManager entityManager) {
+    private static final boolean AGROAL = Transactions.isPresent("io.agroal.api.AgroalDataSource");
     private static final String NOT_ENLISTED = "this DataSource's connection is not part of the JTA transaction;"
             + " pass a DataSource that enlists its connections";
 
@@ -91,7 +92,7 @@ record Jta(TransactionManager manager, DataSource dataSource, EntityManager enti
     /** Runs on the transaction's connection. The work must send a statement. */
     <T> T withConnection(Transactions.Work<T> work) {
         try (Connection connection = dataSource.getConnection()) {
-            if (connection.getAutoCommit()) {
+            if (connection.getAutoCommit() || AGROAL && Agroal.lacksIntegration(dataSource)) {
                 throw new JtaException(NOT_ENLISTED);
             }
             return runAndClose(connection, work);
@@ -100,7 +101,7 @@ record Jta(TransactionManager manager, DataSource dataSource, EntityManager enti
         }
     }
 
-    /** JTA cannot be asked whether a connection is enlisted, but only such a connection's transaction outlasts it. */
+    /** JTA cannot be asked whether a connection is enlisted, but most pools end any other's transaction on its return. */
     private static <T> T runAndClose(Connection connection, Transactions.Work<T> work) throws SQLException {
         T result = work.run(connection);
         BaseConnection physical = connection.unwrap(BaseConnection.class);

@@ -9,12 +9,15 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import countersign.HandlerTransactionException.Reason;
 import countersign.Shop.Order;
 import countersign.Shop.Placed;
+import io.agroal.api.AgroalDataSource;
+import io.agroal.api.configuration.supplier.AgroalDataSourceConfigurationSupplier;
 import jakarta.transaction.RollbackException;
 import jakarta.transaction.Status;
 import java.nio.file.Path;
 import java.time.Instant;
 import java.util.List;
 import java.util.concurrent.FutureTask;
+import javax.sql.DataSource;
 import org.hibernate.Session;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
@@ -24,6 +27,7 @@ import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
 
 /** The JTA outbox and inbox on Narayana and Agroal. {@link HandleTest} has the misbehaving handlers. */
 class JtaTest {
@@ -144,6 +148,41 @@ class JtaTest {
             }
         }
         assertNothingCommitted();
+    }
+
+    @Test
+    void refusesAnAgroalPoolWithoutAnIntegration() throws Exception {
+        var configuration = new AgroalDataSourceConfigurationSupplier().connectionPoolConfiguration(settings -> settings.maxSize(1)
+                .connectionFactoryConfiguration(factory -> factory.jdbcUrl(database.url()).autoCommit(false)));
+
+        try (var separate = AgroalDataSource.from(configuration)) {
+            for (DataSource source : List.of(separate, new DelegatingDataSource(separate))) {
+                var wrongOutbox = new JtaOutbox(new Outbox(database.contracts), narayana.manager, source);
+                var wrongInbox = new JtaInbox(new Inbox("billing"), narayana.manager, source);
+                Executable append = () -> narayana.transaction(() -> wrongOutbox.append(PLACED, "a", new Placed(1)));
+                Executable delivery = () -> wrongInbox.handle(EVENT, () -> place(1));
+
+                // A redelivery would find the first delivery's uncommitted receipt on the pool's connection.
+                for (Executable call : List.of(append, delivery, delivery)) {
+                    assertTrue(assertThrows(JtaException.class, call).getMessage().contains("not part of the JTA transaction"));
+                }
+            }
+        }
+        assertNothingCommitted();
+    }
+
+    @Test
+    void acceptsAnEnlistingDataSourceThatCannotBeUnwrapped() throws Exception {
+        var opaque = new DelegatingDataSource(narayana.pool) {
+            @Override
+            public boolean isWrapperFor(Class<?> type) {
+                throw new UnsupportedOperationException();
+            }
+        };
+
+        assertTrue(new JtaInbox(new Inbox("billing"), narayana.manager, opaque).handle(EVENT, () -> place(1)));
+
+        database.assertCommitted(List.of(1), List.of(1));
     }
 
     @Test

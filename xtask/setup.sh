@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing test tools on Debian or Ubuntu, as root or through sudo: setup.sh [EXTRA]...
 #
-# An EXTRA is a suite with tools of its own (auditable, console, deny, deployment, dist, lint) or a PostgreSQL major version. On other
+# An EXTRA is a suite with tools of its own (auditable, console, deny, deployment, dist, frameworks, lint) or a PostgreSQL major version. On other
 # systems it only lists the missing packages. With COUNTERSIGN_TEST_INSTALL=0 it does nothing.
 set -euo pipefail
 [ "${COUNTERSIGN_TEST_INSTALL:-1}" != 0 ] || exit 0
@@ -132,10 +132,20 @@ for extra in "$@"; do
         auditable | deny) ;; # Installed below, once there is a compiler.
         deployment) need systemd has systemd-analyze ;;
         dist) need binutils has readelf ;;
+        frameworks)
+            need php-cli has php
+            need php-codesniffer has phpcs
+            need php-pgsql php --ri pdo_pgsql
+            need puma has puma
+            need rubocop has rubocop
+            need ruby-activerecord gem contents activerecord
+            need ruby-pg gem contents pg
+            need ruby-railties gem contents railties
+            ;;
         lint) need shellcheck has shellcheck ;;
         16 | 17 | 18) need_postgres "$extra" ;;
         *)
-            echo "unknown argument '$extra'; use auditable, console, deny, deployment, dist, lint, 16, 17 or 18" >&2
+            echo "unknown argument '$extra'; use auditable, console, deny, deployment, dist, frameworks, lint, 16, 17 or 18" >&2
             exit 2
             ;;
     esac

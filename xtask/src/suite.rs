@@ -139,6 +139,7 @@ impl Suite {
             Self::Console => Some("console"),
             Self::Deny => Some("deny"),
             Self::Deployment => Some("deployment"),
+            Self::Extended => Some("frameworks"),
             Self::Lint => Some("lint"),
             _ => None,
         }

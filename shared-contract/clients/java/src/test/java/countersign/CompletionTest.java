@@ -180,6 +180,22 @@ class CompletionTest {
     }
 
     @Test
+    void rejectsAnAppendInAfterCompletionEvenWithAutoCommit() {
+        var hook = new TransactionSynchronization() {
+            @Override
+            public void afterCompletion(int status) {
+                attempt(() -> outbox.append(database.pool, "shop.order.placed", "a", new Placed(1)));
+            }
+        };
+
+        new TransactionTemplate(new DataSourceTransactionManager(database.pool))
+                .executeWithoutResult(status -> TransactionSynchronizationManager.registerSynchronization(hook));
+
+        assertInstanceOf(IllegalTransactionStateException.class, THROWN.get(0));
+        database.assertCommitted(List.of(), List.of());
+    }
+
+    @Test
     void acceptsAnAppendBeforeTheCommitOrInANewTransaction() {
         Callable<?> besideAHook = () -> {
             afterCommit(() -> null);

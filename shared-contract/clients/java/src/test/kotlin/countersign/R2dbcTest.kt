@@ -17,6 +17,8 @@ import org.junit.jupiter.api.io.TempDir
 import reactor.core.publisher.Flux
 import reactor.core.publisher.Mono
 
+private const val BODY = """{"customer": "Zoë \"Zo\u00eb\"\n"}"""
+
 /** Runs the documented call of `countersign.receive` through R2DBC. */
 @Tag("extended")
 class R2dbcTest(@TempDir directory: Path) {
@@ -29,9 +31,9 @@ class R2dbcTest(@TempDir directory: Path) {
     @AfterEach
     fun stop(): Unit = database.close()
 
-    private fun receive(id: String, content: Byte = 1, tenant: String = "acme", commits: Boolean = true): Boolean {
+    private fun receive(id: String, content: String = BODY, tenant: String = "acme", commits: Boolean = true): Boolean {
         fun transaction(connection: Connection): Flux<Boolean> {
-            val statement = connection.createStatement(sql).bind(0, id).bind(1, byteArrayOf(content)).bind(2, tenant).bind(3, Instant.EPOCH)
+            val statement = connection.createStatement(sql).bind(0, id).bind(1, content).bind(2, tenant).bind(3, Instant.EPOCH)
             return Mono.from(connection.beginTransaction())
                 .thenMany(statement.execute())
                 .flatMap { result -> result.map { row -> row.get(0) as Boolean } }
@@ -48,14 +50,14 @@ class R2dbcTest(@TempDir directory: Path) {
         assertFalse(receive("e-1"))
         assertTrue(receive("e-1", tenant = ""))
 
-        database.pool.connection.use { assertFalse(Inbox("billing").handle<Exception>(it, Event("e-1", byteArrayOf(1))) {}) }
+        database.pool.connection.use { assertFalse(Inbox("billing").handle<Exception>(it, Event("e-1", BODY.toByteArray())) {}) }
     }
 
     @Test
     fun failsWithTheDocumentedStates() {
         receive("e-1")
         assertEquals("CS001", assertThrows<R2dbcException> { receive("") }.sqlState)
-        assertEquals("CS020", assertThrows<R2dbcException> { receive("e-1", content = 2) }.sqlState)
+        assertEquals("CS020", assertThrows<R2dbcException> { receive("e-1", content = "{}") }.sqlState)
 
         database.jdbc.execute("INSERT INTO countersign.inbox_receipt_horizon VALUES ('billing', now())")
         assertEquals("CS021", assertThrows<R2dbcException> { receive("e-2") }.sqlState)

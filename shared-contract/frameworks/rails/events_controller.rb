@@ -1,0 +1,19 @@
+# frozen_string_literal: true
+
+# Receives a subscription's events.
+class EventsController < ActionController::API
+  PERMANENT = /\A(22|23|CS020)/
+
+  def create
+    return head :unauthorized unless Webhook.authentic?(request.headers, request.raw_post)
+
+    Inbox.handle(request.raw_post) { |event| Billing.apply(event) }
+    head :no_content
+  rescue ActiveRecord::StatementInvalid => e
+    sqlstate = e.cause.try(:result)&.error_field(PG::PG_DIAG_SQLSTATE)
+    raise unless PERMANENT.match?(sqlstate)
+
+    logger.warn("rejected #{request.headers['webhook-id']}: #{sqlstate}")
+    head :unprocessable_entity
+  end
+end

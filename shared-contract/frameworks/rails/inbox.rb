@@ -1,0 +1,19 @@
+# frozen_string_literal: true
+
+# Applies each event once.
+module Inbox
+  RECEIVE = "SELECT countersign.receive('billing', $1, convert_to($2, 'UTF8'), $3)"
+
+  def self.handle(body)
+    event = JSON.parse(body)
+    connection = ApplicationRecord.connection
+
+    committed = connection.transaction(requires_new: true) do
+      receipt = connection.exec_query(RECEIVE, 'Inbox', [event['eventId'], body, event['tenantId']])
+      yield event if receipt.rows.dig(0, 0)
+      connection.exec_query('SELECT 1') # fails if the block has rescued an SQL error
+      true
+    end
+    raise 'the handler rolled back its transaction' unless committed
+  end
+end

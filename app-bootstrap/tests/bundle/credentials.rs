@@ -89,6 +89,7 @@ fn accepts_a_credentials_file() {
     let forms = [
         text.clone(),
         text.trim_end().to_owned(),
+        text.replace('\n', "\r"),
         text.replace("\n------END", "\n\n------END"),
         format!("\u{feff}{}", text.replace('\n', " \r\n  ")),
     ];

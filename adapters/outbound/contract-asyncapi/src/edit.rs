@@ -67,8 +67,10 @@ pub(crate) fn insert(text: &str, members: &Value) -> Option<String> {
     expected.as_object_mut()?.extend(members.as_object()?.clone());
 
     let (before, after) = text.rsplit_once('}')?;
+    // YAML allows a comma after the last member.
+    let before = before.trim_end().trim_end_matches(',');
     let added = format!("{members:#}").replace('\n', newline(text));
-    let edited = format!("{},{}{after}", before.trim_end(), added.strip_prefix('{')?);
+    let edited = format!("{before},{}{after}", added.strip_prefix('{')?);
     (parse(&edited)? == expected).then_some(edited)
 }
 

@@ -233,8 +233,8 @@ impl Connection {
         })
     }
 
-    /// Looks up a stream's subjects. Returns `None` if it does not exist, JetStream does not answer,
-    /// or the user may not ask.
+    /// Looks up a stream's subjects. Returns `None` if it does not exist, JetStream does not
+    /// answer, or the user may not ask.
     #[doc(hidden)]
     pub async fn capture(&self, stream: &str) -> Option<Capture> {
         let config = &self.stream_info(stream).await?["config"];

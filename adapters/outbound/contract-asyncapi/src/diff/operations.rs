@@ -38,8 +38,8 @@ impl<'a> Diff<'_, '_, 'a> {
         let Channel { address, parameters, pattern: _, messages: _ } = old.channel;
         self.subjects("", [old.pattern(), new.pattern()]);
 
-        // The caller of a sending operation passes its parameters by name. For a receiver, new names
-        // are harmless, but the same names in another order are not.
+        // The caller of a sending operation passes its parameters by name. For a receiver, new
+        // names are harmless, but the same names in another order are not.
         let breaks = old.operation.sends || *parameters == new.channel.parameters;
         let names = [*address, new.channel.address].map(placeholders);
         self.value(breaks, "parameters", names.each_ref().map(Some));

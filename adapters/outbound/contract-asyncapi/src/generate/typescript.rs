@@ -1,6 +1,6 @@
 //! Generates TypeScript source from a checked bundle of NATS contracts.
 //!
-//! Invariant: the source has only erasable syntax, so that Node.js can run it by removing its types.
+//! Invariant: the source has only erasable syntax, so Node.js can run it by removing its types.
 
 use super::Generated;
 use super::module::{Module, Part, Template, Token};

@@ -49,8 +49,10 @@ fn extends_a_json_document_and_keeps_it_json() {
     let document: Value = serde_saphyr::from_str(LIBRARY).unwrap();
     let pretty = format!("{document:#}\n");
     let windows = format!("\u{feff}{}", pretty.replace('\n', "\r\n"));
+    let trailing_comma = pretty.replace("\n}", ",\n}");
 
-    for text in [document.to_string(), pretty.replace("  ", "\t"), windows, pretty] {
+    for text in [document.to_string(), pretty.replace("  ", "\t"), windows, trailing_comma, pretty]
+    {
         let folder = Folder::empty();
         folder.write(FILE, &text);
         assert_eq!(folder.init(), "", "{text}");

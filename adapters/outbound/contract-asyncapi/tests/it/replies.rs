@@ -1,5 +1,5 @@
-//! `bundle check` compares the reply that a linked requester expects with the one that its responder
-//! declares. The till asks the pricing service, and expects an object with `cents: integer`.
+//! `bundle check` compares the reply that a linked requester expects with the one that its
+//! responder declares. The till asks the pricing service, and expects `cents: integer`.
 
 use crate::folder::{Edit, Folder, PRICING, TILL};
 use outbound_contract_asyncapi::{Language, Options};

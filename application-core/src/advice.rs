@@ -1,6 +1,7 @@
 //! The next step for each class of delivery failure.
 
 use domain_core::failure::{Failure, FailureClass};
+use domain_core::topic::{LogTopic, StreamSubject};
 
 pub(crate) const QUOTA_ADVICE: &str = "Delivery continues at the rate the quota allows. Raise the principal's quota or set `kafka.compression`.";
 
@@ -20,14 +21,36 @@ pub enum BrokerKind {
     Kafka,
     /// NATS JetStream.
     JetStream,
+    /// A log in the outbox's own database.
+    PostgreSql,
 }
 
 impl BrokerKind {
+    /// The broker that a destination's topic name belongs to.
+    pub fn of_topic(topic: &str) -> Self {
+        if LogTopic::parse(topic).is_some() {
+            Self::PostgreSql
+        } else if StreamSubject::parse(topic).is_some() {
+            Self::JetStream
+        } else {
+            Self::Kafka
+        }
+    }
+
+    /// The broker's name in messages.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Kafka => "Kafka",
+            Self::JetStream => "JetStream",
+            Self::PostgreSql => "PostgreSQL",
+        }
+    }
+
     /// Like [`advice`], for this broker, and also recognizes throttling.
     pub fn advice(self, failure: &Failure) -> &'static str {
         match failure.class {
             _ if failure.is_throttled() => QUOTA_ADVICE,
-            class if self == Self::Kafka => advice(class),
+            class if self != Self::JetStream => advice(class),
             FailureClass::DestinationMissing => {
                 "Create the stream with `nats stream add`, or correct its name in the profile. Delivery then resumes automatically."
             }

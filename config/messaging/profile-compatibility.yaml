@@ -128,3 +128,35 @@ tuples:
       - "nats-jetstream-acknowledged.v1"
     interactionScenarios:
       - "app-bootstrap/tests/production/jetstream.rs::delivers_over_tls_and_reloads_its_password"
+  - tupleId: "postgresql-development.v1"
+    environment: "development"
+    cards:
+      - "messaging-outbox-publish.v1"
+      - "postgresql-polling-outbox.v2"
+      - "postgresql-lane-windows.v1"
+      - "json-schema-envelope.v1"
+      - "per-key-normal-path-sequence-detectable.v1"
+      - "same-postgresql-transaction-resource.v1"
+      - "operator-control-none-development.v1"
+    selectableCards:
+      - "postgresql-event-log.v1"
+      - "messaging-inbox-consume.v1"
+      - "postgresql-inbox.v1"
+    interactionScenarios:
+      - "app-bootstrap/tests/it/inbox/log/start.rs::the_profile_of_init_delivers_and_never_mentions_kafka"
+  - tupleId: "postgresql-production.v1"
+    environment: "production"
+    cards:
+      - "messaging-outbox-publish.v1"
+      - "postgresql-polling-outbox.v2"
+      - "postgresql-lane-windows.v1"
+      - "json-schema-envelope.v1"
+      - "per-key-normal-path-sequence-detectable.v1"
+      - "same-postgresql-transaction-resource.v1"
+      - "authenticated-internal-web-disposition.v1"
+    selectableCards:
+      - "postgresql-event-log.v1"
+      - "messaging-inbox-consume.v1"
+      - "postgresql-inbox.v1"
+    interactionScenarios:
+      - "app-bootstrap/tests/production/log.rs::delivers_with_a_production_profile_and_separate_users"

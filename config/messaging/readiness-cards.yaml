@@ -117,6 +117,33 @@ cards:
     owner: "outbound-messaging-nats"
 
   - <<: *card
+    cardId: "postgresql-event-log.v1"
+    providerId: "postgresql"
+    providerVersion: "16, 17, 18"
+    topologyProfile: "postgresql-event-log.v1"
+    resourceBounds: ["one unsettled batch per lane", "postgres.consumer-memory"]
+    guarantees:
+      - "an event enters its destination's log in the transaction that records its delivery"
+      - "offsets follow commit order, and are never reused"
+      - "one process at a time delivers a subscription, and another takes over when its lease expires"
+      - "retention keeps an event until every subscription has read it"
+      - "the subscriptions of a restored dump are paused until an operator unpauses them"
+    explicitNonGuarantees:
+      - "a second copy of an event: the outbox holds the only one"
+      - "delivery of an event that an erasure deletes before it is read"
+      - "detection of a physical copy of the database, such as a snapshot"
+      - "more throughput for one subscription from more processes"
+    requiredScenarios:
+      - "application-core/conformance/tests/it/simulation.rs::a_log_keeps_every_event_in_order_through_failovers"
+      - "app-bootstrap/tests/it/inbox/log/availability.rs::delivers_in_order_while_processes_freeze_and_die"
+      - "app-bootstrap/tests/it/inbox/log/retention.rs::retention_keeps_unread_events"
+      - "app-bootstrap/tests/it/inbox/log/retention.rs::an_erasure_names_each_subscription_that_loses_an_event"
+      - "app-bootstrap/tests/it/inbox/log/copies.rs::a_restored_dump_posts_nothing_until_it_is_unpaused"
+    evidenceTasks: ["cargo xtask test", "cargo xtask evidence", "cargo xtask matrix"]
+    runbookIds: ["STORE_AWAY", "SUBSCRIPTION_PAUSED", "SUBSCRIPTION_UNSERVED", "move-to-kafka"]
+    owner: "outbound-persistence-postgres"
+
+  - <<: *card
     cardId: "postgresql-polling-outbox.v2"
     cardVersion: 2
     scenarioVersion: 3

@@ -27,6 +27,16 @@ pub struct StreamSubject<'a> {
     pub subject: &'a str,
 }
 
+/// The log of a destination whose broker is PostgreSQL.
+///
+/// The outbox stores it as the topic name `@DESTINATION`. No Kafka topic or stream starts with `@`.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogTopic<'a> {
+    /// The destination's name.
+    pub destination: &'a str,
+}
+
 /// How two incarnations differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TopicChange {
@@ -77,6 +87,24 @@ impl<'a> StreamSubject<'a> {
 impl fmt::Display for StreamSubject<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.stream, self.subject)
+    }
+}
+
+impl<'a> LogTopic<'a> {
+    /// The log that a topic name stands for, if any.
+    pub fn parse(topic: &'a str) -> Option<Self> {
+        topic.strip_prefix('@').map(|destination| Self { destination })
+    }
+
+    /// The identity of every log. A log is never recreated, and belongs to no cluster.
+    pub fn identity() -> TopicIdentity {
+        TopicIdentity { cluster_id: None, topic_id: Some("postgresql".to_owned()) }
+    }
+}
+
+impl fmt::Display for LogTopic<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "@{}", self.destination)
     }
 }
 

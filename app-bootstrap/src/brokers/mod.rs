@@ -1,6 +1,8 @@
 //! Wires each broker to the runtime. Commands choose a broker; `runtime` knows only the port.
 
 pub(crate) mod jetstream;
+#[cfg(feature = "demo")]
 pub(crate) mod journal;
 pub(crate) mod kafka;
+pub(crate) mod log;
 pub(crate) mod verification;

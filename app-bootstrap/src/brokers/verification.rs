@@ -6,6 +6,7 @@ use crate::config::Profile;
 use crate::runtime::database::Stores;
 use crate::runtime::intervals::IntervalTimer;
 use crate::runtime::{LiveProfile, Runtime};
+use application_core::BrokerKind;
 use application_core::history::ports::topic_reader::TopicDescriber;
 use application_core::history::reconcile::Verifier;
 use outbound_messaging_kafka::KafkaTopicReader;
@@ -17,9 +18,10 @@ const JOB: &str = "topic verification";
 
 /// The verifier, with the secrets as they are now.
 pub(crate) fn open(profile: &Profile, store: Arc<PostgresStore>) -> anyhow::Result<Verifier> {
-    let topics: Arc<dyn TopicDescriber> = if profile.uses_jetstream() {
+    let topics: Arc<dyn TopicDescriber> = if profile.broker() == BrokerKind::JetStream {
         Arc::new(StreamReader::new(profile.nats_connection()?))
     } else {
+        profile.require_kafka("`outbox verify`")?;
         let connection = login::connection(profile, &profile.relay_login())?;
         Arc::new(KafkaTopicReader::new(connection).with_options(profile.kafka_options()))
     };

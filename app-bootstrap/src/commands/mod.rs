@@ -46,11 +46,14 @@ use tracing_subscriber::EnvFilter;
 #[derive(Debug, Parser)]
 #[command(name = "countersign", version, arg_required_else_help = true)]
 #[command(mut_subcommand("contracts", inbound_cli::RequiredCompatibility::declare))]
+#[command(mut_subcommand("init", inbound_cli::InitOptions::declare))]
 pub struct Cli {
     #[command(flatten)]
     options: GlobalOptions,
     #[command(flatten)]
     compatibility: inbound_cli::RequiredCompatibility,
+    #[command(flatten)]
+    init: inbound_cli::InitOptions,
     #[command(subcommand)]
     command: WithContractActions<RootCommand, Secret>,
 }
@@ -107,6 +110,10 @@ impl Cli {
         let default = match self.command {
             WithContractActions::Other(RootCommand::Outbox(Command::Serve)) => {
                 "info,sqlx=off,async_nats=off"
+            }
+            // `dev` prints its subscriptions' failures itself.
+            WithContractActions::Other(RootCommand::Dev(_)) => {
+                "warn,sqlx=off,async_nats=off,library_consumer=off"
             }
             _ => "warn,sqlx=off,async_nats=off",
         };
@@ -176,6 +183,10 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         }
         RootCommand::Outbox(Command::Contracts(command)) if cli.compatibility.registers() => {
             contracts(command, &config::load(profile)?, Register).await?;
+            Ok(ExitCode::SUCCESS)
+        }
+        RootCommand::Outbox(Command::Init { folder }) => {
+            cli.init.run(&folder)?;
             Ok(ExitCode::SUCCESS)
         }
         RootCommand::Outbox(command) => dispatch(command, profile, json).await,

@@ -1,6 +1,6 @@
 //! Connects the operator commands to a running service or to the database.
 
-use crate::config::{self, Profile, Secret};
+use crate::config::{self, Environment, Profile, Secret};
 use crate::runtime::database;
 use crate::runtime::process::{ProcessTimer, host, user};
 use anyhow::Context as _;
@@ -8,7 +8,9 @@ use application_core::operator::{Operators, Principal};
 use domain_core::identity::OperatorId;
 use inbound_cli::{Database, Endpoint, Session};
 use inbound_operator_http::{Caller, local};
+use library_operator_api::{CallError, Client, Request};
 use outbound_persistence_postgres::PostgresStore;
+use serde_json::Value;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,8 +20,8 @@ pub(super) fn connect(
     profile: &Path,
     json: bool,
 ) -> anyhow::Result<Session> {
-    let session = |caller: Caller, store| Session {
-        client: Box::new(caller),
+    let session = |client: Box<dyn Client>, store| Session {
+        client,
         store,
         verifier: None,
         timer: Arc::new(ProcessTimer),
@@ -28,7 +30,7 @@ pub(super) fn connect(
     if let Some(server) = endpoint.server {
         let token = Secret::Variable("COUNTERSIGN_TOKEN".to_owned()).read();
         let token = token.with_context(|| format!("an access token is required for {server}"))?;
-        return Ok(session(Caller::There { server, token }, None));
+        return Ok(session(Box::new(Caller::There { server, token }), None));
     }
 
     let url = endpoint.user.database.as_ref();
@@ -48,13 +50,42 @@ pub(super) fn connect(
         Some(_) => router,
     };
 
+    // Without a profile file, `--database` gets the defaults of a development profile.
+    let is_for_development =
+        profile.environment == Environment::Development && profile.file.is_file();
+    let client = Local {
+        caller: Caller::Here(router),
+        development: is_for_development.then(|| store.clone()),
+    };
+
     // A verification reads payloads, which only the relay's database user may do.
     let verifier = move || {
         let profile = config::load(&profile.file)?;
         let relay = database::open(&profile, database::DATABASE, &profile.database)?;
         crate::brokers::verification::open(&profile, Arc::new(relay))
     };
-    Ok(Session { verifier: Some(Box::new(verifier)), ..session(Caller::Here(router), Some(store)) })
+    Ok(Session { verifier: Some(Box::new(verifier)), ..session(Box::new(client), Some(store)) })
+}
+
+/// The operator API in this process.
+struct Local {
+    caller: Caller,
+    /// The database, if the profile is for development.
+    development: Option<Arc<PostgresStore>>,
+}
+
+#[async_trait::async_trait]
+impl Client for Local {
+    async fn send(&self, request: Request<'_>) -> Result<Value, CallError> {
+        self.caller.send(request).await
+    }
+
+    async fn is_development(&self) -> bool {
+        match &self.development {
+            Some(store) => store.is_development().await.unwrap_or(false),
+            None => false,
+        }
+    }
 }
 
 /// The store for commands that need the role `countersign_operator`.

@@ -5,6 +5,7 @@ use super::registry;
 pub(crate) use super::registry::PublishMode;
 use crate::brokers::{jetstream, kafka};
 use crate::config::{Environment, Profile};
+use application_core::BrokerKind;
 use application_core::catalog::{Note, Plan};
 use contracts::Contract;
 use domain_core::failure::{Failure, FailureClass};
@@ -65,13 +66,14 @@ pub(crate) async fn publish(
         plan.set_pins(registry::new_pins(profile, store, registrations, mode).await?);
     }
 
+    let is_kafka = profile.broker() == BrokerKind::Kafka;
     let report = |note| match note {
-        Note::AddedPartitions(..) if profile.uses_jetstream() => {}
+        Note::AddedPartitions(..) if !is_kafka => {}
         note => print_stderr(format_args!("note: {note}")),
     };
     plan.publish(&kafka::topics::handover_groups(profile, store).await?, report).await?;
 
-    if !offline && !profile.uses_jetstream() {
+    if !offline && is_kafka {
         for (topic, warning) in kafka::sample::warnings(profile, store).await {
             print_stderr(format_args!("warning: topic {topic}: {warning}"));
         }
@@ -91,7 +93,9 @@ pub(super) async fn partition_counts(
     store: &PostgresStore,
     offline: bool,
 ) -> anyhow::Result<Option<BTreeMap<String, i32>>> {
-    let counts = if profile.uses_jetstream() {
+    let counts = if profile.broker() == BrokerKind::PostgreSql {
+        profile.destinations.iter().map(|destination| (destination.id.clone(), 1)).collect()
+    } else if profile.broker() == BrokerKind::JetStream {
         jetstream::partitions(profile, store, offline).await?
     } else if offline {
         return Ok(None);

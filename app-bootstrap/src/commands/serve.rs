@@ -1,11 +1,12 @@
-//! `countersign serve`: publishes the outbox's events to Kafka or JetStream, delivers them to
-//! webhook subscriptions, and runs the background jobs, until the process is stopped.
+//! `countersign serve`: publishes the outbox's events to Kafka, JetStream or a log in PostgreSQL,
+//! delivers them to webhook subscriptions, and runs the background jobs, until it is stopped.
 //!
 //! Invariant: the status endpoints answer from before the first connection attempt until the
 //! process exits.
 
 use crate::brokers::jetstream::{self, JetStreamBroker};
-use crate::brokers::kafka::{self, KafkaBroker};
+use crate::brokers::kafka::{self, KafkaBroker, KafkaConsumers};
+use crate::brokers::log::{LogBroker, LogConsumers};
 use crate::brokers::verification;
 use crate::config::{self, Nats, Profile};
 use crate::release::cards::Tuple;
@@ -14,10 +15,12 @@ use crate::runtime::descriptor::Descriptor;
 use crate::runtime::process::{raise_file_limit, worker_name};
 use crate::runtime::reload::{NewDestinations, Reloader};
 use crate::runtime::status_endpoints::StatusEndpoints;
+use crate::runtime::subscriptions::Consumers;
 use crate::runtime::{
     Host, ManagedBroker, RelayOptions, Runtime, audit, nats, operator_endpoint, unused_partitions,
 };
 use anyhow::Context as _;
+use application_core::BrokerKind;
 use application_core::health::HealthMonitor;
 use contracts::Published as PublishedContracts;
 use outbound_telemetry::NatsMetrics;
@@ -69,9 +72,7 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
     }
 
     let mut runtime = Runtime::new(worker_name(), host);
-    if profile.uses_jetstream() {
-        runtime.health.set_broker_kind(application_core::BrokerKind::JetStream);
-    }
+    runtime.health.set_broker_kind(profile.broker());
 
     // Production accepts only a combination of database, broker and login that this build was
     // tested with.
@@ -105,9 +106,16 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
     // Start the tasks. If any of them dies, the process shuts down.
     let live = reloader.profile();
     runtime.spawn_watchdog(&stores);
-    verification::spawn(&mut runtime, live, &stores)?;
-    kafka::spawn_readers(&mut runtime, live, &stores, &traces)?;
     let mut relay = RelayOptions::of(profile);
+
+    let consumers: Arc<dyn Consumers> = if profile.broker() == BrokerKind::PostgreSql {
+        Arc::new(LogConsumers::start(&mut runtime, profile, &stores, &traces, &mut relay))
+    } else {
+        verification::spawn(&mut runtime, live, &stores)?;
+        kafka::cdc::spawn(&mut runtime, live, &stores)?;
+        Arc::new(KafkaConsumers { stores: stores.clone(), traces: traces.clone() })
+    };
+    runtime.spawn_subscriptions(live, &stores, &consumers);
 
     // The relay waits until the consumer groups show that this database is not a copy of one that
     // is in service.
@@ -153,7 +161,13 @@ pub(super) async fn connect(
     profile: &Profile,
     health: &HealthMonitor,
 ) -> anyhow::Result<(Stores, Arc<dyn ManagedBroker>)> {
-    if profile.uses_jetstream() {
+    if profile.broker() == BrokerKind::PostgreSql {
+        let stores = Stores::new(profile)?;
+        stores.connect(profile, health).await?;
+        return Ok((stores, Arc::new(LogBroker::new(profile))));
+    }
+
+    if profile.broker() == BrokerKind::JetStream {
         let (stores, connection) = both(Stores::new(profile), jetstream::connect(profile).await)?;
         stores.connect(profile, health).await?;
         let broker = JetStreamBroker::start(profile, connection, &stores).await;

@@ -47,22 +47,6 @@ const DESTINATION_KEYS: [&str; 9] = [
 const DEFAULT_RECORD_BYTES: u64 = 1 << 20;
 
 impl Profile {
-    /// Whether the destinations are JetStream streams.
-    pub(crate) fn uses_jetstream(&self) -> bool {
-        // Every other profile must have brokers.
-        self.kafka.brokers.is_empty()
-    }
-
-    /// Fails with the name of a feature that JetStream destinations lack.
-    pub(crate) fn require_kafka(&self, feature: &str) -> anyhow::Result<()> {
-        anyhow::ensure!(
-            !self.uses_jetstream(),
-            "{feature} needs Kafka, but the destinations of {} are JetStream streams; use a profile with Kafka topics",
-            self.file.display()
-        );
-        Ok(())
-    }
-
     pub(crate) fn stream_bindings(&self) -> Bindings {
         let index = Index::new(&self.settings);
         let values = Values(&index);
@@ -91,7 +75,7 @@ impl Profile {
         connection::settings(&self.file, Values(&self.settings))
     }
 
-    /// The contents of the credential files, which a connection reads only once.
+    /// The contents of the credential files, which a connection reads again only after a refusal.
     /// It reads the TLS files on each reconnect.
     pub(crate) fn nats_credentials(&self) -> Vec<u8> {
         let files = [keys::NATS_CREDENTIALS_FILE, keys::NATS_NKEY_FILE];
@@ -115,16 +99,6 @@ pub(super) fn destinations(values: Values<'_>) -> BTreeSet<&str> {
             stream.or_else(|| keys::DESTINATION_SUBJECT.entry_in(&setting.name))
         })
         .collect()
-}
-
-/// A destination's Kafka topic, or the topic name of its stream and subject.
-pub(super) fn topic(values: Values<'_>, destination: &str) -> Option<String> {
-    if let Some(topic) = values.find(keys::DESTINATION_TOPIC.of(destination)) {
-        return Some(topic.to_owned());
-    }
-    let stream = values.find(keys::DESTINATION_STREAM.of(destination))?;
-    let subject = values.find(keys::DESTINATION_SUBJECT.of(destination))?;
-    Some(StreamSubject { stream, subject }.to_string())
 }
 
 /// For JetStream destinations, drops the errors about missing Kafka keys and lowers the default
@@ -266,7 +240,7 @@ mod tests {
             "[operators.roles.support]\npermissions = ['outbox:read']\ndestinations = ['shop']";
         for environment in ["development", "production"] {
             let profile = parse(environment, &format!("{STREAM}{role}")).unwrap();
-            assert!(profile.uses_jetstream());
+            assert_eq!(profile.broker(), application_core::BrokerKind::JetStream);
             assert_eq!(profile.destinations[0].topic, "SHOP/shop.events");
             assert_eq!(profile.destinations[0].record_bytes, 1 << 20);
             let tuple = crate::release::cards::Tuple::of(&profile);

@@ -54,7 +54,7 @@ keys! {
         "The directory for the Unix sockets that `describe` queries. Defaults to a subdirectory of the system's temporary directory."),
 
     KAFKA_BROKERS = ("kafka.brokers", Kind::Addresses, Default::Required,
-        "The bootstrap servers. A profile with [JetStream destinations](../guides/jetstream.md) has no `[kafka]` table."),
+        "The bootstrap servers. A profile whose broker is [PostgreSQL](../guides/without-kafka.md) or [JetStream](../guides/jetstream.md) has no `[kafka]` table."),
     KAFKA_MECHANISM = ("kafka.mechanism", Kind::Word(&["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "AWS_MSK_IAM"]), Default::Nothing,
         "The [SASL mechanism](../guides/kafka.md#logins). Defaults to `SCRAM-SHA-512` with a username, or mutual TLS with only a certificate."),
     KAFKA_USERNAME = ("kafka.username", Kind::Secret, Default::Nothing,
@@ -107,8 +107,10 @@ keys! {
     REGISTRY_KEY = ("registry.key", Kind::Secret, Default::Nothing,
         "The client certificate's unencrypted PEM private key."),
 
+    DESTINATION_BROKER = ("destinations.*.broker", Kind::Word(&["postgresql"]), Default::Nothing,
+        "Delivers this destination's events to webhooks [with PostgreSQL alone](../guides/without-kafka.md), instead of through a `topic`."),
     DESTINATION_TOPIC = ("destinations.*.topic", Kind::Name(249), Default::Required,
-        "The Kafka topic for this destination, unless it has a `stream`."),
+        "The Kafka topic for this destination, unless it has a `broker` or a `stream`."),
     DESTINATION_STREAM = ("destinations.*.stream", Kind::Name(128), Default::Nothing,
         "The [JetStream stream](../guides/jetstream.md) for this destination, instead of a `topic`."),
     DESTINATION_SUBJECT = ("destinations.*.subject", Kind::Name(249), Default::Nothing,
@@ -147,6 +149,8 @@ keys! {
 
     POSTGRES_MAX_CONNECTIONS = ("postgres.max-connections", Kind::Count(6, 1_000), Default::Is("16"),
         "Pooled database connections of one `serve` process: a quarter for operators, a quarter for all subscriptions, the rest for the relay."),
+    POSTGRES_CONSUMER_MEMORY = ("postgres.consumer-memory", Kind::Count(1_024, 1 << 40), Default::Nothing,
+        "Replaces `kafka.consumer-memory` if PostgreSQL is the broker. Defaults to `268435456`."),
     POSTGRES_STORAGE = ("postgres.storage", Kind::Word(&["fsync", "durable"]), Default::Is("fsync"),
         "`durable` declares that the storage layer makes commits durable itself, as on Neon; preflight then accepts `fsync` and `full_page_writes` off."),
     POSTGRES_TRUNCATE = ("postgres.truncate", Kind::Word(&["auto", "always", "never"]), Default::Is("auto"),

@@ -7,7 +7,7 @@ use super::read::{self, Problem, Setting};
 use super::secret::Secret;
 use super::value::Value;
 use super::values::{Values, narrow};
-use super::{jetstream, keys, layout1, operators, subscriptions, validate};
+use super::{broker, jetstream, keys, layout1, log, operators, subscriptions, validate};
 use domain_core::capacity::BacklogQuota;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{LogicalDestinationId, TenantMode};
@@ -124,7 +124,10 @@ fn parse_for(text: &str, file: &Path, needs: Needs<'_>) -> Result<Profile, Vec<P
     layout1::reject(text)?;
     let (mut settings, mut problems) = read::read(text)?;
     jetstream::replace_kafka_defaults(&mut settings, &mut problems);
-    problems.extend(validate::profile(Values(&Index::new(&settings))));
+
+    let index = Index::new(&settings);
+    log::drop_kafka_requirements(Values(&index), &mut problems);
+    problems.extend(validate::profile(Values(&index)));
 
     if let Needs::Database(url) = needs {
         for setting in settings.iter_mut().filter(|setting| keys::DATABASE.matches(&setting.name)) {
@@ -212,7 +215,7 @@ fn kafka(values: Values<'_>, directory: &Path) -> Kafka {
 fn destinations(values: Values<'_>) -> Vec<Destination> {
     let destination = |name: &str| Destination {
         id: LogicalDestinationId::parse(name).expect(VALIDATED),
-        topic: jetstream::topic(values, name).expect(VALIDATED),
+        topic: broker::topic(values, name).expect(VALIDATED),
         minimum_in_sync_replicas: narrow(
             values.get(keys::DESTINATION_MINIMUM_IN_SYNC_REPLICAS.of(name)),
         ),
@@ -220,7 +223,8 @@ fn destinations(values: Values<'_>) -> Vec<Destination> {
     };
 
     let topics = values.each(keys::DESTINATION_TOPIC);
-    let names = topics.chain(values.each(keys::DESTINATION_STREAM));
+    let streams = values.each(keys::DESTINATION_STREAM);
+    let names = topics.chain(streams).chain(values.each(keys::DESTINATION_BROKER));
     names.map(|(name, _)| destination(name)).collect()
 }
 

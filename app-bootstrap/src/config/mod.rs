@@ -7,6 +7,7 @@
 //! Invariant: a [`Profile`] has passed every check that needs no connection, and all errors are
 //! reported together with their line numbers. Loading opens no file but the profile.
 
+mod broker;
 mod catalog;
 mod cdc;
 mod certificates;
@@ -20,6 +21,7 @@ pub(crate) mod layout1;
 #[cfg(test)]
 mod limits_tests;
 mod load;
+mod log;
 mod login;
 mod mapping;
 mod nats;

@@ -85,7 +85,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     for (role, destinations) in values.each(keys::ROLE_DESTINATIONS) {
         if destinations
             .iter()
-            .any(|destination| super::jetstream::topic(values, destination).is_none())
+            .any(|destination| super::broker::topic(values, destination).is_none())
         {
             validation.reject(
                 keys::ROLE_DESTINATIONS.of(role),
@@ -198,8 +198,7 @@ impl Profile {
     pub(crate) fn installation(&self) -> Installation {
         let default = (self.environment == Environment::Development).then_some("development");
         let name = self.find(keys::OPERATORS_ENVIRONMENT_NAME).or(default);
-        let broker = if self.uses_jetstream() { "JetStream" } else { "Kafka" };
-        Installation::new(name, broker)
+        Installation::new(name, self.broker().name())
     }
 
     /// Verifies operators' tokens. `None` without an issuer.

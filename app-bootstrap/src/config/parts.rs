@@ -6,6 +6,7 @@
 //! tested for those.
 
 use super::{Profile, Setting, jetstream, keys};
+use application_core::BrokerKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -92,8 +93,8 @@ impl Profile {
     /// Its parts in the order of reloading: new destinations and brokers are checked against the
     /// database.
     pub(crate) fn parts(&self) -> Vec<Part> {
-        let mut parts =
-            vec![Part::Database, Part::OperatorDatabase, Part::Destinations, self.broker_part()];
+        let mut parts = vec![Part::Database, Part::OperatorDatabase, Part::Destinations];
+        parts.extend((self.broker() != BrokerKind::PostgreSql).then(|| self.broker_part()));
         parts.extend(self.connect_endpoint().map(|_| Part::Connect));
         let subscriptions = self.subscriptions.iter();
         parts.extend(
@@ -104,14 +105,17 @@ impl Profile {
 
     /// The part with the broker's addresses and credentials.
     pub(crate) fn broker_part(&self) -> Part {
-        if self.uses_jetstream() { Part::Nats } else { Part::Broker }
+        if self.broker() == BrokerKind::JetStream { Part::Nats } else { Part::Broker }
     }
 
     /// The key whose value in `newer` prevents this profile from taking any of its settings.
     pub(crate) fn needs_restart_for(&self, newer: &Self) -> Option<&'static str> {
+        let changes = |kind| (self.broker() == kind) != (newer.broker() == kind);
         if self.environment != newer.environment {
             Some(keys::ENVIRONMENT.name)
-        } else if self.uses_jetstream() != newer.uses_jetstream() {
+        } else if changes(BrokerKind::PostgreSql) {
+            Some(keys::DESTINATION_BROKER.name)
+        } else if changes(BrokerKind::JetStream) {
             Some(keys::DESTINATION_STREAM.name)
         } else if self.destinations.is_empty() != newer.destinations.is_empty() {
             Some("destinations")

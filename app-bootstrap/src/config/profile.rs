@@ -65,7 +65,7 @@ pub enum Environment {
 /// The Kafka cluster.
 #[derive(Debug, Clone)]
 pub struct Kafka {
-    /// The bootstrap servers; empty if the destinations are JetStream streams.
+    /// The bootstrap servers; empty if the broker is JetStream or PostgreSQL.
     pub brokers: Vec<String>,
     /// Set only for SCRAM-SHA-512 with `kafka.ca`; [`Profile::relay_login`] describes every login.
     pub protection: Option<Protection>,
@@ -98,7 +98,7 @@ pub struct Protection {
 pub struct Destination {
     /// The name that contracts use.
     pub id: LogicalDestinationId,
-    /// The Kafka topic, or `STREAM/SUBJECT` for JetStream.
+    /// The Kafka topic, `STREAM/SUBJECT` for JetStream, or `@NAME` for a log in PostgreSQL.
     pub topic: String,
     /// The lowest acceptable `min.insync.replicas`.
     pub minimum_in_sync_replicas: u32,

@@ -11,13 +11,13 @@ use std::path::Path;
 impl Profile {
     /// Every value as TOML, with where it comes from. Keys without a value are comments.
     pub fn as_text(&self) -> String {
-        settings_as_text(&self.file, &self.settings)
+        settings_as_text(&self.file, &self.shown_settings())
     }
 
     /// The same as JSON. `key` never changes; `name` is the documented name, which differs for a
     /// renamed key.
     pub fn as_json(&self) -> serde_json::Value {
-        settings_as_json(&self.file, &self.settings)
+        settings_as_json(&self.file, &self.shown_settings())
     }
 }
 

@@ -1,7 +1,7 @@
 //! The source of each subscription: one of the profile's destinations, or another service's topic.
 
 use super::values::{Validation, Values, narrow};
-use super::{Profile, Subscription, jetstream, keys};
+use super::{Profile, Subscription, broker, keys};
 use domain_core::identity::ConsumerId;
 use inbound_messaging_kafka::{Configuration, Start};
 
@@ -26,12 +26,11 @@ impl Profile {
 pub(super) fn build(values: Values<'_>, name: &str) -> Subscription {
     let destination = values.find(keys::SUBSCRIPTION_DESTINATION.of(name));
     let (topic, record_bytes) = match destination {
-        Some(own) => (
-            values.find(keys::DESTINATION_TOPIC.of(own)),
-            values.find(keys::DESTINATION_RECORD_BYTES.of(own)),
-        ),
+        Some(own) => {
+            (broker::topic(values, own), values.find(keys::DESTINATION_RECORD_BYTES.of(own)))
+        }
         None => (
-            values.find(keys::SUBSCRIPTION_TOPIC.of(name)),
+            values.find(keys::SUBSCRIPTION_TOPIC.of(name)).map(str::to_owned),
             values.find(keys::SUBSCRIPTION_RECORD_BYTES.of(name)),
         ),
     };
@@ -40,7 +39,7 @@ pub(super) fn build(values: Values<'_>, name: &str) -> Subscription {
     Subscription {
         consumer: ConsumerId::parse(name).expect(VALIDATED),
         destination: destination.unwrap_or("external").to_owned(),
-        topic: topic.expect(VALIDATED).to_owned(),
+        topic: topic.expect(VALIDATED),
         record_bytes: record_bytes.map_or(Configuration::RECORD_BYTES, narrow),
         contracts: contracts
             .map_or_else(|| vec![contracts::Subscription::ANY.to_owned()], <[_]>::to_vec),
@@ -138,7 +137,7 @@ fn check_destination(validation: &mut Validation<'_>, name: &str) {
         validation.reject(key, "missing; set it to a destination of this profile, or set `topic` to read another service's topic");
     } else if values
         .find(key)
-        .is_some_and(|destination| jetstream::topic(values, destination).is_none())
+        .is_some_and(|destination| broker::topic(values, destination).is_none())
     {
         validation.reject(
             key,

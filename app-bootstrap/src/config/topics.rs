@@ -52,11 +52,6 @@ impl Profile {
         self.find(keys::DESTINATION_SHARED_TOPIC.of(destination)) == Some("true")
     }
 
-    /// The bytes of records that all subscriptions may keep in memory.
-    pub(crate) fn consumer_memory(&self) -> u64 {
-        self.get(keys::KAFKA_CONSUMER_MEMORY)
-    }
-
     pub(crate) fn kafka_options(&self) -> Options {
         let mut options = Options::default();
         options.compression = self.compression();

@@ -4,18 +4,21 @@
 use super::nats::rules as nats;
 use super::read::Problem;
 use super::values::{Validation, Values};
-use super::{cdc, formats, jetstream, keys, login, mapping, operators, subscriptions, topics};
+use super::{cdc, formats, jetstream, keys, log, login, mapping, operators, subscriptions, topics};
 use domain_core::identity::LogicalDestinationId;
 use std::collections::BTreeSet;
 
 /// Every violation in a profile with an outbox.
 pub(super) fn profile(values: Values<'_>) -> Vec<Problem> {
     let mut validation = Validation::new(values);
-    if jetstream::destinations(values).is_empty() {
-        login::check(&mut validation);
+    if log::first_destination(values).is_none() {
+        if jetstream::destinations(values).is_empty() {
+            login::check(&mut validation);
+        }
+        jetstream::check(&mut validation);
     }
 
-    jetstream::check(&mut validation);
+    log::check(&mut validation);
     nats::check(&mut validation);
     topics::check(&mut validation);
     formats::check(&mut validation);

@@ -12,13 +12,13 @@ pub use crate::release::card_files::{Card, Maturity, QUALIFICATION, scenarios};
 use crate::config::{Environment, LoginKind, Profile};
 use crate::release::card_files::{listed, written};
 use crate::release::evidence::{Evidence, NoEvidence};
+use application_core::BrokerKind;
 use outbound_messaging_kafka::Compression;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
 /// The cards that every subscription uses.
-const CONSUMER_CARDS: [&str; 3] =
-    ["messaging-inbox-consume.v1", "kafka-rdkafka-consumer.v1", "postgresql-inbox.v1"];
+const INBOX_CARDS: [&str; 2] = ["messaging-inbox-consume.v1", "postgresql-inbox.v1"];
 
 impl Card {
     /// The pages in `runbooks/` that cover this capability's failures.
@@ -65,13 +65,21 @@ pub struct NotPromoted {
 impl Tuple {
     /// The tuple that a profile selects.
     pub fn of(profile: &Profile) -> Self {
-        let selected = if profile.uses_jetstream() {
-            BTreeSet::from(["nats-jetstream-acknowledged.v1"])
-        } else {
-            Self::kafka_cards(profile)
+        let selected = match profile.broker() {
+            BrokerKind::JetStream => BTreeSet::from(["nats-jetstream-acknowledged.v1"]),
+            BrokerKind::PostgreSql => Self::log_cards(profile),
+            _ => Self::kafka_cards(profile),
         };
         Self::find(profile.environment.as_str(), &selected)
             .expect("the table has a tuple for every accepted profile")
+    }
+
+    fn log_cards(profile: &Profile) -> BTreeSet<&'static str> {
+        let mut selected = BTreeSet::from(["postgresql-event-log.v1"]);
+        if !profile.subscriptions.is_empty() {
+            selected.extend(INBOX_CARDS);
+        }
+        selected
     }
 
     fn kafka_cards(profile: &Profile) -> BTreeSet<&'static str> {
@@ -107,7 +115,8 @@ impl Tuple {
         }
 
         for subscription in &profile.subscriptions {
-            selected.extend(CONSUMER_CARDS);
+            selected.extend(INBOX_CARDS);
+            selected.insert("kafka-rdkafka-consumer.v1");
             if subscription.dead_letter_topic.is_some() {
                 selected.insert("kafka-dead-letter-acknowledged.v1");
             }

@@ -5,7 +5,7 @@ use application_core::store::StoreError;
 use outbound_persistence_postgres::PostgresStore;
 
 const REJECTED: &str = "`countersign dev` marked this database as a development database, which a production profile \
-    cannot use: its contracts may have been edited, and its events were relayed to a local journal instead of Kafka. \
+    cannot use: its contracts may have been edited, and its events may never have reached the broker. \
     Point the profile at the production database. If this is that database, stop `countersign dev`, run DELETE FROM \
     countersign.outbox_development as its owner, and see docs/guides/development.md";
 

@@ -91,6 +91,11 @@ impl Runtime {
         }
     }
 
+    /// The relay's usual observer.
+    pub(crate) fn telemetry(&self) -> Arc<(Arc<HealthMonitor>, Arc<Metrics>)> {
+        Arc::new((self.health.clone(), self.metrics.clone()))
+    }
+
     /// Starts the relay, which publishes the store's pending events to the broker.
     pub(crate) fn spawn_relay(
         &mut self,
@@ -99,14 +104,13 @@ impl Runtime {
         contracts: Arc<dyn Contracts>,
         options: RelayOptions,
     ) {
-        let telemetry: Arc<dyn Observer> = Arc::new((self.health.clone(), self.metrics.clone()));
         let relay = Relay {
             store,
             broker,
             contracts,
             clock: self.clock.clone(),
             timer: Arc::new(ProcessTimer),
-            observer: options.observer.unwrap_or(telemetry),
+            observer: options.observer.unwrap_or_else(|| self.telemetry()),
             worker: self.worker.clone(),
             workers: 1,
             token: self.token,

@@ -22,7 +22,7 @@ struct State {
 }
 
 impl LiveProfile {
-    pub(super) fn new(profile: Profile) -> Self {
+    pub(crate) fn new(profile: Profile) -> Self {
         Self(watch::Sender::new(State {
             profile: Arc::new(profile),
             reloads: BTreeMap::new(),

@@ -25,6 +25,7 @@ pub(crate) mod reload;
 pub(crate) mod schema_watch;
 pub(crate) mod signals;
 pub(crate) mod status_endpoints;
+pub(crate) mod subscriptions;
 mod supervisor;
 #[cfg(test)]
 mod tests;

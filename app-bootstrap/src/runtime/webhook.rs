@@ -80,15 +80,10 @@ pub(crate) fn unknown(
         return None;
     }
 
-    let topic =
-        published.iter().filter(|contract| contract.destination == subscription.destination);
-    let known: BTreeSet<_> = topic.map(|topic| topic.name.as_str()).collect();
-    let mapping = profile.mapping(subscription);
-    let named =
-        subscription.contracts.iter().filter(|name| mapping.contracts().all(|(id, _)| id != *name));
-    let unknown: Vec<_> = named.filter(|name| !known.contains(name.as_str())).cloned().collect();
+    let is_own = |contract: &PublishedContract| contract.destination == subscription.destination;
+    let unknown = unpublished(profile, subscription, published);
 
-    (!known.is_empty() && !unknown.is_empty()).then(|| {
+    (published.iter().any(is_own) && !unknown.is_empty()).then(|| {
         format!(
             "contracts not published for {}: {}. Correct subscriptions.{}.contracts; \
              if another service produces them, publish its contracts in this database too",
@@ -97,4 +92,19 @@ pub(crate) fn unknown(
             subscription.consumer
         )
     })
+}
+
+/// The contracts of a subscription that are neither published for its destination nor mapped.
+pub(crate) fn unpublished(
+    profile: &Profile,
+    subscription: &Subscription,
+    published: &[PublishedContract],
+) -> Vec<String> {
+    let own = published.iter().filter(|contract| contract.destination == subscription.destination);
+    let known: BTreeSet<_> = own.map(|contract| contract.name.as_str()).collect();
+
+    let mapping = profile.mapping(subscription);
+    let named =
+        subscription.contracts.iter().filter(|name| mapping.contracts().all(|(id, _)| id != *name));
+    named.filter(|name| !known.contains(name.as_str())).cloned().collect()
 }

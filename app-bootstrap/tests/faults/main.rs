@@ -14,6 +14,7 @@ mod consumers;
 mod evidence;
 #[cfg(target_os = "linux")]
 mod full_disk;
+mod log;
 mod lost_commits;
 mod pause;
 mod postgres;

@@ -23,7 +23,7 @@ impl Finding {
             about: About::Subscription(name.to_owned()),
             stops: &[],
             text: format!(
-                "no process serves this subscription, so its stored records ({records}) are not delivered. Start its \
+                "no process serves this subscription, so its waiting records ({records}) are not delivered. Start its \
                  consumer or, if it was removed, run `countersign subscriptions retire {name}`, which discards them. If it \
                  was renamed, follow the runbook first"
             ),

@@ -288,7 +288,7 @@ impl HealthState {
                 stops: &[Role::Relay],
                 text: format!(
                     "the relay has not polled the outbox or recorded a delivery for over {} s; a request to PostgreSQL \
-                     or Kafka may be hanging. Check both for locks, overload and network problems",
+                     or the broker may be hanging. Check both for locks, overload and network problems",
                     SILENCE.as_secs()
                 ),
             };

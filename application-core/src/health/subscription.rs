@@ -78,7 +78,7 @@ impl SubscriptionHealth {
         } else {
             "the pause is pending: a process is finishing its requests, or runs release 0.1.5 or earlier and ignores it"
         };
-        let text = format!("{fact}. Unread records wait in Kafka, whose retention continues");
+        let text = format!("{fact}. Unread records wait at the broker, under its retention rules");
         (code::SUBSCRIPTION_PAUSED, text)
     }
 

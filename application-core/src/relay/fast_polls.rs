@@ -13,8 +13,9 @@ const FAST_FOR: Duration = Duration::from_mins(1);
 /// The interval is at least this many times an empty poll's excess over the fastest one.
 const SLOW_FACTOR: u32 = 5;
 
-#[derive(Default)]
-pub(crate) struct FastPolls {
+/// The recent events and polls of one queue.
+#[derive(Debug, Default)]
+pub struct FastPolls {
     last_event: Option<MonotonicInstant>,
     fastest: Option<Duration>,
     /// The durations of the last two empty polls.
@@ -23,17 +24,19 @@ pub(crate) struct FastPolls {
 }
 
 impl FastPolls {
-    pub(crate) fn record_event(&mut self, now: MonotonicInstant) {
+    /// Starts the fast minute again.
+    pub fn record_event(&mut self, now: MonotonicInstant) {
         self.last_event = Some(now);
     }
 
-    pub(crate) fn record_empty_poll(&mut self, took: Duration) {
+    /// Takes the duration of a poll that found nothing.
+    pub fn record_empty_poll(&mut self, took: Duration) {
         self.fastest = Some(self.fastest.map_or(took, |fastest| fastest.min(took)));
         self.latest = [took, self.latest[0]];
     }
 
     /// Forgets the fastest poll, because after a failover the database may have a higher latency.
-    pub(crate) fn record_failure(&mut self) {
+    pub fn record_failure(&mut self) {
         self.fastest = None;
     }
 
@@ -43,7 +46,7 @@ impl FastPolls {
     }
 
     /// The time between two polls. It is `idle` outside the fast minute, and never longer.
-    pub(crate) fn interval(&self, now: MonotonicInstant, idle: Duration) -> Duration {
+    pub fn interval(&self, now: MonotonicInstant, idle: Duration) -> Duration {
         if self.is_idle(now) {
             return idle;
         }

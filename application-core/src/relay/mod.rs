@@ -10,6 +10,7 @@ mod check;
 pub(crate) mod fast_polls;
 mod id;
 mod lane;
+mod log_producer;
 mod observe;
 pub mod ports;
 pub(crate) mod render;
@@ -17,6 +18,10 @@ mod worker;
 
 pub use cadence::Polling;
 pub use check::GIVE_UP_AFTER;
+#[doc(hidden)]
+pub use fast_polls::FastPolls;
+#[doc(hidden)]
+pub use log_producer::LogProducer;
 pub use observe::{Observation, Observer, Times};
 
 use crate::clock::{Clock, Timer};

@@ -123,6 +123,9 @@ impl<'r> Worker<'r> {
                 self.fetch().await;
             }
             let progressed = self.flush().await;
+            if self.relay.broker.publishes_on_settle() {
+                self.settle_all().await;
+            }
             if self.stopping && self.in_flight.is_empty() {
                 break;
             }
@@ -150,6 +153,14 @@ impl<'r> Worker<'r> {
         // The last renewal of a stopping worker releases its lanes.
         self.renew_at = None;
         self.renew().await;
+    }
+
+    /// Awaits the batches in flight and records them, so that the next fetch finds none.
+    async fn settle_all(&mut self) {
+        while let Some(outcome) = self.in_flight.next().await {
+            self.collect(outcome);
+        }
+        self.flush().await;
     }
 
     /// When the next cycle is due, if the cadence decides that.

@@ -5,6 +5,7 @@
 //! Words in capitals are placeholders.
 
 use super::snapshot::Snapshot;
+use crate::BrokerKind;
 use crate::health::About;
 use crate::operator::ports::status::ReportedFinding;
 use domain_core::severity::code;
@@ -33,7 +34,7 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         _ => format!("the {}", finding.about),
     };
 
-    let is_nats = is_about_jetstream(finding, snapshot);
+    let is_nats = snapshot.broker_of(finding.destination.as_deref()) == BrokerKind::JetStream;
     let topic = if is_nats { "stream" } else { "topic" };
 
     let fixed = match finding.code.as_str() {
@@ -126,11 +127,12 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
 
     let name = finding.subscription.as_deref().unwrap_or_default();
     let subscriptions = || step("subscriptions list", "shows its state, lag and reason");
+    let broker = snapshot.broker_of(finding.destination.as_deref());
     let preflight = || {
-        let purpose = if is_about_jetstream(finding, snapshot) {
-            "on a relay's host: checks PostgreSQL and NATS"
-        } else {
-            "on a relay's host: checks PostgreSQL and Kafka"
+        let purpose = match broker {
+            BrokerKind::JetStream => "on a relay's host: checks PostgreSQL and NATS",
+            BrokerKind::Kafka => "on a relay's host: checks PostgreSQL and Kafka",
+            BrokerKind::PostgreSql => "on a relay's host: checks PostgreSQL and the receivers",
         };
         step("preflight", purpose)
     };
@@ -143,7 +145,7 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
         code::DOWN => vec![preflight(), serve()],
         code::CITUS_UNGUARDED => vec![step("migrate", "as the schema's owner: installs the guard")],
         code::DESTINATION_MISSING if is_unserved(finding, snapshot) => vec![serve()],
-        code::DESTINATION_MISSING => {
+        code::DESTINATION_MISSING if broker != BrokerKind::PostgreSql => {
             restore_topic(finding, snapshot).unwrap_or_else(|| vec![preflight()])
         }
         code::TROUBLE | code::CONTRACT_FAILING => vec![
@@ -160,8 +162,8 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
                 format_args!("outbox verify {only}"),
                 "finds older events that the topic lacks",
             );
-            let verify = finding.destination.is_some().then_some(verify);
-            [list, repair].into_iter().chain(verify).collect()
+            let has_topic = finding.destination.is_some() && broker != BrokerKind::PostgreSql;
+            [list, repair].into_iter().chain(has_topic.then_some(verify)).collect()
         }
         code::UNEXPLAINED_RECORDS => vec![
             step(
@@ -247,21 +249,6 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
 fn is_unserved(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
     let destination = finding.destination.as_deref();
     snapshot.knows_relays && destination.is_some_and(|name| snapshot.relays_of(name).count() == 0)
-}
-
-/// Whether the finding's destination is a JetStream stream or, if it names none, every destination
-/// is.
-fn is_about_jetstream(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
-    let named = finding.destination.as_ref();
-    let mut affected = snapshot
-        .deployment
-        .inventory
-        .destinations
-        .iter()
-        .filter(|destination| named.is_none_or(|name| *name == destination.name))
-        .peekable();
-    affected.peek().is_some()
-        && affected.all(|destination| StreamSubject::parse(&destination.topic).is_some())
 }
 
 /// The steps to create a missing topic.

@@ -4,6 +4,7 @@
 
 use super::advice::{self, Step};
 use super::snapshot::Snapshot;
+use crate::BrokerKind;
 use crate::health::{About, Finding, SubscriptionHealth, progress, routes};
 use crate::jobs::{backlog, reconciliation};
 use crate::operator::ports::SubscriptionStatus;
@@ -211,10 +212,11 @@ fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Ve
 }
 
 /// Whether any relay reconciles the destination.
-/// `countersign dev` and relays of earlier releases do not.
+/// Relays of earlier releases do not, and `countersign dev` does so only for a log.
 fn is_reconciled(destination: &str, snapshot: &Snapshot) -> bool {
+    let is_log = snapshot.broker_of(Some(destination)) == BrokerKind::PostgreSql;
     let mut relays = snapshot.relays_of(destination);
-    relays.any(|relay| relay.cluster_id.is_some() && relay.version.is_some())
+    relays.any(|relay| (is_log || relay.cluster_id.is_some()) && relay.version.is_some())
 }
 
 /// Derives a finding from a subscription's stored state, which is the only way that Rust consumers

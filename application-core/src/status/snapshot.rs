@@ -1,5 +1,6 @@
 //! Reads everything that the status is derived from.
 
+use crate::BrokerKind;
 use crate::health::{Finding, SubscriptionHealth};
 use crate::operator::Operators;
 use crate::operator::ports::reconciliation::Account;
@@ -105,6 +106,24 @@ impl Snapshot {
             .relays
             .iter()
             .filter(move |relay| relay.destinations.iter().any(|entry| entry == destination))
+    }
+
+    /// The broker of a destination or, without one, the broker that all destinations share.
+    /// It is Kafka if that is unknown.
+    #[doc(hidden)]
+    pub fn broker_of(&self, destination: Option<&str>) -> BrokerKind {
+        let mut brokers = self
+            .deployment
+            .inventory
+            .destinations
+            .iter()
+            .filter(|published| destination.is_none_or(|name| name == published.name))
+            .map(|published| BrokerKind::of_topic(&published.topic));
+
+        match brokers.next() {
+            Some(first) if brokers.all(|broker| broker == first) => first,
+            _ => BrokerKind::Kafka,
+        }
     }
 
     /// Whether an operator has paused a destination, or the whole outbox.

@@ -56,7 +56,7 @@ tests:
           - exp_labels: {severity: page, code: DOWN}
             exp_annotations:
               summary: No Countersign relay is running or reachable by Prometheus
-              impact: Without a relay, no events are published to Kafka. They wait in PostgreSQL and none is lost.
+              impact: Without a relay, no events are published. They wait in PostgreSQL and none is lost.
               runbook: runbooks/DOWN.md
 
   - name: an outage, an old backlog, a failed event and a forgotten pause each fire
@@ -76,7 +76,7 @@ tests:
           - exp_labels: {severity: page, code: BROKER_UNAVAILABLE}
             exp_annotations:
               summary: 'Event delivery is stalled or degraded: BROKER_UNAVAILABLE for 2m 0s'
-              impact: Publishing to Kafka or a subscription is delayed. The runbook says whether it recovers automatically.
+              impact: Publishing or a subscription is delayed. The runbook says whether it recovers automatically.
               runbook: runbooks/BROKER_UNAVAILABLE.md
       - eval_time: 2m
         alertname: CountersignBacklog
@@ -138,7 +138,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, code: INDETERMINATE, messaging_destination_name: shop-events}
             exp_annotations:
-              summary: Sends to shop-events repeatedly end without a result from Kafka and are retried
+              summary: Sends to shop-events repeatedly end without a result from the broker and are retried
               impact: The topic may contain duplicates. Consumers that do not deduplicate may process an event twice.
               runbook: runbooks/INDETERMINATE.md
       - eval_time: 20m
@@ -163,7 +163,7 @@ tests:
           - exp_labels: {severity: page, code: DOWN, job: bank}
             exp_annotations:
               summary: No Countersign relay is running or reachable by Prometheus
-              impact: Without a relay, no events are published to Kafka. They wait in PostgreSQL and none is lost.
+              impact: Without a relay, no events are published. They wait in PostgreSQL and none is lost.
               runbook: runbooks/DOWN.md
       - eval_time: 4m
         alertname: CountersignStandsStill
@@ -171,7 +171,7 @@ tests:
           - exp_labels: {severity: page, code: STORE_AWAY, job: shop}
             exp_annotations:
               summary: 'Event delivery is stalled or degraded: STORE_AWAY for 3m 0s'
-              impact: Publishing to Kafka or a subscription is delayed. The runbook says whether it recovers automatically.
+              impact: Publishing or a subscription is delayed. The runbook says whether it recovers automatically.
               runbook: runbooks/STORE_AWAY.md
 
   - name: sustained lag is summed over processes, and a burst is ignored
@@ -210,7 +210,7 @@ tests:
           - exp_labels: {severity: page, code: HANDOVER_WAITS}
             exp_annotations:
               summary: 'Event delivery is stalled or degraded: HANDOVER_WAITS for 3m 0s'
-              impact: Publishing to Kafka or a subscription is delayed. The runbook says whether it recovers automatically.
+              impact: Publishing or a subscription is delayed. The runbook says whether it recovers automatically.
               runbook: runbooks/HANDOVER_WAITS.md
 
   - name: a discrepancy pages at once, and only once
@@ -300,7 +300,7 @@ tests:
           - exp_labels: {severity: page, code: DELIVERY_STALLED}
             exp_annotations:
               summary: 'Event delivery is stalled or degraded: DELIVERY_STALLED for 3m 0s'
-              impact: Publishing to Kafka or a subscription is delayed. The runbook says whether it recovers automatically.
+              impact: Publishing or a subscription is delayed. The runbook says whether it recovers automatically.
               runbook: runbooks/DELIVERY_STALLED.md
       - eval_time: 1m
         alertname: CountersignJobStalled

@@ -13,7 +13,7 @@ groups:
         labels: {severity: page, code: DOWN}
         annotations:
           summary: No Countersign relay is running or reachable by Prometheus
-          impact: Without a relay, no events are published to Kafka. They wait in PostgreSQL and none is lost.
+          impact: Without a relay, no events are published. They wait in PostgreSQL and none is lost.
           runbook: runbooks/DOWN.md
 
       # Every code that pages and has no rule of its own. The threshold ignores leader elections and short outages.
@@ -22,7 +22,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: 'Event delivery is stalled or degraded: {{ $labels.code }} for {{ $value | humanizeDuration }}'
-          impact: Publishing to Kafka or a subscription is delayed. The runbook says whether it recovers automatically.
+          impact: Publishing or a subscription is delayed. The runbook says whether it recovers automatically.
           runbook: 'runbooks/{{ $labels.code }}.md'
 
       # BACKLOG_AGE pages only if a pending event is old. An old failed event is covered by CountersignTrouble.
@@ -121,7 +121,7 @@ groups:
         for: 10m
         labels: {severity: ticket, code: INDETERMINATE}
         annotations:
-          summary: 'Sends to {{ $labels.messaging_destination_name }} repeatedly end without a result from Kafka and are retried'
+          summary: 'Sends to {{ $labels.messaging_destination_name }} repeatedly end without a result from the broker and are retried'
           impact: The topic may contain duplicates. Consumers that do not deduplicate may process an event twice.
           runbook: runbooks/INDETERMINATE.md
 

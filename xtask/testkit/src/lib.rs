@@ -19,6 +19,7 @@ pub mod misbehaviour;
 pub mod nats;
 #[cfg(feature = "plant")]
 pub mod plant;
+pub mod pooler;
 pub mod ports;
 pub mod postgres;
 pub mod report;

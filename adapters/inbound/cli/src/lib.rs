@@ -32,6 +32,8 @@ pub use exit::Exit;
 pub use health::describe;
 #[doc(hidden)]
 pub use history::reconciliation::Reconciliation;
+#[doc(hidden)]
+pub use init::InitOptions;
 pub use init::init;
 #[doc(hidden)]
 pub use library_operator_api::shell::quoted as shell_word;

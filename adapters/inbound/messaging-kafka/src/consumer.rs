@@ -9,7 +9,6 @@ use contracts::Subscription;
 use domain_core::inbox::schedule::Policy;
 use library_consumer::member::Member;
 use library_consumer::memory::Running;
-use library_consumer::mode::ByKey;
 use library_consumer::{ConfigurationError, ConsumerError, ConsumerStatus, Start};
 use library_kafka::{Options, Security};
 use std::sync::Arc;
@@ -59,8 +58,7 @@ impl KafkaConsumer {
     #[doc(hidden)]
     #[must_use]
     pub fn by_key(mut self, policy: Policy, retries: Arc<dyn RetryStore>) -> Self {
-        self.kafka.member.status.deliver_by_key(policy.attempt_timeout);
-        self.kafka.member.by_key = Some(ByKey { policy, retries });
+        self.kafka.member.deliver_by_key(policy, retries);
         self
     }
 

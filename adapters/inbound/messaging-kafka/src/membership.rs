@@ -12,7 +12,7 @@ use crate::message::Origin;
 use crate::prefetch::{Context, Prefetcher};
 use application_core::inbox::ports::AssignedPartition;
 use application_core::watchdog::Liveness;
-use library_consumer::checkpoints::{Checkpoints, checkpointed_stamp, origin_of};
+use library_consumer::checkpoints::{checkpointed_stamp, origin_of};
 use library_consumer::partition::Worker;
 use library_consumer::shared::Shared;
 use library_consumer::sync::lock;
@@ -37,9 +37,6 @@ const OFFSET_FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// last ones.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(15);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The grace period after a checkpoint conflict, when the inbox rejects everything except results
-/// of requests in flight.
-const CONFLICT_GRACE: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) type Client = BaseConsumer<Membership>;
@@ -121,12 +118,7 @@ impl Membership {
         drop(workers);
 
         let checkpoints = self.shared.checkpoints.as_ref();
-        let grace = match (lost, checkpoints.is_some_and(Checkpoints::has_conflict)) {
-            (true, _) => Duration::ZERO,
-            (false, true) => self.shared.drain_timeout.min(CONFLICT_GRACE),
-            (false, false) => self.shared.drain_timeout,
-        };
-
+        let grace = if lost { Duration::ZERO } else { self.shared.grace_period() };
         let until = Instant::now() + grace;
         let revoked: Vec<_> =
             revoked.into_iter().map(|(partition, worker)| (partition, worker.stop())).collect();

@@ -1,6 +1,8 @@
 //! The deployment's name and broker from the profile, for the console and the status route.
 
+use application_core::operator::ports::development::DevelopmentView;
 use axum::{Extension, Router};
+use std::sync::Arc;
 
 /// A deployment's name and its kind of broker.
 #[doc(hidden)]
@@ -9,18 +11,27 @@ pub struct Installation {
     pub(crate) environment: Option<String>,
     /// The subject of a sentence, such as `Kafka`.
     pub(crate) broker: &'static str,
+    /// Set for the console of `countersign dev`.
+    pub(crate) development: Option<Arc<dyn DevelopmentView>>,
 }
 
 impl Installation {
     /// `environment` is a name such as `staging`. Anyone who can reach the sign-in page sees it.
     pub fn new(environment: Option<&str>, broker: &'static str) -> Self {
-        Self { environment: environment.map(str::to_owned), broker }
+        Self { environment: environment.map(str::to_owned), broker, development: None }
     }
 
     /// Replaces the broker's name.
     #[must_use]
     pub fn with_broker(self, broker: &'static str) -> Self {
         Self { broker, ..self }
+    }
+
+    /// While the database is marked for development, the console asks for no tickets and shows
+    /// payloads without an audit entry. The API does not change.
+    #[must_use]
+    pub fn for_development(self, view: Arc<dyn DevelopmentView>) -> Self {
+        Self { development: Some(view), ..self }
     }
 
     /// Makes the installation available to these routes.

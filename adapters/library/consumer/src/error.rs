@@ -19,7 +19,7 @@ pub enum ConsumerError {
         "the consumer stopped: its database rejected a request and must be repaired before a restart"
     )]
     Store(#[source] StoreError),
-    /// The Kafka client failed fatally.
-    #[error("the Kafka consumer stopped: {0}")]
+    /// The Kafka client failed fatally, or a partition's task panicked.
+    #[error("the consumer stopped: {0}")]
     Client(String),
 }

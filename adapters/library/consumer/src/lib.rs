@@ -5,7 +5,8 @@
 //! reports its lag (`monitor`). The source fills a buffer for each partition that it owns, within
 //! the process's budget (`memory`). Each partition has its own task (`partition`), which takes
 //! records from that buffer (`feed`), so a slow partition blocks no other. Finished offsets are
-//! saved in the database before the source commits them (`checkpoints`).
+//! saved in the database before the source commits them (`checkpoints`). Kafka is one source, in
+//! its own crate. The other is a log in PostgreSQL (`event_log`).
 //!
 //! Invariant: a partition's offset passes a record only after that record was applied, recognised
 //! as a duplicate, stored or acknowledged by the dead-letter topic, and only while the partition is
@@ -25,6 +26,8 @@ mod cleanup;
 mod delivery_counts;
 mod deprecated;
 mod error;
+#[doc(hidden)]
+pub mod event_log;
 mod feed;
 mod filter;
 mod log;

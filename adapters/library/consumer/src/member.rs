@@ -5,10 +5,13 @@ use crate::mode::ByKey;
 use crate::start::Start;
 use crate::status::ConsumerStatus;
 use application_core::inbox::consume::Observer;
-use application_core::inbox::ports::{CheckpointStore, Consumer, Inbox, Replay, TopicStore};
+use application_core::inbox::ports::{
+    CheckpointStore, Consumer, Inbox, Replay, RetryStore, TopicStore,
+};
 use application_core::inbox::replay::Plan;
 use contracts::Subscription;
 use domain_core::inbox::Tries;
+use domain_core::inbox::schedule::Policy;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -65,6 +68,12 @@ impl Member {
             start: Start::Earliest,
             replay: None,
         }
+    }
+
+    /// Delivers keys in parallel, with durable retries, instead of applying batches.
+    pub fn deliver_by_key(&mut self, policy: Policy, retries: Arc<dyn RetryStore>) {
+        self.status.deliver_by_key(policy.attempt_timeout);
+        self.by_key = Some(ByKey { policy, retries });
     }
 
     /// A member of a replay's own group. It needs the replay's inbox and plan before it consumes.

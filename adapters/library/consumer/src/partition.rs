@@ -94,6 +94,11 @@ impl Worker {
         self.task.abort();
     }
 
+    /// Cancels the work in flight later, also after [`Self::stop`].
+    pub(crate) fn abort_handle(&self) -> AbortHandle {
+        self.task.clone()
+    }
+
     pub fn stop(self) -> Stopping {
         let Self { stop, ended, task } = self;
         drop(stop);

@@ -12,7 +12,7 @@ use crate::source::{SourceError, TopicSource};
 use crate::start::Start;
 use application_core::inbox::ports::{CheckpointStore, IGNORES_ID_HEADER, StartState};
 use application_core::store::StoreError;
-use domain_core::topic::{OffsetStamp, TopicIdentity};
+use domain_core::topic::{LogTopic, OffsetStamp, TopicIdentity};
 
 const ID_HEADER_CHANGED: &str = "the subscription's `id-header` cannot change back from \"ignore\", because records would \
                                  get the ids of earlier ones; restore it, or use a new subscription name";
@@ -88,7 +88,9 @@ pub(crate) async fn pin_id_rule(member: &Member, is_used: bool) -> Result<(), St
 /// Refuses to wrap the records of a union once the subscription has unwrapped them.
 pub(crate) async fn pin_union_format(member: &Member) -> Result<(), StoreError> {
     let unwraps = member.subscription.unwraps_unions();
-    if let Some(store) = store_of(&*member.inbox)
+    // A log has only envelopes, whatever the subscription reads from Kafka.
+    if LogTopic::parse(&member.topic).is_none()
+        && let Some(store) = store_of(&*member.inbox)
         && store.pin_union_format(unwraps).await?
         && !unwraps
     {

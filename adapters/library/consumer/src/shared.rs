@@ -32,6 +32,9 @@ const SAVE_INTERVAL: Duration = Duration::from_millis(250);
 const FORGET_INTERVAL: Duration = Duration::from_secs(10);
 /// How often, at most, an idle member verifies that the database still has its checkpoints.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(2);
+/// The grace period after a checkpoint conflict, when the inbox rejects everything except results
+/// of requests in flight.
+const CONFLICT_GRACE: Duration = Duration::from_secs(1);
 /// How many batched partitions retry released records at once.
 const CONCURRENT_RELEASES: usize = 4;
 
@@ -52,7 +55,7 @@ pub struct Shared {
     /// The most records that are applied in one transaction.
     pub(crate) batch_records: usize,
     /// How long a stopping partition may take to finish its work in flight.
-    pub drain_timeout: Duration,
+    drain_timeout: Duration,
     pub consume: Arc<Consume>,
     pub subscription: Arc<Subscription>,
     pub status: Arc<ConsumerStatus>,
@@ -119,6 +122,15 @@ impl Shared {
 
     pub fn ownership(&self) -> MutexGuard<'_, Ownership> {
         lock(&self.ownership)
+    }
+
+    /// How long a partition that stops now may take to finish its work in flight.
+    pub fn grace_period(&self) -> Duration {
+        if self.checkpoints.as_ref().is_some_and(Checkpoints::has_conflict) {
+            self.drain_timeout.min(CONFLICT_GRACE)
+        } else {
+            self.drain_timeout
+        }
     }
 
     /// Whether this member may filter a record out, judging only by its header.

@@ -23,6 +23,13 @@ pub trait Client: Send + Sync {
     /// MUST return [`CallError::Refused`] for a problem response, and an error for which
     /// [`CallError::is_unknown`] holds if the request may have been executed.
     async fn send(&self, request: Request<'_>) -> Result<Value, CallError>;
+
+    /// Whether both the profile and the database are for development, so that a command may omit
+    /// its reference, reason and approval.
+    #[doc(hidden)]
+    async fn is_development(&self) -> bool {
+        false
+    }
 }
 
 /// A request. Its path starts with [`crate::BASE`] and may have a query string.

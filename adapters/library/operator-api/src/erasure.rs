@@ -97,7 +97,8 @@ pub struct Erasure {
     pub erased: ErasureCounts,
     /// The number of topic records that remain in Kafka.
     pub offsets: u64,
-    /// Other places that may still have the data, each with what to do. Set when it is `DONE`.
+    /// Other places that may still have the data, each with what to do, once it is `DONE`. From the preview on, it also
+    /// names each subscription of a log in PostgreSQL that loses unread events.
     pub remaining: Vec<String>,
 }
 
@@ -119,7 +120,7 @@ pub struct ErasureMatch {
 pub struct ErasureCounts {
     /// Events, without those under a legal hold.
     pub events: u64,
-    /// Those of `events` that are pending, parked or failed, and will never be delivered.
+    /// Those of `events` that are pending, parked, failed or unread in a log, and will never be delivered.
     pub undelivered: u64,
     /// Events that are kept because of a legal hold.
     pub legal_holds: u64,

@@ -229,6 +229,9 @@ pub struct Timeline {
     /// Whether the event has a legal hold. Absent if the store cannot tell.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub legal_hold: Option<bool>,
+    /// Whether the event was last published to its destination's log in PostgreSQL, as `countersign dev` does.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub in_log: bool,
     /// The event's state at each subscription. Empty if the caller may not see subscriptions.
     pub subscriptions: Vec<SubscriptionDelivery>,
     /// The append, delivery attempts, failures, operator actions and subscription outcomes, oldest first. A subscription's
@@ -483,6 +486,7 @@ impl EventTimeline {
             aggregate_id: aggregate_id.to_owned(),
             correlation_id: notes.correlation_id,
             legal_hold: notes.legal_hold,
+            in_log: notes.in_log,
             subscriptions,
             timeline: steps.into_iter().map(|(_, step)| step).collect(),
         };

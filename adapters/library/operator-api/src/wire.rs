@@ -104,8 +104,8 @@ requests! {
         /// The consumer's name.
         #[schema(pattern = "^[A-Za-z0-9][A-Za-z0-9._:-]{0,127}$")]
         consumer: String,
-        /// The consumer's topic, or its dead-letter topic.
-        #[schema(pattern = "^[A-Za-z0-9._-]{1,249}$")]
+        /// The consumer's topic, or its dead-letter topic. A destination's log in PostgreSQL is `@DESTINATION`.
+        #[schema(pattern = "^@?[A-Za-z0-9._-]{1,249}$")]
         topic: String,
         /// Only records written at or after this time.
         #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -192,7 +192,7 @@ BEGIN
     WHEN bound.topic <> wanted.topic
      AND EXISTS (SELECT FROM outbox_worker WHERE lease_until > clock_timestamp() AND can_serve(destinations, bound.destination)) THEN
         format('relays are running that send to topic %s; stop them first', bound.topic)
-    ELSE schedule_obstacle(bound, wanted)
+    ELSE coalesce(broker_obstacle(bound, wanted), schedule_obstacle(bound, wanted))
     END;
 END $$;
 
@@ -266,6 +266,10 @@ BEGIN
     INSERT INTO outbox_lane (lane, destination, binding_revision, partition)
     SELECT wanted.first_lane + number, destination, wanted.binding_revision, number FROM generate_series(0, partitions - 1) AS number
      WHERE wanted.binding_revision IS DISTINCT FROM bound.binding_revision;
+
+    IF is_log(bound.topic) THEN
+        PERFORM leave_log(destination);
+    END IF;
     RETURN wanted.binding_revision;
 END $$;
 

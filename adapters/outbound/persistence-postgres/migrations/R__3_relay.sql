@@ -136,8 +136,9 @@ END $$;
 
 -- Inserts batch rows, ignoring duplicates, and dequeues the acknowledged events of settled batches. A batch without an
 -- OPENED row was opened before a failover or restore; its positions may belong to other events by now, so it is stored
--- as LATE and dequeues nothing. The double negation forces a hashed subplan. OFFSET 0 prevents one: a plan that was
--- cached while there were few batches would read all of them on every call.
+-- as LATE and dequeues nothing. If PostgreSQL is the broker, settling a batch is what publishes it, so a LATE one lists no
+-- event. The double negation forces a hashed subplan. OFFSET 0 prevents one: a plan that was cached while there were few
+-- batches would read all of them on every call.
 CREATE OR REPLACE FUNCTION write_batches(worker_token bytea, batches json, settled bigint[]) RETURNS void LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -151,7 +152,8 @@ BEGIN
     ), judged AS MATERIALIZED (
         SELECT *, phase = 'SETTLED' AND (
                       EXISTS (SELECT FROM countersign.outbox_window o WHERE o.window_id = given.window_id AND o.phase = 'OPENED' OFFSET 0)
-                      OR EXISTS (SELECT FROM given o WHERE o.window_id = given.window_id AND o.phase = 'OPENED')) AS settles
+                      OR EXISTS (SELECT FROM given o WHERE o.window_id = given.window_id AND o.phase = 'OPENED')) AS settles,
+               (producer = 'postgresql' AND events > 0) IS TRUE AS is_for_log
           FROM given
     ), worker AS MATERIALIZED (
         -- The running total of events that this worker has sent, for the throughput chart.
@@ -162,7 +164,11 @@ BEGIN
         INSERT INTO countersign.outbox_window (window_id, phase, lane, first_position, last_position, positions,
                                                offsets, producer, certainty, failure_class, reason, worker, sent)
         SELECT window_id, CASE WHEN phase = 'SETTLED' AND NOT settles THEN 'LATE' ELSE phase END,
-               lane, first, last, positions, offsets, producer, certainty, class, reason, worker.number,
+               lane, first, last,
+               CASE WHEN is_for_log AND NOT settles THEN '' ELSE positions END,
+               CASE WHEN NOT is_for_log THEN offsets
+                    WHEN settles THEN countersign.log_batch(window_id, lane, positions) ELSE '' END,
+               producer, certainty, class, reason, worker.number,
                CASE WHEN settles AND events > 0
                     THEN worker.sent + sum(events) FILTER (WHERE settles) OVER (ROWS UNBOUNDED PRECEDING) END
           FROM judged LEFT JOIN worker ON true

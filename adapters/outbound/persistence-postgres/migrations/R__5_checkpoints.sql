@@ -77,6 +77,11 @@ DECLARE
     resumed     bigint := commit_offset;
     action      text;
 BEGIN
+    -- The caller holds the log's lease, so no other process delivers the subscription's stored records.
+    IF is_log(topic_name) THEN
+        PERFORM take_over_subscription(consumer, topic_name);
+    END IF;
+
     SELECT * INTO saved FROM inbox_partition WHERE (consumer_id, topic, partition) = (consumer, topic_name, part);
     IF saved.truncated THEN
         RETURN saved.next_offset;
@@ -98,6 +103,9 @@ BEGIN
 
     IF commit_offset IS NULL AND is_added THEN
         resumed := 0;
+    -- A log has no commits.
+    ELSIF is_log(topic_name) THEN
+        resumed := saved.next_offset;
     ELSIF commit_offset IS NULL THEN
         -- Without a topic id, a missing commit may mean a recreated topic. A renamed group reads the log again, unless
         -- that would deliver the records before the subscription's start.
@@ -219,7 +227,8 @@ AS $$
         SELECT u.topic, max(u.since) AS since, min(u.place) AS place,
                s.moved_tick IS NOT NULL AND s.moved_tick >= coalesce(max(u.since), 0) AS is_read
           FROM used u LEFT JOIN inbox_subscription s ON s.consumer_id = consumer AND s.topic = u.topic
-         WHERE u.topic <> topic_name AND (s.topic IS NOT NULL OR u.missed)
+         -- `leave_log` has finished a move from a log.
+         WHERE u.topic <> topic_name AND NOT is_log(u.topic) AND (s.topic IS NOT NULL OR u.missed)
          GROUP BY u.topic, s.moved_tick
     )
     SELECT p.topic, p.is_read FROM previous p
@@ -228,15 +237,12 @@ AS $$
      ORDER BY p.place, p.since
 $$;
 
--- Records that a consumer has finished `old_topic`, and transfers its stored records to `new_topic`. They get negative
--- offsets, as after a recreation, and `came` keeps them ahead of the later records of their keys.
+-- Records that a consumer has finished `old_topic` and continues with `new_topic`.
 CREATE OR REPLACE FUNCTION complete_topic_move(consumer text, old_topic text, new_topic text, group_name text)
     RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    source      inbox_subscription;
-    transferred bigint;
-    cancelled   text[];
+    source inbox_subscription;
 BEGIN
     SELECT * INTO source FROM inbox_subscription WHERE (consumer_id, topic) = (consumer, old_topic) FOR NO KEY UPDATE;
     IF NOT FOUND THEN
@@ -250,9 +256,26 @@ BEGIN
     UPDATE inbox_subscription SET moved_to = NULL, moved_at = NULL, moved_tick = NULL
      WHERE (consumer_id, topic) = (consumer, new_topic) AND moved_at IS NOT NULL AND source.moved_to IS DISTINCT FROM new_topic;
 
+    PERFORM leave_topic(consumer, old_topic, new_topic);
+END $$;
+
+-- Transfers a consumer's stored records from `old_topic` to `new_topic`, and cancels its replays. The records get negative
+-- offsets, as after a recreation, and `came` keeps them ahead of the later records of their keys.
+CREATE OR REPLACE FUNCTION leave_topic(consumer text, old_topic text, new_topic text)
+    RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    -- A log has only partition 0.
+    last_part   integer := CASE WHEN is_log(new_topic) THEN 0 END;
+    source      inbox_subscription;
+    transferred bigint;
+    cancelled   text[];
+BEGIN
+    SELECT * INTO source FROM inbox_subscription WHERE (consumer_id, topic) = (consumer, old_topic) FOR NO KEY UPDATE;
+
     UPDATE inbox_hold
-       SET topic = new_topic, record_offset = -came,
-           scope = CASE WHEN record_key IS NULL THEN convert_to(partition || '/' || -came, 'UTF8') ELSE scope END,
+       SET topic = new_topic, partition = least(partition, last_part), record_offset = -came,
+           scope = CASE WHEN record_key IS NULL THEN convert_to(least(partition, last_part) || '/' || -came, 'UTF8') ELSE scope END,
            original_topic = coalesce(original_topic, old_topic),
            original_cluster_id = CASE WHEN original_offset IS NULL THEN source.cluster_id ELSE original_cluster_id END,
            original_topic_id = CASE WHEN original_offset IS NULL THEN source.topic_id ELSE original_topic_id END,

@@ -37,12 +37,18 @@ $$;
 CREATE OR REPLACE FUNCTION unjoined_groups() RETURNS SETOF text LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$ SELECT group_id FROM inbox_group WHERE rank IS NULL AND highest_rank IS NOT NULL $$;
 
+-- Whether a subscription's group is one in Kafka. A subscription that has moved from a log has none until it runs again.
+CREATE OR REPLACE FUNCTION is_kafka_group(topic text, group_id text) RETURNS boolean LANGUAGE sql IMMUTABLE
+    RETURN NOT is_log(topic) AND group_id <> '';
+
 -- The groups to inspect before anything is published or a rank is taken: those with a rival, the unjoined ones, and the
 -- configured and recorded ones that this instance has not inspected yet.
 CREATE OR REPLACE FUNCTION unchecked_groups(configured text[]) RETURNS SETOF text
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
-    SELECT name FROM unnest(configured || ARRAY(SELECT group_id FROM inbox_subscription)) AS known, own_group(known) AS name
+    SELECT name
+      FROM unnest(configured || ARRAY(SELECT group_id FROM inbox_subscription WHERE is_kafka_group(topic, group_id))) AS known,
+           own_group(known) AS name
      WHERE NOT EXISTS (SELECT FROM inbox_group WHERE group_id = name COLLATE "C" AND instance = database_instance())
      UNION
     SELECT group_id FROM inbox_group WHERE refused_since IS NOT NULL
@@ -203,8 +209,12 @@ BEGIN
     UPDATE outbox_handover
        SET groups = ARRAY(SELECT CASE WHEN name IN (SELECT group_id FROM inbox_subscription) THEN own_group(name) ELSE name END
                             FROM unnest(groups) AS name);
-    UPDATE inbox_subscription SET group_id = own_group(group_id);
-    UPDATE inbox_partition SET group_id = own_group(group_id);
+    UPDATE inbox_subscription SET group_id = own_group(group_id) WHERE is_kafka_group(topic, group_id);
+    UPDATE inbox_partition SET group_id = own_group(group_id) WHERE is_kafka_group(topic, group_id);
+
+    -- The logs' unread events are the original's to deliver. `serve` need not pause their subscriptions a second time.
+    PERFORM pause_log_readers('{}', 'the outbox was detached');
+    DELETE FROM outbox_served_instance WHERE instance <> database_instance();
 
     RETURN json_build_object('formerStoreId', left(former::text, 8), 'storeId', (SELECT left(store_id::text, 8) FROM outbox_gate),
                              'heldEvents', held, 'suspendedSchedules', future, 'pausedBulkActions', bulks);

@@ -38,6 +38,7 @@ DECLARE
     by_runner boolean := coalesce(current_setting('countersign.cutover', true) = active::text, false);
     switches  boolean := (new.epoch, new.authority) <> (old.epoch, old.authority);
     unfreezes boolean := old.admission = 'FROZEN' AND new.admission = 'OPEN';
+    logged    text := (SELECT min(destination) FROM outbox_destination WHERE is_log(topic) AND NOT is_retired(destination));
 BEGIN
     IF active IS NOT NULL AND NOT by_runner THEN
         IF switches THEN
@@ -52,6 +53,12 @@ BEGIN
     -- Only this cutover stops the connector first, and proves or backfills its events.
     IF switches AND cdc_is_active() AND NOT (by_runner AND (SELECT kind = 'to-polling' FROM cutover WHERE id = active)) THEN
         RAISE EXCEPTION 'a managed CDC connector is the publisher; switch with `countersign cutover plan --to polling`'
+            USING ERRCODE = 'CS010';
+    END IF;
+
+    -- Another publisher would take the events of every destination.
+    IF switches AND new.authority <> 'POLLING_V2' AND logged IS NOT NULL THEN
+        RAISE EXCEPTION 'only the relay can publish to PostgreSQL, which is the broker of %; move that destination to Kafka first', logged
             USING ERRCODE = 'CS010';
     END IF;
 

@@ -180,24 +180,44 @@ BEGIN
                         WHERE e.event_id = columns ->> (mapping #>> '{id,column}'));
 END $$;
 
+-- Adds the events that the subscriptions of logs lose to a job's counts, and returns their positions.
+CREATE OR REPLACE FUNCTION count_awaited(INOUT awaited jsonb, candidates bigint[], OUT positions bigint[])
+    LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+AS $$
+BEGIN
+    WITH lost AS MATERIALIZED (
+        SELECT * FROM awaited_events(candidates) AS a
+         WHERE NOT EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = a.event_position)
+    )
+    SELECT add_counts(awaited, (SELECT jsonb_object_agg(consumer, count)
+                                  FROM (SELECT consumer, count(*) FROM lost GROUP BY consumer) AS counts)),
+           ARRAY(SELECT DISTINCT event_position FROM lost)
+      INTO awaited, positions;
+END $$;
+
 -- Counts one page of a job's events, and its stored records after the last.
 CREATE OR REPLACE FUNCTION count_erasure(INOUT job outbox_erasure) LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
     page record;
+    lost record;
 BEGIN
     job.next_position := coalesce(job.next_position, 9223372036854775807);
     page := erasure_page(job);
+    lost := count_awaited(job.awaited, page.positions);
+    job.awaited := lost.awaited;
+
     WITH event AS MATERIALIZED (
-        SELECT concat_ws(' ', coalesce(s.head::json ->> 'tenantId', 'system'), s.head::json #>> '{aggregate,type}') AS name, s.state,
+        SELECT concat_ws(' ', coalesce(s.head::json ->> 'tenantId', 'system'), s.head::json #>> '{aggregate,type}') AS name,
+               s.state IN ('READY', 'EXHAUSTED', 'HOLD') OR s.position = ANY (lost.positions) AS undelivered,
                EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = s.position) AS kept
           FROM outbox_status s WHERE s.position = ANY (page.positions)
          UNION ALL
-        SELECT tenant_scope || ' ' || aggregate_type, 'READY', false FROM erasure_schedules(job) WHERE page.next IS NULL
+        SELECT tenant_scope || ' ' || aggregate_type, true, false FROM erasure_schedules(job) WHERE page.next IS NULL
     )
     SELECT add_counts(job.preview, jsonb_build_object(
                'events', count(*) FILTER (WHERE NOT kept), 'legalHolds', count(*) FILTER (WHERE kept),
-               'undelivered', count(*) FILTER (WHERE NOT kept AND state IN ('READY', 'EXHAUSTED', 'HOLD')))),
+               'undelivered', count(*) FILTER (WHERE NOT kept AND undelivered))),
            add_counts(job.matches, (SELECT jsonb_object_agg(name, count) FROM (SELECT name, count(*) FROM event GROUP BY name) AS groups))
       INTO job.preview, job.matches FROM event;
 
@@ -205,6 +225,10 @@ BEGIN
     IF page.next IS NULL THEN
         job.preview := job.preview || jsonb_build_object('heldRecords', (SELECT count(*) FROM erasure_records(job)));
         job.state := 'PREVIEWED';
+
+        -- The erasure counts again when it deletes.
+        job.remaining := awaited_notes(job.awaited);
+        job.awaited := '{}';
     END IF;
 END $$;
 
@@ -218,12 +242,16 @@ DECLARE
     gone      bigint[];
     keys      text[];
     pending   bigint;
+    lost      record;
 BEGIN
     IF page.positions <> '{}' THEN
         PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
         SELECT max(position) INTO in_flight FROM outbox_status s
          WHERE position = ANY (page.positions) AND in_flight_until IS NOT NULL
            AND NOT EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = s.position);
+
+        lost := count_awaited(job.awaited, ARRAY(SELECT one FROM unnest(page.positions) AS one WHERE one > coalesce(in_flight, 0)));
+        job.awaited := lost.awaited;
 
         WITH event AS MATERIALIZED (
             SELECT s.*, s.head::json AS header, EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = s.position) AS kept
@@ -246,7 +274,8 @@ BEGIN
         SELECT array_agg(position) FILTER (WHERE NOT kept), job.offsets + (SELECT count(*) FROM published),
                add_counts(job.erased, jsonb_build_object(
                    'events', count(*) FILTER (WHERE NOT kept), 'legalHolds', count(*) FILTER (WHERE kept),
-                   'undelivered', count(*) FILTER (WHERE NOT kept AND state IN ('READY', 'EXHAUSTED', 'HOLD'))))
+                   'undelivered', count(*) FILTER (
+                       WHERE NOT kept AND (state IN ('READY', 'EXHAUSTED', 'HOLD') OR position = ANY (lost.positions)))))
           INTO gone, job.offsets, job.erased FROM event;
 
         DELETE FROM outbox_waiting w USING outbox_event_lane e
@@ -276,7 +305,7 @@ BEGIN
 END $$;
 
 -- Copies the offsets of a job's next events from their batch records, which retention will delete. An event that was
--- handed to Kafka with no definite result is listed without an offset.
+-- handed to Kafka with no definite result is listed without an offset. A log keeps no copy.
 CREATE OR REPLACE FUNCTION list_erased_offsets(INOUT job outbox_erasure) LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
@@ -298,6 +327,7 @@ BEGIN
               JOIN outbox_lane l USING (destination) CROSS JOIN batches_around(l.lane, 'OPENED', m.positions) AS id
              CROSS JOIN LATERAL (SELECT * FROM outbox_window o WHERE (o.window_id, o.phase) = (id, 'OPENED') OFFSET 0) AS o
              WHERE o.written_at > job.batches_to
+               AND NOT EXISTS (SELECT FROM outbox_window s WHERE s.window_id = id AND s.producer = 'postgresql' OFFSET 0)
         ), copy AS MATERIALIZED (
             SELECT o.lane, o.written_at, coalesce(o.tick, (extract(epoch FROM o.written_at) * 1000000)::bigint) AS tick, sent.*
               FROM batch o CROSS JOIN LATERAL (
@@ -319,7 +349,7 @@ BEGIN
           JOIN outbox_lane l ON l.lane = c.lane JOIN outbox_destination d ON d.destination = l.destination
           LEFT JOIN LATERAL (SELECT * FROM outbox_topic WHERE destination = l.destination AND (incarnation = 1 OR first_seen_tick <= c.tick)
                               ORDER BY incarnation DESC LIMIT 1) AS t ON true
-         WHERE m.erasure_id = job.erasure_id;
+         WHERE m.erasure_id = job.erasure_id AND NOT is_log(coalesce(t.topic, d.topic));
         GET DIAGNOSTICS listed = ROW_COUNT;
 
         job.offsets := job.offsets + listed;
@@ -342,7 +372,8 @@ BEGIN
                     ELSE (SELECT topic_id FROM inbox_subscription WHERE (consumer_id, topic) = (h.consumer_id, h.topic)) END,
                place.partition, place.record_offset, h.event_id
           FROM (SELECT coalesce(h.original_partition, h.partition), coalesce(h.original_offset, h.record_offset)) AS place (partition, record_offset)
-         WHERE NOT EXISTS (SELECT FROM (SELECT erasure_id FROM outbox_erased_offset o
+         WHERE NOT is_log(coalesce(h.original_topic, h.topic))
+           AND NOT EXISTS (SELECT FROM (SELECT erasure_id FROM outbox_erased_offset o
                                          WHERE (o.record_offset, o.partition, o.topic)
                                              = (place.record_offset, place.partition, coalesce(h.original_topic, h.topic))
                                         OFFSET 0) AS known WHERE erasure_id = job.erasure_id);
@@ -403,9 +434,9 @@ BEGIN
     END IF;
 
     UPDATE outbox_erasure
-       SET (state, phase, next_position, batches_to, waiting_for, advanced_at, matches, preview, erased, offsets)
+       SET (state, phase, next_position, batches_to, waiting_for, advanced_at, matches, preview, erased, offsets, awaited, remaining)
          = (job.state, job.phase, job.next_position, job.batches_to, job.waiting_for, clock_timestamp(), job.matches, job.preview,
-            job.erased, job.offsets)
+            job.erased, job.offsets, job.awaited, job.remaining)
      WHERE erasure_id = id;
 END $$;
 
@@ -448,6 +479,7 @@ BEGIN
                                  job.erased ->> 'legalHolds');
     END IF;
 
+    notes := notes || awaited_notes(job.awaited);
     IF job.offsets > 0 THEN
         notes := notes || format('Kafka keeps the records that were sent, until their topics'' retention deletes them: %s.', job.offsets);
     END IF;

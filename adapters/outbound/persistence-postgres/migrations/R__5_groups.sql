@@ -88,7 +88,8 @@ BEGIN
     END IF;
 
     PERFORM FROM inbox_subscription WHERE consumer_id = consumer FOR NO KEY UPDATE;
-    former := (SELECT min(group_id) FROM inbox_subscription WHERE consumer_id = consumer AND group_id <> group_name AND moved_to IS NULL);
+    former := (SELECT min(group_id) FROM inbox_subscription
+                WHERE consumer_id = consumer AND group_id <> group_name AND moved_to IS NULL AND is_kafka_group(topic, group_id));
     IF former IS NOT NULL THEN
         -- A member that is rejoining is briefly absent from its group, but has reported recently.
         IF former IS DISTINCT FROM vacated OR EXISTS (SELECT FROM refusing_group()) OR EXISTS (

@@ -356,5 +356,7 @@ AS $$
              WHERE r.consumer_id = i.consumer_id AND r.tenant_scope IN (e.tenant, '') AND r.event_id = e.event_id LIMIT 1) AS r
      UNION ALL
     SELECT e.position, s.consumer_id, 0, 5, 'NOT_RECORDED', NULL, NULL, NULL, NULL, NULL, 0, NULL
-      FROM event e JOIN outbox_destination d ON d.destination = e.destination JOIN inbox_subscription s ON s.topic = d.topic
+      FROM event e JOIN outbox_destination d ON d.destination = e.destination
+      -- Under `dev`, subscriptions read the log whatever the destination's topic is.
+      JOIN inbox_subscription s ON s.topic = d.topic OR s.topic = '@' || d.destination AND s.moved_to IS NULL
 $$;

@@ -328,7 +328,7 @@ AS $$
 $$;
 
 -- An event that is deleted by hand would otherwise stay in the backlog and block its aggregate, with no id to list or
--- skip it by. Retention and erasure leave no such rows, so for them this only reads.
+-- skip it by. Retention and erasure leave no such rows, so for them this only trims the logs.
 CREATE OR REPLACE FUNCTION forget_deleted_events() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
@@ -337,12 +337,16 @@ DECLARE
 BEGIN
     IF TG_OP = 'TRUNCATE' THEN
         -- All positions, up to the largest bigint.
-        unresolved := remove_orphans(1, 9223372036854775807);
+        unresolved := remove_orphans(1, 9223372036854775807) || trim_log(ARRAY(SELECT position FROM outbox_log));
     ELSE
         -- `contracts retire` still needs to know when each version was last used.
         INSERT INTO outbox_contract_use (contract_id, payload_version, used_at)
         SELECT contract_id, payload_version, max(created_at) FROM deleted GROUP BY contract_id, payload_version;
         SELECT remove_orphans(min(position), max(position)) INTO unresolved FROM deleted HAVING count(*) > 0;
+        IF EXISTS (TABLE outbox_log) THEN
+            unresolved := unresolved || trim_log(ARRAY(SELECT position FROM deleted));
+        END IF;
+
         IF unresolved <> '{}' THEN
             event_ids := ARRAY(SELECT event_id FROM deleted WHERE position = ANY (unresolved[:100]) ORDER BY position);
         END IF;

@@ -329,6 +329,12 @@ DECLARE
     whole   boolean := account.lost_start OR account.server IS NOT NULL AND coalesce(account.incarnation, 1) <> latest;
     report  outbox_verification;
 BEGIN
+    -- A log commits with its batch records, so it cannot lose an event that they list.
+    IF is_log(current) THEN
+        SELECT NULL, '{}'::text[], server, latest INTO account.report_id, account.former_topics, account.server, account.incarnation;
+        RETURN;
+    END IF;
+
     IF change_has_ended(account.destination) THEN
         DELETE FROM outbox_changed_destination c WHERE c.destination = account.destination;
         whole := true;
@@ -340,7 +346,7 @@ BEGIN
         account.former_topics := ARRAY(
             SELECT t.topic FROM outbox_topic t
              WHERE t.destination = account.destination AND t.incarnation >= coalesce(account.incarnation, 1) AND account.server <> server
-               AND NOT EXISTS (SELECT FROM outbox_former_store f WHERE f.detached_tick > t.last_seen_tick)
+               AND NOT is_log(t.topic) AND NOT EXISTS (SELECT FROM outbox_former_store f WHERE f.detached_tick > t.last_seen_tick)
              UNION SELECT unnest(account.former_topics || report.topic) EXCEPT VALUES (current), (NULL) ORDER BY 1);
 
         -- An unfinished verification is replaced by one that includes its range.

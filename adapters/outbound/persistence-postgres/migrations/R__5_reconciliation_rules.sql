@@ -56,6 +56,6 @@ AS $$
      WHERE (r.destination, r.incarnation) = (t.destination, t.incarnation) AND r.kind IN ('AGE', 'SIZE') AND r.starts[$2 + 1] >= $3
 $$;
 
--- The position after the events that `countersign dev` has delivered to its journal; null unless this is a development database.
+-- The position after the events that `countersign dev` has kept from their topic; null unless this is a development database.
 CREATE OR REPLACE FUNCTION journal_end() RETURNS bigint LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$ SELECT start_position FROM outbox_reconciliation, outbox_development $$;

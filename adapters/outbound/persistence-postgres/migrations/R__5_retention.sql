@@ -2,9 +2,9 @@
 -- how many events must be kept. The events of contracts without a period of their own have the cursor of period 0.
 SET LOCAL search_path = countersign, pg_temp;
 
--- The events that were resolved before `cutoff`, have no legal hold and are not reported as missing. An event is resolved
--- by a settled batch, an operator's decision (O4) or a CDC proof. It has no settings, so that it is inlined into its
--- caller's statement.
+-- The events that were resolved before `cutoff`, have no legal hold, are not reported as missing and are not unread in a
+-- log. An event is resolved by a settled batch, an operator's decision (O4) or a CDC proof. It has no settings, so that it
+-- is inlined into its caller's statement.
 CREATE OR REPLACE FUNCTION resolved_before(cutoff timestamptz) RETURNS TABLE ("position" bigint, placed_at timestamptz)
     LANGUAGE sql STABLE
 AS $$
@@ -16,6 +16,10 @@ AS $$
            AND e.position < (SELECT republish_floor())
            AND NOT EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = e.position)
            AND NOT EXISTS (SELECT FROM outbox_discrepancy m WHERE m.position = e.position AND m.acknowledged_at IS NULL)
+           AND ((SELECT first_needed_offsets()) IS NULL OR NOT EXISTS (
+                SELECT FROM outbox_log l
+                 WHERE l.position = e.position
+                   AND l.record_offset >= ((SELECT first_needed_offsets()) ->> l.destination)::bigint OFFSET 0))
            AND CASE WHEN d.state <> 'READY' THEN d.state IN ('SKIPPED', 'COMPENSATED', 'LEGACY_ACCEPTED_UNVERIFIED')
                     WHEN e.lane IS NULL THEN e.position < (SELECT cdc_proved_below())
                          AND (SELECT c.dispatch_authority = 'CDC' FROM outbox_event c WHERE c.position = e.position)

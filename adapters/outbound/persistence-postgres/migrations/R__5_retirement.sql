@@ -7,8 +7,8 @@ AS $$
     SELECT EXISTS (SELECT FROM inbox_partition WHERE consumer_id = consumer AND reported_at > clock_timestamp() - interval '1 minute')
 $$;
 
--- The subscriptions that have stored records and no process. It probes the index once per subscription, and counts up to
--- 10,000 records of each.
+-- The subscriptions that have no process, but have stored records or unread events in a log. It probes the index once per
+-- subscription, and counts up to 10,000 records of each.
 CREATE OR REPLACE FUNCTION unserved_subscriptions() RETURNS TABLE (consumer text, records bigint)
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -17,8 +17,11 @@ AS $$
          UNION ALL
         SELECT (SELECT min(consumer_id) FROM inbox_hold WHERE consumer_id > name) FROM storing WHERE name IS NOT NULL
     )
-    SELECT name, (SELECT count(*) FROM (SELECT FROM inbox_hold WHERE consumer_id = name LIMIT 10000) AS counted)
-      FROM storing WHERE name IS NOT NULL AND NOT is_served(name)
+    SELECT name, least(waiting, 10000) FROM (
+        SELECT name, unread_events(name) + (SELECT count(*) FROM (SELECT FROM inbox_hold WHERE consumer_id = name LIMIT 10000) AS counted)
+          FROM (TABLE storing UNION SELECT consumer_id FROM outbox_log_reader) AS known
+         WHERE name IS NOT NULL AND NOT is_served(name) OFFSET 0) AS unserved (name, waiting)
+     WHERE waiting > 0
 $$;
 
 -- Removes a subscription and returns the audit details. Its stored records count as skipped. With a `successor`, those
@@ -33,6 +36,7 @@ DECLARE
     transferred bigint := 0;
     discarded   bigint;
     replays     text[];
+    unread      bigint := unread_events(consumer);
 BEGIN
     INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash)
     SELECT consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash FROM inbox_hold
@@ -84,5 +88,6 @@ BEGIN
     DELETE FROM inbox_delivery_count WHERE consumer_id = consumer;
     DELETE FROM inbox_group_prefix WHERE consumer_id = consumer;
     DELETE FROM inbox_subscription WHERE consumer_id = consumer;
-    RETURN json_build_object('transferred', transferred, 'discarded', discarded, 'cancelledReplays', replays);
+    RETURN json_strip_nulls(json_build_object('transferred', transferred, 'discarded', discarded, 'cancelledReplays', replays,
+                                              'unread', nullif(unread, 0)));
 END $$;

@@ -93,7 +93,7 @@ AS $$
                        --   a restored dump (the file), and when a refusal of this database as a copy
                        --   begins or ends.
                        EXISTS (SELECT FROM outbox_account a
-                                WHERE (a.destination, a.consumer_id) = (d.destination, '')
+                                WHERE (a.destination, a.consumer_id) = (d.destination, '') AND NOT is_log(d.topic)
                                   AND (a.server IS NOT NULL AND coalesce(a.incarnation, 1) <> t.incarnation
                                        OR a.server <> concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), pg_relation_filepath('outbox_gate'),
                                                                 (SELECT 'refused' FROM refusing_group()))))

@@ -304,3 +304,10 @@ GRANT EXECUTE ON FUNCTION scheduled_document, send_scheduled_now TO countersign_
 GRANT SELECT (retired_reason) ON outbox_route TO countersign_operator;
 GRANT EXECUTE ON FUNCTION set_retirement TO countersign_operator;
 GRANT EXECUTE ON FUNCTION is_retired TO countersign_relay, countersign_reader, countersign_operator;
+
+-- Logs. Only the relay, which reads payloads anyway, may read one.
+GRANT EXECUTE ON FUNCTION log_batch, log_end, read_log, log_offset_at, log_retention, lease_log, release_log, pause_copied_subscriptions
+   TO countersign_relay;
+GRANT EXECUTE ON FUNCTION is_log TO countersign_relay, countersign_consumer, countersign_operator;
+GRANT EXECUTE ON FUNCTION take_over_subscription, leave_topic TO countersign_consumer;
+GRANT EXECUTE ON FUNCTION leave_log TO countersign_operator;

@@ -1,6 +1,6 @@
 //! Marks a database for use by `countersign dev`, which may then replace published contract
-//! versions. Because `dev` delivers to a local journal, it must not take over events that are meant
-//! for Kafka.
+//! versions. Because `dev` publishes to logs in the database, it must not take over events that are
+//! meant for Kafka.
 //!
 //! Invariant: a database is marked only while it has no events, no append is in flight and no relay
 //! is running.
@@ -85,6 +85,7 @@ impl PostgresStore {
     ///
     /// # Errors
     /// [`StoreError`].
+    #[deprecated(note = "`countersign dev` no longer writes a journal")]
     pub async fn journal_offset_base(&self, journal_is_empty: bool) -> Result<i64, StoreError> {
         let base = "UPDATE countersign.outbox_development \
                     SET offset_base = greatest(offset_base, \
@@ -94,7 +95,7 @@ impl PostgresStore {
         Ok(self.run_query(base).await?.scalar()?)
     }
 
-    /// Records that the events up to a position go to the journal, so that a later `serve` does not
+    /// Records that `dev` has taken the events up to a position, so that a later `serve` does not
     /// miss them in a topic.
     ///
     /// # Errors

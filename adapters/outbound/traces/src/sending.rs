@@ -40,6 +40,7 @@ impl Broker for TracedBroker {
             Some(_) => "messaging.nats.stream.sequence",
             None => "messaging.kafka.offset",
         };
+        let is_log = self.publishes_on_settle();
 
         let mut spans = Vec::new();
         for (index, event) in batch.events.iter().enumerate() {
@@ -71,6 +72,8 @@ impl Broker for TracedBroker {
             let published = publishing.await;
             for (index, mut span) in spans {
                 match (published.offsets.get(index), &published.end) {
+                    // A log assigns its offsets later.
+                    (Some(_), _) if is_log => {}
                     (Some(offset), _) => {
                         span.set_attribute(KeyValue::new(offset_attribute, *offset))
                     }
@@ -86,6 +89,10 @@ impl Broker for TracedBroker {
             }
             published
         })
+    }
+
+    fn publishes_on_settle(&self) -> bool {
+        self.broker.publishes_on_settle()
     }
 
     fn reachable(&self) -> Result<(), Failure> {

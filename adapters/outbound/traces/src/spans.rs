@@ -1,6 +1,6 @@
 //! Creates spans as children of the trace context in which an event was appended.
 
-use domain_core::topic::StreamSubject;
+use domain_core::topic::{LogTopic, StreamSubject};
 use opentelemetry::trace::{
     SpanBuilder, SpanContext, SpanId, SpanKind, TraceContextExt as _, TraceFlags, TraceId,
     TraceState, TracerProvider as _,
@@ -37,6 +37,7 @@ impl Spans {
         let parent = Context::new().with_remote_span_context(sampled(traceparent?)?);
         let (system, topic) = match StreamSubject::parse(topic) {
             Some(target) => ("nats", target.subject),
+            None if LogTopic::parse(topic).is_some() => ("postgresql", topic),
             None => ("kafka", topic),
         };
 

@@ -53,7 +53,7 @@ pub(crate) async fn partitions(
 }
 
 /// Monitors the connectors as a background job.
-pub(super) fn spawn(
+pub(crate) fn spawn(
     runtime: &mut Runtime,
     live: &LiveProfile,
     stores: &Stores,

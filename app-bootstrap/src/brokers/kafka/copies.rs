@@ -8,9 +8,11 @@
 use crate::brokers::kafka::login::connection;
 use crate::brokers::kafka::producer::configuration;
 use crate::brokers::kafka::topics::group;
+use crate::brokers::log::pause_if_copied;
 use crate::runtime::database::Stores;
 use crate::runtime::intervals::IntervalTimer;
 use crate::runtime::{LiveProfile, Runtime};
+use application_core::BrokerKind;
 use application_core::clock::Timer as _;
 use application_core::health::{Finding, HealthMonitor};
 use application_core::inbox::consume::chain;
@@ -95,14 +97,19 @@ impl Watch {
 
     /// Updates the finding, and returns whether the database is refused.
     async fn check(&mut self, job: &Liveness, inspect: bool) -> Result<bool, SurveyError> {
-        // JetStream has no consumer groups, so a copy is known only from a Kafka relay on the same
-        // database.
-        let has_groups = !self.profile.get().uses_jetstream();
+        // Other brokers have no consumer groups, so a copy is refused only because of a Kafka relay
+        // on the same database.
+        let has_groups = self.profile.get().broker() == BrokerKind::Kafka;
         if has_groups && (inspect || job.call(self.store.has_unjoined_group()).await?) {
             // Its time grows with the number of groups.
             job.unwatched(self.inspect_groups()).await?;
         } else {
             self.survey.disconnect();
+        }
+
+        // Entering service removes the sign of a restored dump.
+        if inspect {
+            job.call(pause_if_copied(&self.profile.get(), &self.store)).await?;
         }
 
         let refusal = job.call(self.store.enter_service()).await?;

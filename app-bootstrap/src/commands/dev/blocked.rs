@@ -104,9 +104,9 @@ impl Reporter {
         let program = &self.program;
         format!(
             "To drop that event and send the later ones:\n  \
-             {program} events skip {failed} --reference dev --approval dev --reason unwanted\n\
+             {program} events skip {failed}\n\
              To send it too, fix the cause, such as the schema, and run:\n  \
-             {program} events requeue {failed} --reference dev --reason fixed"
+             {program} events requeue {failed}"
         )
     }
 }

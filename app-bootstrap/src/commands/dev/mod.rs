@@ -5,27 +5,33 @@
 //! the contract folder.
 
 mod blocked;
+mod producer;
 mod real_relay;
 mod reload;
 mod webhooks;
 
-use crate::brokers::journal::{self, DevJournal};
+use crate::brokers::log::{self, LogConsumers};
 use crate::config::{Environment, Operators, Profile};
 use crate::release::cards::Tuple;
 use crate::runtime::database::{self, DATABASE, Stores};
 use crate::runtime::descriptor::Descriptor;
 use crate::runtime::process::worker_name;
 use crate::runtime::signals::Signals;
-use crate::runtime::{RelayOptions, Runtime, audit, operator_endpoint};
+use crate::runtime::subscriptions::Consumers;
+use crate::runtime::{LiveProfile, RelayOptions, Runtime, audit, operator_endpoint};
 use anyhow::{Context as _, ensure};
+use application_core::BrokerKind;
+use application_core::relay::LogProducer;
 use inbound_cli::{print_line, print_stderr};
 use outbound_persistence_postgres::{PostgresStore, SCHEMA_VERSION};
+use outbound_traces::Traces;
+use producer::DevProducer;
 use reload::Reloader;
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use webhooks::DevConsumers;
 
 const DEFAULT_PORT: u16 = 7480;
 /// How long in-flight batches and webhook requests may take at shutdown.
@@ -51,6 +57,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
 
     let mut runtime = Runtime::new(worker_name(), &crate::runtime::Host::Binary);
     runtime.health.set_development();
+    runtime.health.set_broker_kind(BrokerKind::PostgreSql);
     let configured = profile.operators.as_ref().map(|operators| operators.listen.port());
     let port = options.port.or(configured).unwrap_or(DEFAULT_PORT);
     profile.operators =
@@ -59,44 +66,39 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     migrate(&store).await?;
     real_relay::require_none(&store).await?;
 
-    let journal = journal::open(&journal_path(&profile, &store).await?)
-        .context("cannot open the journal; stop any other `countersign dev` for this profile")?;
-    let is_empty = journal.journal().head().records() == 0;
-    let offset_base = store.journal_offset_base(is_empty).await?;
+    mention_old_journals(&profile);
+
     let mut reloader = Reloader::new(profile.file.clone(), store.clone());
     reloader.poll().await;
 
+    webhooks::check(&profile)?;
     let signals = Signals::listen().context("cannot install signal handlers")?;
     let descriptor = Descriptor::new(&profile, &Tuple::of(&profile), &runtime.worker);
-    let installation = profile.installation().with_broker("The local journal");
+    let installation = profile.installation().for_development(store.clone());
     let console = operator_endpoint::start(&profile, &store, &runtime, installation).await;
     let console = console.context("cannot start the console; choose another port with --port")?;
     audit::settings(&store, &runtime.worker, &descriptor).await;
 
     let address = console.as_ref().context("no console")?.address();
-    let print = move |envelope: &[u8]| print_event(envelope, address, json);
-    let journal = Arc::new(DevJournal::new(journal, store.clone(), offset_base, print));
-
-    runtime.spawn_health_probe(journal.clone(), descriptor, None);
-    for subscription in &profile.subscriptions {
-        if profile.is_external(subscription) {
-            inbound_cli::print_stderr(format_args!(
-                "subscription {} reads a Kafka topic, so only `countersign serve` runs it",
-                subscription.consumer
-            ));
-            continue;
-        }
-
-        let supervisor = &mut runtime.supervisor;
-        let deliver =
-            webhooks::start(&profile, subscription, &store, &journal, supervisor.stopped())?;
-        supervisor.spawn_worker(&format!("subscription {}", subscription.consumer), deliver);
-    }
+    let uses_logs = profile.broker() == BrokerKind::PostgreSql;
+    let producer = Arc::new(DevProducer {
+        log: LogProducer::default(),
+        listener: Box::new(move |envelope| print_event(envelope, address, json)),
+        unreconciled: (!uses_logs).then(|| store.clone()),
+    });
+    runtime.spawn_health_probe(producer.clone(), descriptor, None);
 
     let mut relay = RelayOptions::of(&profile);
     relay.settings.limits.longest_wait = LONGEST_BACKOFF;
-    runtime.spawn_relay(store.clone(), journal, reloader.contracts(), relay);
-    runtime.spawn_jobs(&profile, &Stores::shared(&store), None);
+    let stores = Stores::shared(&store);
+    let live = LiveProfile::new(profile.clone());
+
+    let logs = LogConsumers::start(&mut runtime, &profile, &stores, &Traces::default(), &mut relay);
+    let consumers: Arc<dyn Consumers> = Arc::new(DevConsumers::new(logs, store.clone()));
+    runtime.spawn_subscriptions(&live, &stores, &consumers);
+
+    runtime.spawn_relay(store.clone(), producer, reloader.contracts(), relay);
+    runtime.spawn_jobs(&profile, &stores, uses_logs.then(|| log::watch(&live, &stores)));
     runtime.supervisor.spawn_background("contract reload", reloader.run());
 
     let blocked = blocked::report(store.clone(), profile.file.clone());
@@ -105,13 +107,15 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     runtime.run_until(signals, SHUTDOWN_TIMEOUT, || (), real_relay::appears(&store)).await
 }
 
-/// One journal per database, so that a recreated database does not receive the old one's events.
-async fn journal_path(profile: &Profile, store: &PostgresStore) -> anyhow::Result<PathBuf> {
+/// Up to 0.1.8, `dev` kept its events in files beside the profile.
+fn mention_old_journals(profile: &Profile) {
     let directory = profile.file.with_file_name(".countersign");
-    std::fs::create_dir_all(&directory)
-        .and_then(|()| std::fs::write(directory.join(".gitignore"), "*\n"))
-        .with_context(|| format!("cannot write to {}", directory.display()))?;
-    Ok(directory.join(format!("{}.journal", store.store_id().await?)))
+    if directory.is_dir() {
+        print_stderr(format_args!(
+            "{} is no longer used. It holds payloads, and you can delete it",
+            directory.display()
+        ));
+    }
 }
 
 /// Prints a summary with the payload and a console link, or the envelope as one line of JSON.

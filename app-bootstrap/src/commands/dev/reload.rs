@@ -117,7 +117,7 @@ impl Reloader {
         publish::project(profile).check_destinations(contracts)?;
         let mut desired = profile.desired_catalog(contracts)?;
 
-        // The journal stores envelopes, so it needs no registry.
+        // A log has envelopes, so it needs no registry.
         for binding in &mut desired.catalog.bindings {
             if binding.format.format.schema_type().is_some() {
                 binding.format.format = Format::Payload;

@@ -1,123 +1,94 @@
-//! Delivers the journal's events to a webhook subscription, with the scheduler and the inbox that
-//! `serve` uses.
+//! Runs the subscriptions as `serve` does, and prints what they do.
 //!
-//! Invariant: no offset is stored.
-//! Every start reads the whole journal, and the inbox discards what was delivered.
+//! Invariant: a subscription starts only when all its contracts exist, because it would skip the
+//! events of a misspelled one for good.
 
-use crate::brokers::journal::{DevJournal, EnvelopeReader};
+use crate::brokers::log::LogConsumers;
 use crate::config::{Profile, Subscription};
-use crate::runtime::process::{ProcessClock, ProcessTimer};
-use crate::runtime::webhook::callback;
-use application_core::clock::Timer as _;
-use application_core::inbox::consume::{Consume, Feed, Keyed, Observation, Observer};
-use application_core::inbox::ports::{
-    Consumer, Endpoint, FailedAttempt, Headers, Received, Record,
-};
-use domain_core::inbox::Tries;
+use crate::runtime::subscriptions::{AwaitsContracts, Consumers, Opened};
+use crate::runtime::webhook::{callback, unpublished};
+use application_core::inbox::consume::{Observation, Observer};
+use application_core::inbox::ports::{Endpoint, FailedAttempt, Received};
+use application_core::inbox::replay::Stop;
 use inbound_cli::print_stderr;
 use outbound_callback_http::Callback;
-use outbound_persistence_postgres::{PostgresInbox, PostgresStore};
+use outbound_persistence_postgres::PostgresStore;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) struct DevConsumers {
+    logs: LogConsumers,
+    store: Arc<PostgresStore>,
+    /// The contracts that each subscription waits for, as last printed.
+    awaited: Mutex<BTreeMap<String, Vec<String>>>,
+}
 
-/// Returns the delivery loop, which ends after `stop` or when the database rejects the inbox.
-pub(super) fn start<Stop: Future<Output = ()> + Send + 'static>(
-    profile: &Profile,
-    subscription: &Subscription,
-    store: &PostgresStore,
-    journal: &DevJournal,
-    stop: Stop,
-) -> anyhow::Result<impl Future<Output = anyhow::Result<()>> + use<Stop>> {
-    let name = subscription.consumer.to_string();
-    let consumer = Consumer { id: subscription.consumer.clone(), effect_generation: 0 };
-    let printer = Arc::new(Printer {
-        name,
-        callback: callback(profile, subscription)?,
-        stall: Mutex::default(),
-    });
-    let inbox =
-        Arc::new(store.forwarding_inbox(consumer, printer.clone(), PostgresInbox::MOST_STORED));
-
-    let mut contracts = contracts::Subscription::new(usize::MAX);
-    for contract in &subscription.contracts {
-        contracts.add_unchecked(contract);
+impl DevConsumers {
+    pub(super) fn new(logs: LogConsumers, store: Arc<PostgresStore>) -> Self {
+        Self { logs, store, awaited: Mutex::default() }
     }
 
-    let consume = Consume {
-        inbox: inbox.clone(),
-        reader: Arc::new(move |record| contracts.read(record)),
-        dead_letters: None,
-        tries: Tries::DEFAULT,
-        timer: Arc::new(ProcessTimer),
-        observer: printer,
-    };
-
-    let clock = Arc::new(ProcessClock::start());
-    let policy = profile.webhook(subscription).policy;
-    let keyed = Keyed::new(Arc::new(consume), inbox, clock, policy, std::process::id().into());
-    let feed = JournalFeed {
-        reader: Mutex::new(journal.reader()?),
-        destination: subscription.destination.clone(),
-        topic: subscription.topic.as_str().into(),
-    };
-    Ok(async move { Ok(keyed.run(&feed.topic, 0, &feed, stop).await?) })
+    /// Returns whether the subscription waited for other contracts before.
+    fn note_awaited(&self, name: &str, contracts: &[String]) -> bool {
+        let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        awaited.insert(name.to_owned(), contracts.to_vec()).unwrap_or_default() != contracts
+    }
 }
 
-/// One destination's events, as partition 0 of its topic.
-struct JournalFeed {
-    reader: Mutex<EnvelopeReader>,
-    destination: String,
-    topic: Arc<str>,
-}
-
-impl JournalFeed {
-    fn next_record(&self) -> anyhow::Result<Option<Record>> {
-        let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);
-        while let Some((offset, published)) = reader.next_envelope()? {
-            let mut headers = Headers { traceparent: published.traceparent, ..Headers::default() };
-            // An envelope that cannot be decoded is passed on, so that the subscription holds it.
-            if let Ok(event) = contracts::decode(&published.envelope) {
-                if event.destination.as_str() != self.destination {
-                    continue;
-                }
-                headers.id = Some(event.event_id.to_string());
-                headers.contract_id = Some(event.contract_id.to_string());
-                headers.payload_version = Some(event.payload_version.value().to_string());
-            }
-
-            return Ok(Some(Record {
-                topic: Arc::clone(&self.topic),
-                partition: 0,
-                offset,
-                key: Some(published.partition_key.to_hex().into_bytes()),
-                value: published.envelope,
-                headers,
-                timestamp: Some(published.occurrence.occurred_at.epoch_millis()),
-            }));
+/// Fails if a subscription's secrets are unusable, and names those that `dev` cannot run.
+pub(super) fn check(profile: &Profile) -> anyhow::Result<()> {
+    for subscription in &profile.subscriptions {
+        if profile.is_external(subscription) {
+            print_stderr(format_args!(
+                "subscription {} reads a Kafka topic, so only `countersign serve` runs it",
+                subscription.consumer
+            ));
+        } else {
+            callback(profile, subscription)?;
         }
-        Ok(None)
     }
+    Ok(())
 }
 
 #[async_trait::async_trait]
-impl Feed for JournalFeed {
-    async fn fetch(&self, _limit: usize) -> Vec<Record> {
-        let mut reported = false;
-        loop {
-            match self.next_record() {
-                Ok(Some(record)) => return vec![record],
-                Err(error) if !std::mem::replace(&mut reported, true) => {
-                    print_stderr(format_args!("cannot read the journal; retrying: {error:#}"));
-                }
-                _ => {}
-            }
-            ProcessTimer.sleep(POLL_INTERVAL).await;
-        }
+impl Consumers for DevConsumers {
+    fn serves(&self, profile: &Profile, subscription: &Subscription) -> bool {
+        !profile.is_external(subscription)
     }
 
-    fn finished(&self, _offset: i64) {}
+    async fn open(
+        &self,
+        profile: &Profile,
+        subscription: &Subscription,
+        observer: Arc<dyn Observer>,
+        stop: Stop<'static>,
+    ) -> anyhow::Result<Opened> {
+        let name = subscription.consumer.as_str();
+        let unknown = unpublished(profile, subscription, &self.store.contracts().await?);
+        let has_changed = self.note_awaited(name, &unknown);
+
+        if !unknown.is_empty() {
+            let reason = format!(
+                "destination {} has no contract named {}. Add it, and the subscription starts by \
+                 itself, or correct subscriptions.{name}.contracts and restart `countersign dev`",
+                subscription.destination,
+                unknown.join(" or ")
+            );
+            if has_changed {
+                print(name, &reason);
+            }
+            return Err(AwaitsContracts(reason).into());
+        }
+        if has_changed {
+            print(name, "starting, because all its contracts exist now");
+        }
+
+        let callback = callback(profile, subscription)?;
+        let printer =
+            Arc::new(Printer { name: name.to_owned(), callback, stall: Mutex::default() });
+        let observer = Arc::new((printer.clone(), observer));
+        Ok(self.logs.consumer(profile, subscription, printer, observer, stop))
+    }
 }
 
 /// Reports a subscription's deliveries and failures on standard error.
@@ -142,7 +113,7 @@ impl Observer for Printer {
             }
             _ => return,
         };
-        self.print(&message);
+        print(&self.name, &message);
     }
 }
 
@@ -151,18 +122,19 @@ impl Endpoint for Printer {
     async fn send(&self, event: &Received) -> Result<(), FailedAttempt> {
         self.callback.send(event).await?;
         self.stall.lock().unwrap_or_else(PoisonError::into_inner).clear();
-        self.print(&format!(
-            "delivered {} v{}, event {}",
-            event.contract_id,
-            event.payload_version.value(),
-            event.event_id
-        ));
+        print(
+            &self.name,
+            &format!(
+                "delivered {} v{}, event {}",
+                event.contract_id,
+                event.payload_version.value(),
+                event.event_id
+            ),
+        );
         Ok(())
     }
 }
 
-impl Printer {
-    fn print(&self, message: &str) {
-        print_stderr(format_args!("subscription {}: {}", self.name, super::printable(message)));
-    }
+fn print(subscription: &str, message: &str) {
+    print_stderr(format_args!("subscription {subscription}: {}", super::printable(message)));
 }

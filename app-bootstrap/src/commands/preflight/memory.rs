@@ -4,7 +4,6 @@ use super::findings::Findings;
 use crate::config::Profile;
 use std::path::Path;
 
-const KEY: &str = "kafka.consumer-memory";
 /// The relay with a backlog, and the rest of the process.
 const BASE: u64 = 256 << 20;
 /// A share should hold this many of the largest records. With fewer, deliveries stop overlapping.
@@ -17,11 +16,12 @@ pub(super) fn check(profile: &Profile, findings: &mut Findings) {
         return;
     };
 
+    let key = profile.consumer_memory_key();
     let budget = profile.consumer_memory();
     let count = profile.subscriptions.len() as u64;
     let needed = count * RECORDS * u64::from(largest.record_bytes);
     if budget < needed {
-        findings.warn(KEY, format!(
+        findings.warn(key, format!(
             "each subscription's share is {} bytes, which is less than {RECORDS} of the largest records of {}, so a backlog \
              may drain slowly; raise it to {needed}",
             budget / count, largest.consumer
@@ -30,7 +30,7 @@ pub(super) fn check(profile: &Profile, findings: &mut Findings) {
 
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     if let Some(warning) = container_warning(budget, Path::new("/sys/fs/cgroup"), &groups) {
-        findings.warn(KEY, warning);
+        findings.warn(key, warning);
     }
 }
 

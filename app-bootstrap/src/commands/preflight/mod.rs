@@ -21,6 +21,7 @@ use crate::config::{Environment, Profile, Secret};
 use crate::release::cards::Tuple;
 use crate::runtime::database::{DATABASE, open, operator_url};
 use crate::runtime::process::wall_clock;
+use application_core::BrokerKind;
 use application_core::catalog::CatalogStore as _;
 use application_core::store::StoreError;
 use domain_core::instant::DatabaseInstant;
@@ -69,10 +70,10 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
         }
     }
 
-    if profile.uses_jetstream() {
-        streams::check(profile, &mut findings).await;
-    } else {
-        brokers::check(profile, &bound, &mut findings).await;
+    match profile.broker() {
+        BrokerKind::PostgreSql => {}
+        BrokerKind::JetStream => streams::check(profile, &mut findings).await,
+        _ => brokers::check(profile, &bound, &mut findings).await,
     }
 
     let ready = !findings.results.iter().any(|(_, verdict)| matches!(verdict, Verdict::Failed(_)));
@@ -113,7 +114,7 @@ fn production(profile: &Profile, findings: &mut Findings) {
         );
     }
 
-    if profile.kafka.evidence.is_none() && !profile.uses_jetstream() {
+    if profile.kafka.evidence.is_none() && profile.broker() == BrokerKind::Kafka {
         findings.warn(
             "kafka.evidence",
             "not set, so the cluster's identity and ACLs are not attested; \

@@ -21,6 +21,7 @@ const CONCURRENT_CASES: usize = 16;
 #[derive(Debug, Clone, Copy)]
 enum Subject {
     Serve,
+    ServeWithoutKafka,
     JetStreamRelay,
     ExternalSubscription,
     BatchConsumer,
@@ -32,7 +33,7 @@ enum Subject {
     Prepare,
 }
 
-const MATRIX: [(Dependency, Subject); 16] = [
+const MATRIX: [(Dependency, Subject); 17] = [
     (Postgres, Subject::Serve),
     (Postgres, Subject::BatchConsumer),
     (Postgres, Subject::KeyConsumer),
@@ -49,6 +50,7 @@ const MATRIX: [(Dependency, Subject); 16] = [
     (Registry, Subject::Prepare),
     (TokenKeys, Subject::OperatorApi),
     (TokenKeys, Subject::SessionApi),
+    (Postgres, Subject::ServeWithoutKafka),
 ];
 
 struct Case {
@@ -125,6 +127,10 @@ impl Case {
 
         match self.subject {
             Subject::Serve => exercise(site, random, Serve::start(site).await).await,
+            Subject::ServeWithoutKafka => {
+                site.app.use_log();
+                exercise(site, random, Serve::start(site).await).await;
+            }
             Subject::JetStreamRelay => exercise(site, random, JetStreamRelay::start(site)).await,
             Subject::ExternalSubscription => {
                 exercise(site, random, ExternalSubscription::start(site).await).await;

@@ -23,7 +23,7 @@ const APPEND_AND_SCHEDULE: &str = r#"
     SELECT countersign.schedule(now() + interval '1 second', 'shop.order.placed', 'scheduled',
                                 '{"customer": "Ada", "total": "1", "lines": []}')"#;
 
-/// The relay to Kafka, the scheduler, a webhook subscription and the operator API.
+/// The relay, the scheduler, a webhook subscription and the operator API.
 pub(super) struct Serve {
     serving: Serving,
     billing: Billing,

@@ -21,7 +21,7 @@ async fn await_status(app: &TestApp, text: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn names_the_remedy_for_each_status() {
+pub(crate) async fn names_the_remedy_for_each_status() {
     let app = TestApp::ready().await;
     let receiver = Receiver::start(Duration::ZERO);
     receiver.subscribe(&app, "billing", "");
@@ -42,7 +42,8 @@ async fn names_the_remedy_for_each_status() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn advises_no_skip_and_shows_no_past_attempt_for_rejected_events_without_successors() {
+pub(crate) async fn advises_no_skip_and_shows_no_past_attempt_for_rejected_events_without_successors()
+ {
     let app = crate::operator::actions::app().await;
     let topic = format!("{}.dead", app.topic);
     app.create_topic(&topic, 1).await;
@@ -69,7 +70,7 @@ async fn advises_no_skip_and_shows_no_past_attempt_for_rejected_events_without_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn says_when_a_retry_after_ends_and_how_to_end_it() {
+pub(crate) async fn says_when_a_retry_after_ends_and_how_to_end_it() {
     let app = TestApp::ready().await;
     use_least_privilege(&app).await;
     let receiver = Receiver::start(Duration::ZERO);

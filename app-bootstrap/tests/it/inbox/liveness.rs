@@ -66,7 +66,7 @@ async fn dead_letters_five_poison_messages_to_reach_the_events_behind_them() {
 /// Without a dead-letter topic, an operator must skip one poison message. The ten events behind it
 /// then succeed and close the circuit breaker, and the other four poison messages are held.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_alert_for_five_poison_messages_names_the_skip_command() {
+pub(crate) async fn the_alert_for_five_poison_messages_names_the_skip_command() {
     let (app, receiver) = subscribed("").await;
     five_rejections(&app, &receiver).await;
     let _serving = app.serve_fast();
@@ -80,7 +80,7 @@ async fn the_alert_for_five_poison_messages_names_the_skip_command() {
 /// be sent before the busy key, whose records go one at a time, has had much more than 200
 /// requests.
 #[tokio::test(flavor = "multi_thread")]
-async fn other_keys_pass_the_backlog_of_a_busy_key() {
+pub(crate) async fn other_keys_pass_the_backlog_of_a_busy_key() {
     let receiver = Receiver::start(Duration::from_millis(200));
     let app = backlog::app(1, &[receiver.address], "", "").await;
     Backlog { keys: 1, ..Backlog::new("busy", 0..1, 1_500) }.write(&app);
@@ -100,7 +100,7 @@ async fn other_keys_pass_the_backlog_of_a_busy_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn widespread_rejections_page_until_the_records_are_retried() {
+pub(crate) async fn widespread_rejections_page_until_the_records_are_retried() {
     let (app, receiver) = subscribed("").await;
     receiver.answer(|key, _| if key.starts_with("bad") { REJECTED } else { "200 OK" });
     let _serving = app.serve_fast();
@@ -134,7 +134,7 @@ async fn widespread_rejections_page_until_the_records_are_retried() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_alert_for_a_dropped_connection_ends_with_its_record() {
+pub(crate) async fn the_alert_for_a_dropped_connection_ends_with_its_record() {
     let (app, receiver) = subscribed("retry-schedule = ['10h']").await;
     receiver.answer(|_, _| Receiver::DROP);
     append(&app, "order", 1, 1).await;
@@ -151,7 +151,7 @@ async fn the_alert_for_a_dropped_connection_ends_with_its_record() {
 /// backoff. It must still count as held. A bulk skip does not select it, but a bulk retry ends its
 /// backoff.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_record_that_was_retried_too_early_is_counted_and_retried_again() {
+pub(crate) async fn a_record_that_was_retried_too_early_is_counted_and_retried_again() {
     let (app, receiver) = subscribed("retry-schedule = ['10h']").await;
     receiver.answer(|_, _| "500 Broken");
     append(&app, "order", 2, 1).await;
@@ -181,7 +181,7 @@ async fn a_record_that_was_retried_too_early_is_counted_and_retried_again() {
 /// probe after 10 seconds instead of waiting for the 15-minute timeout, so the other seven events
 /// are delivered.
 #[tokio::test(flavor = "multi_thread")]
-async fn delivery_resumes_beside_a_probe_that_hangs() {
+pub(crate) async fn delivery_resumes_beside_a_probe_that_hangs() {
     let (app, receiver) = subscribed("timeout = '15m'\nconcurrency = 90").await;
     receiver.answer(|_, _| "503 Unavailable");
     append(&app, "order", 8, 8).await;

@@ -33,7 +33,7 @@ async fn abandoned() -> (TestApp, Billing) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reports_a_removed_subscription_and_discards_its_records() {
+pub(crate) async fn reports_a_removed_subscription_and_discards_its_records() {
     let (app, _billing) = abandoned().await;
     let _relay = app.serve_with(RELAY_ONLY, &[TestApp::SHORT_INTERVALS]);
     let reported = || {

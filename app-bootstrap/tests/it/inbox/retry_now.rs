@@ -10,7 +10,7 @@ use crate::wire::sql;
 use serde_json::Value;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retries_one_record_and_then_the_subscription_in_key_order() {
+pub(crate) async fn retries_one_record_and_then_the_subscription_in_key_order() {
     let app = TestApp::ready().await;
     use_least_privilege(&app).await;
     let billing = Billing::subscribe(&app, r#"retry-schedule = ["10h"]"#).await;

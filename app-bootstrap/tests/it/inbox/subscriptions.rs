@@ -3,11 +3,11 @@
 
 mod brokers;
 mod certificates;
-mod failing;
-mod networks;
+pub(super) mod failing;
+pub(super) mod networks;
 mod pause;
 mod proxy;
-mod records;
+pub(super) mod records;
 
 use crate::EXIT_REJECTED;
 use crate::app::{TestApp, eventually, get};
@@ -45,7 +45,7 @@ async fn answer(mut stream: TcpStream, accepted: Arc<Mutex<Vec<String>>>, busy: 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn delivers_every_event_and_holds_a_rejected_one() {
+pub(crate) async fn delivers_every_event_and_holds_a_rejected_one() {
     let app = TestApp::ready().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let subscription = format!(

@@ -27,7 +27,7 @@ async fn wait_for_stored(app: &TestApp, condition: &str, expected: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_subscriptions_run_in_parallel_within_the_connection_limit_and_drain() {
+pub(crate) async fn slow_subscriptions_run_in_parallel_within_the_connection_limit_and_drain() {
     let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
     for name in ["a", "b", "c", "d"] {
         receiver.subscribe(&app, name, "timeout = \"60s\"");
@@ -81,7 +81,7 @@ async fn preflight_checks_the_connection_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn poison_keys_are_held_while_healthy_keys_are_delivered() {
+pub(crate) async fn poison_keys_are_held_while_healthy_keys_are_delivered() {
     let (app, receiver) = subscribed("").await;
     receiver.answer(|aggregate, _| if aggregate.starts_with("bad") { "422 No" } else { "200 OK" });
     append(&app, "bad", 500, 200).await;
@@ -104,7 +104,7 @@ async fn poison_keys_are_held_while_healthy_keys_are_delivered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_throttled_customer_does_not_starve_the_others() {
+pub(crate) async fn a_throttled_customer_does_not_starve_the_others() {
     const BURST: usize = 380;
     let (app, receiver) = subscribed(&format!("retry-schedule = {:?}", ["1s"; 20])).await;
     receiver.answer(|aggregate, _| {
@@ -144,7 +144,7 @@ async fn a_throttled_customer_does_not_starve_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn flapping_and_failing_receivers_need_no_operator() {
+pub(crate) async fn flapping_and_failing_receivers_need_no_operator() {
     let (app, receiver) = subscribed("").await;
     let _relay = app.serve();
     receiver.answer(|_, number| if number < 60 && number % 2 == 0 { "503 Busy" } else { "200 OK" });
@@ -168,7 +168,7 @@ async fn flapping_and_failing_receivers_need_no_operator() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn applies_the_rate_limit_and_basic_authentication_of_the_profile() {
+pub(crate) async fn applies_the_rate_limit_and_basic_authentication_of_the_profile() {
     let (app, receiver) = subscribed("rate-limit = 5\nbasic-auth = \"ada:hunter@2\"").await;
     append(&app, "order", 21, 21).await;
     let started = Instant::now();
@@ -181,7 +181,7 @@ async fn applies_the_rate_limit_and_basic_authentication_of_the_profile() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retry_after_pauses_every_key() {
+pub(crate) async fn retry_after_pauses_every_key() {
     let (app, receiver) = subscribed("concurrency = 8").await;
     receiver.answer(|_, number| if number == 0 { "429 Slow\r\nretry-after: 4" } else { "200 OK" });
     append(&app, "first", 1, 1).await;
@@ -239,7 +239,7 @@ async fn retry_schedule_survives_a_restart_and_ends_in_a_dead_letter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sends_credentials_and_headers_without_showing_them() {
+pub(crate) async fn sends_credentials_and_headers_without_showing_them() {
     let (app, receiver) = subscribed("headers = \"X-Api-Key: hunter3\"\ntimeout = \"1s\"").await;
     app.edit("http://127", "http://ada:hunter%402@127");
     let append = r#"SELECT countersign.append('shop.order.placed', 'a', '{"customer": "Ada", "total": "1", "lines": []}',

@@ -1,4 +1,4 @@
-//! A developer can work without Kafka. `countersign dev` relays to a local journal and reloads
+//! A developer can work without Kafka. `countersign dev` publishes to the database and reloads
 //! edited contracts, and `contracts publish --offline` and `migrate --sql` need no broker. `dev`
 //! marks its database with a row in `outbox_development`, which production refuses.
 
@@ -254,7 +254,8 @@ async fn prints_parked_events_with_commands_that_free_them() {
 
     // Only a development database allows the requeue of an invalid payload.
     execute(&app, "DELETE FROM countersign.outbox_development").await.unwrap();
-    let refusal = String::from_utf8(run(&requeue).stderr).unwrap();
+    let why = testkit::service::billing::REASON.map(str::to_owned);
+    let refusal = String::from_utf8(run(&[&requeue[..], &why].concat()).stderr).unwrap();
     assert!(refusal.contains("would fail again"), "{refusal}");
 
     execute(&app, "INSERT INTO countersign.outbox_development DEFAULT VALUES").await.unwrap();
@@ -292,13 +293,6 @@ async fn delivers_webhooks_of_any_size_across_restarts() {
     append(&app, "late", &order(&large)).await;
     dev.await_output("v1 late").await;
     dev.stop().await;
-    let journals = fs::read_dir(app.path().join(".countersign")).unwrap();
-    let mut journals = journals.map(|entry| entry.unwrap().path());
-    let journal = journals.find(|path| path.extension().is_some()).unwrap();
-    let bytes = fs::read(&journal).unwrap();
-
-    // The start of a record, as a crash during a write leaves it.
-    fs::write(&journal, [&bytes, &bytes[..20]].concat()).unwrap();
 
     receiver.answer(|_, _| "200 OK");
     let _dev = Dev::start(&app).await;
@@ -306,26 +300,7 @@ async fn delivers_webhooks_of_any_size_across_restarts() {
     receiver.assert_each_once_in_order();
 }
 
-/// A new journal reuses the offsets of the deleted one, so the second held record must not replace
-/// the first.
-#[tokio::test(flavor = "multi_thread")]
-async fn keeps_held_records_apart_after_the_journal_is_deleted() {
-    let app = TestApp::new().await;
-    let receiver = Receiver::start(Duration::ZERO);
-    receiver.subscribe(&app, "billing", "");
-    receiver.answer(|_, _| "422 Unprocessable Content");
-
-    for (aggregate, held) in [("first", 1), ("second", 2)] {
-        let dev = Dev::start(&app).await;
-        append(&app, aggregate, &order("Ada")).await;
-        dev.await_log("held a record", 1).await;
-        assert_eq!(count(&app, "countersign.inbox_hold").await, held);
-        dev.stop().await;
-        fs::remove_dir_all(app.path().join(".countersign")).unwrap();
-    }
-}
-
-/// `dev` would deliver a real outbox's events to its journal instead of Kafka. It therefore refuses
+/// `dev` would deliver a real outbox's events to its log instead of Kafka. It therefore refuses
 /// a database that has a running relay or events but no development mark, and does so before it
 /// migrates anything.
 #[tokio::test(flavor = "multi_thread")]
@@ -463,7 +438,7 @@ async fn the_migration_script_installs_upgrades_and_repeats() {
     assert!(class.contains("class V2_1_1__Countersign "), "{class}");
 }
 
-/// The event that `dev` sent to its journal counts as `otherTopic`, so neither verification nor
+/// The event that `dev` sent to its log counts as `otherTopic`, so neither verification nor
 /// reconciliation reports it as missing from Kafka.
 #[tokio::test(flavor = "multi_thread")]
 async fn kafka_does_not_owe_the_events_that_dev_delivered() {

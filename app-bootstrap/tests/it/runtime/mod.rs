@@ -6,6 +6,8 @@ mod demo;
 mod descriptor;
 pub(crate) mod dev;
 mod dev_frameworks;
+mod dev_paperwork;
+mod dev_subscriptions;
 mod missing_schema;
 mod prepare;
 mod reload;

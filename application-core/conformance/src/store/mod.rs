@@ -6,12 +6,15 @@
 mod append;
 mod bulk;
 mod commands;
+mod failover;
 mod history;
+mod log;
 mod operator;
 mod relay;
 mod view;
 
 pub use append::FakeTransaction;
+pub use failover::Standby;
 
 use self::bulk::Bulk;
 use crate::fixture::{Contract, DESTINATIONS};
@@ -79,12 +82,17 @@ struct Tables {
     deliveries: BTreeMap<i64, Delivery>,
     /// Each event's broker offset, even if the acknowledgement came after the lease expired.
     offsets: BTreeMap<i64, i64>,
+    /// By destination: the positions in its log, each with its time. The index is the offset.
+    logs: BTreeMap<String, Vec<(i64, DatabaseInstant)>>,
+    /// By group: the reader of a log, and the end of its lease.
+    log_leases: BTreeMap<String, (ClaimToken, DatabaseInstant)>,
     /// When an event was acknowledged or disposed of.
     resolved: BTreeMap<i64, DatabaseInstant>,
     pauses: BTreeSet<Fence>,
     legal_holds: BTreeSet<i64>,
     epoch: Option<Epoch>,
     tenants: Option<TenantMode>,
+    failovers: i64,
     /// Open transactions that have appended.
     appending: usize,
     audit: Vec<AuditRow>,
@@ -121,6 +129,7 @@ struct PendingCommand {
     owner: Option<(ClaimToken, DatabaseInstant)>,
 }
 
+#[derive(Clone)]
 struct LaneRow {
     lane: Lane,
     owner: Option<ClaimToken>,
@@ -128,6 +137,7 @@ struct LaneRow {
     revision: i64,
 }
 
+#[derive(Clone)]
 struct BatchRow {
     lane: i32,
     owner: ClaimToken,
@@ -140,6 +150,7 @@ struct BatchRow {
     failure: Option<Failure>,
 }
 
+#[derive(Clone)]
 struct Delivery {
     generation: i64,
     row_version: i64,

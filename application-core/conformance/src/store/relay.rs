@@ -3,6 +3,7 @@
 //! `Fenced` if the worker has lost the lease.
 
 use super::{BatchRow, Delivery, Event, FakeStore, StoreBug, Tables};
+use application_core::relay::LogProducer;
 use application_core::relay::ports::{
     EventRef, FetchRequest, FetchedLane, LaneWrite, LeaseRequest, PendingEvent, RelayStore,
     Revision, WriteOutcome,
@@ -191,10 +192,11 @@ impl FakeStore {
                     tables.batches.insert(*window, opened);
                 }
             }
-            LaneWrite::Settle { window, lane, positions, offsets, failure, .. } => {
+            LaneWrite::Settle { window, lane, positions, offsets, failure, producer } => {
                 let fenced = current.is_none() && !self.has(StoreBug::SettlesWithoutLease);
+                // A failover has undone the batch, so its events stay pending.
                 let Some(row) = tables.batches.get_mut(window) else {
-                    return WriteOutcome::Fenced;
+                    return if fenced { WriteOutcome::Fenced } else { WriteOutcome::Done };
                 };
 
                 if !std::mem::replace(&mut row.ended, true) {
@@ -209,6 +211,9 @@ impl FakeStore {
 
                     if !fenced {
                         tables.acknowledge(*lane, positions, now, self.has(StoreBug::SettlesRange));
+                    }
+                    if !fenced && &**producer == LogProducer::NAME {
+                        tables.log_batch(*lane, positions, now);
                     }
                     if let (Some(failure), Some(rest)) = (failure, rest)
                         && self.has(StoreBug::BlamesBatch)

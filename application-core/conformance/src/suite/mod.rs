@@ -7,6 +7,7 @@ pub mod append;
 pub mod broker;
 pub mod catalog;
 pub mod command_store;
+pub mod event_log;
 mod helpers;
 pub mod history;
 pub mod inbox;
@@ -16,7 +17,7 @@ pub mod relay_store;
 pub mod retries;
 pub mod unverified;
 
-use application_core::inbox::ports::{Consumer, Inbox};
+use application_core::inbox::ports::{Consumer, EventLog, Inbox};
 use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
 use application_core::relay::ports::{Broker, RelayStore};
 use domain_core::identity::TenantMode;
@@ -59,6 +60,11 @@ pub trait StoreSubject: Send + Sync {
 
     /// The database user that [`begin`](Self::begin) writes as, if the store has users.
     fn login(&self) -> Option<&str> {
+        None
+    }
+
+    /// The logs that subscriptions read, if the store can be their broker.
+    fn event_log(&self) -> Option<&dyn EventLog> {
         None
     }
 
@@ -287,6 +293,24 @@ macro_rules! store {
             command_store::run_cursor,
             command_store::run_restart,
             command_store::run_capacity,
+        }
+    };
+}
+
+/// Generates a test for each case of a store that keeps logs, like [`store!`](crate::store!).
+#[macro_export]
+macro_rules! event_log {
+    ($run:path) => {
+        $crate::tests! { $run;
+            event_log::a_log_gains_a_batch_only_when_it_settles,
+            event_log::a_repeated_settlement_is_logged_once,
+            event_log::a_late_or_unopened_batch_is_not_logged,
+            event_log::lanes_share_their_destinations_log_in_settlement_order,
+            event_log::a_read_obeys_its_limits_and_always_advances,
+            event_log::deleted_events_leave_gaps_and_no_offset_recurs,
+            event_log::finds_the_first_offset_at_a_time,
+            event_log::one_token_holds_a_groups_lease,
+            event_log::only_its_holder_releases_a_lease,
         }
     };
 }

@@ -2,7 +2,7 @@
 //! adapters, because the simulations rely on them. Each `conformance::…!` macro generates one test
 //! per case of its suite.
 
-use application_core::inbox::ports::{Consumer, Inbox};
+use application_core::inbox::ports::{Consumer, EventLog, Inbox};
 use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
 use application_core::relay::ports::{Broker, RelayStore};
 use conformance::broker::{Cluster, FakeBroker, Faults, UNACCEPTABLE};
@@ -63,6 +63,10 @@ impl StoreSubject for Fake {
     fn login(&self) -> Option<&str> {
         Some(LOGIN)
     }
+
+    fn event_log(&self) -> Option<&dyn EventLog> {
+        Some(self.store.as_ref())
+    }
 }
 
 fn run(_: &str, case: StoreCase) {
@@ -72,6 +76,7 @@ fn run(_: &str, case: StoreCase) {
 }
 
 conformance::store!(run);
+conformance::event_log!(run);
 
 struct FakeCluster {
     cluster: Arc<Cluster>,

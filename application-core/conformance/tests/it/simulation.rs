@@ -73,6 +73,18 @@ fn invariants_hold_with_single_record_batches() {
     }
 }
 
+/// The log is in the store, so a failover can take back what the relay has published.
+#[test]
+fn a_log_keeps_every_event_in_order_through_failovers() {
+    let mut failovers = 0;
+    for seed in seeds(120) {
+        let records = [1, 8][usize::from(seed % 2 == 1)];
+        let met = assert_passes(Plan { uses_log: true, records, ..Plan::with_faults(seed) });
+        failovers += met.get("failover").unwrap_or(&0);
+    }
+    assert!(failovers > 0);
+}
+
 /// There is only one relay, because another would take over the lanes of one that hangs.
 #[test]
 fn resumes_after_store_calls_have_waited_for_each_other() {
@@ -121,7 +133,8 @@ fn assert_passes(plan: Plan) -> BTreeMap<&'static str, u64> {
 /// Asserts that the simulation detects the bug by one of the expected symptoms.
 fn assert_detected(bug: Bug, expected: &[&str]) {
     for seed in 0..SEEDS_FOR_A_BUG {
-        let plan = Plan { bug: Some(bug), ..Plan::with_faults(seed) };
+        let uses_log = bug == Bug::OverlapsLogBatches;
+        let plan = Plan { bug: Some(bug), uses_log, ..Plan::with_faults(seed) };
         if let Some(finding) = play(plan).finding {
             println!("{bug:?}, seed {seed}: {finding}");
             let found = expected.iter().any(|text| finding.contains(text));
@@ -154,4 +167,5 @@ planted! {
     blaming_a_batch: Bug::Store(StoreBug::BlamesBatch) => "given up" | "a blocked event";
     sending_after_a_gap: Bug::Broker(BrokerBug::IgnoresFollows) => "comes after";
     sending_before_it_is_written: Bug::SendsBeforeOpened => "not opened";
+    overlapping_a_logs_batches: Bug::OverlapsLogBatches => "comes after";
 }

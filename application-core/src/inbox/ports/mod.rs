@@ -14,6 +14,7 @@ mod checkpoints;
 mod decisions;
 mod groups;
 mod handler;
+mod log;
 mod moves;
 mod record;
 mod replay;
@@ -34,6 +35,8 @@ pub use groups::{
 pub use handler::{
     ApplyError, Consumer, Endpoint, FailedAttempt, Handler, Later, Response, call_handler,
 };
+#[doc(hidden)]
+pub use log::{EventLog, LOG_LEASE, LeaseOutcome, LogPage, ReadLimit};
 pub use moves::{PreviousTopic, TopicMoveStore};
 pub use record::{Headers, Received, Record};
 pub use replay::{OffsetRange, Replay, ReplayReport, ReplayRequest, ReplayScope, ReplayStatus};

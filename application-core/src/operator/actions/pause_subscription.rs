@@ -10,7 +10,7 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     route: "/subscriptions/{name}/pause",
     command: ["subscriptions", "pause"],
     title: "Pause subscription",
-    summary: "Stop delivery to a subscription after its requests in flight; new records wait in Kafka",
+    summary: "Stop delivery to a subscription after its requests in flight; new records wait at the broker",
     subject: Some(Parameter::SUBSCRIPTION),
     options: &[],
     success: |subscription, outcome| {

@@ -3,6 +3,8 @@
 mod action;
 mod command_store;
 mod cutover;
+#[doc(hidden)]
+pub mod development;
 mod disposition;
 #[doc(hidden)]
 pub mod erasure;

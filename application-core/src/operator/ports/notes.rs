@@ -12,6 +12,8 @@ pub struct EventNotes {
     pub legal_hold: Option<bool>,
     /// Its correlation id, if the store can tell.
     pub correlation_id: Option<String>,
+    /// Whether its last batch went to a log in the database, whatever the profile's broker is.
+    pub in_log: bool,
     /// Its latest 50 failures, oldest first, each with its time and the state that the event
     /// entered.
     pub failures: Vec<(DatabaseInstant, State, Failure)>,

@@ -111,6 +111,11 @@ impl VerificationRequest {
     /// The action's name in the audit log.
     pub const ACTION: &'static str = "verify_topic";
 
+    /// Why a store refuses to verify a log.
+    #[doc(hidden)]
+    pub const NO_TOPIC: &'static str = "`outbox verify` compares a topic with the outbox, but this destination has \
+        broker = \"postgresql\", so the outbox holds its only copy. Use `countersign reconciliation status` instead.";
+
     /// The request as it is stored under its idempotency key, to detect duplicates.
     pub fn command(&self, id: &CommandId, context: &ActionContext) -> Command {
         let name = CommandName::parse(Self::ACTION).expect("a valid literal");

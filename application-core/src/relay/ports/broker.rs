@@ -54,6 +54,14 @@ pub trait Broker: Send + Sync {
         Box::pin(std::future::ready(PublishResult::nothing(outcome)))
     }
 
+    /// Whether the store publishes a batch when it settles it. The relay then settles each batch
+    /// before it fetches the next, which could otherwise overtake one that a failover has undone.
+    /// Such a broker MUST answer without waiting, and a wrapper MUST forward this method.
+    #[doc(hidden)]
+    fn publishes_on_settle(&self) -> bool {
+        false
+    }
+
     /// Checks that some broker is connected and accepts this process's credentials. While none
     /// does, the relay releases its lanes to other workers. Called in every cycle, so it MUST
     /// answer from cached state.

@@ -40,7 +40,7 @@ securityContext: {}
 
 # The profile's `environment`. Use `development` only for a trial: it needs no TLS, and only one broker.
 environment: production
-# The profile's [kafka], [destinations] and other tables. Required. The chart adds the top-level keys, [metrics] and
+# The profile's [destinations], [kafka] and other tables. Required. The chart adds the top-level keys, [metrics] and
 # [operators].
 profile: ""
 # An existing Secret with the profile's secrets, mounted at /run/secrets/countersign. Set it to "" if you need none.

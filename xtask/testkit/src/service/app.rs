@@ -16,6 +16,7 @@ use rdkafka::message::Message as _;
 use rdkafka::{Offset, TopicPartitionList};
 use serde_json::Value;
 use sqlx::{Connection as _, PgConnection};
+use std::cell::Cell;
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -30,7 +31,20 @@ pub const PARTITIONS: i32 = 6;
 /// The deadline of one command. A cutover waits for Kafka Connect several times.
 const COMMAND_LIMIT: Duration = Duration::from_mins(5);
 
+const LOG_BROKER: &str = "broker = \"postgresql\"";
+
 type Admin = AdminClient<DefaultClientContext>;
+
+thread_local! {
+    static USES_LOG: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs a test whose applications have `broker = "postgresql"` instead of Kafka.
+pub fn on_the_log(test: impl FnOnce()) {
+    USES_LOG.set(true);
+    test();
+    USES_LOG.set(false);
+}
 
 pub struct TestApp {
     folder: tempfile::TempDir,
@@ -71,7 +85,26 @@ impl TestApp {
         app.run(&["init", "."]);
         app.edit("localhost:9092", &app.brokers.replace(',', "\", \""));
         app.edit("shop.events", &app.topic);
+        if USES_LOG.get() {
+            app.use_log();
+        }
         app
+    }
+
+    /// Makes PostgreSQL the broker. The empty table `[kafka]` stays, as a place for later edits.
+    pub fn use_log(&self) {
+        self.edit(&self.brokers_key(), "");
+        self.edit(&format!("topic = \"{}\"", self.topic), LOG_BROKER);
+    }
+
+    /// Undoes [`Self::use_log`].
+    pub fn use_kafka(&self) {
+        self.edit("[kafka]", &format!("[kafka]\n{}", self.brokers_key()));
+        self.edit(LOG_BROKER, &format!("topic = \"{}\"", self.topic));
+    }
+
+    fn brokers_key(&self) -> String {
+        format!("brokers = [\"{}\"]", self.brokers.replace(',', "\", \""))
     }
 
     /// Like [`Self::new`], with a database that is copied from a migrated template.
@@ -183,13 +216,18 @@ impl TestApp {
 
     /// Starts `serve` with this profile and additional environment variables.
     pub fn serve_with(&self, profile: &str, variables: &[(&str, &str)]) -> Serving {
+        self.spawn(&["--profile", profile, "serve"], variables)
+    }
+
+    /// Starts a long-running command, such as `serve` or `dev`.
+    pub fn spawn(&self, arguments: &[&str], variables: &[(&str, &str)]) -> Serving {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         if variables.iter().any(|(name, _)| name.starts_with("COUNTERSIGN_TEST_")) {
             crate::require_qualification();
         }
 
         let log = self.path().join(format!("serve-{}.log", NEXT.fetch_add(1, Ordering::Relaxed)));
-        let mut command = self.command(&["--profile", profile, "serve"]);
+        let mut command = self.command(arguments);
         command
             .envs(variables.iter().copied())
             .stdout(Stdio::null())

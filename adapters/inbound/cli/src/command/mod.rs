@@ -47,7 +47,7 @@ pub enum Command<S: SecretRef> {
     },
     /// Create or upgrade the outbox tables, functions and roles in the database
     Migrate(crate::Migrate<S>),
-    /// Check that `serve` can run: connects to PostgreSQL and Kafka and changes nothing
+    /// Check that `serve` can run: connects to the database and the broker, and changes nothing
     #[command(after_help = PREFLIGHT_EXIT_CODES)]
     Preflight,
     /// Run the relay and the webhook subscriptions until interrupted

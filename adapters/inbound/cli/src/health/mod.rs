@@ -100,7 +100,7 @@ fn render(descriptor: &Value) -> String {
     }));
 
     for (key, success) in [
-        ("metadata", "metadata from Kafka"),
+        ("metadata", "metadata from the broker"),
         ("acknowledgement", "acknowledgement"),
         ("connectorProgress", "progress of the connector"),
     ] {

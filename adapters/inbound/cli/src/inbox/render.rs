@@ -4,6 +4,7 @@
 use crate::operator::render::{INDENT, approval, one_line, plural, prefixed};
 use crate::operator::suggestion::AUDIT_FLAGS;
 use domain_core::bulk::BulkState;
+use domain_core::topic::LogTopic;
 use library_operator_api::attempts::{FailedAttempt, RetryLine, next_attempt};
 use library_operator_api::inbox::HeldDetails;
 use library_operator_api::records::RecordCounts;
@@ -122,8 +123,9 @@ pub(super) fn failed_attempt(attempt: &FailedAttempt) -> String {
 }
 
 pub(super) fn subscription(one: &SubscriptionLine) -> String {
+    let place = if LogTopic::parse(&one.topic).is_some() { "the log" } else { "Kafka" };
     let mut lines = vec![format!(
-        "{}  {}  {}  lag {} ({} unread in Kafka, {} stored in the database, of which {} held and {} retrying)  reported {}{}",
+        "{}  {}  {}  lag {} ({} unread in {place}, {} stored in the database, of which {} held and {} retrying)  reported {}{}",
         one.name,
         one.state,
         one.topic,

@@ -1,15 +1,15 @@
 //! `countersign init`: creates a profile, a sample contract and an example append.
 
+mod broker;
+
+pub use broker::InitOptions;
+
 use crate::print_line;
 use anyhow::{Context as _, ensure};
+use broker::Broker;
 use std::fs;
 use std::path::Path;
 
-const FILES: [(&str, &str); 3] = [
-    ("countersign.toml", include_str!("countersign.toml")),
-    ("append.sql", include_str!("append.sql")),
-    ("order.json", include_str!("order.json")),
-];
 const CONTRACTS: &str = "messaging/contracts";
 
 /// Writes the starter files into `folder`.
@@ -17,7 +17,29 @@ const CONTRACTS: &str = "messaging/contracts";
 /// # Errors
 /// One of them exists, in which case nothing is written, or a write fails.
 pub fn init(folder: &Path) -> anyhow::Result<()> {
-    let names = FILES.iter().map(|(name, _)| *name).chain([CONTRACTS]);
+    write_files(folder, Broker::Kafka)
+}
+
+fn write_files(folder: &Path, broker: Broker) -> anyhow::Result<()> {
+    let (profile, introduction) = match broker {
+        Broker::Kafka => (
+            include_str!("countersign.toml"),
+            "To work without Kafka, set DATABASE_URL and run `countersign dev`.\n\
+             \nCreate the Kafka topic shop.events, set DATABASE_URL, then run:",
+        ),
+        Broker::Postgresql => (
+            include_str!("postgresql.toml"),
+            "To develop, set DATABASE_URL and run `countersign dev`.\n\
+             \nTo run as in production, set DATABASE_URL, then run:",
+        ),
+    };
+    let files = [
+        ("countersign.toml", profile),
+        ("append.sql", include_str!("append.sql")),
+        ("order.json", include_str!("order.json")),
+    ];
+
+    let names = files.iter().map(|(name, _)| *name).chain([CONTRACTS]);
     let existing: Vec<_> = names.filter(|name| folder.join(name).exists()).collect();
     ensure!(
         existing.is_empty(),
@@ -28,7 +50,7 @@ pub fn init(folder: &Path) -> anyhow::Result<()> {
 
     fs::create_dir_all(folder)
         .with_context(|| format!("cannot create directory {}", folder.display()))?;
-    for (name, text) in FILES {
+    for (name, text) in files {
         let file = folder.join(name);
         fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
         print_line(format_args!("wrote {}", file.display()))?;
@@ -47,14 +69,13 @@ pub fn init(folder: &Path) -> anyhow::Result<()> {
     let mut files = written.lines().filter(|line| line.starts_with("Wrote "));
     files.try_for_each(print_line)?;
 
-    print_line(
-        "\nTo work without Kafka, set DATABASE_URL and run `countersign dev`.\n\
-         \nCreate the Kafka topic shop.events, set DATABASE_URL, then run:\n\
+    print_line(format_args!(
+        "\n{introduction}\n\
          \x20 countersign migrate              # create the tables, functions and roles\n\
          \x20 countersign contracts publish    # store the contract in the database\n\
          \x20 countersign serve                # start the relay\n\
          \nAppend an event from another terminal:\n\
          \x20 psql \"$DATABASE_URL\" -v ON_ERROR_STOP=1 -f append.sql",
-    )?;
+    ))?;
     Ok(())
 }

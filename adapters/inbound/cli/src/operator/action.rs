@@ -11,12 +11,13 @@ use serde_json::Value;
 
 #[derive(Debug, Clone, Args)]
 pub struct Justification {
-    /// Incident or change ticket, such as INC-7, '#4711' or a URL; recorded in the audit log
+    /// Incident or change ticket, such as INC-7, '#4711' or a URL; recorded in the audit log.
+    /// Required, except on a development database
     #[arg(long, value_name = "ID")]
-    reference: String,
-    /// Reason for the action, recorded in the audit log
+    reference: Option<String>,
+    /// Reason for the action, recorded in the audit log. Required, except on a development database
     #[arg(long, value_name = "TEXT")]
-    reason: String,
+    reason: Option<String>,
     /// Your own category for the reason, recorded in the audit log
     #[arg(long, value_name = "CODE", default_value = "OPERATOR")]
     reason_code: String,
@@ -37,11 +38,12 @@ impl Justification {
     }
 
     /// A request with the audit fields set and all others at their defaults.
+    /// The session fills in those that may be omitted; see [`super::omitted`].
     pub(crate) fn request<T: From<Reasons>>(&self) -> T {
         T::from(Reasons {
             reason_code: self.reason_code.clone(),
-            reason: self.reason.clone(),
-            reference: self.reference.clone(),
+            reason: self.reason.clone().unwrap_or_default(),
+            reference: self.reference.clone().unwrap_or_default(),
             approval: self.approval.clone(),
         })
     }

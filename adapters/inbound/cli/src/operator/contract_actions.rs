@@ -4,6 +4,7 @@
 
 use super::described::{self, Described, descriptors};
 use super::group::{Commands, EXIT_CODES, Endpoint, Group};
+use super::omitted::Omitted;
 use super::session::Session;
 use crate::Exit;
 use crate::command::SecretRef;
@@ -49,6 +50,7 @@ impl<C: FromArgMatches, S: SecretRef> FromArgMatches for WithContractActions<C, 
             let action = Group::of(
                 Endpoint::from_arg_matches(arguments)?,
                 Described::parse(descriptor, arguments)?,
+                Omitted::of(descriptor.command, arguments),
             );
             return Ok(Self::Action(Box::new(action)));
         }

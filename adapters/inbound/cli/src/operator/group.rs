@@ -3,6 +3,7 @@
 //! and options.
 
 use super::described::{self, Described, descriptors};
+use super::omitted::Omitted;
 use super::session::Session;
 use super::{action, suggestion};
 use crate::command::{Database, SecretRef};
@@ -51,15 +52,22 @@ pub struct Group<C: Commands, S: SecretRef> {
     command: Member<C>,
 }
 
+/// A subcommand, with the audit options that it lacks.
 #[derive(Debug)]
-enum Member<C> {
+struct Member<C> {
+    kind: Kind<C>,
+    omitted: Omitted,
+}
+
+#[derive(Debug)]
+enum Kind<C> {
     HandWritten(C),
     Described(Described),
 }
 
 impl<C: Commands, S: SecretRef> Group<C, S> {
-    pub(super) fn of(endpoint: Endpoint<S>, action: Described) -> Self {
-        Self { endpoint, command: Member::Described(action) }
+    pub(super) fn of(endpoint: Endpoint<S>, action: Described, omitted: Omitted) -> Self {
+        Self { endpoint, command: Member { kind: Kind::Described(action), omitted } }
     }
 
     /// Runs the command. `connect` is called only if the command needs the API.
@@ -70,16 +78,24 @@ impl<C: Commands, S: SecretRef> Group<C, S> {
         self,
         connect: impl FnOnce(Endpoint<S>) -> anyhow::Result<Session>,
     ) -> anyhow::Result<Exit> {
-        let Self { endpoint, command } = self;
+        let Self { endpoint, command: Member { kind, omitted } } = self;
         let connect = || {
             if let Some(server) = &endpoint.server {
                 suggestion::remember_server(server);
             }
             connect(endpoint)
         };
-        let result = match command {
-            Member::HandWritten(command) => command.execute(connect).await,
-            Member::Described(command) => command.run(&connect()?).await,
+
+        let result = if omitted.is_empty() {
+            kind.execute(connect).await
+        } else {
+            match omitted.complete(connect()).await {
+                Ok(session) => kind.execute(|| session).await,
+                Err(omitted) => {
+                    print_stderr(omitted);
+                    return Ok(Exit::Usage);
+                }
+            }
         };
 
         result.or_else(|error| {
@@ -92,15 +108,26 @@ impl<C: Commands, S: SecretRef> Group<C, S> {
     }
 }
 
+impl<C: Commands> Kind<C> {
+    async fn execute(
+        self,
+        connect: impl FnOnce() -> anyhow::Result<Session>,
+    ) -> anyhow::Result<Exit> {
+        match self {
+            Self::HandWritten(command) => command.execute(connect).await,
+            Self::Described(command) => command.run(&connect()?).await,
+        }
+    }
+}
+
 impl<C: Commands> FromArgMatches for Member<C> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        if let Some((name, arguments)) = matches.subcommand()
-            && let Some(descriptor) =
-                descriptors(C::GROUP).find(|descriptor| descriptor.command[1] == name)
-        {
-            return Described::parse(descriptor, arguments).map(Self::Described);
-        }
-        C::from_arg_matches(matches).map(Self::HandWritten)
+        let (name, arguments) = matches.subcommand().unwrap_or(("", matches));
+        let kind = match descriptors(C::GROUP).find(|descriptor| descriptor.command[1] == name) {
+            Some(descriptor) => Kind::Described(Described::parse(descriptor, arguments)?),
+            None => Kind::HandWritten(C::from_arg_matches(matches)?),
+        };
+        Ok(Self { kind, omitted: Omitted::of([C::GROUP, name], arguments) })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

@@ -13,6 +13,7 @@ mod described;
 pub(crate) mod event_action;
 pub(crate) mod events;
 pub(crate) mod group;
+mod omitted;
 pub(crate) mod outbox;
 mod pending;
 pub(crate) mod render;

@@ -25,7 +25,7 @@ pub(super) async fn reason(session: &Session, event: &EventDetails) -> Option<St
     if status.relays.is_empty() {
         return Some(
             "This event waits because no relay is running. Start `countersign serve`, \
-             or `countersign dev` to work without Kafka."
+             or `countersign dev` on a development database."
                 .to_owned(),
         );
     }

@@ -7,6 +7,7 @@
 use super::wire::{Current, Problem};
 use application_core::operator::Denial;
 use application_core::operator::ports::Refusal;
+use application_core::operator::ports::verification::VerificationRequest;
 use application_core::store::{RECEIPTS_ONLY, StoreError};
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -277,6 +278,9 @@ impl From<StoreError> for ApiError {
             StoreError::OutcomeUnknown(_) => Code::OUTCOME_UNKNOWN.into(),
             StoreError::Refused { what, .. } if what == RECEIPTS_ONLY => {
                 Self::detailed(Code::NOT_SET_UP, what)
+            }
+            StoreError::Refused { what, .. } if what == VerificationRequest::NO_TOPIC => {
+                Self::detailed(Code::INVALID_REQUEST, what)
             }
             StoreError::Refused { what, unready } => {
                 tracing::error!(

@@ -191,7 +191,7 @@ fn describe_pattern(pattern: &str) -> String {
         Some(("^[a-z][a-z0-9-]{0", max)) => {
             format!("1 to {} lowercase letters, digits or hyphens, starting with a letter", max + 1)
         }
-        Some(("^[A-Za-z0-9._-]{1", max)) => {
+        Some(("^[A-Za-z0-9._-]{1" | "^@?[A-Za-z0-9._-]{1", max)) => {
             format!("1 to {max} letters, digits or `._-` characters")
         }
         Some(("^[0-9]{1", 9)) => "a whole number of at most nine digits".to_owned(),

@@ -5,6 +5,7 @@
 
 use crate::installation::Installation;
 use application_core::operator::ports::OperatorView;
+use application_core::operator::ports::development::DevelopmentView;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
@@ -30,12 +31,16 @@ pub(super) async fn provide(
     request: Request,
     next: Next,
 ) -> Response {
-    let installation = request.extensions().get::<Installation>();
-    let banner = Banner {
-        installation: installation.cloned().unwrap_or_default(),
-        location: view.location(),
-        signed_in: Cell::new(false),
-    };
+    let mut installation = request.extensions().get::<Installation>().cloned().unwrap_or_default();
+
+    // The database may have been replaced since `dev` started.
+    if let Some(development) = &installation.development
+        && !development.is_marked().await.unwrap_or(false)
+    {
+        installation.development = None;
+    }
+
+    let banner = Banner { installation, location: view.location(), signed_in: Cell::new(false) };
     BANNER.scope(banner, next.run(request)).await
 }
 
@@ -48,6 +53,11 @@ pub(super) fn reveal_database() {
 pub(crate) fn broker() -> &'static str {
     let broker = BANNER.try_with(|banner| banner.installation.broker);
     broker.unwrap_or_else(|_| Installation::default().broker)
+}
+
+/// The unaudited reads, in the console of `countersign dev` on a development database.
+pub(crate) fn development() -> Option<Arc<dyn DevelopmentView>> {
+    BANNER.try_with(|banner| banner.installation.development.clone()).ok().flatten()
 }
 
 /// The start of the tab's title, which stays visible in a narrow tab.

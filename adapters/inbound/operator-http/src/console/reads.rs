@@ -44,17 +44,24 @@ fn responses(failed: &FailedAttempts, back: &str, subject: &Markup) -> Markup {
     html! { div data-no-refresh {
         (subject)
         @if failed.attempts.is_empty() { p.empty { "No attempt of this record has failed." } } @else {
-            p.fine { "Failed attempts, newest first, each with up to 512 bytes of its response." }
-            ol.story { @for attempt in failed.attempts.iter().rev() { li {
-                (timestamp(&attempt.at))
-                p { (attempt.reason) }
-                @match attempt.excerpt.as_deref() {
-                    None => p.fine { "There was no response." },
-                    Some("") => p.fine { "The response had no body." },
-                    Some(excerpt) => pre { (excerpt) },
-                }
-            } } }
+            (attempts(failed))
         }
         p.row { a href=(back) { "Go back" } }
     } }
+}
+
+/// A record's failed attempts with their responses.
+pub(crate) fn attempts(failed: &FailedAttempts) -> Markup {
+    html! {
+        p.fine { "Failed attempts, newest first, each with up to 512 bytes of its response." }
+        ol.story { @for attempt in failed.attempts.iter().rev() { li {
+            (timestamp(&attempt.at))
+            p { (attempt.reason) }
+            @match attempt.excerpt.as_deref() {
+                None => p.fine { "There was no response." },
+                Some("") => p.fine { "The response had no body." },
+                Some(excerpt) => pre { (excerpt) },
+            }
+        } } }
+    }
 }

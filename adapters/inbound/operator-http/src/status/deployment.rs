@@ -33,8 +33,10 @@ pub(crate) async fn show(context: Context) -> Result<Response, ErrorPage> {
 }
 
 fn relays(relays: &[RelayLine]) -> Markup {
+    let has_clusters = relays.iter().any(|relay| relay.cluster_id.is_some());
     let head = html! {
-        th { "Process" } th { "State" } th { "Version" } th.number { "Partitions" } th { "Destinations" } th.wide { "Kafka cluster" }
+        th { "Process" } th { "State" } th { "Version" } th.number { "Partitions" } th { "Destinations" }
+        @if has_clusters { th.wide { "Kafka cluster" } }
     };
 
     let rows = html! { @for relay in relays {
@@ -44,7 +46,7 @@ fn relays(relays: &[RelayLine]) -> Markup {
             td data-prefix="version" { (relay.version.as_deref().unwrap_or("unknown")) }
             td.number data-label="partitions" { (count(relay.partitions)) }
             td.line.wrap { (relay.destinations.join(", ")) }
-            td.wide { (relay.cluster_id.as_deref().unwrap_or_default()) }
+            @if has_clusters { td.wide { (relay.cluster_id.as_deref().unwrap_or_default()) } }
         }
     } };
     table("Relay processes", &head, &rows)

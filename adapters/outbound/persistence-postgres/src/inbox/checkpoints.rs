@@ -29,8 +29,9 @@ impl CheckpointStore for PostgresInbox {
 
     async fn start_state(&self, topic: &str) -> Result<StartState, StoreError> {
         // A webhook subscription has exactly one topic, so a row for another topic means that it
-        // has started there.
-        let find = "SELECT EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1 AND (topic = $2 OR $3)), \
+        // has started there. A log does not count, because `dev` reads one before `serve` starts.
+        let find = "SELECT EXISTS (SELECT FROM countersign.inbox_subscription \
+                                    WHERE consumer_id = $1 AND (topic = $2 OR $3 AND NOT countersign.is_log(topic))), \
                            EXISTS (SELECT FROM countersign.inbox_awaited_topic WHERE consumer_id = $1 AND topic = $2)";
         let find = || {
             sqlx::query(find)

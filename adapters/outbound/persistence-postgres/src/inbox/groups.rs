@@ -129,8 +129,8 @@ impl PostgresStore {
         Ok(self.run_query(|| sqlx::query(exists)).await?.scalar()?)
     }
 
-    /// The subscriptions that have stored records and no process, each with its number of records
-    /// up to 10,000.
+    /// The subscriptions that have no process, but have stored records or unread events in a log,
+    /// each with their number up to 10,000.
     ///
     /// # Errors
     /// [`StoreError`].

@@ -16,6 +16,7 @@ mod groups;
 mod handle;
 mod holds;
 mod idle;
+mod log;
 mod replays;
 mod retries;
 mod topics;

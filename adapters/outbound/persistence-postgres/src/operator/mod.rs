@@ -9,6 +9,7 @@ pub(crate) mod bulk;
 mod bulk_holds;
 mod compensation;
 mod copies;
+mod development;
 mod dispose;
 mod export;
 mod failures;

@@ -26,6 +26,7 @@ use domain_core::instant::DatabaseInstant;
 use domain_core::trouble::State;
 
 const OFFSET: &str = concat!(include_str!("sql/around.sql"), include_str!("sql/offset.sql"));
+const IN_LOG: &str = concat!(include_str!("sql/around.sql"), include_str!("sql/in_log.sql"));
 const ATTEMPTS: &str = concat!(include_str!("sql/around.sql"), include_str!("sql/attempts.sql"));
 
 #[async_trait::async_trait]
@@ -300,6 +301,10 @@ async fn notes(mut tx: Tx, position: i64) -> Result<EventNotes> {
     notes.legal_hold = Some(tx.exists(sqlx::query(held).bind(position)).await?);
     let correlation = "SELECT (SELECT head::json ->> 'correlationId' FROM countersign.outbox_head WHERE position = $1)";
     notes.correlation_id = tx.scalar(sqlx::query(correlation).bind(position)).await?;
+
+    let lane = "SELECT (SELECT lane FROM countersign.outbox_event_lane WHERE position = $1)";
+    let lane: Option<i32> = tx.scalar(sqlx::query(lane).bind(position)).await?;
+    notes.in_log = tx.exists(sqlx::query(IN_LOG).bind(lane).bind(position)).await?;
 
     let failures = sqlx::query(include_str!("sql/event_failures.sql")).bind(position);
     for row in tx.fetch_and_commit(failures).await?.iter() {

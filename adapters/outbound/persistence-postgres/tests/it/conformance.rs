@@ -1,6 +1,7 @@
 //! The store conformance suites on PostgreSQL.
 
 use crate::test_db::{Login, TestDatabase, destinations};
+use application_core::inbox::ports::EventLog;
 use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
 use application_core::relay::ports::RelayStore;
 use conformance::fixture;
@@ -62,6 +63,8 @@ impl StoreSubject for Subject<'_> {
             ("outbox_lane", "owned_since"),
             ("outbox_window", "written_at"),
             ("outbox_delivery", "written_at"),
+            ("outbox_log", "logged_at"),
+            ("inbox_lease", "lease_until"),
             ("outbox_bulk", "paced_to"),
             ("command_pending", "owned_until"),
         ] {
@@ -71,6 +74,10 @@ impl StoreSubject for Subject<'_> {
             let backdate = sqlx::query(sqlx::AssertSqlSafe(backdate)).bind(time.as_secs_f64());
             backdate.execute(&mut session).await.expect("backdated");
         }
+    }
+
+    fn event_log(&self) -> Option<&dyn EventLog> {
+        Some(&self.relay)
     }
 
     fn login(&self) -> Option<&str> {
@@ -159,6 +166,7 @@ fn run(_: &str, case: StoreCase) {
 }
 
 conformance::store!(run);
+conformance::event_log!(run);
 
 #[test]
 fn the_catalog_publishes_atomically() {

@@ -1,6 +1,5 @@
 //! A migration ends when a reply is lost, but never while its transaction is still running.
 
-use crate::pooler::Pooler;
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::error_chain;
 use application_core::store::StoreError;
@@ -10,6 +9,7 @@ use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 use std::fmt::Debug;
 use std::net::{Ipv4Addr, ToSocketAddrs as _};
 use std::time::Duration;
+use testkit::pooler::Pooler;
 use testkit::tcp_proxy::{Outage, TcpProxy};
 use testkit::wait::{LIMIT, pass};
 use tokio::time::timeout;

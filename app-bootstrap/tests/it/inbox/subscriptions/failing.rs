@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Waits until `status` and the process both have exactly these findings, and the process is ready.
-pub(super) async fn await_findings(app: &TestApp, codes: &[&str]) -> Value {
+pub(crate) async fn await_findings(app: &TestApp, codes: &[&str]) -> Value {
     eventually(&format!("the process reports {codes:?}"), async || {
         let process = app.described().pop()?;
         let reasons = process["reasons"].as_array()?.iter();
@@ -36,7 +36,7 @@ async fn set_failure_age_and_status(app: &TestApp, minutes: u32, status: u16) {
 /// Every third request fails, so 12 of the 36 keys are in backoff, which is more than a quarter.
 /// The test then changes the age and HTTP status of their failures to cross each threshold.
 #[tokio::test(flavor = "multi_thread")]
-async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
+pub(crate) async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
     let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
     use_least_privilege(&app).await;
     receiver.subscribe(&app, "billing", "concurrency = 1\nretry-schedule = ['10h']");

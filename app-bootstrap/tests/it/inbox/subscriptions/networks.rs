@@ -16,7 +16,7 @@ use std::time::Duration;
 use testkit::authority::Authority;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn preflight_tries_the_handshake_and_a_reload_applies_the_certificates() {
+pub(crate) async fn preflight_tries_the_handshake_and_a_reload_applies_the_certificates() {
     let (app, ca) = (TestApp::ready().await, Authority::create("internal CA"));
     let plain = Receiver::start(Duration::ZERO);
     plain.subscribe(&app, "billing", &format!("retry-schedule = {:?}", ["2s"; 60]));

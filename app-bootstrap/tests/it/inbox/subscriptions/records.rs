@@ -25,7 +25,7 @@ fn list(app: &TestApp, flags: &str) -> Vec<Value> {
 /// failures of those retries must not undo either action. The seven requests are four failures and
 /// one success for each event that was not skipped.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight() {
+pub(crate) async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight() {
     let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
     use_least_privilege(&app).await;
     receiver.subscribe(&app, "billing", "timeout = '60s'\nretry-schedule = ['10h']");
@@ -68,7 +68,7 @@ async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn filters_and_counts_beyond_the_first_thousand() {
+pub(crate) async fn filters_and_counts_beyond_the_first_thousand() {
     let app = TestApp::ready().await;
     use_least_privilege(&app).await;
 

@@ -2,6 +2,7 @@
 //! store with the events that the writers committed.
 
 use super::history::{Committed, History, order_key, scopes};
+use application_core::inbox::ports::{EventLog as _, ReadLimit, Record};
 use application_core::operator::ports::OperatorView as _;
 use conformance::store::FakeStore;
 use domain_core::identity::EventId;
@@ -30,28 +31,25 @@ pub(crate) fn everything(history: &History) -> Result<(), String> {
     let mut seen = HashSet::new();
     let mut newest = BTreeMap::new();
 
-    // The fixture's two destinations have 7 and 12 lanes.
-    for lane in 0..19 {
-        for record in history.cluster.log(lane) {
-            let Some(event) = known.get(record.event_id.as_str()) else {
-                return Err(format!("{} was never committed", record.event_id));
-            };
-            if record.key != keys[event.scope].as_str() {
-                return Err(format!("{} has another key", record.event_id));
-            }
+    for (event_id, key) in published(history) {
+        let Some(event) = known.get(event_id.as_str()) else {
+            return Err(format!("{event_id} was never committed"));
+        };
+        if key != keys[event.scope].as_str() {
+            return Err(format!("{event_id} has another key"));
+        }
 
-            let again = !seen.insert(record.event_id.clone());
-            if again {
-                history.env.count("repeated record");
-            }
-            if again || business.disposed.contains(&record.event_id) {
-                continue;
-            }
+        let again = !seen.insert(event_id.clone());
+        if again {
+            history.env.count("repeated record");
+        }
+        if again || business.disposed.contains(&event_id) {
+            continue;
+        }
 
-            let before = newest.insert(event.scope, event.sequence).unwrap_or(0);
-            if event.sequence < before {
-                return Err(format!("{} comes after sequence {before}", event.event_id));
-            }
+        let before = newest.insert(event.scope, event.sequence).unwrap_or(0);
+        if event.sequence < before {
+            return Err(format!("{event_id} comes after sequence {before}"));
         }
     }
 
@@ -66,7 +64,26 @@ pub(crate) fn everything(history: &History) -> Result<(), String> {
     }
 
     match history.store.under_way() {
+        // A failover can undo a settlement that the relay will not repeat.
+        _ if history.plan.uses_log => Ok(()),
         0 => Ok(()),
         windows => Err(format!("{windows} batches were opened and never settled")),
     }
+}
+
+/// The ids and keys of the published records, each partition's in order.
+fn published(history: &History) -> Vec<(String, String)> {
+    if !history.plan.uses_log {
+        // The fixture's two destinations have 7 and 12 lanes.
+        let records = (0..19).flat_map(|lane| history.cluster.log(lane));
+        return records.map(|record| (record.event_id, record.key)).collect();
+    }
+
+    let everything = ReadLimit { records: u32::MAX, bytes: usize::MAX };
+    let page = history.store.read("shop-events", 0, everything).now_or_never();
+    let records = page.expect("the fake never waits").expect("fake store call").records;
+    let key = |record: &Record| {
+        String::from_utf8_lossy(record.key.as_deref().expect("a key")).into_owned()
+    };
+    records.iter().map(|record| (record.headers.id.clone().expect("an id"), key(record))).collect()
 }

@@ -4,14 +4,17 @@
 
 use super::check;
 use super::executor::{Executor, SimEnv};
-use super::ports::{ContractsLink, Findings, INVALID, StoreLink, TraceObserver, WatchedBroker};
+use super::ports::{
+    ContractsLink, Findings, INVALID, LogLink, StoreLink, TraceObserver, WatchedBroker,
+};
 use super::store_lock::StoreLock;
 use application_core::clock::Timer as _;
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, DispositionRequest, Fence, OperatorAction, OperatorStore as _,
     OperatorView as _, Refusal,
 };
-use application_core::relay::{Polling, Relay, Settings};
+use application_core::relay::ports::Broker;
+use application_core::relay::{LogProducer, Polling, Relay, Settings};
 use conformance::broker::{BrokerBug, Cluster, FakeBroker, Faults, UNACCEPTABLE};
 use conformance::store::{FakeStore, StoreBug};
 use conformance::suite::Append;
@@ -44,6 +47,8 @@ pub(crate) enum Bug {
     Broker(BrokerBug),
     /// Sends records before their batch is recorded as opened.
     SendsBeforeOpened,
+    /// Fetches a log's next batch before the previous one has settled.
+    OverlapsLogBatches,
 }
 
 /// The parameters of a history.
@@ -56,6 +61,8 @@ pub(crate) struct Plan {
     pub(crate) relays: usize,
     /// How long a store call may hold the lock that a relay's calls share.
     pub(crate) longest_store_delay: Duration,
+    /// Whether the store's log is the broker. Failovers then replace the broker's faults.
+    pub(crate) uses_log: bool,
     /// Disables faults and operator actions.
     pub(crate) fault_free: bool,
     /// Whether the steps are kept for the report.
@@ -71,6 +78,7 @@ impl Plan {
             records: 8,
             relays: 3,
             longest_store_delay: Duration::ZERO,
+            uses_log: false,
             fault_free: false,
             traced: false,
         }
@@ -116,7 +124,7 @@ pub(crate) struct History {
     pub(crate) findings: Arc<Findings>,
     pub(crate) business: Mutex<Business>,
     faults_enabled: Arc<AtomicBool>,
-    plan: Plan,
+    pub(crate) plan: Plan,
     /// The number of writer, fault and operator tasks still running.
     active: AtomicUsize,
     commands: AtomicUsize,
@@ -156,7 +164,11 @@ impl History {
         }
 
         if self.has_faults() {
-            executor.spawn(Box::pin(self.clone().inject_broker_faults()));
+            if self.plan.uses_log {
+                executor.spawn(Box::pin(self.clone().inject_failovers()));
+            } else {
+                executor.spawn(Box::pin(self.clone().inject_broker_faults()));
+            }
             executor.spawn(Box::pin(self.clone().operate()));
         }
 
@@ -203,10 +215,6 @@ impl History {
         let token = ClaimToken::from_random(token);
         let name = format!("relay {number}");
         let (env, store, findings) = (&self.env, &self.store, &self.findings);
-        let broker_bug = match self.plan.bug {
-            Some(Bug::Broker(bug)) => Some(bug),
-            _ => None,
-        };
 
         let relay = Relay {
             store: Arc::new(StoreLink {
@@ -220,14 +228,7 @@ impl History {
                 later: Mutex::default(),
                 name: name.clone(),
             }),
-            broker: Arc::new(WatchedBroker {
-                env: env.clone(),
-                store: store.clone(),
-                findings: findings.clone(),
-                broker: FakeBroker::new(self.cluster.clone(), broker_bug),
-                token,
-                name: name.clone(),
-            }),
+            broker: self.broker(token, &name),
             contracts: Arc::new(ContractsLink {
                 env: env.clone(),
                 faults_enabled: self.faults_enabled.clone(),
@@ -259,6 +260,26 @@ impl History {
         relay.run_with(polling, env.sleep(life)).await;
         self.env.count("orderly end");
         self.env.note(|| format!("{} has ended", relay.worker));
+    }
+
+    fn broker(&self, token: ClaimToken, name: &str) -> Arc<dyn Broker> {
+        if self.plan.uses_log {
+            let overlaps = self.plan.bug == Some(Bug::OverlapsLogBatches);
+            return Arc::new(LogLink { producer: LogProducer::default(), overlaps });
+        }
+
+        let bug = match self.plan.bug {
+            Some(Bug::Broker(bug)) => Some(bug),
+            _ => None,
+        };
+        Arc::new(WatchedBroker {
+            env: self.env.clone(),
+            store: self.store.clone(),
+            findings: self.findings.clone(),
+            broker: FakeBroker::new(self.cluster.clone(), bug),
+            token,
+            name: name.to_owned(),
+        })
     }
 
     /// A service: transactions that lock their aggregates, some slow, some rolled back.
@@ -326,7 +347,7 @@ impl History {
             event_id: format!("s{scope}.{sequence}-{}", self.env.draw(1_000_000)),
             scope,
             sequence,
-            unacceptable: self.has_faults() && self.env.chance(40),
+            unacceptable: self.has_faults() && !self.plan.uses_log && self.env.chance(40),
             invalid: self.has_faults() && self.env.chance(60),
         }
     }
@@ -367,6 +388,21 @@ impl History {
         }
 
         self.cluster.set_faults(Faults::default());
+        self.active.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Promotes standbys that lack the relays' last few writes.
+    async fn inject_failovers(self: Arc<Self>) {
+        let env = &self.env;
+        while env.micros() < FAULT_PERIOD {
+            let standby = self.store.standby();
+            env.random_delay(Duration::from_millis(30)).await;
+            if self.store.fail_over(standby) {
+                env.count("failover");
+                env.note(|| "a failover undoes a batch".to_owned());
+            }
+            env.random_delay(Duration::from_millis(60)).await;
+        }
         self.active.fetch_sub(1, Ordering::Relaxed);
     }
 

@@ -9,7 +9,7 @@ use application_core::relay::ports::{
     Batch, BatchOutcome, Broker, Contracts, FetchRequest, FetchedLane, LaneWrite, LeaseRequest,
     PublishResult, RelayStore, TopicCheck, WriteOutcome,
 };
-use application_core::relay::{Observation, Observer};
+use application_core::relay::{LogProducer, Observation, Observer};
 use application_core::store::StoreError;
 use conformance::broker::FakeBroker;
 use conformance::fixture::FixtureContracts;
@@ -270,6 +270,36 @@ impl Broker for WatchedBroker {
 
     async fn check_topic(&self, lane: &Lane) -> TopicCheck {
         self.broker.check_topic(lane).await
+    }
+}
+
+/// The producer of the store's log.
+pub(crate) struct LogLink {
+    pub(crate) producer: LogProducer,
+    /// For [`Bug::OverlapsLogBatches`]: lets the relay treat it like Kafka's.
+    pub(crate) overlaps: bool,
+}
+
+#[async_trait::async_trait]
+impl Broker for LogLink {
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
+        self.producer.publish(batch)
+    }
+
+    fn publishes_on_settle(&self) -> bool {
+        self.producer.publishes_on_settle() && !self.overlaps
+    }
+
+    fn reachable(&self) -> Result<(), Failure> {
+        self.producer.reachable()
+    }
+
+    fn ready(&self, lane: &Lane) -> Result<(), Failure> {
+        self.producer.ready(lane)
+    }
+
+    async fn check_topic(&self, lane: &Lane) -> TopicCheck {
+        self.producer.check_topic(lane).await
     }
 }
 

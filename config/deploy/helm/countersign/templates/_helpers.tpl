@@ -21,7 +21,7 @@ environment = {{ .Values.environment | default "production" | quote }}
 database = "secret://file/run/secrets/{{ $databaseFolder }}/{{ include "countersign.databaseUrlKey" . }}"
 contracts = "/etc/contracts"
 
-{{ required "set `profile` to the [kafka] and [destinations] tables of your profile" .Values.profile }}
+{{ required "set `profile` to the tables of your profile, such as [destinations]" .Values.profile }}
 
 [metrics]
 listen = "0.0.0.0:9464"

@@ -20,8 +20,10 @@ pub(crate) use crate::operator::console::selected_actions::{
     actions_on_selected_events, actions_on_selected_records,
 };
 
+use super::banner;
 use super::context::Params;
 use application_core::operator::Principal;
+use application_core::operator::ports::development::DEFAULT_JUSTIFICATION;
 use domain_core::permission::Permission;
 pub(crate) use library_operator_api::shell::quoted;
 use serde_json::Value;
@@ -118,15 +120,20 @@ pub(crate) const FLAG: [(&str, &str); 2] = [("", "No"), ("true", "Yes")];
 impl Action {
     /// All of the form's fields.
     pub(crate) fn all_fields(&self) -> Vec<Field> {
-        let mut fields = self.fields.clone();
-        fields.push(field(
-            "reference",
-            "Incident or change",
-            "The ticket for this action, such as INC-4711.",
-            "--reference",
-        ));
+        self.fields.iter().cloned().chain(self.justification()).collect()
+    }
 
-        fields.push(field("reason", "Reason", "Recorded in the audit log.", "--reason"));
+    /// The reference, reason and approval. They are optional on a development database.
+    fn justification(&self) -> Vec<Field> {
+        let mut fields = vec![
+            field(
+                "reference",
+                "Incident or change",
+                "The ticket for this action, such as INC-4711.",
+                "--reference",
+            ),
+            field("reason", "Reason", "Recorded in the audit log.", "--reason"),
+        ];
         if self.approval {
             fields.push(field(
                 "approval",
@@ -136,6 +143,13 @@ impl Action {
                 "--approval",
             ));
         }
+
+        if banner::development().is_some() {
+            for field in &mut fields {
+                field.optional = true;
+                field.hint = "Optional on a development database.";
+            }
+        }
         fields
     }
 
@@ -143,6 +157,10 @@ impl Action {
     pub(crate) fn request(&self, params: &Params) -> Value {
         let mut request = self.body.clone();
         request["reasonCode"] = "OPERATOR".into();
+        for field in self.justification().iter().filter(|field| field.optional) {
+            request[field.name] = DEFAULT_JUSTIFICATION.into();
+        }
+
         for field in self.all_fields() {
             if let Some(input) = params.get(field.name) {
                 let object = match field.parent {

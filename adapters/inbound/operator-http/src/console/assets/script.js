@@ -62,7 +62,7 @@ addEventListener("keydown", (event) => {
 });
 
 // Status pages refresh, except while hidden or while the reader is filtering, or selecting rows or text. Forms never do.
-const live = document.querySelector("#main:not(:has(.sheet, pre, .runbook, [data-no-refresh]))");
+const live = document.querySelector("#main:not(:has(.sheet, pre:not([data-live] *), .runbook, [data-no-refresh]))");
 const stale = document.getElementById("stale");
 
 const busy = () =>

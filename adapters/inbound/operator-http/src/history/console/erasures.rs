@@ -87,7 +87,7 @@ pub(crate) async fn show(
         (summary(&erasure))
         (buttons(&format!("/console{path}"), &params.reasons(), &actions))
         @if !erasure.remaining.is_empty() {
-            h2 { "Where the data may remain" }
+            h2 { @if erasure.state == "DONE" { "Where the data may remain" } @else { "Subscriptions that lose events" } }
             ul.bullets { @for place in &erasure.remaining { li { (prose(place)) } } }
         }
         @if !offsets.offsets.is_empty() {

@@ -28,7 +28,8 @@ const PREDICATES: [(Consumption, &str, &str); 7] = [
 /// Nothing for an event in another state.
 pub(crate) fn summary(event: &EventTimeline) -> Markup {
     html! { @if event.state == State::DeliveryRecorded.as_str() {
-        " " (banner::broker()) " has this event."
+        @let broker = if event.extra.in_log { "The log in PostgreSQL" } else { banner::broker() };
+        " " (broker) " has this event."
         @for (state, singular, plural) in PREDICATES {
             @let own = event.extra.subscriptions.iter().filter(|one| one.state == state.as_str());
             @let names = Vec::from_iter(own.map(SubscriptionDelivery::name));

@@ -2,7 +2,7 @@
 
 use super::aggregates::{aggregate_pause_url, pause_target, pause_url};
 use super::audit::approval;
-use super::consumers;
+use super::{consumers, development};
 use crate::api::view::EventDetails;
 use crate::console::action::{Action, actions_on_event, missing_or_limited};
 use crate::console::context::{Context, Form, Params, segment};
@@ -47,6 +47,7 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
         found => found?,
     };
     let actions = all_actions(&context, &event, &Params::default()).await?;
+    let contents = development::sections(&event).await?;
     let timeline = grouped(&event.extra.timeline);
 
     // A form returns to `#latest`. The relay may have added entries after the operator's by then.
@@ -68,6 +69,7 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
         }
         (consumers::section(&event))
         (action_sections(&context.who, &event, actions))
+        (contents)
         div.columns {
             section aria-labelledby="details" { h2 #details { "Details" } (facts(&context.who, &event)) }
             section aria-labelledby="happened" {

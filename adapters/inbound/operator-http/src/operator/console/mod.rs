@@ -9,6 +9,7 @@ pub(crate) mod chart;
 pub(crate) mod consumers;
 pub(crate) mod controls;
 pub(crate) mod described;
+mod development;
 pub(crate) mod event;
 pub(crate) mod event_actions;
 pub(crate) mod events;

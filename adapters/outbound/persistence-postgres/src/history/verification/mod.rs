@@ -5,7 +5,7 @@ mod run;
 
 use crate::PostgresStore;
 use crate::columns::Columns;
-use crate::errors::Result;
+use crate::errors::{Fault, Result};
 use crate::store::Tx;
 use application_core::history::ports::verification::{
     Verification, VerificationItem, VerificationReports, VerificationRequest,
@@ -99,6 +99,12 @@ impl Effect<Tx> for VerificationRequest {
         }
 
         let destination = self.destination.as_str();
+        let is_log = "SELECT FROM countersign.outbox_destination \
+                       WHERE destination = $1 AND starts_with(topic, '@')";
+        if tx.exists(sqlx::query(is_log).bind(destination)).await? {
+            return Err(Fault::Refused(VerificationRequest::NO_TOPIC.to_owned()));
+        }
+
         let insert = sqlx::query(include_str!("request.sql"))
             .bind(id.as_str())
             .bind(destination)

@@ -1,0 +1,67 @@
+//! The part of an event's page that only `countersign dev` shows: the payload, and the receivers'
+//! failed responses.
+//!
+//! Invariant: both are shown as text, and reading them writes no audit entry.
+
+use crate::api::problem::ApiError;
+use crate::console::page::ErrorPage;
+use crate::console::words::indented;
+use crate::console::{banner, reads};
+use application_core::operator::ports::development::DevelopmentView;
+use application_core::store::StoreError;
+use domain_core::envelope::Envelope;
+use domain_core::identity::EventId;
+use library_operator_api::attempts::FailedAttempts;
+use library_operator_api::history::EventTimeline;
+use maud::{Markup, html};
+
+/// The sections, or nothing in any other console.
+pub(super) async fn sections(event: &EventTimeline) -> Result<Markup, ErrorPage> {
+    let Some(view) = banner::development() else {
+        return Ok(html! {});
+    };
+
+    let sections = async {
+        let payload = payload(view.as_ref(), &event.event_id).await?;
+        let responses = responses(view.as_ref(), event).await?;
+        Ok(html! { div data-live { (payload) (responses) } })
+    };
+    sections.await.map_err(|error: StoreError| ErrorPage(ApiError::from(error).problem))
+}
+
+async fn payload(view: &dyn DevelopmentView, id: &str) -> Result<Markup, StoreError> {
+    let stored = match EventId::parse(id) {
+        Ok(id) => view.envelope(&id).await?,
+        Err(_) => None,
+    };
+    let Some(stored) = stored else {
+        return Ok(html! {});
+    };
+
+    // A corrupt envelope is shown whole, because its payload cannot be located.
+    let text = String::from_utf8_lossy(&stored);
+    let payload = Envelope::read(&text).map_or(&*text, |envelope| envelope.payload);
+    Ok(html! { h2 { "Payload" } pre { (indented(payload)) } })
+}
+
+async fn responses(
+    view: &dyn DevelopmentView,
+    event: &EventTimeline,
+) -> Result<Markup, StoreError> {
+    let mut failing = Vec::new();
+    for delivery in &event.extra.subscriptions {
+        let Some(record) = delivery.record.as_ref().and_then(|record| record.parse().ok()) else {
+            continue;
+        };
+
+        let failed = FailedAttempts::from_stored(&view.failed_attempts(&record).await?);
+        if failed.attempts.iter().any(|attempt| attempt.status.is_some()) {
+            failing.push((delivery.name(), failed));
+        }
+    }
+
+    Ok(html! { @for (name, failed) in &failing {
+        h2 { "Responses of " (name) }
+        (reads::attempts(failed))
+    } })
+}

@@ -1,0 +1,128 @@
+//! Fills the buffer of a log's partition.
+//!
+//! Invariant: the offsets of deleted events count as finished only once every record before them
+//! is.
+
+use super::{Logs, PARTITION};
+use crate::attach::{GRACE, RETRY};
+use crate::error::ConsumerError;
+use crate::memory::{Buffer, Position};
+use crate::record::Copied;
+use crate::shared::Shared;
+use crate::sync::lock;
+use crate::time::Sleep;
+use application_core::clock::Timer as _;
+use application_core::inbox::consume::chain;
+use application_core::inbox::ports::ReadLimit;
+use application_core::store::StoreError;
+use domain_core::inbox::Grant;
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+/// How often a reader without work looks whether the worker has finished its records.
+const IDLE_INTERVAL: Duration = Duration::from_millis(250);
+/// About how much memory a small record takes.
+const SMALL_RECORD_BYTES: usize = 1_024;
+
+pub(super) struct Reader<'a> {
+    pub(super) logs: &'a Logs,
+    pub(super) destination: &'a str,
+    pub(super) shared: &'a Shared,
+    pub(super) grant: Grant,
+    pub(super) buffer: &'a Mutex<Buffer>,
+    /// Tells the worker that the buffer has new records.
+    pub(super) ready: &'a Notify,
+}
+
+impl Reader<'_> {
+    /// Reads from the offset `next` on, until the future is dropped.
+    pub(super) async fn run(&self, mut next: i64) -> Infallible {
+        let drained = Arc::new(Notify::new());
+        let on_room = Arc::clone(&drained);
+        self.shared.prefetcher.set(move || on_room.notify_one());
+
+        loop {
+            self.record_progress(next);
+            if !self.wants(next) {
+                let _ = timeout(IDLE_INTERVAL, drained.notified()).await;
+                continue;
+            }
+
+            let has_more = self.logs.watch.reaches(self.destination, next);
+            if timeout(IDLE_INTERVAL, has_more).await.is_ok() {
+                next = self.read_page(next).await;
+            }
+        }
+    }
+
+    /// Whether the worker will need the record at `next`, and there is room for it.
+    fn wants(&self, next: i64) -> bool {
+        let Shared { session, replay, share, .. } = self.shared;
+        let is_in_range = replay
+            .as_ref()
+            .is_none_or(|plan| plan.range(PARTITION).is_some_and(|range| next < range.end));
+
+        // Two pages keep the worker busy during a read. Anything more can stay in the database.
+        let room = share.prefetched().min(2 * share.fetch_bytes());
+        is_in_range && !session.is_paused && lock(self.buffer).bytes < room
+    }
+
+    /// Passes the deleted events before `next`, and lets the saved checkpoint stand in for a commit.
+    fn record_progress(&self, next: i64) {
+        let buffer = lock(self.buffer);
+        let taken_to = buffer.is_empty().then_some(buffer.taken_to);
+        drop(buffer);
+
+        let mut ownership = self.shared.ownership();
+        if taken_to.is_some_and(|taken_to| ownership.next(PARTITION) >= taken_to) {
+            ownership.pass(self.grant, next);
+        }
+        drop(ownership);
+
+        let saved = self.shared.committable().next(PARTITION);
+        if let Some((checkpoints, saved)) = self.shared.checkpoints.as_ref().zip(saved) {
+            checkpoints.note_commit(PARTITION, saved);
+        }
+    }
+
+    /// Adds a page to the buffer, and returns the offset after it. It retries until that succeeds.
+    async fn read_page(&self, first: i64) -> i64 {
+        let Shared { share, status, failed, .. } = self.shared;
+        let bytes = share.fetch_bytes();
+        let records = u32::try_from(bytes / SMALL_RECORD_BYTES).unwrap_or(u32::MAX);
+
+        let started = Instant::now();
+        let page = loop {
+            match self.logs.reader.read(self.destination, first, ReadLimit { records, bytes }).await
+            {
+                Ok(page) => break page,
+                // Without a receiver the consumer is ending anyway.
+                Err(error @ StoreError::Refused { .. }) => {
+                    drop(failed.send(ConsumerError::Store(error)));
+                }
+                Err(error) if started.elapsed() > GRACE => {
+                    status.fetch_failed(PARTITION, chain(&error));
+                }
+                Err(_) => {}
+            }
+            Sleep.sleep(RETRY).await;
+        };
+        status.fetched(PARTITION);
+
+        // A log is never recreated, so its records wait for no identity check.
+        for record in page.records {
+            let position = Position { offset: record.offset, leader_epoch: -1 };
+            lock(self.buffer).push(Copied::envelope(record), position, 0, false);
+        }
+        self.ready.notify_one();
+
+        // The poll's end is from before a failover, which will end the session.
+        if page.next == first {
+            Sleep.sleep(RETRY).await;
+        }
+        page.next
+    }
+}

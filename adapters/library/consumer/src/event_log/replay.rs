@@ -1,0 +1,114 @@
+//! Connects the replay use case to a log. A replay has a lease of its own, so it may run in another
+//! process than its subscription.
+
+use super::source::destination_of;
+use super::{LogConsumer, Logs, PARTITION};
+use crate::checkpoints::store_of;
+use crate::member::Member;
+use application_core::inbox::consume::chain;
+use application_core::inbox::ports::{Inbox, OffsetRange, ReadLimit, Replay};
+use application_core::inbox::replay::{Bounds, Broker, Plan, Session, Stop, Tally};
+use application_core::store::StoreError;
+use domain_core::instant::DatabaseInstant;
+use domain_core::topic::{LogTopic, TopicIdentity};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// One read of a count.
+const SCAN_LIMIT: ReadLimit = ReadLimit { records: 1_000, bytes: 1 << 20 };
+
+struct LogSession<'a> {
+    logs: &'a Logs,
+    destination: String,
+    replay: Replay,
+    /// A member of the replay's group, which still has the live consumer's inbox.
+    member: Member,
+}
+
+#[async_trait::async_trait]
+impl Broker for LogConsumer {
+    async fn identify(&self, _: &str) -> Result<TopicIdentity, String> {
+        Ok(LogTopic::identity())
+    }
+
+    fn open(&self, replay: &Replay) -> Result<Box<dyn Session + '_>, String> {
+        let destination = destination_of(&replay.topic).map_err(|error| error.to_string())?;
+        Ok(Box::new(LogSession {
+            logs: &self.logs,
+            destination: destination.to_owned(),
+            replay: replay.clone(),
+            member: self.member.for_replay(replay),
+        }))
+    }
+}
+
+impl LogSession<'_> {
+    async fn read_bounds(&self) -> Result<Bounds, StoreError> {
+        let offset_at = |time| self.logs.reader.offset_at(&self.destination, time);
+        let optional_offset = async |time: Option<DatabaseInstant>| match time {
+            Some(time) => offset_at(time).await.map(Some),
+            None => Ok(None),
+        };
+
+        let begin = offset_at(DatabaseInstant::from_epoch_micros(0)).await?;
+        let end = self.logs.current_end(&self.destination).await?;
+        Ok(Bounds {
+            log: OffsetRange { partition: PARTITION, begin, end },
+            since: optional_offset(self.replay.scope.since).await?,
+            until: optional_offset(self.replay.scope.until).await?,
+        })
+    }
+}
+
+#[async_trait::async_trait]
+impl Session for LogSession<'_> {
+    async fn bounds(&self) -> Result<Vec<Bounds>, String> {
+        if !self.replay.scope.includes_partition(PARTITION) {
+            return Ok(Vec::new());
+        }
+        Ok(vec![self.read_bounds().await.map_err(|error| chain(&error))?])
+    }
+
+    async fn scan(&self, ranges: Vec<OffsetRange>, mut tally: Tally) -> Result<Tally, String> {
+        for OffsetRange { begin: mut next, end, .. } in ranges {
+            while next < end {
+                let page = self.logs.reader.read(&self.destination, next, SCAN_LIMIT).await;
+                let page = page.map_err(|error| chain(&error))?;
+                if page.next == next {
+                    return Err("the log has lost its end, as after a failover".to_owned());
+                }
+
+                let records = page.records.into_iter().filter(|record| record.offset < end);
+                records.for_each(|record| tally.add(record));
+                next = page.next;
+            }
+        }
+        Ok(tally)
+    }
+
+    async fn consume(
+        &self,
+        plan: Arc<Plan>,
+        inbox: Arc<dyn Inbox>,
+        stop: Stop<'_>,
+    ) -> Result<(), String> {
+        let member = Member { inbox, replay: Some(plan), ..self.member.clone() };
+        member.consume(self.logs, stop).await.map_err(|error| chain(&error))
+    }
+
+    fn stall_reasons(&self) -> Vec<String> {
+        self.member.status.stall_reasons()
+    }
+
+    async fn committed(&self, _: Vec<i32>) -> Result<BTreeMap<i32, i64>, String> {
+        let Some(store) = store_of(&*self.member.inbox) else {
+            return Ok(BTreeMap::new());
+        };
+        store.replay_checkpoints(&self.replay.id).await.map_err(|error| chain(&error))
+    }
+
+    /// Retention keeps a started replay's events, and erased ones are passed.
+    async fn log_start(&self, _: i32) -> Result<i64, String> {
+        Ok(0)
+    }
+}

@@ -1,0 +1,205 @@
+//! Runs one session on a log: waits for the lease, and delivers until it is told to stop or the
+//! lease lapses.
+
+use super::lease::Lease;
+use super::reader::Reader;
+use super::{Logs, PARTITION};
+use crate::error::ConsumerError;
+use crate::member::Member;
+use crate::partition::Worker;
+use crate::session::Session;
+use crate::shared::Shared;
+use crate::source::{Commits, SourceError, SourceFactory, TopicSource};
+use crate::start::Start;
+use application_core::inbox::consume::{DeadLetters, chain};
+use application_core::inbox::ports::AssignedPartition;
+use application_core::inbox::replay::Stop;
+use application_core::jobs::ports::PartitionOffsets;
+use application_core::store::StoreError;
+use domain_core::instant::DatabaseInstant;
+use domain_core::topic::{LogTopic, TopicIdentity};
+use std::collections::BTreeMap;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant, SystemTime};
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+
+/// How long a stopping member waits for its last checkpoint to be saved.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+struct LogSource {
+    logs: Logs,
+    destination: String,
+    group: String,
+}
+
+impl SourceFactory for Logs {
+    fn open(&self, member: &Member) -> Result<Box<dyn TopicSource>, SourceError> {
+        let destination = destination_of(&member.topic)?.to_owned();
+        Ok(Box::new(LogSource { logs: self.clone(), destination, group: member.group.clone() }))
+    }
+}
+
+pub(super) fn destination_of(topic: &str) -> Result<&str, SourceError> {
+    let missing = || SourceError::Missing { reason: format!("topic {topic} is not a log") };
+    LogTopic::parse(topic).map(|log| log.destination).ok_or_else(missing)
+}
+
+impl Logs {
+    /// The log's end, from a request that starts during the call.
+    pub(super) async fn current_end(&self, destination: &str) -> Result<i64, StoreError> {
+        let ends = self.reader.ends(&[destination.to_owned()]).await?;
+        Ok(ends.first().copied().unwrap_or_default())
+    }
+}
+
+#[async_trait::async_trait]
+impl TopicSource for LogSource {
+    /// A log's identity is constant, so this only checks that the database answers.
+    async fn identify(&self) -> Result<(TopicIdentity, i32), SourceError> {
+        self.logs.watch.end(&self.destination).await?;
+        Ok((LogTopic::identity(), 1))
+    }
+
+    /// The start is always 0, because a reader passes deleted events without reporting a loss.
+    async fn offsets(
+        &self,
+        partitions: Vec<i32>,
+        _: Commits,
+    ) -> Result<BTreeMap<i32, PartitionOffsets>, SourceError> {
+        let end = self.logs.watch.end(&self.destination).await?;
+        let offsets = |partition| (partition, PartitionOffsets { start: 0, end, commit: None });
+        Ok(partitions.into_iter().map(offsets).collect())
+    }
+
+    async fn resolve_start(&self, start: &Start, _: i32) -> Result<Vec<i64>, SourceError> {
+        let first = match start {
+            Start::Earliest => Ok(0),
+            Start::Latest => self.logs.current_end(&self.destination).await,
+            Start::Time(time) => {
+                self.logs.reader.offset_at(&self.destination, instant(*time)).await
+            }
+            Start::Group(_) => {
+                return Err(SourceError::unavailable("a log has no consumer groups"));
+            }
+        };
+        Ok(vec![first.map_err(unavailable)?])
+    }
+
+    async fn commit_start(&self, _: &[i64], _: &str) -> Result<(), SourceError> {
+        Ok(())
+    }
+
+    async fn retention(&self) -> Result<Option<Duration>, SourceError> {
+        let kept = self.logs.reader.retention(&self.destination, self.logs.retention).await;
+        kept.map(Some).map_err(unavailable)
+    }
+
+    fn dead_letters(&self, _: &Arc<Session>) -> Option<Arc<dyn DeadLetters>> {
+        None
+    }
+
+    async fn run(&self, shared: Arc<Shared>, stop: Stop<'_>) -> Result<(), ConsumerError> {
+        let lease = Lease::new(&*self.logs.leases, &self.group);
+        let end = self.run_with(&lease, &shared, stop).await;
+
+        shared.session.end();
+        lease.release().await;
+        end.map_err(ConsumerError::Store)
+    }
+}
+
+impl LogSource {
+    async fn run_with(
+        &self,
+        lease: &Lease<'_>,
+        shared: &Arc<Shared>,
+        mut stop: Stop<'_>,
+    ) -> Result<(), StoreError> {
+        let valid_until = tokio::select! {
+            () = &mut stop => return Ok(()),
+            acquired = lease.acquire() => acquired?,
+        };
+
+        let mut lapse = pin!(lease.keep(valid_until));
+        let first = tokio::select! {
+            () = &mut stop => None,
+            () = &mut lapse => None,
+            first = resume(shared) => first,
+        };
+
+        if let Some(first) = first {
+            tracing::info!(subscription = self.group, offset = first, "reading the log");
+            self.deliver(shared, first, lapse, stop).await;
+        }
+        Ok(())
+    }
+
+    /// Runs the partition's worker. After `stop` it lets the requests in flight finish, for as long
+    /// as the lease is renewed.
+    async fn deliver(
+        &self,
+        shared: &Arc<Shared>,
+        first: i64,
+        mut lapse: Pin<&mut impl Future<Output = ()>>,
+        stop: Stop<'_>,
+    ) {
+        let grant = shared.ownership().assign(PARTITION);
+        shared.status.assigned(PARTITION);
+
+        let buffer: Arc<Mutex<_>> = Arc::default();
+        let ready = Arc::default();
+        let runtime = Handle::current();
+        let worker =
+            Worker::start(&runtime, Arc::clone(shared), grant, buffer.clone(), Arc::clone(&ready));
+        let task = worker.abort_handle();
+
+        let Self { logs, destination, group } = self;
+        let reader = Reader { logs, destination, shared, grant, buffer: &buffer, ready: &ready };
+        let finish = async {
+            tokio::select! {
+                () = stop => {}
+                never = reader.run(first) => match never {},
+            }
+
+            let until = Instant::now() + shared.grace_period();
+            let stopping = worker.stop();
+            let _ = tokio::task::spawn_blocking(move || stopping.wait(until)).await;
+            let _ = timeout(SAVE_TIMEOUT, shared.save_checkpoints()).await;
+        };
+
+        tokio::select! {
+            biased;
+            () = &mut lapse => {
+                task.abort();
+                tracing::info!(subscription = group, "the lease of the log has lapsed");
+            }
+            () = finish => {}
+        }
+
+        shared.ownership().revoke(PARTITION);
+        shared.status.revoked(PARTITION);
+    }
+}
+
+/// The first offset to read. `None` if the database did not decide, so that nothing may be read.
+async fn resume(shared: &Shared) -> Option<i64> {
+    let assigned = [AssignedPartition { partition: PARTITION, commit: None }];
+    let resumed = shared.checkpoints.as_ref()?.resume(&assigned).await;
+    let offsets = resumed.map_err(|error| shared.checkpoint_failed(error)).ok()?;
+
+    let checkpoint = offsets.get(&PARTITION).copied().flatten();
+    let range = shared.replay.as_ref().and_then(|plan| plan.range(PARTITION));
+    Some(checkpoint.or(range.map(|range| range.begin)).unwrap_or(0))
+}
+
+/// No event is older than the Unix epoch.
+fn instant(time: SystemTime) -> DatabaseInstant {
+    let micros = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_micros();
+    DatabaseInstant::from_epoch_micros(i64::try_from(micros).unwrap_or(i64::MAX))
+}
+
+fn unavailable(error: StoreError) -> SourceError {
+    SourceError::unavailable(chain(&error))
+}

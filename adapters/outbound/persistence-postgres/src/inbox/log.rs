@@ -1,0 +1,141 @@
+//! The logs of destinations whose broker is PostgreSQL. The rules are in `R__3_log.sql` and
+//! `R__5_log_readers.sql`.
+
+use crate::PostgresStore;
+use crate::columns::Columns;
+use crate::literal::text;
+use application_core::inbox::ports::{
+    EventLog, Headers, LOG_LEASE, LeaseOutcome, LogPage, ReadLimit, Record,
+};
+use application_core::operator::ports::rows::Decoded;
+use application_core::store::StoreError;
+use domain_core::identity::ClaimToken;
+use domain_core::instant::DatabaseInstant;
+use domain_core::topic::LogTopic;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Taking a subscription over rewrites all its stored records.
+const TAKEOVER_DEADLINE: Duration = Duration::from_secs(60);
+
+#[async_trait::async_trait]
+impl EventLog for PostgresStore {
+    async fn lease(&self, group: &str, token: ClaimToken) -> Result<LeaseOutcome, StoreError> {
+        let lease = || {
+            sqlx::query("SELECT countersign.lease_log($1, $2, $3 * interval '1 second')")
+                .bind(group)
+                .bind(token.as_bytes().to_vec())
+                .bind(LOG_LEASE.as_secs_f64())
+        };
+        let is_granted = self.run_query(lease).await?.scalar()?;
+        Ok(if is_granted { LeaseOutcome::Granted } else { LeaseOutcome::Taken })
+    }
+
+    async fn release(&self, group: &str, token: ClaimToken) -> Result<(), StoreError> {
+        let release = "SELECT countersign.release_log($1, $2)";
+        let release = || sqlx::query(release).bind(group).bind(token.as_bytes().to_vec());
+        self.run_query(release).await.map(drop)
+    }
+
+    async fn ends(&self, destinations: &[String]) -> Result<Vec<i64>, StoreError> {
+        // Literals let this frequent poll take one round trip.
+        let names: Vec<_> = destinations.iter().map(|name| text(name)).collect();
+        let ends = format!(
+            "SELECT countersign.log_end(name) \
+               FROM unnest(ARRAY[{}]::text[]) WITH ORDINALITY AS logs (name, place) ORDER BY place",
+            names.join(", ")
+        );
+        Ok(self.look_up(&ends).await?.scalars()?)
+    }
+
+    async fn offset_at(&self, destination: &str, time: DatabaseInstant) -> Result<i64, StoreError> {
+        let find =
+            "SELECT countersign.log_offset_at($1, timestamptz 'epoch' + ($2 || ' us')::interval)";
+        let find = || sqlx::query(find).bind(destination).bind(time.epoch_micros().to_string());
+        Ok(self.run_query(find).await?.scalar()?)
+    }
+
+    async fn read(
+        &self,
+        destination: &str,
+        first: i64,
+        limit: ReadLimit,
+    ) -> Result<LogPage, StoreError> {
+        let read = || {
+            sqlx::query("SELECT * FROM countersign.read_log($1, $2, $3, $4)")
+                .bind(destination)
+                .bind(first)
+                .bind(i32::try_from(limit.records).unwrap_or(i32::MAX))
+                .bind(i64::try_from(limit.bytes).unwrap_or(i64::MAX))
+        };
+        let topic: Arc<str> = LogTopic { destination }.to_string().into();
+        let entries = self.run_query(read).await?.each(|row| entry(&topic, row))?;
+
+        let next = entries.last().map_or(first, |(offset, _)| offset + 1);
+        let records = entries.into_iter().filter_map(|(_, record)| record).collect();
+        Ok(LogPage { records, next })
+    }
+
+    async fn retention(&self, destination: &str, period: Duration) -> Result<Duration, StoreError> {
+        let read =
+            "SELECT date_part('epoch', countersign.log_retention($1, $2 * interval '1 second'))";
+        let read = || sqlx::query(read).bind(destination).bind(period.as_secs_f64());
+        let seconds = self.run_query(read).await?.scalar()?;
+        Ok(Duration::from_secs_f64(seconds))
+    }
+}
+
+impl PostgresStore {
+    /// Gives a subscription that starts on `topic` the records that it has stored from a log.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn take_over_subscription(&self, name: &str, topic: &str) -> Result<(), StoreError> {
+        let take_over = async |tx: crate::store::Tx| {
+            let call = sqlx::query("SELECT countersign.take_over_subscription($1, $2)");
+            tx.fetch_and_commit(call.bind(name).bind(topic)).await
+        };
+        self.run_for(TAKEOVER_DEADLINE, take_over).await.map(drop)
+    }
+
+    /// In a restored dump or a copy of a template, pauses the logs' subscriptions and the
+    /// `configured` ones, and returns their names. Call it before [`Self::enter_service`].
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn pause_copied_subscriptions(
+        &self,
+        configured: &[String],
+    ) -> Result<Vec<String>, StoreError> {
+        let pause = "SELECT countersign.pause_copied_subscriptions($1)";
+        Ok(self.run_query(|| sqlx::query(pause).bind(configured)).await?.scalars()?)
+    }
+}
+
+/// An entry's offset, and its record unless the event was deleted.
+fn entry(topic: &Arc<str>, row: Columns<'_>) -> Decoded<(i64, Option<Record>)> {
+    let offset = row.get("record_offset")?;
+    let Some(value) = row.get("envelope")? else {
+        return Ok((offset, None));
+    };
+
+    let headers = Headers {
+        id: row.get("event_id")?,
+        contract_id: row.get("contract_id")?,
+        payload_version: Some(row.get::<i32>("payload_version")?.to_string()),
+        traceparent: row.get("traceparent")?,
+        tracestate: row.get("tracestate")?,
+    };
+    let record = Record {
+        topic: Arc::clone(topic),
+        partition: 0,
+        offset,
+        key: row.get::<Option<String>>("key")?.map(String::into_bytes),
+        value,
+        headers,
+        timestamp: row.get("logged_millis")?,
+    };
+    Ok((offset, Some(record)))
+}

@@ -1,0 +1,117 @@
+//! Creates the consumer of a webhook subscription that reads a log.
+
+use super::pause_if_copied;
+use crate::config::{Profile, Subscription};
+use crate::runtime::database::Stores;
+use crate::runtime::subscriptions::{Consumers, Opened};
+use crate::runtime::webhook::{callback, unknown};
+use crate::runtime::{RelayOptions, Runtime};
+use application_core::BrokerKind;
+use application_core::inbox::consume::Observer;
+use application_core::inbox::ports::{Consumer, Endpoint};
+use application_core::inbox::replay::Stop;
+use application_core::relay::Polling;
+use domain_core::topic::LogTopic;
+use library_consumer::event_log::{LogConsumer, LogWatch, Logs};
+use library_consumer::member::Member;
+use outbound_persistence_postgres::PostgresInbox;
+use outbound_traces::Traces;
+use std::sync::Arc;
+
+pub(crate) struct LogConsumers {
+    stores: Stores,
+    traces: Traces,
+    logs: Logs,
+}
+
+impl LogConsumers {
+    /// Starts polling the logs of the profile's subscriptions, and lets the relay wake that poll.
+    pub(crate) fn start(
+        runtime: &mut Runtime,
+        profile: &Profile,
+        stores: &Stores,
+        traces: &Traces,
+        relay: &mut RelayOptions,
+    ) -> Self {
+        let own = profile.subscriptions.iter().filter(|one| !profile.is_external(one));
+        let destinations = Vec::from_iter(own.map(|one| one.destination.clone()));
+        let is_needed = !destinations.is_empty();
+        let interval = (relay.polling == Polling::Fixed).then_some(relay.settings.look_every);
+
+        let logs = Logs {
+            reader: stores.inboxes.clone(),
+            leases: stores.relay.clone(),
+            watch: Arc::new(LogWatch::new(destinations, interval)),
+            retention: profile.keep,
+        };
+
+        if is_needed {
+            const TASK: &str = "log poll";
+            let (watch, store) = (logs.watch.clone(), stores.relay.clone());
+            let liveness = runtime.health.watchdog().watch(TASK);
+            runtime.supervisor.spawn_background(TASK, async move {
+                match watch.run(&*store, &liveness).await {}
+            });
+            relay.observer = Some(Arc::new((runtime.telemetry(), logs.watch.clone())));
+        }
+        Self { stores: stores.clone(), traces: traces.clone(), logs }
+    }
+
+    /// A consumer that posts the envelopes of the subscription's destination to `endpoint`.
+    pub(crate) fn consumer(
+        &self,
+        profile: &Profile,
+        subscription: &Subscription,
+        endpoint: Arc<dyn Endpoint>,
+        observer: Arc<dyn Observer>,
+        stop: Stop<'static>,
+    ) -> Opened {
+        let consumer = Consumer { id: subscription.consumer.clone(), effect_generation: 0 };
+        let inboxes = &self.stores.inboxes;
+        let inbox =
+            inboxes.forwarding_inbox(consumer.clone(), endpoint, PostgresInbox::MOST_STORED);
+        let inbox = Arc::new(inbox);
+
+        let mut contracts = contracts::Subscription::new(usize::MAX);
+        for contract in &subscription.contracts {
+            contracts.add_unchecked(contract);
+        }
+
+        let topic = LogTopic { destination: &subscription.destination }.to_string();
+        let traced = self.traces.applying(inbox.clone());
+        let mut member = Member::new(&topic, consumer, traced, contracts);
+        member.deliver_by_key(profile.webhook(subscription).policy, inbox);
+        member.memory_budget = usize::try_from(profile.consumer_memory()).ok();
+        member.observer = Some(observer);
+
+        // Under `dev`, a Kafka profile's `start` is meant for its topic.
+        if profile.broker() == BrokerKind::PostgreSql {
+            member.start = profile.start(subscription);
+        }
+
+        let status = member.status.clone();
+        let consumer = LogConsumer { member, logs: self.logs.clone() };
+        Opened { status, run: Box::pin(async move { consumer.run(stop).await }) }
+    }
+}
+
+#[async_trait::async_trait]
+impl Consumers for LogConsumers {
+    async fn open(
+        &self,
+        profile: &Profile,
+        subscription: &Subscription,
+        observer: Arc<dyn Observer>,
+        stop: Stop<'static>,
+    ) -> anyhow::Result<Opened> {
+        let callback = Arc::new(callback(profile, subscription)?);
+        let published = self.stores.relay.contracts().await?;
+        if let Some(unknown) = unknown(profile, subscription, &published) {
+            anyhow::bail!(unknown);
+        }
+
+        // The relay's check for a copy may not have run yet.
+        pause_if_copied(profile, &self.stores.relay).await?;
+        Ok(self.consumer(profile, subscription, callback, observer, stop))
+    }
+}

@@ -1,0 +1,79 @@
+//! The broker of `countersign dev`: a log for every published destination, whatever its topic is.
+
+use crate::config::Profile;
+use crate::runtime::{BrokerStatus, ManagedBroker};
+use application_core::relay::LogProducer;
+use application_core::relay::ports::{Batch, Broker, PublishResult, TopicCheck};
+use application_core::wire::WireRecords;
+use domain_core::failure::Failure;
+use domain_core::lane::Lane;
+use futures_util::future::BoxFuture;
+use outbound_persistence_postgres::PostgresStore;
+use std::sync::Arc;
+
+/// Is called with each envelope.
+type Listener = Box<dyn Fn(&[u8]) + Send + Sync>;
+
+pub(super) struct DevProducer {
+    pub(super) log: LogProducer,
+    pub(super) listener: Listener,
+    /// Set if the profile names another broker, in which a later `serve` must not miss the events.
+    pub(super) unreconciled: Option<Arc<PostgresStore>>,
+}
+
+#[async_trait::async_trait]
+impl Broker for DevProducer {
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
+        for event in batch.events.iter() {
+            (self.listener)(&event.envelope);
+        }
+
+        let last = batch.events.iter().map(|event| event.position).max();
+        let unreconciled = self.unreconciled.clone().zip(last);
+        let published = self.log.publish(batch);
+
+        Box::pin(async move {
+            if let Some((store, last)) = unreconciled {
+                // The relay reports an outage, and the next batch records a later position.
+                drop(store.mark_journaled(last).await);
+            }
+            published.await
+        })
+    }
+
+    fn publish_formatted(&self, batch: Batch, _: WireRecords) -> BoxFuture<'static, PublishResult> {
+        self.publish(batch)
+    }
+
+    fn publishes_on_settle(&self) -> bool {
+        self.log.publishes_on_settle()
+    }
+
+    fn reachable(&self) -> Result<(), Failure> {
+        self.log.reachable()
+    }
+
+    fn ready(&self, lane: &Lane) -> Result<(), Failure> {
+        self.log.ready(lane)
+    }
+
+    async fn check_topic(&self, lane: &Lane) -> TopicCheck {
+        self.log.check_topic(lane).await
+    }
+}
+
+#[async_trait::async_trait]
+impl ManagedBroker for DevProducer {
+    fn producer(self: Arc<Self>) -> Arc<dyn Broker> {
+        self
+    }
+
+    fn status(&self) -> anyhow::Result<BrokerStatus> {
+        Ok(BrokerStatus::default())
+    }
+
+    /// It has no credentials, and accepts every destination.
+    async fn reload(&self, _: &Profile) -> anyhow::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,216 @@
+//! Runs each webhook subscription as its own consumer, whatever its source is.
+//!
+//! Invariant: a consumer that returns an error is restarted, and reports the error meanwhile. A
+//! stalled subscription delays neither the relay nor another subscription.
+
+use super::database::Stores;
+use super::intervals::capped;
+use super::process::ProcessTimer;
+use super::{LiveProfile, Runtime};
+use crate::config::{Part, Profile, Subscription};
+use application_core::clock::Timer as _;
+use application_core::health::{About, Finding, HealthMonitor, Role, SubscriptionHealth};
+use application_core::inbox::consume::Observer;
+use application_core::inbox::replay::Stop;
+use application_core::operator::ports::status::StatusStore as _;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use library_consumer::{ConsumerError, ConsumerStatus};
+use outbound_telemetry::{ConsumerMetrics, Metrics};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The delay before a failed consumer is restarted.
+const RESTART_DELAY: Duration = Duration::from_secs(5);
+/// How often a subscription checks whether the contracts that it waits for exist.
+const CONTRACT_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a restarted consumer must run before its earlier error is cleared.
+const STABLE_AFTER: Duration = Duration::from_secs(20);
+/// How often the failures of all subscriptions are read, including those of Rust consumers.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The running consumer's status, or the error that stopped it.
+type State = Arc<Mutex<Result<Arc<ConsumerStatus>, String>>>;
+
+/// Creates the consumers of one kind of broker.
+#[async_trait::async_trait]
+pub(crate) trait Consumers: Send + Sync {
+    /// Whether it runs this subscription.
+    fn serves(&self, _: &Profile, _: &Subscription) -> bool {
+        true
+    }
+
+    /// A consumer with the current values of the subscription's secrets, which runs until `stop`.
+    async fn open(
+        &self,
+        profile: &Profile,
+        subscription: &Subscription,
+        observer: Arc<dyn Observer>,
+        stop: Stop<'static>,
+    ) -> anyhow::Result<Opened>;
+}
+
+/// A consumer that has not started yet.
+pub(crate) struct Opened {
+    pub(crate) status: Arc<ConsumerStatus>,
+    pub(crate) run: BoxFuture<'static, Result<(), ConsumerError>>,
+}
+
+/// A subscription starts as soon as its contracts exist, which a developer may be writing now.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct AwaitsContracts(pub(crate) String);
+
+impl Runtime {
+    /// Starts a worker for each subscription, and a task that reports their health and metrics.
+    pub(crate) fn spawn_subscriptions(
+        &mut self,
+        live: &LiveProfile,
+        stores: &Stores,
+        consumers: &Arc<dyn Consumers>,
+    ) {
+        let profile = live.get();
+        let all = profile.subscriptions.iter();
+
+        let mut states = BTreeMap::new();
+        for subscription in all.filter(|subscription| consumers.serves(&profile, subscription)) {
+            let name = subscription.consumer.to_string();
+            let state: State = Arc::new(Mutex::new(Ok(Arc::default())));
+            let counts = ConsumerMetrics { metrics: self.metrics.clone(), consumer: name.clone() };
+            let consume = run_with_restarts(
+                live.clone(),
+                Arc::clone(consumers),
+                name.clone(),
+                Arc::new(counts),
+                Arc::clone(&state),
+                self.supervisor.stopping(),
+            );
+            self.supervisor.spawn_worker(&format!("subscription {name}"), consume.map(Ok));
+            states.insert(name, state);
+        }
+
+        let monitor = monitor(states, stores.clone(), self.health.clone(), self.metrics.clone());
+        self.supervisor.spawn_background("subscription monitor", monitor);
+    }
+}
+
+async fn monitor(
+    states: BTreeMap<String, State>,
+    stores: Stores,
+    health: Arc<HealthMonitor>,
+    metrics: Arc<Metrics>,
+) {
+    let mut held = BTreeMap::new();
+    let mut is_known = false;
+    let mut ticks = 0_u64;
+    let job = health.job("subscription check", None);
+
+    loop {
+        if ticks.is_multiple_of(capped(HEALTH_INTERVAL).as_secs().max(1)) {
+            let all = job.check(stores.relay.subscription_health().await);
+            is_known = all.is_some();
+            if let Some(all) = all {
+                let findings = all.iter().flat_map(SubscriptionHealth::findings);
+                health.set_findings("subscription failures", findings.collect());
+                let holding = all.into_iter().filter(|subscription| subscription.held > 0);
+                held = holding.map(|subscription| (subscription.name, subscription.held)).collect();
+            }
+        }
+
+        ticks = ticks.wrapping_add(1);
+        for (name, state) in &states {
+            let state = state.lock().unwrap_or_else(PoisonError::into_inner);
+            let lag = state.as_ref().map_or(0, |status| status.lag());
+            let held = held.get(name).copied().unwrap_or(0);
+            metrics.set_consumer(name, lag, is_known.then_some(held));
+        }
+
+        let found = states.iter().flat_map(|(name, state)| {
+            let state = state.lock().unwrap_or_else(PoisonError::into_inner);
+            let reasons = match &*state {
+                Ok(status) => status.stall_reasons(),
+                Err(reason) => vec![reason.clone()],
+            };
+            let stalled = (!reasons.is_empty())
+                .then(|| Finding::subscription_stalled(name, &reasons))
+                .or_else(|| {
+                    let reason = state.as_ref().ok()?.without_progress(health.delivery_limit())?;
+                    Some(Finding::subscription_without_progress(name, reason))
+                });
+
+            let held = held.get(name).map(|records| Finding::records_held(name, *records));
+            let delay = state.as_ref().ok().and_then(|status| status.throttling());
+            let throttled =
+                delay.map(|delay| Finding::throttled(About::Subscription(name.clone()), delay));
+            let incidents = state.as_ref().map(|status| incidents(name, status));
+            stalled.into_iter().chain(incidents.unwrap_or_default()).chain(held).chain(throttled)
+        });
+        health.set_findings("subscriptions", found.collect());
+        ProcessTimer.sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// A subscription's topic incidents, as health findings.
+fn incidents(name: &str, status: &ConsumerStatus) -> Vec<Finding> {
+    let incidents = status.topic_incidents().into_iter().map(|incident| Finding {
+        code: incident.code,
+        about: About::Subscription(name.to_owned()),
+        stops: if incident.blocking { &[Role::Consumer] } else { &[] },
+        text: incident.text,
+    });
+    incidents.collect()
+}
+
+/// Runs a subscription's consumer until shutdown, and replaces it after an error or a reload.
+async fn run_with_restarts(
+    live: LiveProfile,
+    consumers: Arc<dyn Consumers>,
+    name: String,
+    counts: Arc<dyn Observer>,
+    state: State,
+    mut stopped: watch::Receiver<bool>,
+) {
+    let set = |new| *state.lock().unwrap_or_else(PoisonError::into_inner) = new;
+    let mut has_failed = false;
+    while !*stopped.borrow() {
+        let (profile, outdated) = live.watch(Part::Webhook(name.clone()));
+        let subscription = profile.subscription(&name).expect("a reload removes no subscription");
+        let mut ending = stopped.clone();
+        let stop = async move {
+            tokio::select! {
+                () = outdated => {}
+                _ = ending.wait_for(|stopped| *stopped) => {}
+            }
+        };
+
+        let opened = consumers.open(&profile, subscription, counts.clone(), stop.boxed()).await;
+        let ended = match opened {
+            Ok(Opened { status, mut run }) => {
+                // The previous error may recur, so it is reported until this consumer has run for a
+                // while.
+                let delay = if has_failed { STABLE_AFTER } else { Duration::ZERO };
+                let ended = tokio::select! {
+                    ended = &mut run => ended,
+                    () = ProcessTimer.sleep(delay) => {
+                        set(Ok(status));
+                        run.await
+                    }
+                };
+                ended.map_err(anyhow::Error::from)
+            }
+            Err(error) => Err(error),
+        };
+        has_failed = ended.as_ref().is_err_and(|error| !error.is::<AwaitsContracts>());
+
+        if let Err(error) = ended {
+            set(Err(format!("{error:#}")));
+            let delay = if has_failed { capped(RESTART_DELAY) } else { CONTRACT_INTERVAL };
+            tokio::select! {
+                () = ProcessTimer.sleep(delay) => {}
+                _ = stopped.wait_for(|stopped| *stopped) => {}
+            }
+        }
+    }
+}

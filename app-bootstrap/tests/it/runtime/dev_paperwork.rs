@@ -1,0 +1,145 @@
+//! On a development database, an action needs no tickets, and the console of `dev` shows payloads.
+//! Both need a development profile and the database's mark.
+
+use super::dev_subscriptions::{dev, event_page, subscribed};
+use crate::EXIT_REJECTED;
+use crate::app::{Serving, TestApp};
+use crate::inbox::topics::fixture::{await_row_count, query_column};
+use crate::operator::actions::operator_api;
+use crate::receiver::append;
+use crate::relay::scale::http_get;
+use crate::wire::sql;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+const EXIT_USAGE: i32 = 2;
+const UNMARK: &str = "DELETE FROM countersign.outbox_development";
+
+/// A running `dev` with one held record of each of the aggregates `bad-0` and `bad-1`.
+async fn with_held_records() -> (TestApp, Serving, Vec<String>) {
+    let (app, receiver) = subscribed("").await;
+    receiver.answer(|_, _| "422 No");
+    let dev = dev(&app).await;
+    append(&app, "bad", 2, 2).await;
+    await_row_count(&app, "inbox_hold WHERE trouble IS NOT NULL", 2).await;
+
+    let listed = app.run(&["inbox", "list"]);
+    let records = listed.lines().filter_map(|line| line.split(' ').next());
+    let records = records.filter(|word| word.starts_with("billing:")).map(str::to_owned).collect();
+    (app, dev, records)
+}
+
+/// The reference, reason and approval of each of an action's audit entries.
+async fn paperwork(app: &TestApp, condition: &str) -> Vec<String> {
+    let query = format!(
+        "SELECT concat_ws(' ', reference, reason, approval) FROM countersign.outbox_audit \
+          WHERE {condition} ORDER BY number"
+    );
+    query_column(app, &query).await
+}
+
+/// The options that a usage error names.
+fn demanded(mut command: std::process::Command) -> Vec<String> {
+    let output = command.output().unwrap();
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(EXIT_USAGE), "{message}");
+
+    let options = message.lines().filter(|line| line.starts_with("  --"));
+    options.filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect()
+}
+
+fn post_form(api: &[(String, String)], path: &str, body: &str) -> String {
+    let (address, token) = (api[0].1.strip_prefix("http://").unwrap(), &api[1].1);
+    let mut stream = TcpStream::connect(address).unwrap();
+    let length = body.len();
+    write!(
+        stream,
+        "POST {path} HTTP/1.1\r\nHost: {address}\r\nCookie: countersign={token}\r\n\
+         Sec-Fetch-Site: same-origin\r\nContent-Type: application/x-www-form-urlencoded\r\n\
+         Content-Length: {length}\r\nConnection: close\r\n\r\n{body}"
+    )
+    .unwrap();
+
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cli_fills_in_what_is_missing_only_for_development() {
+    let (app, dev, records) = with_held_records().await;
+    app.run(&["inbox", "skip", &records[0]]);
+    app.run(&["subscriptions", "pause", "billing", "--reason", "lunch"]);
+    let skipped = paperwork(&app, "approval IS NOT NULL").await;
+    assert_eq!(skipped, ["development development development"]);
+    assert_eq!(paperwork(&app, "act = 'pause_subscription'").await, ["development lunch"]);
+
+    // Discarding many still needs a second person.
+    let bulk = app.output(&["inbox", "skip", "--all", "--no-input"]);
+    assert!(String::from_utf8_lossy(&bulk.stderr).contains("approve"), "{bulk:?}");
+    await_row_count(&app, "inbox_hold", 1).await;
+
+    let skip = ["inbox", "skip", &records[1]];
+    let all = ["--reference", "--reason", "--approval"];
+    let mut remote = app.command(&skip);
+    remote.envs(operator_api(&dev).await);
+    assert_eq!(demanded(remote), all);
+
+    let database = "secret://env/DATABASE_URL";
+    let mut without_profile = app.command(&["inbox", "--database", database, "skip", &records[1]]);
+    let elsewhere = tempfile::tempdir().unwrap();
+    without_profile.current_dir(&elsewhere);
+    assert_eq!(demanded(without_profile), all);
+
+    let production = "environment = 'production'\ndatabase = 'secret://env/DATABASE_URL'\n\
+                      [destinations.shop-events]\nbroker = 'postgresql'";
+    std::fs::write(app.path().join("production.toml"), production).unwrap();
+    let mut in_production = app.command(&skip);
+    in_production.args(["--profile", "production.toml"]);
+    in_production.env("DATABASE_URL", format!("{}?sslmode=disable", app.url));
+    assert_eq!(demanded(in_production), all);
+
+    sql(&app, UNMARK).await;
+    assert_eq!(demanded(app.command(&skip)), all);
+    let partly = [&skip[..], &["--reason", "lunch"]].concat();
+    assert_eq!(demanded(app.command(&partly)), ["--reference", "--approval"]);
+    assert_eq!(demanded(app.command(&["outbox", "freeze"])), all[..2]);
+
+    let unapproved = [&partly[..], &["--reference", "INC-1"]].concat();
+    assert_eq!(app.output(&unapproved).status.code(), Some(EXIT_REJECTED));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_console_of_dev_shows_contents_and_asks_for_no_tickets() {
+    let (app, dev, records) = with_held_records().await;
+    let shows_contents = |page: &str| {
+        let shown = ["&quot;customer&quot;: &quot;Ada&quot;", "private text"]
+            .map(|text| page.contains(text));
+        assert!(shown[0] == shown[1] && page.contains("cache-control: no-store"), "{page}");
+        shown[0]
+    };
+    assert!(shows_contents(&event_page(&app, &dev, "bad-0").await));
+    assert_eq!(paperwork(&app, "permission = 'outbox:payload'").await, [""; 0]);
+
+    let skip = async |process: &Serving, record: &str| {
+        let (api, form) = (operator_api(process).await, format!("/console/inbox/{record}/skip"));
+        let page = http_get(&api, &form);
+        let seen = page.split_once(r#"name="seen" value=""#).unwrap().1.split('"').next().unwrap();
+        let response = post_form(&api, &form, &format!("seen={seen}&reference=&reason="));
+        (page.contains(r#"name="reference" required"#), response[9..12].to_owned())
+    };
+    assert_eq!(skip(&dev, &records[0]).await, (false, "303".to_owned()));
+    let skipped = paperwork(&app, "approval IS NOT NULL").await;
+    assert_eq!(skipped, ["development development development"]);
+
+    sql(&app, UNMARK).await;
+    assert!(!shows_contents(&event_page(&app, &dev, "bad-0").await));
+    assert_eq!(skip(&dev, &records[1]).await, (true, "400".to_owned()));
+    dev.stop().await;
+
+    sql(&app, "INSERT INTO countersign.outbox_development DEFAULT VALUES").await;
+    let serving = app.serve();
+    for aggregate in ["bad-0", "bad-1"] {
+        assert!(!shows_contents(&event_page(&app, &serving, aggregate).await));
+    }
+}

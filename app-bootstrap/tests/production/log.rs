@@ -1,0 +1,25 @@
+//! In production, PostgreSQL can be the broker. Each role has its own user, and both the database
+//! and the receiver are reached over TLS.
+
+use crate::deployment::Deployment;
+use crate::wait_until;
+use std::fs;
+
+#[test]
+fn delivers_with_a_production_profile_and_separate_users() {
+    let deployment = Deployment::new("log");
+    let file = deployment.path("countersign.toml");
+    let profile = fs::read_to_string(&file).unwrap();
+    let (database, _) = profile.split_once("[kafka]").unwrap();
+    let subscription = &profile[profile.find("[subscriptions").unwrap()..];
+    let destination = "[destinations.shop-events]\nbroker = 'postgresql'\n";
+    fs::write(file, [database, destination, subscription].concat()).unwrap();
+
+    let relay = deployment.start();
+    deployment.assert_delivers("order");
+    wait_until("the status is healthy", || deployment.output("status").0 == Some(0));
+
+    let descriptor = deployment.describe().to_string();
+    assert!(descriptor.contains("postgresql-production.v1"), "{descriptor}");
+    relay.stop();
+}

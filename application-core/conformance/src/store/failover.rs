@@ -1,0 +1,64 @@
+//! A failover of the fake store to a standby that lacks the relay's latest writes.
+
+use super::{BatchRow, Delivery, FakeStore, LaneRow};
+use domain_core::instant::DatabaseInstant;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// More than any lane's revision reaches between two failovers.
+const REVISIONS: i64 = 1 << 32;
+
+/// What the relay had written at some moment.
+pub struct Standby {
+    /// The numbers of events and of operator actions at that moment.
+    commits: (usize, usize),
+    waiting: BTreeMap<(i32, i64), DatabaseInstant>,
+    parked: BTreeSet<(String, i64)>,
+    lanes: BTreeMap<i32, LaneRow>,
+    batches: BTreeMap<[u8; 16], BatchRow>,
+    deliveries: BTreeMap<i64, Delivery>,
+    logs: BTreeMap<String, Vec<(i64, DatabaseInstant)>>,
+    resolved: BTreeMap<i64, DatabaseInstant>,
+}
+
+impl FakeStore {
+    /// A standby that receives nothing from now on.
+    pub fn standby(&self) -> Standby {
+        let tables = self.tables();
+        Standby {
+            commits: (tables.events.len(), tables.audit.len()),
+            waiting: tables.waiting.clone(),
+            parked: tables.parked.clone(),
+            lanes: tables.lanes.clone(),
+            batches: tables.batches.clone(),
+            deliveries: tables.deliveries.clone(),
+            logs: tables.logs.clone(),
+            resolved: tables.resolved.clone(),
+        }
+    }
+
+    /// Promotes the standby, and returns whether that undid a batch or its settlement.
+    /// Nothing happens if an append or an operator action would be lost.
+    pub fn fail_over(&self, standby: Standby) -> bool {
+        let mut tables = self.tables();
+        if standby.commits != (tables.events.len(), tables.audit.len()) {
+            return false;
+        }
+
+        let undoes = standby.batches.len() < tables.batches.len() || standby.logs != tables.logs;
+        tables.waiting = standby.waiting;
+        tables.parked = standby.parked;
+        tables.lanes = standby.lanes;
+        tables.batches = standby.batches;
+        tables.deliveries = standby.deliveries;
+        tables.logs = standby.logs;
+        tables.resolved = standby.resolved;
+
+        // A revision never recurs on another server.
+        tables.failovers += 1;
+        let first_revision = tables.failovers * REVISIONS;
+        for row in tables.lanes.values_mut() {
+            row.revision = first_revision;
+        }
+        undoes
+    }
+}

@@ -1,0 +1,109 @@
+//! The fake store's `EventLog`. Settling a batch of the log's producer adds its events.
+
+use super::{FakeStore, Tables};
+use application_core::inbox::ports::{
+    EventLog, Headers, LOG_LEASE, LeaseOutcome, LogPage, ReadLimit, Record,
+};
+use application_core::store::StoreError;
+use domain_core::identity::ClaimToken;
+use domain_core::instant::DatabaseInstant;
+use domain_core::topic::LogTopic;
+use std::time::Duration;
+
+#[async_trait::async_trait]
+impl EventLog for FakeStore {
+    async fn lease(&self, group: &str, token: ClaimToken) -> Result<LeaseOutcome, StoreError> {
+        let now = self.now();
+        let mut tables = self.tables();
+        let lease = tables.log_leases.get(group);
+        if lease.is_some_and(|(holder, until)| *holder != token && *until > now) {
+            return Ok(LeaseOutcome::Taken);
+        }
+
+        tables.log_leases.insert(group.to_owned(), (token, now.plus(LOG_LEASE)));
+        Ok(LeaseOutcome::Granted)
+    }
+
+    async fn release(&self, group: &str, token: ClaimToken) -> Result<(), StoreError> {
+        self.tables().log_leases.retain(|name, (holder, _)| name != group || *holder != token);
+        Ok(())
+    }
+
+    async fn ends(&self, destinations: &[String]) -> Result<Vec<i64>, StoreError> {
+        let tables = self.tables();
+        Ok(destinations.iter().map(|name| tables.log_end(name)).collect())
+    }
+
+    async fn offset_at(&self, destination: &str, time: DatabaseInstant) -> Result<i64, StoreError> {
+        let tables = self.tables();
+        let first = tables
+            .entries(destination)
+            .find(|(_, (position, at))| *at >= time && tables.events.contains_key(position));
+        Ok(first.map_or(tables.log_end(destination), |(offset, _)| offset))
+    }
+
+    async fn read(
+        &self,
+        destination: &str,
+        first: i64,
+        limit: ReadLimit,
+    ) -> Result<LogPage, StoreError> {
+        let tables = self.tables();
+        let mut page = LogPage { records: Vec::new(), next: first };
+        let mut bytes = 0;
+
+        for (offset, (position, at)) in tables.entries(destination).filter(|(at, _)| *at >= first) {
+            if page.records.len() >= limit.records as usize || bytes >= limit.bytes {
+                break;
+            }
+
+            page.next = offset + 1;
+            let Some(event) = tables.events.get(&position) else {
+                continue;
+            };
+
+            bytes += event.stored.envelope.len();
+            page.records.push(Record {
+                topic: LogTopic { destination }.to_string().into(),
+                partition: 0,
+                offset,
+                key: Some(event.stored.key.clone().into_bytes()),
+                value: event.stored.envelope.to_vec(),
+                headers: Headers {
+                    id: Some(event.stored.event_id.to_string()),
+                    contract_id: Some(event.contract.id.to_owned()),
+                    payload_version: Some(event.contract.version.to_string()),
+                    ..Headers::default()
+                },
+                timestamp: Some(at.epoch_micros() / 1_000),
+            });
+        }
+        Ok(page)
+    }
+
+    /// The fake has no subscriptions, for which it would keep events longer.
+    async fn retention(&self, _: &str, period: Duration) -> Result<Duration, StoreError> {
+        Ok(period)
+    }
+}
+
+impl Tables {
+    /// Adds a settled batch's events to the log of the lane's destination.
+    pub(super) fn log_batch(&mut self, lane: i32, positions: &[i64], now: DatabaseInstant) {
+        let destination = self.lanes[&lane].lane.destination.to_string();
+        let first = self.log_end(&destination);
+        self.offsets.extend(positions.iter().copied().zip(first..));
+
+        let entries = positions.iter().map(|position| (*position, now));
+        self.logs.entry(destination).or_default().extend(entries);
+    }
+
+    fn log_end(&self, destination: &str) -> i64 {
+        self.entries(destination).last().map_or(0, |(offset, _)| offset + 1)
+    }
+
+    /// A log's entries with their offsets.
+    fn entries(&self, destination: &str) -> impl Iterator<Item = (i64, (i64, DatabaseInstant))> {
+        (0..).zip(self.logs.get(destination).into_iter().flatten().copied())
+    }
+}

@@ -1,0 +1,70 @@
+//! The broker port of destinations whose events go to a log in the outbox's own database.
+//!
+//! Invariant: nothing is written here. The store adds a batch of this producer to the log in the
+//! transaction that settles it, so a failover cannot undo the one and keep the other.
+
+use super::ports::{Batch, BatchOutcome, Broker, PublishResult, Routes, TopicCheck};
+use crate::signal::lock;
+use crate::wire::WireRecords;
+use domain_core::failure::Failure;
+use domain_core::identity::LogicalDestinationId;
+use domain_core::lane::Lane;
+use futures_util::future::BoxFuture;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// Acknowledges every batch at once. By default it serves all destinations.
+#[derive(Debug, Default)]
+pub struct LogProducer {
+    routes: Mutex<Option<Arc<Routes>>>,
+}
+
+impl LogProducer {
+    /// The producer's name in the delivery history, by which the store recognizes its batches.
+    pub const NAME: &str = "postgresql";
+
+    /// Serves only these destinations from now on.
+    pub fn set_destinations(&self, destinations: Vec<LogicalDestinationId>) {
+        *lock(&self.routes) = Some(Arc::new(Routes { destinations, cluster_id: None }));
+    }
+}
+
+#[async_trait::async_trait]
+impl Broker for LogProducer {
+    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
+        Box::pin(std::future::ready(PublishResult {
+            // The store assigns the offsets.
+            offsets: vec![-1; batch.events.len()],
+            end: BatchOutcome::Complete,
+            producer: Self::NAME.into(),
+            send: Duration::ZERO,
+            took: Duration::ZERO,
+        }))
+    }
+
+    /// A log has envelopes whatever the wire format is, because its readers post envelopes.
+    fn publish_formatted(&self, batch: Batch, _: WireRecords) -> BoxFuture<'static, PublishResult> {
+        self.publish(batch)
+    }
+
+    fn publishes_on_settle(&self) -> bool {
+        true
+    }
+
+    /// The relay reports an unavailable database itself.
+    fn reachable(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn ready(&self, _: &Lane) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        lock(&self.routes).clone()
+    }
+
+    async fn check_topic(&self, _: &Lane) -> TopicCheck {
+        TopicCheck::AsBound
+    }
+}

@@ -280,6 +280,9 @@ BEGIN
         IF known.contract_id IS NULL THEN
             RAISE EXCEPTION 'the event was rejected' USING ERRCODE = 'CS001', DETAIL = reasons,
                 HINT = 'Check the name and version with `countersign contracts list`, and run `countersign contracts publish`.';
+        ELSIF strpos(reasons, 'schema_sha256: does not match') > 0 THEN
+            RAISE EXCEPTION 'the event was rejected' USING ERRCODE = 'CS001', DETAIL = reasons,
+                HINT = 'The schema''s file differs from the published one. Revert it, put the change in a new version, and run `countersign contracts publish`.';
         END IF;
         RAISE EXCEPTION 'the event was rejected' USING ERRCODE = 'CS001', DETAIL = reasons;
     END IF;

@@ -11,7 +11,7 @@ SET LOCAL search_path = countersign, pg_temp;
 CREATE OR REPLACE FUNCTION murmur2(key bytea) RETURNS integer LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE
 AS $$
 DECLARE
-    bytes  bytea := key || '\x000000'::bytea;
+    bytes  bytea := key || E'\\x000000'::bytea;
     length integer := octet_length(key);
     hash   bigint := 2538058380 # length; -- the seed 0x9747b28c
     word   bigint;
@@ -102,10 +102,10 @@ CREATE OR REPLACE FUNCTION is_visible_text(value text) RETURNS boolean
 AS $$
 BEGIN
     RETURN octet_length(value) BETWEEN 1 AND 256 AND value IS NFC NORMALIZED AND value !~ (
-        '^ |  | $|[\x01-\x1f\x7f-\xa0\xad\u034f\u0600-\u0605\u061c\u06dd\u070f\u0890\u0891\u08e2'
-        '\u115f\u1160\u1680\u17b4\u17b5\u180b-\u180f\u2000-\u200f\u2028-\u202f\u205f-\u206f\u2800'
-        '\u3000\u3164\ufe00-\ufe0f\ufeff\uffa0\ufff0-\ufffb\U000110bd\U000110cd\U00013430-\U0001343f'
-        '\U0001bca0-\U0001bca3\U0001d173-\U0001d17a\U000e0000-\U000e0fff]') COLLATE "C";
+        E'^ |  | $|[\\x01-\\x1f\\x7f-\\xa0\\xad\\u034f\\u0600-\\u0605\\u061c\\u06dd\\u070f\\u0890\\u0891\\u08e2'
+        '\\u115f\\u1160\\u1680\\u17b4\\u17b5\\u180b-\\u180f\\u2000-\\u200f\\u2028-\\u202f\\u205f-\\u206f\\u2800'
+        '\\u3000\\u3164\\ufe00-\\ufe0f\\ufeff\\uffa0\\ufff0-\\ufffb\\U000110bd\\U000110cd\\U00013430-\\U0001343f'
+        '\\U0001bca0-\\U0001bca3\\U0001d173-\\U0001d17a\\U000e0000-\\U000e0fff]') COLLATE "C";
 END $$;
 
 -- `is_visible_text` with an inlined fast path for ASCII.
@@ -245,7 +245,7 @@ BEGIN
 
         IF tenant_id IS NOT NULL THEN
             IF countersign.is_token(tenant_id, 96) AND lower(tenant_id) <> 'system' THEN
-                scope := 'ca-skeleton.messaging.partition-key.v1\000'::bytea
+                scope := E'ca-skeleton.messaging.partition-key.v1\\000'::bytea
                     || int4send(octet_length(tenant_id)) || convert_to(tenant_id, 'UTF8');
                 members := concat(members, '","tenantId":"', tenant_id);
             ELSE
@@ -302,7 +302,7 @@ BEGIN
 
     -- The ordering key: a hash of the tenant, destination, aggregate type and aggregate id, each
     -- preceded by its length.
-    key := encode(sha256(coalesce(scope, 'ca-skeleton.messaging.partition-key.v1\000\000\000\000\006system')
+    key := encode(sha256(coalesce(scope, E'ca-skeleton.messaging.partition-key.v1\\000\\000\\000\\000\\006system')
         || known.key_part || int4send(octet_length(aggregate_id)) || convert_to(aggregate_id, 'UTF8')), 'hex');
 
     -- `format` renders null as an empty string, which omits the optional members.
@@ -310,7 +310,7 @@ BEGIN
         '"logicalDestination":"%s","aggregate":{"type":"%s","id":"%s","sequence":%s,"eventIndex":%s},'
         '"occurredAt":"%s","correlationId":"%s%s","contentType":"application/json","payload":%s}',
         event_id, contract, version, known.destination, known.aggregate_type,
-        replace(replace(aggregate_id, '\', '\\'), '"', '\"'), coalesce(sequence, place), event_index,
+        replace(replace(aggregate_id, E'\\', E'\\\\'), '"', E'\\"'), coalesce(sequence, place), event_index,
         to_char(coalesce(occurred_at, now) AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"'),
         coalesce(correlation_id, event_id), members, payload), 'UTF8');
 
@@ -344,7 +344,7 @@ BEGIN
             -- Aggregates that share a record key share an ordering key, but not their sequences. Mixing the aggregate's
             -- hash into the stored sequence keeps `outbox_event_order` unique per aggregate. The envelope has the real one.
             sequence := sequence # ('x' || left(key, 16))::bit(64)::bigint;
-            key := encode(sha256('ca-skeleton.messaging.partition-key.v1\000'::bytea || int4send(0)
+            key := encode(sha256(E'ca-skeleton.messaging.partition-key.v1\\000'::bytea || int4send(0)
                 || int4send(octet_length(known.destination)) || convert_to(known.destination, 'UTF8') || int4send(0)
                 || int4send(octet_length(sent_key)) || sent_key), 'hex');
             lane := known.first_lane + (key_hash::bigint & 4294967295) % known.partitions;
@@ -353,7 +353,7 @@ BEGIN
 
     sequence := coalesce(sequence, place);
     wire_format := known.wire_format;
-    envelope_sha256 := sha256('ca-skeleton.messaging.envelope.v1\000'::bytea || int4send(octet_length(envelope)) || envelope);
+    envelope_sha256 := sha256(E'ca-skeleton.messaging.envelope.v1\\000'::bytea || int4send(octet_length(envelope)) || envelope);
 END $$;
 
 -- `build_event` as a row for `store_events`, for an event without optional envelope members other than its tenant.

@@ -11,7 +11,7 @@ CREATE OR REPLACE FUNCTION is_traceparent(value text) RETURNS boolean
 -- Whether a header is worth parsing. The longest valid `tracestate` has 16,447 characters plus white space.
 CREATE OR REPLACE FUNCTION is_trace_header(value text) RETURNS boolean
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
-    RETURN octet_length(value) <= 32768 AND value !~ '[^\t -~]' COLLATE "C";
+    RETURN octet_length(value) <= 32768 AND value !~ E'[^\\t -~]' COLLATE "C";
 
 -- A later version is downgraded to version 00, which keeps its ids and its sampled flag.
 CREATE OR REPLACE FUNCTION normalize_traceparent(header text) RETURNS text LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE

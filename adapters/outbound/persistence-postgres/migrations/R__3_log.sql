@@ -30,10 +30,10 @@ DECLARE
     bytes bytea := '';
 BEGIN
     WHILE rest >= 128 LOOP
-        bytes := bytes || set_byte('\x00', 0, (rest & 127 | 128)::integer);
+        bytes := bytes || set_byte(E'\\x00', 0, (rest & 127 | 128)::integer);
         rest := rest >> 7;
     END LOOP;
-    RETURN bytes || set_byte('\x00', 0, rest::integer) || decode(repeat('02', count - 1), 'hex');
+    RETURN bytes || set_byte(E'\\x00', 0, rest::integer) || decode(repeat('02', count - 1), 'hex');
 END $$;
 
 -- Adds the events of a batch that is being settled to its destination's log, and returns their

@@ -18,7 +18,7 @@ BEGIN
     new.number := coalesce(before.number, 0) + 1;
     new.acted_at := clock_timestamp();
 
-    new.seal := sha256('countersign.audit.v1\000'::bytea
+    new.seal := sha256(E'countersign.audit.v1\\000'::bytea
         || int4send(coalesce(octet_length(before.seal), 0)) || coalesce(before.seal, '')
         || (SELECT string_agg(int4send(octet_length(bytes)) || bytes, '' ORDER BY place)
               FROM unnest(ARRAY[new.number::text, (extract(epoch FROM new.acted_at) * 1000000)::bigint::text,

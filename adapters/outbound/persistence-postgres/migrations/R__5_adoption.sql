@@ -43,12 +43,12 @@ END $$;
 CREATE OR REPLACE FUNCTION converter_string(value text) RETURNS text LANGUAGE plpgsql IMMUTABLE STRICT
 AS $$
 BEGIN
-    IF value !~ '[\x01-\x1f\U00010000-\U0010ffff]' COLLATE "C" THEN
+    IF value !~ E'[\\x01-\\x1f\\U00010000-\\U0010ffff]' COLLATE "C" THEN
         RETURN to_json(value);
     END IF;
     RETURN '"' || string_agg(CASE
-               WHEN code > 65535 THEN '\u' || upper(to_hex(55232 + (code >> 10))) || '\u' || upper(to_hex(56320 + (code & 1023)))
-               WHEN code < 32 AND code NOT IN (8, 9, 10, 12, 13) THEN '\u' || upper(lpad(to_hex(code), 4, '0'))
+               WHEN code > 65535 THEN E'\\u' || upper(to_hex(55232 + (code >> 10))) || E'\\u' || upper(to_hex(56320 + (code & 1023)))
+               WHEN code < 32 AND code NOT IN (8, 9, 10, 12, 13) THEN E'\\u' || upper(lpad(to_hex(code), 4, '0'))
                ELSE left(substr(to_json(letter)::text, 2), -1)
            END, '' ORDER BY place) || '"'
       FROM string_to_table(value, NULL) WITH ORDINALITY AS letters (letter, place), ascii(letter) AS code;
@@ -277,7 +277,7 @@ AS $$
         SELECT t.tgrelid::regclass, t.tgname, t.tgenabled IN ('O', 'A'), t.tgparentid <> 0
           FROM pg_trigger t JOIN pg_proc p ON p.oid = t.tgfoid
          WHERE (p.pronamespace = 'countersign'::regnamespace OR t.tgname = 'countersign_adopt')
-           AND position(convert_to(adopted, 'UTF8') || '\000'::bytea IN t.tgargs) = 1
+           AND position(convert_to(adopted, 'UTF8') || E'\\000'::bytea IN t.tgargs) = 1
     )
     TABLE installed
     UNION ALL
@@ -305,7 +305,7 @@ DECLARE
 BEGIN
     SELECT name INTO existing FROM adoption_triggers(adopted) JOIN pg_trigger ON (tgrelid, tgname) = (relation, name)
      WHERE relation = target AND (key_column IS NULL OR (tgfoid = 'capture_insert'::regproc) = inline
-           AND tgargs = convert_to(adopted, 'UTF8') || '\000'::bytea || convert_to(key_column, 'UTF8') || '\000'::bytea);
+           AND tgargs = convert_to(adopted, 'UTF8') || E'\\000'::bytea || convert_to(key_column, 'UTF8') || E'\\000'::bytea);
     IF FOUND THEN
         EXECUTE format('ALTER TABLE %s ENABLE TRIGGER %I', target, existing);
     ELSE

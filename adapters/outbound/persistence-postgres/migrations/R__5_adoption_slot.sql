@@ -101,7 +101,7 @@ BEGIN
             -- After the schema and table names: replica identity, column count, and flags, name, type and modifier of each.
             at := 6;
             FOR part IN 1..2 LOOP
-                length := position('\000'::bytea IN substr(change.data, at)) - 1;
+                length := position(E'\\000'::bytea IN substr(change.data, at)) - 1;
                 qualified[part] := convert_from(substr(change.data, at, length), 'UTF8');
                 at := at + length + 1;
             END LOOP;
@@ -109,7 +109,7 @@ BEGIN
             at := at + 3;
             names := '{}';
             WHILE at < octet_length(change.data) LOOP
-                length := position('\000'::bytea IN substr(change.data, at + 1)) - 1;
+                length := position(E'\\000'::bytea IN substr(change.data, at + 1)) - 1;
                 names := names || convert_from(substr(change.data, at + 1, length), 'UTF8');
                 at := at + length + 10;
             END LOOP;

@@ -112,7 +112,7 @@ CREATE OR REPLACE FUNCTION envelopes_to_validate(positions bigint[])
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     SELECT e.position, e.payload_version, e.vouched,
-           CASE WHEN e.envelope_sha256 = sha256('ca-skeleton.messaging.envelope.v1\000'::bytea
+           CASE WHEN e.envelope_sha256 = sha256(E'ca-skeleton.messaging.envelope.v1\\000'::bytea
                                                 || int4send(octet_length(e.envelope_bytes)) || e.envelope_bytes)
                 THEN e.envelope_bytes END
       FROM outbox_event e
@@ -140,7 +140,7 @@ CREATE OR REPLACE FUNCTION replace_event(bulk text, place bigint, OUT replacemen
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    hashed   CONSTANT bytea := 'ca-skeleton.messaging.envelope.v1\000';
+    hashed   CONSTANT bytea := E'ca-skeleton.messaging.envelope.v1\\000';
     failed   outbox_event;
     delivery outbox_delivery;
     target   outbox_contract;
@@ -166,7 +166,7 @@ BEGIN
 
     -- A UUID of version 8 that depends only on the failed event. After a restore, a repeated compensation therefore
     -- produces the same event, and inboxes ignore it.
-    replacement := overlay(overlay(left(encode(sha256('countersign.replacement.v1\000'::bytea || failed.envelope_sha256), 'hex'), 32)
+    replacement := overlay(overlay(left(encode(sha256(E'countersign.replacement.v1\\000'::bytea || failed.envelope_sha256), 'hex'), 32)
                                    PLACING '8' FROM 13) PLACING '8' FROM 17)::uuid;
 
     SELECT e.aggregate_event_index + 1::bigint INTO index FROM outbox_event e

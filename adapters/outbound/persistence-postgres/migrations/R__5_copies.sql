@@ -27,7 +27,7 @@ CREATE OR REPLACE FUNCTION takeover_delay(observed_for interval) RETURNS interva
 -- The group that a consumer of this database joins. After a detach it ends with the store id, in place of a former one.
 CREATE OR REPLACE FUNCTION own_group(configured text) RETURNS text LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
-    SELECT CASE WHEN former IS NULL THEN configured ELSE regexp_replace(configured, format('\.(%s|%s)$', former, id), '') || '.' || id END
+    SELECT CASE WHEN former IS NULL THEN configured ELSE regexp_replace(configured, format(E'\\.(%s|%s)$', former, id), '') || '.' || id END
       FROM (SELECT left(store_id::text, 8) FROM outbox_gate) AS gate (id),
            (SELECT string_agg(left(store_id::text, 8), '|') FROM outbox_former_store) AS earlier (former)
 $$;

@@ -48,7 +48,7 @@ END $$;
 -- The header of the envelope in a consumer's stored record; null if it has none. See `wire::Captured` for the layout.
 CREATE OR REPLACE FUNCTION record_header(value bytea) RETURNS json LANGUAGE sql IMMUTABLE SET search_path FROM CURRENT
 AS $$
-    SELECT nullif(head(CASE WHEN substring(value FOR 26) = '\000countersign.captured.v1\000E'::bytea THEN substring(value FROM 79)
+    SELECT nullif(head(CASE WHEN substring(value FOR 26) = E'\\000countersign.captured.v1\\000E'::bytea THEN substring(value FROM 79)
                             WHEN substring(value FOR 18) = '{"envelopeVersion"'::bytea THEN value END), head(''))::json
 $$;
 

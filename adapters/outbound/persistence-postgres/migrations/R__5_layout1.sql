@@ -8,10 +8,10 @@ DECLARE
     list bytea := '';
 BEGIN
     WHILE rest > 127 LOOP
-        list := list || set_byte('\x00', 0, (rest & 127 | 128)::integer);
+        list := list || set_byte(E'\\x00', 0, (rest & 127 | 128)::integer);
         rest := rest >> 7;
     END LOOP;
-    RETURN list || set_byte('\x00', 0, rest::integer);
+    RETURN list || set_byte(E'\\x00', 0, rest::integer);
 END $$;
 
 -- The current name of one of layout 1's failure classes. Classes without an equivalent become the catch-all.

@@ -22,7 +22,7 @@ BEGIN
     IF pg_typeof(deliver_at) = 'timestamptz'::regtype THEN
         due := deliver_at;
     ELSIF pg_typeof(deliver_at) IN ('text'::regtype, 'varchar'::regtype) THEN
-        IF deliver_at ~* '^\d{4}-\d\d-\d\d[T ]\d\d:[\d:.]+ ?(Z|UTC|[+-][\d:]+)$' AND pg_input_is_valid(deliver_at, 'timestamptz') THEN
+        IF deliver_at ~* E'^\\d{4}-\\d\\d-\\d\\d[T ]\\d\\d:[\\d:.]+ ?(Z|UTC|[+-][\\d:]+)$' AND pg_input_is_valid(deliver_at, 'timestamptz') THEN
             due := deliver_at;
         END IF;
     END IF;

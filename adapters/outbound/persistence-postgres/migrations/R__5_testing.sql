@@ -25,14 +25,14 @@ BEGIN
 
     FOR file IN
         SELECT name[1] || '.toml' AS toml, name[2] AS contract, name[3]::integer AS version, ltrim(value, E'\uFEFF') AS schema
-          FROM json_each_text(files), regexp_match(key, '^((.+)\.v([0-9]+))\.schema\.json$') AS name
+          FROM json_each_text(files), regexp_match(key, E'^((.+)\\.v([0-9]+))\\.schema\\.json$') AS name
          WHERE name IS NOT NULL
            AND NOT EXISTS (SELECT FROM outbox_contract WHERE contract_id = name[2] AND payload_version = name[3]::integer)
          ORDER BY contract, version
     LOOP
         -- A contract's TOML file is flat, and these settings are strings.
         SELECT jsonb_object_agg(pair[1], pair[2]) INTO settings
-          FROM regexp_matches(ltrim(files ->> file.toml, E'\uFEFF'), '^\s*([\w-]+)\s*=\s*["'']([^"'']*)', 'gn') AS pair;
+          FROM regexp_matches(ltrim(files ->> file.toml, E'\uFEFF'), E'^\\s*([\\w-]+)\\s*=\\s*["'']([^"'']*)', 'gn') AS pair;
         IF (settings ?& '{destination,aggregate}') IS NOT TRUE THEN
             RAISE EXCEPTION '% is missing, or does not set destination and aggregate', file.toml USING ERRCODE = 'CS001';
         END IF;

@@ -12,8 +12,11 @@ WITH installed AS (
     UNION ALL
     SELECT proname || '()', coalesce(proacl, acldefault('f', proowner)) FROM installed
 ), fact (line) AS (
-    SELECT concat_ws(' ', name, grantee::regrole, privilege_type) FROM object, aclexplode(acl)
-     WHERE grantee = 0 OR grantee::regrole::text ~ '^countersign_(business|relay|consumer|operator|reader|session|executor)$'
+    -- Not `regrole`, whose text depends on `quote_all_identifiers`.
+    SELECT concat_ws(' ', name, CASE grantee WHEN 0 THEN '-' ELSE pg_get_userbyid(grantee) END, privilege_type)
+      FROM object, aclexplode(acl)
+     WHERE grantee = 0
+        OR pg_get_userbyid(grantee) ~ '^countersign_(business|relay|consumer|operator|reader|session|executor)$'
     UNION
     -- The roles are optional. If one is created later, its privileges are still to be granted.
     SELECT rolname::text FROM pg_roles WHERE rolname ~ '^countersign_(business|relay|consumer|operator|reader|session|executor)$'

@@ -1,7 +1,7 @@
 -- The adoption's name and the current name of a renamed table, given either as $1. A table that has taken the old name is the
 -- adopted one instead. It reads only the catalog, because planning needs neither the schema nor a role.
 WITH adopted AS MATERIALIZED (
-    SELECT tgrelid, convert_from(substr(tgargs, 1, position('\000'::bytea IN tgargs) - 1), 'UTF8') AS name
+    SELECT tgrelid, convert_from(substr(tgargs, 1, position(E'\\000'::bytea IN tgargs) - 1), 'UTF8') AS name
       FROM pg_trigger WHERE tgname = 'countersign_adopt' AND tgparentid = 0 AND tgnargs > 0
 )
 SELECT a.name, (pg_identify_object('pg_class'::regclass, a.tgrelid, 0)).identity

@@ -7,9 +7,9 @@
         WHEN (c.destination, c.aggregate_type, c.ordered) <> (s.logical_destination_id, s.aggregate_type, s.ordering_required)
             THEN format('has another destination, aggregate type or ordering than the published contract %s.v%s', s.contract_id, s.payload_version)
         WHEN s.state IN ('EXHAUSTED', 'HOLD', 'SKIPPED', 'COMPENSATED') THEN NULL
-        WHEN s.envelope_sha256 <> sha256('ca-skeleton.messaging.envelope.v1\000'::bytea || int4send(octet_length(s.envelope_bytes)) || s.envelope_bytes)
+        WHEN s.envelope_sha256 <> sha256(E'ca-skeleton.messaging.envelope.v1\\000'::bytea || int4send(octet_length(s.envelope_bytes)) || s.envelope_bytes)
             THEN 'does not match its SHA-256 hash; restore the row from a backup'
-        WHEN s.partition_key_text <> encode(sha256('ca-skeleton.messaging.partition-key.v1\000'::bytea
+        WHEN s.partition_key_text <> encode(sha256(E'ca-skeleton.messaging.partition-key.v1\\000'::bytea
                 || int4send(octet_length(s.tenant_scope)) || convert_to(s.tenant_scope, 'UTF8')
                 || int4send(octet_length(s.logical_destination_id)) || convert_to(s.logical_destination_id, 'UTF8')
                 || int4send(octet_length(s.aggregate_type)) || convert_to(s.aggregate_type, 'UTF8')

@@ -93,6 +93,7 @@ codes! {
     RECORD_REFUSED: Page,
     RECORD_TOO_LARGE: Page,
     RELAY_STARTING: Notice,
+    SCHEMA_CHANGED: Page,
     SCHEMA_MISSING: Page,
     SECRETS_REFUSED: Ticket,
     SILENT: Page,

@@ -5,7 +5,8 @@ use crate::commands::publish;
 use crate::config::{self, Profile, Secret};
 use crate::runtime::database;
 use anyhow::{Context as _, bail};
-use inbound_cli::{Database, Migrate, print_line};
+use application_core::store::StoreError;
+use inbound_cli::{Database, Migrate, print_line, print_stderr};
 use outbound_persistence_postgres::{Layout1, Layout1Import, PostgresStore};
 use std::path::Path;
 
@@ -24,6 +25,8 @@ pub(super) async fn run(file: &Path, options: Migrate<Secret>) -> anyhow::Result
 
     // A write error must not interrupt the migration; the summary reports it afterwards.
     apply(file, &store, &from, |change| drop(print_line(change))).await?;
+    warn(&store).await;
+
     if !store.platform().await?.missing_roles.is_empty() {
         return Ok(print_line(SINGLE_USER)?);
     }
@@ -33,12 +36,37 @@ pub(super) async fn run(file: &Path, options: Migrate<Secret>) -> anyhow::Result
 /// Runs `migrate --only receipts`.
 pub(super) async fn receipts(file: &Path, user: &Database<Secret>) -> anyhow::Result<()> {
     let profile = &config::load_for_database(file, user.database.as_ref())?;
-    let access = if open_as_owner(profile, user)?.migrate_receipts().await? {
+    let store = open_as_owner(profile, user)?;
+    let has_role = store.migrate_receipts().await?;
+    warn(&store).await;
+
+    let access = if has_role {
         "If the service connects as another user, run:\n  GRANT countersign_consumer TO service_user"
     } else {
         "This user may not create roles, so the service must connect as this user."
     };
     Ok(print_line(format_args!("Schema `countersign` is ready to store receipts. {access}"))?)
+}
+
+/// Prints the problems that a migration does not repair. The migration has succeeded, so a check
+/// that fails is only a warning too.
+pub(super) async fn warn(store: &PostgresStore) {
+    let warnings = async {
+        let tables = store.tables_finding().await?.map(|finding| finding.text);
+        Ok::<_, StoreError>([tables, store.membership_warning().await?])
+    };
+
+    match warnings.await {
+        Ok(warnings) => {
+            for warning in warnings.into_iter().flatten() {
+                print_stderr(format_args!("warning: {warning}"));
+            }
+        }
+        Err(error) => print_stderr(format_args!(
+            "warning: cannot check the tables and the roles: {}",
+            crate::chain(&error)
+        )),
+    }
 }
 
 /// Connects with `--database`, or else as the profile's user.

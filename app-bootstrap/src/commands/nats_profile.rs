@@ -72,6 +72,7 @@ pub(super) async fn status(
     loop {
         let checked = async {
             let (operations, _) = executor::open_and_test(nats, &NatsMetrics::default()).await?;
+            check_tables(nats).await?;
             anyhow::Ok(operations.check_admission().await?)
         };
         let (problem, warnings) = match checked.await {
@@ -105,6 +106,20 @@ pub(super) async fn status(
     }
 }
 
+/// Fails after a harmful change to the executor's tables in PostgreSQL.
+async fn check_tables(nats: &Nats) -> anyhow::Result<()> {
+    let Some(url) = nats.find(keys::NATS_DATABASE) else {
+        return Ok(());
+    };
+
+    let store = executor::postgres(nats, keys::NATS_DATABASE.name, url)?;
+    let mut changes = store.table_changes().await?.into_iter();
+    match changes.find(|change| change.object.contains("countersign.interaction_")) {
+        Some(change) => Err(change.into()),
+        None => Ok(()),
+    }
+}
+
 /// Migrates the executor's PostgreSQL database.
 async fn migrate(nats: &Nats, options: &Migrate<Secret>) -> anyhow::Result<()> {
     let (key, url) = match &options.user.database {
@@ -114,6 +129,7 @@ async fn migrate(nats: &Nats, options: &Migrate<Secret>) -> anyhow::Result<()> {
     let url = url.context("nats.database is not set, and the SQLite store needs no migration")?;
     let store = executor::postgres(nats, key, url)?;
     store.migrate_schema(|change| drop(print_line(change))).await?;
+    super::migrate::warn(&store).await;
 
     let next = if store.platform().await?.missing_roles.is_empty() {
         "Grant countersign_executor to the user in nats.database."

@@ -1,5 +1,5 @@
 //! Reports a dropped schema as data loss, because the relay's own errors cannot tell it from a
-//! pending migration. Also reports a missing Citus guard.
+//! pending migration. Also reports changed tables and a missing Citus guard.
 
 use super::intervals::IntervalTimer;
 use application_core::clock::Timer as _;
@@ -10,6 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(5);
+/// Comparing the tables reads their whole catalog, so intact ones are compared only every so many
+/// rounds.
+const ROUNDS_PER_COMPARISON: u32 = 6;
 
 const TABLES_DROPPED: &str = "the tables of schema `countersign` were dropped, with any pending events; an ORM's \
      schema tool does this unless the schema is excluded from it";
@@ -31,12 +34,20 @@ pub(crate) async fn dropped_tables(store: &PostgresStore) -> Option<String> {
 pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
     let mut known = None;
     let mut vanished = false;
+    let mut rounds_left = 0;
     let job = health.job("schema watch", None);
 
     loop {
         let presence = async {
             let (presence, citus) = store.inspect_schema().await?;
             health.set_findings("citus", Vec::from_iter(citus));
+
+            if rounds_left == 0 {
+                let changed = job.call(store.tables_finding()).await?;
+                rounds_left = if changed.is_some() { 1 } else { ROUNDS_PER_COMPARISON };
+                health.set_findings("tables", Vec::from_iter(changed));
+            }
+            rounds_left -= 1;
             Ok(presence)
         };
 

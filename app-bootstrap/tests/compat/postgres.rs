@@ -43,7 +43,8 @@ async fn released_database_migrates_whole_and_resumes() {
     }
 }
 
-/// Migrates, and asserts that every column of every row is unchanged.
+/// Migrates, and asserts that every column of every row is unchanged, and that the tables are
+/// those of a new database.
 pub(crate) async fn migrate_whole(app: &TestApp) {
     let rows = column(app, ROW_QUERIES).await.join(" UNION ALL ");
     let mut lost = column(app, &rows).await;
@@ -51,6 +52,10 @@ pub(crate) async fn migrate_whole(app: &TestApp) {
     let after = column(app, &rows).await;
     lost.retain(|row| !after.contains(row));
     assert!(lost.is_empty(), "rows lost or changed: {lost:#?}");
+
+    let store = PostgresStore::new(app.url.parse().unwrap(), 1);
+    assert_eq!(store.table_changes().await.unwrap(), []);
+    store.close().await;
 }
 
 async fn resume(app: &TestApp) {

@@ -43,6 +43,7 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         code::DOWN => "No relay is running",
         code::SILENT => "A relay has stopped making progress",
         code::STORE_AWAY => "A relay cannot reach the database",
+        code::SCHEMA_CHANGED => "A change to the outbox tables breaks their guarantees",
         code::SCHEMA_MISSING => "The outbox tables were dropped",
         code::CITUS_UNGUARDED => "On Citus, a transaction can commit without its event",
         code::STORE_REFUSED => "A part of the status cannot be read",
@@ -143,6 +144,9 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
             vec![step("scheduled list", "shows the overdue events first, with any failure")]
         }
         code::DOWN => vec![preflight(), serve()],
+        code::SCHEMA_CHANGED => {
+            vec![step("preflight", "lists each change, with the statement that undoes it")]
+        }
         code::CITUS_UNGUARDED => vec![step("migrate", "as the schema's owner: installs the guard")],
         code::DESTINATION_MISSING if is_unserved(finding, snapshot) => vec![serve()],
         code::DESTINATION_MISSING if broker != BrokerKind::PostgreSql => {

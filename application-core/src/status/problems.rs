@@ -101,6 +101,8 @@ pub(super) fn of(snapshot: &Snapshot, local: Vec<ReportedFinding>) -> Vec<Proble
 fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
     let Snapshot { outbox, deployment, .. } = snapshot;
     let mut found = snapshot.unreadable.clone();
+    found.extend(snapshot.changed_schema.clone());
+
     let only_consumes =
         deployment.inventory.destinations.is_empty() && !snapshot.subscriptions.is_empty();
     if snapshot.knows_relays && deployment.inventory.relays.is_empty() && !only_consumes {
@@ -284,7 +286,7 @@ fn is_harmless(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
 /// Causes come before their effects, and a pause is removed last.
 fn rank(finding: &ReportedFinding) -> u8 {
     match finding.code.as_str() {
-        code::DOWN | code::STORE_AWAY | code::DATABASE_COPY => 0,
+        code::DOWN | code::STORE_AWAY | code::DATABASE_COPY | code::SCHEMA_CHANGED => 0,
         code::FENCED | code::FROZEN | code::SUBSCRIPTION_PAUSED => 4,
         code if code.starts_with("BACKLOG_") => 3,
         _ if finding.subscription.is_some() => 2,

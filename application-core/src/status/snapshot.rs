@@ -7,6 +7,9 @@ use crate::operator::ports::reconciliation::Account;
 use crate::operator::ports::status::{Deployment, LiveRelay};
 use crate::operator::ports::{Cutover, Fence, OutboxStatus, SubscriptionStatus};
 use crate::store::StoreError;
+use domain_core::authority::{Authority, Epoch};
+use domain_core::capacity::BacklogSample;
+use domain_core::instant::DatabaseInstant;
 use std::collections::BTreeMap;
 
 /// The deployment as the store shows it. The parts are read in separate transactions.
@@ -30,13 +33,54 @@ pub struct Snapshot {
     pub(super) knows_relays: bool,
     /// One finding for each part that the database user may not read.
     pub(super) unreadable: Vec<Finding>,
+    /// The finding for harmful changes to the store's tables.
+    pub(super) changed_schema: Option<Finding>,
+    is_unknown: bool,
 }
 
 impl Snapshot {
     /// The count at which counting unresolved and failed events stops.
     pub const COUNTED: u64 = 10_000;
 
-    pub(super) async fn read(Operators { store, view }: &Operators) -> Result<Self, StoreError> {
+    pub(super) async fn read(operators: &Operators) -> Result<Self, StoreError> {
+        let changed = match operators.view.status_store() {
+            Some(status) => status.changed_schema().await,
+            None => Ok(None),
+        };
+
+        let (snapshot, finding) = match (Self::read_rows(operators).await, changed) {
+            (Ok(snapshot), Ok(changed)) => (snapshot, changed.map(|(finding, _)| finding)),
+            (Ok(snapshot), Err(StoreError::Refused { what, .. })) => {
+                (snapshot, Some(Finding::unreadable("table definitions", &what)))
+            }
+            (Err(StoreError::Refused { .. }), Ok(Some((finding, at)))) => {
+                (Self::unknown(at), Some(finding))
+            }
+            (Err(error), _) | (_, Err(error)) => return Err(error),
+        };
+        Ok(Self { changed_schema: finding, ..snapshot })
+    }
+
+    /// Whether a change to the tables kept them from being read. The lists are then empty, and
+    /// `outbox` has only the time.
+    #[doc(hidden)]
+    pub fn is_unknown(&self) -> bool {
+        self.is_unknown
+    }
+
+    fn unknown(at: DatabaseInstant) -> Self {
+        let outbox = OutboxStatus {
+            epoch: Epoch { number: 0, authority: Authority::PollingV2, frozen: false },
+            fences: Vec::new(),
+            backlog: BacklogSample { at, unresolved: 0, oldest: None, store_bytes: 0 },
+            exhausted: 0,
+            held: 0,
+            scopes: 0,
+        };
+        Self { is_unknown: true, ..Self::of(outbox) }
+    }
+
+    async fn read_rows(Operators { store, view }: &Operators) -> Result<Self, StoreError> {
         let mut snapshot = Self::of(view.outbox(Self::COUNTED).await?);
         if let Some(status) = view.status_store() {
             snapshot.deployment = status.deployment().await?;
@@ -80,6 +124,8 @@ impl Snapshot {
             cdc_gap_seconds: None,
             knows_relays: false,
             unreadable: Vec::new(),
+            changed_schema: None,
+            is_unknown: false,
         }
     }
 

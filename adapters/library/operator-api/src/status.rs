@@ -10,6 +10,8 @@ use domain_core::severity::Severity;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+const UNKNOWN_AUTHORITY: &str = "UNKNOWN";
+
 /// The deployment's parts and problems, as far as the caller's roles cover them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
@@ -28,7 +30,8 @@ pub struct DeploymentStatus {
     pub problems: Vec<StatusProblem>,
     /// Findings that neither lose nor stall events.
     pub notices: Vec<StatusProblem>,
-    /// The system responsible for publishing.
+    /// The system responsible for publishing. It is `UNKNOWN` if changed tables cannot be read, and the
+    /// fields below are then empty.
     pub authority: String,
     /// The number of aggregates that an operator has paused, counted up to 1,000.
     pub paused_aggregates: usize,
@@ -156,6 +159,14 @@ pub struct AdoptedTableLine {
     pub quarantined: u64,
 }
 
+impl DeploymentStatus {
+    /// Whether only the problems could be read.
+    #[doc(hidden)]
+    pub fn is_unknown(&self) -> bool {
+        self.authority == UNKNOWN_AUTHORITY
+    }
+}
+
 impl From<Status> for DeploymentStatus {
     fn from(Status { snapshot, problems }: Status) -> Self {
         let (notices, problems): (Vec<_>, Vec<_>) =
@@ -167,6 +178,12 @@ impl From<Status> for DeploymentStatus {
             .iter()
             .map(|entry| destination(entry, &snapshot))
             .collect();
+
+        let authority = if snapshot.is_unknown() {
+            UNKNOWN_AUTHORITY.to_owned()
+        } else {
+            snapshot.outbox.epoch.authority.to_string()
+        };
 
         let outbox = snapshot.outbox;
         let deployment = snapshot.deployment;
@@ -207,7 +224,7 @@ impl From<Status> for DeploymentStatus {
             healthy: problems.is_empty(),
             problems: problems.into_iter().map(Into::into).collect(),
             notices: notices.into_iter().map(Into::into).collect(),
-            authority: outbox.epoch.authority.to_string(),
+            authority,
             paused_aggregates: pauses.filter(|pause| matches!(pause, Fence::Scope(_))).count(),
             relays: deployment.inventory.relays.into_iter().map(relay).collect(),
             destinations,

@@ -107,6 +107,8 @@ BEGIN
         BEGIN
             CONTINUE WHEN pg_relation_size(part) = 0;
             EXECUTE format('SELECT NOT EXISTS (SELECT FROM %s)', part) INTO empty;
+            -- A policy can make a partition look empty, and TRUNCATE ignores policies.
+            CONTINUE WHEN row_security_active(part);
             SELECT last_value INTO latest FROM outbox_position;
 
             -- Appends go to another partition, so truncate this one if it is still empty under the

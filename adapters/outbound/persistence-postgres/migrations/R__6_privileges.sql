@@ -14,7 +14,7 @@ BEGIN
     END LOOP;
     -- The table is absent if another tool applied these files.
     IF to_regclass('countersign.migration') IS NOT NULL THEN
-        GRANT SELECT ON migration TO countersign_relay, countersign_operator;
+        GRANT SELECT ON migration TO countersign_relay, countersign_reader, countersign_operator;
     END IF;
 END $$;
 GRANT USAGE ON SCHEMA countersign
@@ -202,6 +202,11 @@ BEGIN
         GRANT USAGE ON SCHEMA countersign TO countersign_executor;
         GRANT SELECT, INSERT, UPDATE, DELETE ON interaction_operation TO countersign_executor;
         GRANT SELECT, INSERT, DELETE ON interaction_entry TO countersign_executor;
+        -- `status` compares those tables if the schema has its version.
+        GRANT SELECT ON installation TO countersign_executor;
+        IF to_regclass('countersign.migration') IS NOT NULL THEN
+            GRANT SELECT ON migration TO countersign_executor;
+        END IF;
     END IF;
 END $$;
 -- Managed connectors. The relay monitors them; only operators create, activate and remove them.

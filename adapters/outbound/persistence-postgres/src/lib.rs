@@ -27,6 +27,7 @@ mod relay;
 mod sessions;
 mod status;
 mod store;
+mod tables;
 
 pub use application_core::jobs::ports::{Depth, TruncatePolicy, Waiting};
 pub use application_core::relay::ports::Destination;
@@ -43,3 +44,5 @@ pub use relay::append_rules::AppendRules;
 pub use relay::clusters::DestinationCluster;
 pub use sessions::queue::PostgresSessions;
 pub use store::PostgresStore;
+#[doc(hidden)]
+pub use tables::TableChange;

@@ -29,6 +29,12 @@ impl PostgresStore {
             return Fault::Unready(RECEIPTS_ONLY.to_owned()).into();
         }
 
+        if matches!(fault, Fault::Unready(_) | Fault::Denied(_))
+            && let Some(cause) = self.row_security_fault().await
+        {
+            return cause.into();
+        }
+
         let role = match (self.privilege_advice, &fault) {
             (PrivilegeAdvice::Role(role), Fault::Denied(_)) => role,
             (PrivilegeAdvice::Role(_), _) => return fault.into(),

@@ -4,12 +4,13 @@
 use crate::PostgresStore;
 use crate::errors::Fault;
 use application_core::debezium::adopt::State;
-use application_core::health::SubscriptionHealth;
+use application_core::health::{Finding, SubscriptionHealth};
 use application_core::jobs::inspect_adoptions;
 use application_core::operator::ports::status::{
     AdoptedTable, Deployment, Process, ReportedFinding, StatusStore,
 };
 use application_core::store::StoreError;
+use domain_core::instant::DatabaseInstant;
 
 #[async_trait::async_trait]
 impl StatusStore for PostgresStore {
@@ -39,6 +40,13 @@ impl StatusStore for PostgresStore {
         Ok(health.map_err(|error| {
             Fault::Refused(format!("cannot decode the subscriptions' health: {error}"))
         })?)
+    }
+
+    async fn changed_schema(&self) -> Result<Option<(Finding, DatabaseInstant)>, StoreError> {
+        let Some(finding) = self.tables_finding().await? else {
+            return Ok(None);
+        };
+        Ok(Some((finding, self.fitness().await?.clock)))
     }
 
     async fn deployment(&self) -> Result<Deployment, StoreError> {

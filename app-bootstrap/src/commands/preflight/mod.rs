@@ -180,20 +180,21 @@ async fn check_connection(
     };
     let server = async { Ok::<_, StoreError>((store.platform().await?, store.fitness().await?)) };
 
-    let (platform, mut fitness) = match server.await {
+    let (mut platform, mut fitness) = match server.await {
         Ok(server) => server,
         Err(error) => {
             findings.fail(key, crate::chain(&error));
             return None;
         }
     };
-    if key == DATABASE && findings.stage != Stage::BeforeMigration {
-        self::roles::check(&platform, findings);
-    }
 
-    if let Some(reason) = platform.unsupported {
+    if let Some(reason) = platform.unsupported.take() {
         findings.fail(key, reason);
         return None;
+    }
+
+    if key == DATABASE && findings.stage != Stage::BeforeMigration {
+        self::roles::check(&store, &platform, findings).await;
     }
 
     if key == DATABASE && profile.max_connections() * 2 > platform.connection_limit {
@@ -264,6 +265,7 @@ fn database_problems(
 async fn schema(
     profile: &Profile,
     store: &PostgresStore,
+    are_tables_intact: bool,
     findings: &mut Findings,
 ) -> Result<(), StoreError> {
     if let Some(reason) = crate::runtime::schema_watch::dropped_tables(store).await {
@@ -288,7 +290,9 @@ async fn schema(
     let drift = "functions or privileges differ from the installed ones, as after a restore with \
                  --no-acl or a change of a function's search_path; run `countersign migrate`";
     if !store.has_drifted().await? {
-        findings.pass("schema", "up to date");
+        if are_tables_intact {
+            findings.pass("schema", "up to date");
+        }
     } else if store.platform().await?.missing_roles.is_empty() {
         findings.warn("schema", drift);
     } else {
@@ -305,7 +309,23 @@ async fn published(
     store: &PostgresStore,
     findings: &mut Findings,
 ) -> Vec<Destination> {
-    if let Err(error) = schema(profile, store, findings).await {
+    let changes = match store.table_changes().await {
+        Ok(changes) => changes,
+        Err(error) => {
+            findings.fail("schema", crate::chain(&error));
+            return Vec::new();
+        }
+    };
+    for change in &changes {
+        findings.fail("schema", change.to_string());
+    }
+
+    // The other checks would take hidden rows for missing ones, and give the wrong advice.
+    if changes.iter().any(|change| change.hides_rows) {
+        return Vec::new();
+    }
+
+    if let Err(error) = schema(profile, store, changes.is_empty(), findings).await {
         findings.fail("schema", crate::chain(&error));
         return Vec::new();
     }

@@ -1,9 +1,16 @@
-//! Warns about the limitations of an installation with a single database user.
+//! Warns about memberships that depend on a removable user, and about the limitations of an
+//! installation with a single database user.
 
 use super::Findings;
-use outbound_persistence_postgres::Platform;
+use outbound_persistence_postgres::{Platform, PostgresStore};
 
-pub(super) fn check(platform: &Platform, findings: &mut Findings) {
+pub(super) async fn check(store: &PostgresStore, platform: &Platform, findings: &mut Findings) {
+    match store.membership_warning().await {
+        Ok(None) => {}
+        Ok(Some(warning)) => findings.warn("database roles", warning),
+        Err(error) => findings.warn("database roles", crate::chain(&error)),
+    }
+
     if platform.missing_roles.is_empty() {
         return;
     }

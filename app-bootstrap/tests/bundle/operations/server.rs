@@ -97,3 +97,32 @@ fn status_needs_only_the_nats_settings() {
     let refused = capture(&mut site.command(&["inbox", "list"]));
     assert!(refused.err.contains("configures only NATS"), "{}", refused.err);
 }
+
+#[test]
+fn status_names_a_change_to_the_executors_tables() {
+    let (site, name) = (Site::new(&[]), testkit::unique_name("executor"));
+    site.provision();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(testkit::postgres::create_migrated(&name));
+
+    let admin = testkit::postgres::url(&testkit::postgres::server(), &name);
+    let execute = |sql: &str| runtime.block_on(testkit::postgres::execute(&admin, sql));
+    execute(&format!("CREATE ROLE {name} LOGIN PASSWORD 'test' IN ROLE countersign_executor"));
+    site.configure(&format!(
+        "database = 'postgres://{name}:test@{}'",
+        admin.split_once('@').unwrap().1
+    ));
+
+    for (change, undo) in [
+        ("ENABLE ROW LEVEL SECURITY", "DISABLE ROW LEVEL SECURITY"),
+        ("SET UNLOGGED", "SET LOGGED"),
+    ] {
+        execute(&format!("ALTER TABLE countersign.interaction_entry {change}"));
+        let undo = format!("ALTER TABLE countersign.interaction_entry {undo}");
+        assert!(site.status(EXIT_PROBLEM_FOUND).contains(&undo));
+
+        execute(&undo);
+        site.status(0);
+    }
+    runtime.block_on(testkit::postgres::drop_database(&name));
+}

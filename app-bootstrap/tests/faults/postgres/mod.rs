@@ -2,11 +2,13 @@
 
 mod authority;
 mod citus;
+mod hardening;
 mod messages;
 mod migrate;
 mod preflight;
 mod receipts;
 mod replication;
+mod retired_users;
 mod session_role;
 mod single_user;
 mod switchover;

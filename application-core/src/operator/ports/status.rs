@@ -4,6 +4,7 @@ use crate::health::jobs::Depth;
 use crate::health::{About, Finding, SubscriptionHealth};
 use crate::store::StoreError;
 use domain_core::identity::ClaimToken;
+use domain_core::instant::DatabaseInstant;
 use domain_core::severity::code;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -24,6 +25,13 @@ pub trait StatusStore: Send + Sync {
 
     /// The failures and the pause of each subscription, by name.
     async fn subscription_health(&self) -> Result<Vec<SubscriptionHealth>, StoreError>;
+
+    /// The finding for harmful changes to the store's tables, with the store's time. It MUST NOT
+    /// depend on the rows that those changes can hide.
+    #[doc(hidden)]
+    async fn changed_schema(&self) -> Result<Option<(Finding, DatabaseInstant)>, StoreError> {
+        Ok(None)
+    }
 }
 
 /// A process that runs a relay.

@@ -22,7 +22,9 @@ pub(super) fn status(status: &DeploymentStatus) -> String {
     parts.extend(status.problems.iter().map(|line| problem('!', line)));
     parts.extend(status.notices.iter().map(|notice| problem('?', notice)));
     parts.extend(tables(status).into_iter().flatten());
-    if status.authority != "POLLING_V2" {
+    if status.is_unknown() {
+        parts.push("The backlog and the relays cannot be read until this is resolved.".to_owned());
+    } else if status.authority != "POLLING_V2" {
         parts.push(format!("Publisher: {}, not the relay.", status.authority));
     }
 

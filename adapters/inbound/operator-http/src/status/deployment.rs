@@ -12,6 +12,10 @@ use maud::{Markup, html};
 
 pub(crate) async fn show(context: Context) -> Result<Response, ErrorPage> {
     let status: DeploymentStatus = context.get("/status").await?;
+    if status.is_unknown() {
+        return Ok(page(&context, "Deployment", &problems::section(&context.who, &status)));
+    }
+
     let body = html! {
         (problems::section(&context.who, &status))
         h2 #relays { "Relay processes" }

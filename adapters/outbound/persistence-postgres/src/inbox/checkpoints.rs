@@ -48,8 +48,8 @@ impl CheckpointStore for PostgresInbox {
     }
 
     async fn record_missing_topic(&self, topic: &str) -> Result<(), StoreError> {
-        let insert =
-            "INSERT INTO countersign.inbox_awaited_topic VALUES ($1, $2) ON CONFLICT DO NOTHING";
+        let insert = "INSERT INTO countersign.inbox_awaited_topic (consumer_id, topic) VALUES ($1, $2) \
+             ON CONFLICT DO NOTHING";
         let insert = || sqlx::query(insert).bind(self.consumer.id.as_str()).bind(topic);
         self.store.run_query(insert).await.map(drop)
     }

@@ -19,6 +19,8 @@ impl PostgresStore {
     /// [`StoreError`].
     pub async fn depth(&self) -> Result<Depth, StoreError> {
         self.run(async |mut tx| {
+            tx.require_visible_outbox().await?;
+
             let waiting = sqlx::query(include_str!("sql/depths.sql")).bind(COUNTED);
             let destinations = tx.fetch(waiting).await?.each(|row| {
                 Ok(Waiting {

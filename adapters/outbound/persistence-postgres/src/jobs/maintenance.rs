@@ -4,6 +4,7 @@
 //! once.
 
 use crate::PostgresStore;
+use crate::store::Tx;
 use application_core::health::{AppendObstacle, LaneHead};
 use application_core::jobs::ports::{Depth, MaintenanceStore, TruncatePolicy};
 use application_core::operator::ports::rows::Row as _;
@@ -31,8 +32,15 @@ impl MaintenanceStore for PostgresStore {
     }
 
     async fn append_obstacles(&self) -> Result<Vec<AppendObstacle>, StoreError> {
-        let read = || sqlx::query(include_str!("sql/append_obstacles.sql"));
-        let rows = self.run_query(read).await?;
+        let read = async |mut tx: Tx| {
+            let rows = tx.fetch(sqlx::query(include_str!("sql/append_obstacles.sql"))).await?;
+            if !rows.row()?.get::<bool>("is_published")? {
+                tx.require_visible_outbox().await?;
+            }
+            tx.commit().await.map(|()| rows)
+        };
+
+        let rows = self.run(read).await?;
         let row = rows.row()?;
         let mut obstacles = Vec::new();
         if row.get("is_read_only")? {

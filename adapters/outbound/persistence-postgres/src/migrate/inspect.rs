@@ -155,6 +155,15 @@ impl PostgresStore {
     }
 }
 
+/// A SQL condition: the schema has this release's migrations and definitions, and no later ones.
+pub(crate) fn current_version_condition() -> String {
+    format!(
+        "(SELECT max(version) FROM countersign.migration) = {LATEST_VERSION} \
+         AND EXISTS (SELECT FROM countersign.installation WHERE source_digest = '{}')",
+        repeatable_digest()
+    )
+}
+
 async fn read_platform(connection: &mut Connection) -> sqlx::Result<Platform> {
     let settings = "SELECT current_setting('server_version_num')::integer / 10000, \
                            current_setting('server_encoding'), current_setting('synchronous_commit') = 'off', \

@@ -14,13 +14,16 @@ mod roles;
 mod script;
 mod source;
 
+pub(crate) use inspect::current_version_condition;
 pub use inspect::{Platform, SchemaPresence};
 pub use layout1::{Layout1, Layout1Import};
 pub use receipts::receipts_script;
 pub use script::{SCHEMA_VERSION, migration_script};
+pub(crate) use source::inserts_by_position;
 
 use crate::PostgresStore;
 use crate::errors::Fault;
+use crate::tables::row_security::{self, Restriction};
 use application_core::store::StoreError;
 use connection::Connection;
 use source::{CATALOG_DIGEST, LATEST_VERSION, REPEATABLE, VERSIONED, Versioned, repeatable_digest};
@@ -105,12 +108,22 @@ impl PostgresStore {
         Ok(())
     }
 
-    /// Rejects an unsupported server before anything is changed.
+    /// Rejects an unsupported server before anything is changed. It also rejects a schema whose
+    /// owner may not see all rows, because a migration would skip the hidden ones.
     async fn connect_to_migrate(&self) -> Result<Connection, StoreError> {
         if let Some(reason) = self.platform().await?.unsupported {
             return Err(Fault::Unready(reason).into());
         }
-        Ok(Connection::open(self).await?)
+
+        let mut connection = Connection::open(self).await?;
+        let query = format!("SET LOCAL jit = off; {}", row_security::RESTRICTED);
+        let rows = connection.all(&query).await.map_err(Fault::from)?;
+        let restrictions = rows.into_iter().filter_map(Restriction::of);
+
+        match row_security::refusal(restrictions.filter(|one| one.affects_owner)) {
+            Some(fault) => Err(fault.into()),
+            None => Ok(connection),
+        }
     }
 }
 

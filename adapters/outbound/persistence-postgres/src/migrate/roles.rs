@@ -53,6 +53,27 @@ impl PostgresStore {
         .await?
     }
 
+    /// A warning if removing a user would also remove memberships of the roles, or the ability to
+    /// grant them.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn membership_warning(&self) -> Result<Option<String>, StoreError> {
+        let rows = self.run_query(|| sqlx::query(include_str!("grantors.sql"))).await?;
+        let users: Vec<&str> = rows.scalars()?;
+
+        Ok((!users.is_empty()).then(|| {
+            format!(
+                "memberships of the countersign_* roles depend on the user {}. PostgreSQL removes a \
+                 user's grants together with the user, so appends and delivery would fail, and only a \
+                 superuser could grant the roles again. Have a role without a login make the grants; \
+                 see docs/guides/deployment.md#roles-that-outlive-their-users",
+                users.join(" and the user ")
+            )
+        }))
+    }
+
     /// Grants a role to the user of `grantee`, and returns that user's quoted name.
     ///
     /// # Errors

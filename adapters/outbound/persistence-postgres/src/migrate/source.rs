@@ -64,6 +64,20 @@ pub(super) fn repeatable_digest() -> String {
     Sha256Digest::of(REPEATABLE.as_bytes()).to_hex()
 }
 
+/// Whether a function inserts into the table without naming the columns, and so needs their order.
+/// A whole row, as in `VALUES (row.*)`, has any order.
+pub(crate) fn inserts_by_position(table: &str) -> bool {
+    REPEATABLE.split("INSERT INTO ").skip(1).any(|statement| {
+        let mut words = statement.trim_start_matches("countersign.").split_whitespace();
+        let is_target = words.next() == Some(table);
+        let mut rest = words.clone().skip(if words.next() == Some("AS") { 2 } else { 0 });
+
+        is_target
+            && rest.next().is_some_and(|word| !word.starts_with('('))
+            && rest.next().is_some_and(|word| !word.contains(".*"))
+    })
+}
+
 impl Versioned {
     pub(super) fn description(&self) -> &'static str {
         &self.name["0000_".len()..]
@@ -152,6 +166,12 @@ mod tests {
             assert!(!exists, "{}", migration.name);
             earlier.extend(created_tables(migration.sql));
         }
+    }
+
+    #[test]
+    fn finds_the_tables_whose_column_order_matters() {
+        let tables = ["outbox_waiting", "inbox_receipt_horizon", "outbox_event", "outbox_window"];
+        assert_eq!(tables.map(inserts_by_position), [true, true, false, false]);
     }
 
     #[test]

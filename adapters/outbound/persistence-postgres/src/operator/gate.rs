@@ -27,6 +27,10 @@ impl ControlTransaction for Tx {
         let gate =
             "SELECT epoch, authority, admission = 'FROZEN' AS frozen FROM countersign.outbox_gate";
         let gate = self.fetch(sqlx::query(gate)).await?.first(rows::epoch)?;
+        if gate.is_none() {
+            self.require_visible_outbox().await?;
+        }
+
         let empty = "table countersign.outbox_gate is empty; run `countersign migrate`";
         gate.ok_or_else(|| Fault::Refused(empty.to_owned()))
     }

@@ -17,6 +17,9 @@ pub(super) async fn step(tx: Tx, retention: &Retention) -> Result<RetentionStep>
 }
 
 async fn run(mut tx: Tx, remove: &'static str, retention: &Retention) -> Result<RetentionStep> {
+    // An event whose pending or failed state is hidden would look delivered.
+    tx.require_visible_outbox().await?;
+
     let forget = "SELECT countersign.forget_selections($1 * interval '1 second', $2)";
     let [remove, forget] = [remove, forget].map(|sql| {
         sqlx::query(sql).bind(retention.older_than.as_secs_f64()).bind(i64::from(retention.limit))

@@ -89,6 +89,8 @@ impl OperatorView for PostgresStore {
 
     async fn outbox(&self, enough: u64) -> Result<OutboxStatus, StoreError> {
         self.run(async |mut tx| {
+            tx.require_visible_outbox().await?;
+
             let epoch = tx.epoch().await?;
             let fences =
                 "SELECT kind, name FROM countersign.outbox_fence ORDER BY kind, name LIMIT 1000";

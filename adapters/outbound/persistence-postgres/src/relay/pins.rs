@@ -51,6 +51,7 @@ impl PostgresStore {
 /// Pins a schema for the destination's current format.
 pub(super) async fn insert(tx: &mut Tx, destination: &str, pin: &SchemaPin) -> Result<(), Fault> {
     let insert = "INSERT INTO countersign.outbox_schema_pin \
+                         (contract_id, payload_version, format, schema_id, definition, digest) \
                   SELECT $1, $2, format, $3, $4, left(encode(sha256(convert_to($3 || $4, 'UTF8')), 'hex'), 32) \
                     FROM countersign.outbox_destination WHERE destination = $5 ON CONFLICT DO NOTHING";
 

@@ -22,10 +22,15 @@ use maud::{Markup, html};
 use url::form_urlencoded::Serializer;
 
 pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
+    let deployment: DeploymentStatus = context.get("/status").await?;
+    if deployment.is_unknown() {
+        let problems = crate::status::problems::section(&context.who, &deployment);
+        return Ok(page(&context, "Overview", &problems));
+    }
+
     let status: OutboxStatus = context.get("/standing").await?;
     let Causes { causes, more } = context.get("/causes").await?;
     let Throughput { minutes } = context.get("/throughput").await?;
-    let deployment: DeploymentStatus = context.get("/status").await?;
 
     // A limited principal sees no subscriptions, and may not read their counts.
     let delivered = if deployment.subscriptions.is_empty() {

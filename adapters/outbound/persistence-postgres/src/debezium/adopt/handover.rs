@@ -67,7 +67,7 @@ impl Capture for PostgresStore {
             tx.execute(sqlx::query(DISCARD_HELD).bind(&plan.table)).await?;
 
             let adopt = sqlx::query(
-                "INSERT INTO countersign.outbox_adoption \
+                "INSERT INTO countersign.outbox_adoption (name, state, mapping, source, barrier) \
                  VALUES ($1, CASE WHEN $3::jsonb IS NULL THEN 'ACTIVE' ELSE 'HOLDING' END, \
                  $2::jsonb, $3::jsonb, $4::pg_lsn) \
                  ON CONFLICT (name) DO UPDATE SET (state, mapping, source, barrier) \

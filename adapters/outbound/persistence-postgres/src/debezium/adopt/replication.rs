@@ -120,7 +120,8 @@ impl PostgresStore {
 
         // The column `failover` exists from PostgreSQL 17. The expressions are tried, so that an
         // invalid one cannot break the status.
-        let save = "INSERT INTO countersign.outbox_adoption_source AS known VALUES ($1, $2::jsonb, \
+        let save = "INSERT INTO countersign.outbox_adoption_source AS known (adoption, lists, failover) \
+                    VALUES ($1, $2::jsonb, \
                         EXISTS (SELECT FROM pg_replication_slots s WHERE slot_name = $3 AND to_jsonb(s) -> 'failover' = 'true')) \
                     ON CONFLICT (adoption) DO UPDATE SET lists = coalesce(excluded.lists, known.lists), failover = known.failover OR excluded.failover \
                     RETURNING ARRAY(SELECT '' ~* (one #>> '{}') FROM jsonb_path_query(lists, '$.*.*') AS one)";

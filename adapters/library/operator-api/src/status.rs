@@ -30,8 +30,8 @@ pub struct DeploymentStatus {
     pub problems: Vec<StatusProblem>,
     /// Findings that neither lose nor stall events.
     pub notices: Vec<StatusProblem>,
-    /// The system responsible for publishing. It is `UNKNOWN` if changed tables cannot be read, and the
-    /// fields below are then empty.
+    /// The system responsible for publishing. It is `UNKNOWN` if changed tables cannot be read, and
+    /// the fields below are then empty.
     pub authority: String,
     /// The number of aggregates that an operator has paused, counted up to 1,000.
     pub paused_aggregates: usize,

@@ -8,7 +8,7 @@ DECLARE
         SELECT jsonb_object_agg(setting, current_setting(setting, true))
           FROM unnest(ARRAY['role', 'search_path', 'client_min_messages', 'lock_timeout', 'statement_timeout',
                             'idle_in_transaction_session_timeout', 'transaction_timeout', 'citus.enable_ddl_propagation',
-                            'standard_conforming_strings', 'plpgsql.extra_errors']) AS setting);
+                            'standard_conforming_strings']) AS setting);
     definitions text := (
         SELECT string_agg(value, '' ORDER BY key COLLATE "C") FROM jsonb_each_text(files) WHERE starts_with(key, 'R__'));
     step    record;

@@ -1,9 +1,8 @@
 -- Sets up the transaction of one migration step. Nothing here outlives the transaction, so a pooler may be in between.
 SET LOCAL search_path = countersign, pg_temp;
 SET LOCAL client_min_messages = warning;
--- Released migrations have backslashes in plain strings, and variables that the optional checks reject.
+-- Released migrations have backslashes in plain strings.
 SET LOCAL standard_conforming_strings = on;
-SET LOCAL plpgsql.extra_errors = none;
 SET LOCAL statement_timeout = 0;
 SET LOCAL idle_in_transaction_session_timeout = '60s';
 SELECT set_config(name, '0', true) FROM pg_settings WHERE name = 'transaction_timeout';

@@ -75,7 +75,7 @@ DECLARE
         SELECT jsonb_object_agg(setting, current_setting(setting, true))
           FROM unnest(ARRAY['role', 'search_path', 'client_min_messages', 'lock_timeout', 'statement_timeout',
                             'idle_in_transaction_session_timeout', 'transaction_timeout', 'citus.enable_ddl_propagation',
-                            'standard_conforming_strings', 'plpgsql.extra_errors']) AS setting);
+                            'standard_conforming_strings']) AS setting);
 BEGIN
 IF current_setting('server_version_num')::integer < 160000 OR current_setting('server_encoding') <> 'UTF8' THEN
     RAISE EXCEPTION 'Countersign needs PostgreSQL 16 or later and a database with ENCODING UTF8';

@@ -14,13 +14,20 @@ WITH secured AS MATERIALIZED (
     SELECT relowner FROM secured
 ), role AS MATERIALIZED (
     SELECT oid FROM pg_roles WHERE rolname ~ '^countersign_(business|relay|consumer|operator|reader|session|executor)$'
-), account AS MATERIALIZED (
-    SELECT u.oid, rolname, u.oid IN (TABLE owner) AS is_owner,
-           ARRAY(SELECT role.oid FROM role WHERE pg_has_role(u.oid, role.oid, 'USAGE')) AS roles
+), relevant AS MATERIALIZED (
+    -- The roles that decide what a user sees. Role 0 is PUBLIC.
+    TABLE role UNION SELECT relowner FROM secured
+     UNION
+    SELECT nullif(unnest(polroles), 0) FROM secured JOIN pg_policy ON polrelid = secured.oid
+), kind AS MATERIALIZED (
+    -- Users with the same roles are judged together, because a server can have thousands.
+    SELECT array_agg(rolname) AS users, u.oid IN (TABLE owner) AS is_owner,
+           ARRAY(SELECT oid FROM relevant WHERE pg_has_role(u.oid, relevant.oid, 'USAGE')) AS roles
       FROM pg_roles u
      WHERE NOT rolsuper AND NOT rolbypassrls
        AND (u.oid IN (TABLE owner) OR rolname = current_user
             OR rolcanlogin AND has_database_privilege(u.oid, current_database(), 'CONNECT'))
+     GROUP BY 2, 3
 ), clause (privilege, command, is_check) AS (
     VALUES ('SELECT', 'r', false), ('INSERT', 'a', true), ('UPDATE', 'w', false), ('UPDATE', 'w', true),
            ('DELETE', 'd', false)
@@ -30,23 +37,22 @@ WITH secured AS MATERIALIZED (
       FROM secured JOIN pg_policy ON polrelid = secured.oid JOIN clause ON polcmd::text IN (command, '*'),
            pg_get_expr(coalesce(CASE WHEN is_check THEN polwithcheck END, polqual), polrelid) AS expression
      WHERE expression IS NOT NULL
-), restricted AS (
-    SELECT DISTINCT t.relname, u.rolname, u.is_owner
-      FROM secured t, account u, clause c
-     WHERE (t.relforcerowsecurity OR NOT pg_has_role(u.oid, t.relowner, 'USAGE'))
-       AND (u.is_owner OR EXISTS (
-            SELECT FROM unnest(u.roles) AS role
-             WHERE CASE c.privilege WHEN 'DELETE' THEN has_table_privilege(role, t.oid, c.privilege)
-                                    ELSE has_any_column_privilege(role, t.oid, c.privilege) END))
-       -- One permissive policy and all restrictive ones must accept a row. Role 0 is PUBLIC.
+), restricted AS MATERIALIZED (
+    SELECT DISTINCT t.relname, k.users, k.is_owner
+      FROM secured t, kind k, clause c
+     WHERE (t.relforcerowsecurity OR t.relowner <> ALL (k.roles))
+       AND (k.is_owner OR EXISTS (
+            SELECT FROM role
+             WHERE role.oid = ANY (k.roles)
+               AND CASE c.privilege WHEN 'DELETE' THEN has_table_privilege(role.oid, t.oid, c.privilege)
+                                    ELSE has_any_column_privilege(role.oid, t.oid, c.privilege) END))
+       -- One permissive policy and all restrictive ones must accept a row.
        AND (SELECT bool_or(polpermissive AND accepts_all) AND bool_and(polpermissive OR accepts_all)
               FROM policy p
              WHERE (p.polrelid, p.command, p.is_check) = (t.oid, c.command, c.is_check)
-               AND EXISTS (SELECT FROM unnest(polroles) AS role
-                            WHERE role = 0 OR pg_has_role(u.oid, nullif(role, 0), 'USAGE'))) IS NOT TRUE
+               AND polroles && (k.roles || 0::oid)) IS NOT TRUE
 )
-SELECT relname::text, array_agg(quote_ident(rolname) ORDER BY rolname),
-       bool_or(is_owner), bool_or(rolname = current_user)
-  FROM restricted
+SELECT relname::text, array_agg(quote_ident(name) ORDER BY name), bool_or(is_owner), bool_or(name = current_user)
+  FROM restricted, unnest(users) AS name
  GROUP BY relname
  ORDER BY relname

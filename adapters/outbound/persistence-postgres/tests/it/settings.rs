@@ -4,8 +4,8 @@ use crate::test_db::{Login, TestDatabase, run};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, Row as _};
 use std::path::Path;
 
-/// Every other value of each switch and choice that concerns parsing, planning or output. A read-only
-/// transaction is meant to reject writes.
+/// Every other value of each switch and choice that concerns parsing, planning or output. A
+/// read-only transaction is meant to reject writes.
 const CHOICES: &str = "
     SELECT format('SET %s = %L', name, choice)
       FROM pg_settings, unnest(coalesce(enumvals, '{on,off}')) AS choice

@@ -84,7 +84,8 @@ async fn matches_a_reference_by_its_text_in_another_registry() {
     assert!(!preflight(&app).contains("no longer names"));
 
     let wrong = "ALTER TABLE countersign.outbox_schema_pin DISABLE TRIGGER only_grows; \
-                 UPDATE countersign.outbox_schema_pin SET schema_id = 1";
+                 UPDATE countersign.outbox_schema_pin SET schema_id = 1; \
+                 ALTER TABLE countersign.outbox_schema_pin ENABLE TRIGGER only_grows";
     sql(&app, wrong).await;
     assert!(preflight(&app).contains("id 1 no longer names"));
 }

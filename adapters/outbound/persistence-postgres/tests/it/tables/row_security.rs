@@ -1,5 +1,5 @@
-//! Row-level security is reported if it can hide a row from one of the outbox's users. Nothing takes
-//! a hidden event for a delivered one.
+//! Row-level security is reported if it can hide a row from one of the outbox's users. Nothing
+//! takes a hidden event for a delivered one.
 
 use super::Administrator;
 use crate::relay::append;

@@ -1,5 +1,6 @@
 //! The next step for each class of delivery failure.
 
+use domain_core::diagnosis::Step;
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::topic::{LogTopic, StreamSubject};
 
@@ -46,10 +47,16 @@ impl BrokerKind {
         }
     }
 
-    /// Like [`advice`], for this broker, and also recognizes throttling.
+    /// Like [`advice`], for this broker, and also recognizes throttling and failed connections.
     pub fn advice(self, failure: &Failure) -> &'static str {
+        let is_diagnosed = Step::named_in(&failure.reason).is_some();
         match failure.class {
             _ if failure.is_throttled() => QUOTA_ADVICE,
+            // A diagnosis has its own remedy, without which nothing may resume.
+            FailureClass::AuthenticationFailed | FailureClass::TlsFailed if is_diagnosed => {
+                "Changed secrets are reloaded automatically."
+            }
+            _ if is_diagnosed => "Events stay in the outbox until a connection succeeds.",
             class if self != Self::JetStream => advice(class),
             FailureClass::DestinationMissing => {
                 "Create the stream with `nats stream add`, or correct its name in the profile. Delivery then resumes automatically."

@@ -12,6 +12,8 @@ pub mod cdc;
 pub mod command;
 pub mod consumption;
 pub mod cutover;
+#[doc(hidden)]
+pub mod diagnosis;
 pub mod envelope;
 pub mod erasure;
 pub mod failure;

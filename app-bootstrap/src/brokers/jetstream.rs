@@ -72,7 +72,6 @@ pub(crate) async fn connect(profile: &Profile) -> anyhow::Result<Connection> {
 }
 
 /// Checks the profile's streams once.
-/// Unlike a background connection, this one reports why a TLS handshake fails.
 pub(crate) async fn probe(profile: &Profile) -> anyhow::Result<(Probe, Connection)> {
     let connection = Connection::open(&profile.nats_connection()?).await?;
     Ok((Probe::run(&connection, &profile.stream_bindings()).await, connection))

@@ -65,14 +65,17 @@ fn accepts_passwords_tokens_and_nkeys() {
             plan(&plant, &nats.url(), &["--nkey", &stranger]),
         ] {
             assert_rejected(&output, 9, "authorization violation");
+            let port = nats.port();
             assert_eq!(
                 output.err,
-                "countersign: warning: planner/asyncapi/asyncapi.yaml:52:7: INTERACTION_RETENTION at \
+                format!(
+                    "countersign: warning: planner/asyncapi/asyncapi.yaml:52:7: INTERACTION_RETENTION at \
                  /x-nats-contract/interactions/inspect/resultOperation\n  \
                  Requests and results share stream CREW, so later requests can fill it and make accepted operations fail. \
                  Give the results their own stream.\n\
-                 countersign: cannot connect to the NATS server: authorization violation; check the user and password, \
-                 token, NKey or credentials file\n"
+                 countersign: cannot connect to the NATS server: the login to NATS failed (address 127.0.0.1:{port}: \
+                 authorization violation). Check the user and password, token, NKey or credentials file\n"
+                )
             );
         }
 

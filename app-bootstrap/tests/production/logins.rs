@@ -87,7 +87,8 @@ fn preflight_names_each_rejected_login() {
         deployment.configure(kafka, "");
         deployment.assert_preflight_reports(&[&["! topic rejected"], expected].concat());
     };
-    check(&deployment.plain("stranger"), &["AUTHENTICATION_FAILED"]);
+    let login = format!("the login to Kafka failed (address localhost:{}: ", BROKER.sasl_port);
+    check(&deployment.plain("stranger"), &["AUTHENTICATION_FAILED", &login]);
 
     let sasl = deployment.listener(BROKER.sasl_port);
     let iam = format!("{sasl}mechanism = 'AWS_MSK_IAM'\naws.region = 'eu-west-1'");
@@ -99,11 +100,21 @@ fn preflight_names_each_rejected_login() {
         deployment.mutual_tls(&BROKER.ca),
     ];
     assert_broker_is_verified(&deployment, &logins);
-    check(&deployment.mutual_tls(&Authority::create("unknown CA")), &["TLS_FAILED"]);
+    check(
+        &deployment.mutual_tls(&Authority::create("unknown CA")),
+        &["TLS_FAILED", "the TLS handshake with Kafka failed (address localhost:"],
+    );
 
     let oauth = deployment.oauth();
     deployment.secret("relay.secret", &format!("wrong-{SECRET}"));
-    check(&oauth, &["AUTHENTICATION_FAILED", "invalid_client"]);
+    check(
+        &oauth,
+        &[
+            "AUTHENTICATION_FAILED",
+            "invalid_client",
+            "the login to the token issuer failed (address ",
+        ],
+    );
 
     // Apache Kafka cannot verify an MSK token, but its answer shows that one was signed and sent.
     check(&iam, &["AUTHENTICATION_FAILED", "invalid_token"]);

@@ -2,7 +2,8 @@
 //! Pure: the caller supplies the time.
 //!
 //! Invariant: every stall has a finding, which is logged once when it starts and once when it
-//! clears. A database outage is also logged when it shows a new cause.
+//! clears. It is also logged when a database outage shows a new cause, or a connection fails at a
+//! new step. Only the log has the addresses of failed connections.
 
 use super::progress::{LaneHead, Progress};
 use super::readiness::{Debounce, Readiness};
@@ -10,6 +11,7 @@ use super::successes::Successes;
 use super::{About, Finding, LaneReport, Level, Line, LogEntry, Reason, Report, Role};
 use crate::relay::Observation;
 use crate::{BrokerKind, DEVELOPMENT_PAYLOAD_ADVICE, advice};
+use domain_core::diagnosis::{Step, without_addresses};
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
 use domain_core::instant::MonotonicInstant;
@@ -53,6 +55,8 @@ pub struct HealthState {
     store_outage: Option<(MonotonicInstant, String)>,
     /// The texts that were logged for the current database outage.
     logged_causes: BTreeSet<String>,
+    /// The failed connection steps that were logged for each current finding.
+    logged_steps: BTreeSet<((&'static str, About), Step)>,
     broker_outage: Option<(MonotonicInstant, Failure)>,
     /// Findings from outside the relay, by source.
     external: BTreeMap<&'static str, Vec<(MonotonicInstant, Finding)>>,
@@ -403,12 +407,15 @@ impl HealthState {
             let new_cause = finding.code == code::STORE_AWAY
                 && self.logged_causes.len() < LOGGED_CAUSES
                 && self.logged_causes.insert(finding.text.clone());
-            if started || new_cause {
+            let new_step = Step::named_in(&finding.text)
+                .is_some_and(|step| self.logged_steps.insert((key.clone(), step)));
+            if started || new_cause || new_step {
                 lines.push(line(Level::Warn));
             }
             self.logged.insert(key, since);
         }
 
+        self.logged_steps.retain(|(key, _)| self.logged.contains_key(key));
         for ((code, about), since) in before {
             if !self.logged.contains_key(&(code, about.clone())) {
                 if code == code::STORE_AWAY {
@@ -426,16 +433,20 @@ impl HealthState {
         lines
     }
 
-    /// The current health.
+    /// The current health. It is served without authentication, so it omits addresses.
     pub fn report(&mut self, now: MonotonicInstant) -> Report {
-        let reasons = self.reasons(now);
+        let mut reasons = self.reasons(now);
+        for Reason { finding, .. } in &mut reasons {
+            finding.text = without_addresses(&finding.text);
+        }
+
         let roles = self.update_readiness(now, &reasons);
         let lane = |held: &LaneHealth| LaneReport {
             lane: held.lane.number,
             destination: held.lane.destination.to_string(),
             partition: held.lane.partition,
             recorded: held.recorded,
-            waits_for: held.stall().map(|(_, failure)| failure.to_string()),
+            waits_for: held.stall().map(|(_, failure)| without_addresses(&failure.to_string())),
         };
 
         Report {

@@ -308,3 +308,25 @@ fn a_quota_does_not_hide_stalled_delivery() {
     let codes = Vec::from_iter(state.reasons(at(150)).iter().map(|one| one.finding.code));
     assert_eq!(codes, ["THROTTLED", "DELIVERY_STALLED"]);
 }
+
+#[test]
+fn logs_each_new_step_of_a_failed_connection_with_its_address() {
+    use domain_core::diagnosis::{Diagnosis, Service, Step};
+
+    let mut state = HealthState::default();
+    let mut probe = |second, reason: &str| {
+        let failure = failure(FailureClass::BrokerUnavailable, reason);
+        state.probe(at(second), Err(failure), |_| Ok(()));
+        let lines = state.take_log_lines(at(second + 1));
+        (lines.into_iter().map(|line| line.text).collect::<String>(), state.report(at(second + 1)))
+    };
+    let diagnosis = |step| Diagnosis::new(Service::Kafka, step, "kafka:9092", "").to_string();
+
+    assert!(probe(1, "no answer yet").0.contains("no answer yet"));
+    let (log, report) = probe(3, &diagnosis(Step::NameLookup));
+    assert!(log.contains("kafka:9092"), "{log}");
+    assert!(report.reasons[0].finding.text.starts_with("the name lookup for Kafka failed. Check"));
+
+    assert_eq!(probe(5, &diagnosis(Step::NameLookup)).0, "");
+    assert!(probe(7, &diagnosis(Step::Tls)).0.contains("TLS handshake"));
+}

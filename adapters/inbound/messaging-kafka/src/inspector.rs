@@ -12,7 +12,9 @@ use client::SharedClient;
 use domain_core::topic::{Commit, OffsetStamp, TopicIdentity};
 use library_consumer::source::SourceError;
 use library_consumer::sync::lock;
-use library_kafka::{Connection, WatchedConsumer, creation_failure, identify, on_thread};
+use library_kafka::{
+    Connection, WatchedConsumer, creation_failure, identify, on_thread, unanswered,
+};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList, TopicPartitionListElem};
@@ -116,7 +118,7 @@ impl Inspector {
         let asked = partitions.clone();
         let request = on_thread(move || {
             let found = commits(&client, &topic, &asked, timeout)
-                .map_err(|error| unreadable(&topic, &error))?;
+                .map_err(|error| unreadable(&topic, &client.explain(&error)))?;
             client.verify(&topic, &[]).map(|_| found).map_err(|failure| failure.reason)
         });
 
@@ -169,7 +171,8 @@ impl Inspector {
                     .connection
                     .security
                     .token_failure()
-                    .or_else(|| client.context().rejection(start));
+                    .or_else(|| client.context().rejection(start))
+                    .or_else(|| client.context().diagnose(&error));
                 rejection.map_or(error, SourceError::unavailable)
             })
         });
@@ -206,13 +209,13 @@ fn is_missing(
 ) -> Result<bool, SourceError> {
     let metadata = client
         .fetch_metadata(Some(topic), timeout)
-        .map_err(|error| SourceError::unavailable(format!("no Kafka broker answered: {error}")))?;
+        .map_err(|error| SourceError::unavailable(unanswered(error.rdkafka_error_code()).reason))?;
 
     let error = metadata.topics().first().and_then(|topic| topic.error());
     Ok(error.map(Code::from) == Some(Code::UnknownTopicOrPartition) && !client.is_foreign())
 }
 
-fn unreadable(topic: &str, error: &KafkaError) -> String {
+fn unreadable(topic: &str, error: &impl std::fmt::Display) -> String {
     format!("cannot read the offsets of topic {topic}: {error}")
 }
 

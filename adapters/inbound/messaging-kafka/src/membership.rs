@@ -16,7 +16,7 @@ use library_consumer::checkpoints::{checkpointed_stamp, origin_of};
 use library_consumer::partition::Worker;
 use library_consumer::shared::Shared;
 use library_consumer::sync::lock;
-use library_kafka::{ClientWatch, Throttle, provider_refusal};
+use library_kafka::{ClientWatch, Throttle};
 use rdkafka::client::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::BaseConsumer;
@@ -315,7 +315,9 @@ impl ClientContext for Membership {
                         | Code::InvalidSessionTimeout
                         | Code::GroupMaxSizeReached
                 );
-                let refused = is_misconfigured || provider_refusal(code, reason).is_some();
+                let refusal = self.watch.connections.refusal(code, reason);
+                let refused = is_misconfigured || refusal.is_some();
+                let reason = refusal.as_ref().map_or(reason, |refusal| &refusal.reason);
                 self.shared.status.client_error(format!("{code}: {reason}"), refused);
             }
         }

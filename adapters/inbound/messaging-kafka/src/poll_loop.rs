@@ -10,7 +10,6 @@ use crate::prefetch::Prefetcher;
 use crate::threads::StopOnDrop;
 use application_core::inbox::replay::Stop;
 use application_core::watchdog::{Limits, Watchdog};
-use domain_core::failure::{Certainty, Failure, FailureClass};
 use library_consumer::member::Member;
 use library_consumer::memory::Share;
 use library_consumer::partition::FailOnPanic;
@@ -18,7 +17,7 @@ use library_consumer::shared::Shared;
 use library_consumer::sync::lock;
 use library_consumer::time::Sleep;
 use library_consumer::{ConsumerError, ConsumerStatus};
-use library_kafka::{ClientWatch, Security, creation_failure};
+use library_kafka::{ClientWatch, Security, creation_failure, unanswered};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{CommitMode, Consumer as _};
 use rdkafka::error::KafkaError;
@@ -243,9 +242,10 @@ fn close(client: Arc<Client>) {
 /// Whether the brokers answer and have the topic.
 fn probe(client: &Client, topic: &str) -> Result<(), String> {
     let found = client.fetch_metadata(Some(topic), PROBE_INTERVAL).map_err(|error| {
-        let reason = format!("no Kafka broker answered: {error}");
-        let failure = Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, reason);
-        client.context().throttle.explain(failure, Instant::now()).reason
+        let Membership { watch, throttle, .. } = &**client.context();
+        let failure = unanswered(error.rdkafka_error_code());
+        let failure = watch.connections.diagnose(&error).unwrap_or(failure);
+        throttle.explain(failure, Instant::now()).reason
     })?;
     match found.topics().iter().find_map(|found| found.error()) {
         Some(error) => Err(format!("topic {topic}: {}", Code::from(error))),

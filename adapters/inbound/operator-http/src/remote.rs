@@ -6,7 +6,7 @@
 use application_core::Cause;
 use axum::body::Bytes;
 use axum::http::{Request, Response};
-use library_http::Client;
+use library_http::{Client, Diagnosis, Service, Step};
 use std::time::Duration;
 
 /// The timeout of a whole request, from the DNS lookup to the last byte.
@@ -23,14 +23,38 @@ pub(crate) async fn send(
     Ok(Client::from_environment()?.fetch(request, max_bytes, TIMEOUT).await?)
 }
 
-/// Fetches a URL as text.
+/// Sends a request to a token issuer, and returns the response, whatever its status.
+///
+/// # Errors
+/// A transport error or timeout.
+pub(crate) async fn ask_issuer(
+    request: Request<Vec<u8>>,
+    max_bytes: usize,
+    time_limit: Duration,
+) -> Result<Response<Bytes>, Diagnosis> {
+    let url = request.uri().clone();
+    let diagnose = |error: library_http::Error| error.diagnose(Service::TokenIssuer, &url);
+    let client = Client::from_environment().map_err(diagnose)?;
+    client.fetch(request, max_bytes, time_limit).await.map_err(diagnose)
+}
+
+/// Fetches a token issuer's document as text.
 ///
 /// # Errors
 /// The request failed or the response is unusable.
-pub(crate) async fn get(url: &str, max_bytes: usize) -> Result<String, Cause> {
-    let answer = send(Request::get(url).body(Vec::new())?, max_bytes).await?;
+pub(crate) async fn get(
+    url: &str,
+    max_bytes: usize,
+    time_limit: Duration,
+) -> Result<String, Cause> {
+    let request = Request::get(url).body(Vec::new())?;
+    let url = request.uri().clone();
+    let answer = ask_issuer(request, max_bytes, time_limit).await?;
     match answer.status().as_u16() {
         200 => Ok(String::from_utf8_lossy(answer.body()).into_owned()),
-        other => Err(format!("the server responded with HTTP status {other}").into()),
+        other => {
+            let diagnosis = library_http::diagnosis(Service::TokenIssuer, Step::Protocol, &url, "");
+            Err(format!("the server responded with HTTP status {other}: {diagnosis}").into())
+        }
     }
 }

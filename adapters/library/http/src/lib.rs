@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod connector;
+mod diagnosis;
 mod error;
 mod pool;
 mod proxies;
@@ -16,6 +17,10 @@ mod reuse_tests;
 mod tests;
 mod tls;
 
+#[doc(hidden)]
+pub use diagnosis::diagnosis;
+#[doc(hidden)]
+pub use domain_core::diagnosis::{Diagnosis, Service, Step};
 pub use error::Error;
 pub use hyper::body::{Bytes, Incoming};
 pub use hyper::{Request, Response, StatusCode, Uri, header};
@@ -28,6 +33,7 @@ use connector::Usage;
 use error::BoxError;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::client::legacy;
+use hyper_util::client::legacy::connect::capture_connection;
 use hyper_util::rt::TokioIo;
 use pool::{LoadTls, Pool};
 use proxies::Proxies;
@@ -118,13 +124,13 @@ impl Client {
     /// Connects to an HTTPS server and sends no request.
     ///
     /// # Errors
-    /// [`Error::Connect`], [`Error::Timeout`] or [`Error::CertificateRequested`].
+    /// [`Error::Connect`] or [`Error::CertificateRequested`].
     #[doc(hidden)]
     pub async fn handshake(&self, url: &Uri, time_limit: Duration) -> Result<(), Error> {
         let request = Arc::<tls::CertificateRequest>::default();
         let connector = self.pool.connector(Arc::clone(&request));
         let connected = timeout(time_limit, connector.oneshot(url.clone())).await;
-        let stream = connected.map_err(|_| Error::Timeout(time_limit))?.map_err(connect_error)?;
+        let stream = connected.map_err(|_| connect_timeout(time_limit))?.map_err(connect_error)?;
         match timeout(ALERT_WAIT, TokioIo::new(stream).read_u8()).await {
             Ok(Err(error)) if is_tls_error(&error) => Err(Error::Connect(error.into())),
             _ if request.0.get().is_some() => Err(Error::CertificateRequested),
@@ -142,8 +148,10 @@ impl Client {
         max_bytes: usize,
         time_limit: Duration,
     ) -> Result<Response<Bytes>, Error> {
-        let exchange = async {
-            let (head, body) = self.send(request).await?.into_parts();
+        let started = Instant::now();
+        let (head, body) = self.send_within(request, time_limit).await?.into_parts();
+
+        let read = async {
             match Limited::new(body, max_bytes).collect().await {
                 Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
                 Err(error) if error.is::<http_body_util::LengthLimitError>() => {
@@ -152,8 +160,26 @@ impl Client {
                 Err(error) => Err(Error::Exchange(error)),
             }
         };
-        let result = timeout(time_limit, exchange).await;
+        let result = timeout(time_limit.saturating_sub(started.elapsed()), read).await;
         result.unwrap_or(Err(Error::Timeout(time_limit)))
+    }
+
+    /// Like [`Self::send`], with a time limit.
+    ///
+    /// # Errors
+    /// Those of [`Self::send`], or [`Error::Timeout`] if a connection was open when the limit passed.
+    #[doc(hidden)]
+    pub async fn send_within(
+        &self,
+        mut request: Request<impl Into<Bytes>>,
+        time_limit: Duration,
+    ) -> Result<Response<Incoming>, Error> {
+        let connection = capture_connection(&mut request);
+        match timeout(time_limit, self.send(request)).await {
+            Ok(result) => result,
+            Err(_) if connection.connection_metadata().is_some() => Err(Error::Timeout(time_limit)),
+            Err(_) => Err(connect_timeout(time_limit)),
+        }
     }
 
     /// Sends a request and returns once the response head arrives. The caller bounds the wait. If
@@ -256,4 +282,8 @@ fn classify(error: legacy::Error) -> Error {
 
 fn connect_error(cause: BoxError) -> Error {
     Error::Connect(tls::explain("the server's", cause))
+}
+
+fn connect_timeout(time_limit: Duration) -> Error {
+    Error::Connect(format!("timed out after {time_limit:?}").into())
 }

@@ -81,7 +81,7 @@ async fn drops_idle_connections_after_a_timeout_on_another() {
     let (client, (url, _)) = (client(), serve(|_, _| Some(200)));
     assert_eq!(post(&client, &url, false).await.unwrap(), "0");
     let request = Request::get(silent).body("").unwrap();
-    let late = client.fetch(request, 1, Duration::from_millis(10)).await;
+    let late = client.fetch(request, 1, Duration::from_secs(1)).await;
     assert!(matches!(late, Err(Error::Timeout(_))), "{late:?}");
     client.pool.advance(SHORTEST_LIFETIME);
     assert_eq!(post(&client, &url, false).await.unwrap(), "1");

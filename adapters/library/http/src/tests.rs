@@ -138,6 +138,6 @@ async fn bounds_response_size_and_time() {
 
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let request = Request::get(format!("http://{}/", silent.local_addr().unwrap()));
-    let late = client.fetch(request.body("").unwrap(), 16, Duration::from_millis(10)).await;
+    let late = client.fetch(request.body("").unwrap(), 16, Duration::from_secs(1)).await;
     assert!(matches!(late, Err(Error::Timeout(_))), "{late:?}");
 }

@@ -6,7 +6,6 @@
 use crate::connection::{Connection, creation_failure};
 use crate::ffi::{WriteAcl, describe_acls, is_authorized};
 use crate::metadata::Access;
-use crate::probe::Diagnostics;
 use rdkafka::producer::Producer as _;
 use rdkafka::types::RDKafkaErrorCode as Code;
 
@@ -29,14 +28,19 @@ impl Connection {
         principal: Option<&str>,
         topics: &[String],
     ) -> Result<Vec<String>, AclError> {
-        let producer = self
-            .admin(Diagnostics::default())
-            .map_err(|error| permanent(creation_failure(&error).reason))?;
+        let (producer, diagnostics) =
+            self.admin().map_err(|error| permanent(creation_failure(&error).reason))?;
         let client = producer.client();
 
         let mut writable = Vec::new();
         for topic in topics {
-            let explain = |code| explain(topic, code);
+            let explain = |code| {
+                let error = explain(topic, code);
+                match diagnostics.diagnose(&code) {
+                    Some(failure) => AclError { reason: failure.reason, ..error },
+                    None => error,
+                }
+            };
             let allowed = match principal {
                 None => match is_authorized(client, topic, Access::Write, self.timeout) {
                     // Write implies Describe.

@@ -27,6 +27,7 @@
 
 use crate::cluster_watch::{ClusterWatch, id_at, lock};
 use crate::connection::Connection;
+use crate::connection_log::ConnectionLog;
 use crate::ffi::cluster_id;
 use crate::probe::Diagnostics;
 use crate::thread::on_thread;
@@ -62,6 +63,8 @@ const LEADER_REQUESTS: usize = 20;
 pub struct ClientWatch {
     cluster: Arc<ClusterWatch>,
     login: Arc<Connection>,
+    /// Why the client cannot connect.
+    pub connections: Arc<ConnectionLog>,
     /// Keeps the clients of many processes from being replaced at once.
     jitter: Duration,
     state: Mutex<State>,
@@ -101,11 +104,12 @@ impl ClientWatch {
     /// The thread that watches the cluster could not be started.
     pub fn new(connection: &Connection, config: &mut ClientConfig) -> KafkaResult<Arc<Self>> {
         // Only its log shows that a client has opened a connection.
-        config.set("debug", "broker").set_log_level(RDKafkaLogLevel::Debug);
+        let connections = Arc::new(ConnectionLog::new(connection, config));
         let login = Arc::new(connection.clone());
         Ok(Arc::new(Self {
             cluster: ClusterWatch::of(&login)?,
             login,
+            connections,
             jitter: Duration::from_millis(RandomState::new().hash_one(()) % 1_000),
             state: Mutex::default(),
             confirming: tokio::sync::Mutex::default(),
@@ -115,6 +119,8 @@ impl ClientWatch {
     /// Handles a log line of the client.
     /// Debug lines are not passed on, because they can quote a login's messages.
     pub fn log(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
+        self.connections.record(level, facility, line);
+
         let mut state = lock(&self.state);
         state.log_lines += 1;
         match (level, facility) {

@@ -9,6 +9,7 @@ mod classify;
 mod client_watch;
 mod cluster_watch;
 mod connection;
+mod connection_log;
 mod create;
 mod durability;
 mod evidence;
@@ -37,6 +38,8 @@ pub use classify::{Phase, failure, names_record, provider_refusal};
 #[doc(hidden)]
 pub use client_watch::ClientWatch;
 pub use connection::{Connection, creation_failure};
+#[doc(hidden)]
+pub use connection_log::{ConnectionLog, unanswered};
 #[doc(hidden)]
 pub use durability::Durability;
 pub use evidence::{Evidence, EvidenceError};

@@ -5,11 +5,12 @@
 use crate::classify::provider_refusal;
 use crate::client_watch::ClientWatch;
 use crate::connection::{Connection, creation_failure};
+use crate::connection_log::{ConnectionLog, unanswered};
 use crate::ffi::is_authorized;
 use crate::metadata::Access;
 use crate::throttle::Throttle;
 use crate::topic::refused;
-use domain_core::failure::Failure;
+use domain_core::failure::{Failure, FailureClass};
 use rdkafka::Statistics;
 use rdkafka::client::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
@@ -29,12 +30,13 @@ pub struct Diagnostics {
     rejection: Arc<Mutex<Option<(Instant, Failure)>>>,
     throttle: Arc<Throttle>,
     watch: Option<Arc<ClientWatch>>,
+    connections: Option<Arc<ConnectionLog>>,
 }
 
 impl Diagnostics {
     /// Records quota delays in `throttle`.
     pub fn new(throttle: Arc<Throttle>) -> Self {
-        Self { rejection: Arc::default(), throttle, watch: None }
+        Self { throttle, ..Self::default() }
     }
 
     /// Passes the client's log lines to its watch.
@@ -42,6 +44,7 @@ impl Diagnostics {
     #[must_use]
     pub fn watched_by(mut self, watch: &Arc<ClientWatch>) -> Self {
         self.watch = Some(Arc::clone(watch));
+        self.connections = Some(Arc::clone(&watch.connections));
         self
     }
 
@@ -50,15 +53,25 @@ impl Diagnostics {
         let latest = self.rejection.lock().unwrap_or_else(PoisonError::into_inner).clone();
         latest.filter(|(at, _)| *at >= since).map(|(_, failure)| failure)
     }
+
+    /// See [`ConnectionLog::diagnose`].
+    #[doc(hidden)]
+    pub fn diagnose(&self, error: &impl std::fmt::Display) -> Option<Failure> {
+        self.connections.as_ref()?.diagnose(error)
+    }
 }
 
 impl rdkafka::consumer::ConsumerContext for Diagnostics {}
 
 impl ClientContext for Diagnostics {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
-        match &self.watch {
-            Some(watch) => watch.log(level, facility, line),
-            None => tracing::debug!(facility, line, "kafka client"),
+        match (&self.watch, &self.connections) {
+            (Some(watch), _) => watch.log(level, facility, line),
+            // Debug lines can quote a login's messages.
+            (None, Some(connections)) if matches!(level, RDKafkaLogLevel::Debug) => {
+                connections.record(level, facility, line);
+            }
+            _ => tracing::debug!(facility, line, "kafka client"),
         }
     }
 
@@ -67,9 +80,11 @@ impl ClientContext for Diagnostics {
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
-        if let Some(failure) =
-            error.rdkafka_error_code().and_then(|code| provider_refusal(code, reason))
-        {
+        let refusal = |code| match &self.connections {
+            Some(connections) => connections.refusal(code, reason),
+            None => provider_refusal(code, reason),
+        };
+        if let Some(failure) = error.rdkafka_error_code().and_then(refusal) {
             *self.rejection.lock().unwrap_or_else(PoisonError::into_inner) =
                 Some((Instant::now(), failure));
         }
@@ -77,12 +92,13 @@ impl ClientContext for Diagnostics {
 }
 
 impl Connection {
-    /// A client for metadata and admin requests, whose errors reach `diagnostics` without polling.
-    pub(crate) fn admin(
-        &self,
-        diagnostics: Diagnostics,
-    ) -> KafkaResult<Arc<FutureProducer<Diagnostics>>> {
-        self.create(&self.client_config(), diagnostics, FutureProducer::client)
+    /// A client for metadata and admin requests, whose errors reach its context without polling.
+    pub(crate) fn admin(&self) -> KafkaResult<(Arc<FutureProducer<Diagnostics>>, Diagnostics)> {
+        let mut config = self.client_config();
+        let connections = Some(Arc::new(ConnectionLog::new(self, &mut config)));
+        let diagnostics = Diagnostics { connections, ..Diagnostics::default() };
+        let producer = self.create(&config, diagnostics.clone(), FutureProducer::client)?;
+        Ok((producer, diagnostics))
     }
 
     /// Logs in and checks that the principal has `access` to `topic`.
@@ -92,17 +108,15 @@ impl Connection {
     /// The rejected login, the missing topic or ACL, or `BROKER_UNAVAILABLE`.
     pub fn probe(&self, topic: &str, access: Access) -> Result<(), Failure> {
         let start = Instant::now();
-        let diagnostics = Diagnostics::default();
-        let producer = self.admin(diagnostics.clone()).map_err(|error| creation_failure(&error))?;
+        let (producer, diagnostics) = self.admin().map_err(|error| creation_failure(&error))?;
         while let Err(error) = producer.client().fetch_metadata(Some(topic), ATTEMPT) {
             if let Some(rejection) = diagnostics.rejection(start) {
                 return Err(rejection);
             }
             if start.elapsed() >= self.timeout {
-                return Err(refused(
-                    Code::AllBrokersDown,
-                    format!("no Kafka broker answered: {error}"),
-                ));
+                let failure = unanswered(error.rdkafka_error_code());
+                let failure = Failure { class: FailureClass::BrokerUnavailable, ..failure };
+                return Err(diagnostics.diagnose(&error).unwrap_or(failure));
             }
         }
 

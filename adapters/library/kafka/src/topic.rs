@@ -4,6 +4,7 @@
 //! as opposed to one that an operator must fix.
 
 use crate::classify::class;
+use crate::connection_log::unanswered;
 use crate::ffi::{describe_settings, describe_topics};
 use crate::metadata::Topic;
 use crate::options::Options;
@@ -71,7 +72,7 @@ fn describe<C: ClientContext>(
     timeout: Duration,
     with_permissions: bool,
 ) -> Result<BTreeMap<String, Result<Topic, Failure>>, Failure> {
-    let request_failed = |code: Code| refused(code, format!("no Kafka broker answered: {code}"));
+    let request_failed = |code| unanswered(Some(code));
     let mut found =
         describe_topics(client, topics, timeout, with_permissions).map_err(request_failed)?;
     let existing: Vec<_> =
@@ -158,7 +159,8 @@ impl TopicBinding {
 
         let findings = [
             at_least("max.message.bytes", self.message_bytes),
-            at_least("min.insync.replicas", self.in_sync_replicas),
+            at_least("min.insync.replicas", self.in_sync_replicas)
+                .map(|finding| format!("{finding} (minimum-in-sync-replicas)")),
             // An aggregate's events share a key.
             exactly(
                 "cleanup.policy",

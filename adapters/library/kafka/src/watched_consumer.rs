@@ -93,6 +93,15 @@ impl WatchedConsumer {
         }
     }
 
+    /// The diagnosis of a request's error, or else its own text. It discards fetched records.
+    pub fn explain(&self, error: &KafkaError) -> String {
+        self.serve_events();
+        self.watch
+            .connections
+            .diagnose(error)
+            .map_or_else(|| error.to_string(), |failure| failure.reason)
+    }
+
     /// See [`ClientWatch::is_foreign`].
     pub fn is_foreign(&self) -> bool {
         self.watch.is_foreign(self.client())

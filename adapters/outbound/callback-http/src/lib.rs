@@ -8,6 +8,7 @@
 
 mod headers;
 mod metadata;
+mod redirect;
 mod response;
 mod tls;
 
@@ -16,15 +17,14 @@ pub use headers::HeaderError;
 pub use tls::HandshakeError;
 
 use application_core::Cause;
-use application_core::inbox::consume::chain;
 use application_core::inbox::ports::{ApplyError, Endpoint, FailedAttempt, Later, Received};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use domain_core::inbox::schedule::FailureKind;
 use domain_core::inbox::{Trouble, TroubleClass};
 use http_body_util::{BodyExt as _, Limited};
-use library_http::header::{AUTHORIZATION, HeaderMap};
-use library_http::{Client, Idempotent, Request, Uri};
+use library_http::header::{AUTHORIZATION, HeaderMap, LOCATION};
+use library_http::{Client, Idempotent, Request, Service, Uri};
 use ring::hmac;
 use secrecy::{ExposeSecret as _, SecretString};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -43,7 +43,8 @@ pub enum CallbackError {
     Url,
     /// The signing secret is malformed.
     #[error(
-        "the signing secret must be 24 to 64 bytes in base64, optionally prefixed with `whsec_`"
+        "the signing secret must be 24 to 64 bytes in base64, optionally prefixed with `whsec_`; \
+         generate one with `openssl rand -base64 32`"
     )]
     Secret,
     /// The system's CA certificates cannot be loaded.
@@ -98,6 +99,15 @@ impl Callback {
         })
     }
 
+    /// Checks a signing secret's format.
+    ///
+    /// # Errors
+    /// [`CallbackError::Secret`].
+    #[doc(hidden)]
+    pub fn check_secret(secret: &SecretString) -> Result<(), CallbackError> {
+        key(secret.expose_secret()).map(drop).ok_or(CallbackError::Secret)
+    }
+
     /// Sets how long a request may wait for its response.
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {
@@ -141,6 +151,16 @@ impl Callback {
 
     fn host(&self) -> String {
         self.client.route(&self.url)
+    }
+
+    /// Describes an unsuccessful response.
+    fn explain<Body>(&self, response: &library_http::Response<Body>) -> String {
+        let mut text = format!("{} {}", self.host(), response::explain(response.status()));
+        if response.status().is_redirection() {
+            let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
+            text.push_str(&redirect::explain(&self.url, location));
+        }
+        text
     }
 
     /// Posts an event and waits for the receiver to acknowledge it.
@@ -190,32 +210,28 @@ impl Callback {
 #[async_trait::async_trait]
 impl Endpoint for Callback {
     async fn send(&self, event: &Received) -> Result<(), FailedAttempt> {
-        let (what, response) =
-            match timeout(self.timeout, self.client.send(self.request(event))).await {
-                Ok(Ok(mut answer)) => {
+        let (reason, response) =
+            match self.client.send_within(self.request(event), self.timeout).await {
+                Ok(mut answer) => {
                     let status = answer.status();
                     let failure = if status.is_success() {
                         None
                     } else {
-                        Some(response::read(&mut answer, now()).await)
+                        let response = response::read(&mut answer, now()).await;
+                        Some((self.explain(&answer), Some(response)))
                     };
 
                     // Reading the body to its end lets the connection be reused.
                     let rest = Limited::new(answer.into_body(), DRAIN_BYTES).collect();
                     tokio::spawn(timeout(self.timeout, rest));
-                    if failure.is_none() {
-                        return Ok(());
-                    }
-                    (response::explain(status), failure)
+                    let Some(failure) = failure else { return Ok(()) };
+                    failure
                 }
-                Ok(Err(error)) if error.is_tls() => (tls::explain(&error), None),
-                Ok(Err(library_http::Error::Connect(error))) => {
-                    (format!("cannot be reached: {}", chain(&*error)), None)
+                Err(library_http::Error::Timeout(limit)) => {
+                    (format!("{} did not respond within {limit:?}", self.host()), None)
                 }
-                Ok(Err(_)) => ("closed the connection without a response".to_owned(), None),
-                Err(_) => (format!("did not respond within {:?}", self.timeout), None),
+                Err(error) => (error.diagnose(Service::Webhook, &self.url).to_string(), None),
             };
-        let reason = format!("{} {what}", self.host());
 
         let error = match response.as_ref().map(|response| response.kind) {
             Some(FailureKind::Rejected) => {
@@ -282,8 +298,10 @@ mod tests {
             let length = stream.read(&mut part).await.expect("a request");
             request.extend_from_slice(&part[..length]);
         }
-        let answer =
-            format!("HTTP/1.1 {status} Any\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+        let answer = format!(
+            "HTTP/1.1 {status} Any\r\ncontent-length: 0\r\nconnection: close\r\n\
+             location: /events/?token=hunter2\r\n\r\n"
+        );
         stream.write_all(answer.as_bytes()).await.expect("answered");
         String::from_utf8(request).expect("a text")
     }
@@ -319,6 +337,7 @@ mod tests {
                 let status = StatusCode::from_u16(status).expect("valid");
                 assert!(message.starts_with(&format!("127.0.0.1 responded with {status}")));
                 assert!(!message.contains("hunter2"), "{message}");
+                assert_eq!(message.contains("differs by a trailing slash"), status == 302);
             }
         }
 
@@ -338,14 +357,17 @@ mod tests {
         let closed = closed.expect_err("the connection was closed");
         assert!(closed.is::<Later>(), "{closed}");
 
-        let expected = "127.0.0.1 closed the connection without a response";
-        assert_eq!(closed.to_string(), expected);
+        let address = listener.local_addr().expect("bound");
+        let expected =
+            format!("the protocol exchange with the receiver failed (address {address}: ");
+        assert!(closed.to_string().starts_with(&expected), "{closed}");
         drop(listener);
         let gone = callback.deliver(&event).await.expect_err("the port is closed");
         assert!(gone.is::<Later>(), "{gone}");
 
         let gone = gone.to_string();
-        assert!(gone.starts_with("127.0.0.1 cannot be reached: "), "{gone}");
+        let expected = format!("the connection to the receiver failed (address {address}: ");
+        assert!(gone.starts_with(&expected), "{gone}");
         assert!(gone.contains("refused") && !gone.contains("hunter2"), "{gone}");
     }
 }

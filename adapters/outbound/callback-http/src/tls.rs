@@ -2,8 +2,7 @@
 
 use crate::Callback;
 use application_core::Cause;
-use application_core::inbox::consume::chain;
-use library_http::Client;
+use library_http::{Client, Service};
 use secrecy::{ExposeSecret as _, SecretString};
 use std::time::Duration;
 
@@ -59,26 +58,17 @@ impl Callback {
         }
 
         let result = self.client.handshake(&self.url, HANDSHAKE_TIMEOUT).await;
-        result.map_err(|error| match error {
-            library_http::Error::CertificateRequested => {
-                HandshakeError::CertificateRequested(self.host())
+        result.map_err(|error| {
+            let diagnosis = error.diagnose(Service::Webhook, &self.url);
+            match error {
+                library_http::Error::CertificateRequested => {
+                    HandshakeError::CertificateRequested(self.host())
+                }
+                _ if error.is_tls() => HandshakeError::Rejected(diagnosis.to_string()),
+                _ => {
+                    HandshakeError::Unreachable(format!("TLS was not checked, because {diagnosis}"))
+                }
             }
-            _ if error.is_tls() => {
-                HandshakeError::Rejected(format!("{} {}", self.host(), explain(&error)))
-            }
-            _ => HandshakeError::Unreachable(format!(
-                "{} cannot be reached from here, so TLS was not checked: {}",
-                self.host(),
-                chain(&error)
-            )),
         })
     }
-}
-
-/// Describes a TLS error. The caller prepends the receiver's host name.
-pub(crate) fn explain(error: &library_http::Error) -> String {
-    format!(
-        "failed the TLS handshake: {}. Check the subscription's `ca`, `certificate` and `key`, and the receiver's certificate",
-        chain(error)
-    )
 }

@@ -10,12 +10,11 @@ use application_core::debezium::ports::connect::{
     ConnectError, ConnectVersions, ConnectorAction, ConnectorConfig, ConnectorStatus, KafkaConnect,
     SourceOffset,
 };
-use application_core::inbox::consume::chain;
 use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use library_http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
-use library_http::{Bytes, Client, Request, Response, Uri};
+use library_http::{Bytes, Client, Request, Response, Service, Step, Uri, diagnosis};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::de::DeserializeOwned;
@@ -110,14 +109,19 @@ impl ConnectClient {
         let request = request
             .body(body.unwrap_or_default())
             .map_err(|error| ConnectError::Rejected(error.to_string()))?;
-        let host = self.client.route(request.uri());
+        let url = request.uri();
+        let host = self.client.route(url);
         let timeout = if method == "GET" { READ_TIMEOUT } else { WRITE_TIMEOUT };
 
         let started = Instant::now();
         let response = loop {
             let response =
                 self.client.fetch(request.clone(), MAX_RESPONSE_BYTES, timeout).await.map_err(
-                    |error| ConnectError::Unavailable(format!("{host}: {}", chain(&error))),
+                    |error| {
+                        ConnectError::Unavailable(
+                            error.diagnose(Service::KafkaConnect, url).to_string(),
+                        )
+                    },
                 )?;
             if !is_rebalancing(&response) || started.elapsed() >= REBALANCE_LIMIT {
                 break response;
@@ -139,9 +143,10 @@ impl ConnectClient {
         match status.as_u16() {
             200..300 => Ok(Some(response.into_body())),
             404 => Ok(None),
-            401 | 403 => Err(ConnectError::Rejected(format!(
-                "{host} responded with {status}; check the REST credentials"
-            ))),
+            401 | 403 => {
+                let login = diagnosis(Service::KafkaConnect, Step::Login, url, "");
+                Err(ConnectError::Rejected(format!("it responded with {status}: {login}")))
+            }
             408 | 409 | 429 | 500.. => Err(ConnectError::Unavailable(detail())),
             _ => Err(ConnectError::Rejected(detail())),
         }

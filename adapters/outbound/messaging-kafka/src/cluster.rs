@@ -265,7 +265,11 @@ impl View {
             // A rejected login would otherwise read as a timeout.
             Err(failure) => {
                 let no_token = configuration.connection.security.token_failure();
-                Self::of(no_token.or_else(|| producer.reports().refusal(since)).unwrap_or(failure))
+                let reports = producer.reports();
+                let cause = no_token
+                    .or_else(|| reports.refusal(since))
+                    .or_else(|| reports.watch.connections.diagnose(&failure));
+                Self::of(cause.unwrap_or(failure))
             }
         }
     }

@@ -486,13 +486,19 @@ impl Parts {
         role: Role,
         lane: i32,
         since: Instant,
-        RecordError { code, failure }: RecordError,
+        RecordError { code, mut failure }: RecordError,
     ) -> BatchOutcome {
         if names_record(code) {
             return BatchOutcome::Refused(failure);
         }
         if purged_by_other_lane(code, producer) {
             return BatchOutcome::Short;
+        }
+
+        // The partition's leader alone may be unreachable, which no probe shows.
+        if failure.class == FailureClass::DeadlineExceeded {
+            let reason = producer.reports().watch.connections.explain_timeout(&failure.reason);
+            failure = Failure::new(failure.certainty, failure.class, reason);
         }
 
         self.retire(producer);

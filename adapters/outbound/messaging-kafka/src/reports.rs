@@ -12,7 +12,7 @@ use crate::cluster::ClusterStatus;
 use crate::usage::Told;
 use application_core::wire::WireRecord;
 use domain_core::failure::{Certainty, Failure, FailureClass};
-use library_kafka::{ClientWatch, Phase, failure, message_status, provider_refusal};
+use library_kafka::{ClientWatch, Phase, failure, message_status};
 use rdkafka::client::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::KafkaError;
@@ -326,11 +326,14 @@ impl ClientContext for Reports {
 
     fn error(&self, error: KafkaError, message: &str) {
         let code = error.rdkafka_error_code().unwrap_or(Code::Unknown);
-        if let Some(refusal) = provider_refusal(code, message) {
+        if let Some(refusal) = self.watch.connections.refusal(code, message) {
             self.tracker().refusal = Some((Instant::now(), refusal));
             self.cluster.request_probe(None);
         } else if code == Code::AllBrokersDown {
-            let failure = self.cluster.explain(failure(code, Phase::Send, Some(message)));
+            let failure = failure(code, Phase::Send, Some(message));
+            let diagnosis = self.watch.connections.diagnose(&code);
+            let reason = diagnosis.map_or(failure.reason, |diagnosis| diagnosis.reason);
+            let failure = self.cluster.explain(Failure { reason, ..failure });
             self.cluster.request_probe(Some(failure));
         }
     }

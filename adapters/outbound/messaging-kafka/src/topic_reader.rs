@@ -74,7 +74,7 @@ impl KafkaTopicReader {
         tokio::task::spawn_blocking(move || {
             let open = Client::new(&connection, &name, COMMITTED).and_then(|client| {
                 let assigned = client.assign(from.as_ref());
-                Ok((assigned.map_err(|error| client.explain(&error))?, client))
+                Ok((assigned.map_err(|error| client.diagnose(&error))?, client))
             });
             match open {
                 Ok(((ends, unread), client)) => {
@@ -175,7 +175,7 @@ impl Client {
 
     fn describe(&self, options: &Options) -> Result<TopicFacts, TopicReadError> {
         let starts = (self.partitions()).and_then(|all| self.look_up(&all, Offset::Beginning));
-        let start_offsets = starts.map_err(|error| self.explain(&error))?;
+        let start_offsets = starts.map_err(|error| self.diagnose(&error))?;
         let client = self.consumer.client();
         let name = self.topic.as_str();
         let explain = |failure: Failure| match failure.class {
@@ -195,7 +195,7 @@ impl Client {
 
     fn ends(&self) -> Result<Offsets, TopicReadError> {
         let ends = (self.partitions()).and_then(|all| self.look_up(&all, Offset::End));
-        ends.map_err(|error| self.explain(&error))
+        ends.map_err(|error| self.diagnose(&error))
     }
 
     fn wait_until_stable(&self, written: &Offsets) -> Result<(), TopicReadError> {
@@ -349,6 +349,14 @@ impl Client {
             }
             Some(Code::TopicAuthorizationFailed) => TopicReadError::Unauthorized(topic),
             _ => unavailable(&topic, error.to_string()),
+        }
+    }
+
+    /// Like [`Self::explain`], for a request that precedes reading. It discards fetched records.
+    fn diagnose(&self, error: &KafkaError) -> TopicReadError {
+        match self.explain(error) {
+            known @ (TopicReadError::Missing(_) | TopicReadError::Unauthorized(_)) => known,
+            _ => unavailable(&self.topic, self.consumer.explain(error)),
         }
     }
 }

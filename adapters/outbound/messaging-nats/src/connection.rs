@@ -5,10 +5,12 @@
 
 use crate::Error;
 use crate::credentials::{SeedFile, Signer};
+use crate::diagnosis::{diagnose, diagnose_pool, diagnosed};
 use crate::permissions::ServerErrors;
 use crate::publish::{Failure, TIMEOUT};
 use async_nats::connection::State;
 use async_nats::{ClientError, ConnectErrorKind, ConnectOptions, Event, ServerAddr};
+use domain_core::diagnosis::Diagnosis;
 use library_input::{CERTIFICATES, Limit};
 use percent_encoding::percent_decode_str;
 use secrecy::{ExposeSecret as _, SecretString};
@@ -64,7 +66,7 @@ pub struct Connection {
     /// Whether a stream other than the intended one has acknowledged a publish.
     pub(crate) has_other_streams: Arc<AtomicBool>,
     /// The outcome of the latest attempt to connect; `None` until the first has ended.
-    attempt: watch::Receiver<Option<Result<(), String>>>,
+    attempt: watch::Receiver<Option<Result<(), Diagnosis>>>,
 }
 
 impl Connection {
@@ -105,10 +107,15 @@ impl Connection {
             }
         }
 
-        Err(Failure::Refused(match &*self.attempt.borrow() {
-            Some(Err(cause)) => format!("not connected to NATS: {}", with_remedy(cause)),
+        Err(Failure::Refused(self.outage()))
+    }
+
+    /// Says why no server is connected.
+    pub(crate) fn outage(&self) -> String {
+        match &*self.attempt.borrow() {
+            Some(Err(diagnosis)) => format!("not connected to NATS: {diagnosis}"),
             _ => "not connected to NATS".to_owned(),
-        }))
+        }
     }
 
     async fn connect(
@@ -119,8 +126,18 @@ impl Connection {
         let options = customize(options).name("countersign").ping_interval(PING_INTERVAL);
         let (outcome, attempt) = watch::channel(None);
 
+        // Only this callback, which precedes each round of attempts, sees each server's error.
+        let failed = outcome.clone();
+        let options = options.reconnect_to_server_callback(move |pool, _| {
+            if let Some(diagnosis) = diagnose_pool(&pool) {
+                failed.send_replace(Some(Err(diagnosis)));
+            }
+            std::future::ready(None)
+        });
+
         let errors = ServerErrors::default();
         let reported = errors.clone();
+        let listed = servers.clone();
 
         let options = options.event_callback(move |event| {
             match event {
@@ -129,8 +146,10 @@ impl Connection {
                     signer.iter().for_each(Signer::connected);
                     outcome.send_replace(Some(Ok(())));
                 }
-                Event::ClientError(ClientError::Other(cause)) => {
-                    outcome.send_replace(Some(Err(cause)));
+                Event::ClientError(ClientError::Other(cause))
+                    if cause == ConnectErrorKind::Dns.to_string() =>
+                {
+                    outcome.send_replace(Some(Err(diagnose(&listed, &cause))));
                 }
                 Event::Disconnected => tracing::warn!("disconnected from NATS; reconnecting"),
                 Event::SlowConsumer(_) => {
@@ -144,8 +163,9 @@ impl Connection {
             std::future::ready(())
         });
 
+        let client = options.connect(servers.clone()).await;
         Ok(Self {
-            client: options.connect(servers).await.map_err(Error::Connect)?,
+            client: client.map_err(|error| Error::Connect(diagnosed(&servers, &error)))?,
             api: match &settings.domain {
                 Some(domain) => format!("$JS.{domain}.API"),
                 None => "$JS.API".to_owned(),
@@ -284,16 +304,6 @@ fn split(url: &str) -> io::Result<(ServerAddr, Option<Login>)> {
         None => (decoded(login), None),
     });
     Ok((server, login))
-}
-
-/// Adds the next step to the client's description of a failed attempt to connect.
-pub(crate) fn with_remedy(cause: &str) -> String {
-    let denied = ConnectErrorKind::AuthorizationViolation.to_string();
-    if cause.starts_with(&denied) {
-        format!("{denied}; check the user and password, token, NKey or credentials file")
-    } else {
-        format!("{cause}; check that the server is running, and check its URL and the TLS settings")
-    }
 }
 
 /// The URL without its credentials.

@@ -10,6 +10,7 @@ pub mod command;
 mod compare;
 mod connection;
 mod credentials;
+mod diagnosis;
 #[doc(hidden)]
 pub mod jetstream;
 mod permissions;
@@ -73,7 +74,7 @@ pub enum Error {
     Credentials(#[source] std::io::Error),
     /// No connection. The client's error is not a source, because its text already includes its own
     /// causes.
-    #[error("cannot connect to the NATS server: {}", connection::with_remedy(&.0.to_string()))]
+    #[error("cannot connect to the NATS server: {}", diagnosis::describe(.0))]
     Connect(async_nats::ConnectError),
     /// The server rejected the request.
     #[error("the NATS server rejected the request for {what}: {reason}")]

@@ -12,7 +12,7 @@ use application_core::wire::{Reference, RegistrySchema, SchemaId, SchemaType};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use library_http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
-use library_http::{Client, Request, Uri};
+use library_http::{Client, Diagnosis, Request, Service, Step, Uri};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::{Deserialize, Serialize};
@@ -341,7 +341,8 @@ impl Registry {
         let has_own_code = answer["error_code"].as_u64().is_some_and(|code| code > 40_400);
         let foreign = || {
             RegistryError::Unavailable(format!(
-                "its answer with status {status} is not a registry's; check the URL"
+                "its answer with status {status} is not a registry's: {}",
+                self.diagnosis(Step::Protocol)
             ))
         };
 
@@ -350,7 +351,8 @@ impl Registry {
                 return serde_json::from_value(answer).map_err(|_| foreign());
             }
             401 | 403 => RegistryError::Configuration(format!(
-                "it refused the login with status {status}; check the credentials and their permissions"
+                "it refused the login with status {status}: {}",
+                self.diagnosis(Step::Login)
             )),
             404 if has_own_code || self.send("/subjects?limit=1", None).await?.1.is_array() => {
                 RegistryError::NotFound
@@ -364,6 +366,10 @@ impl Registry {
             )),
             _ => RegistryError::Unavailable(format!("status {status} {message}")),
         })
+    }
+
+    fn diagnosis(&self, step: Step) -> Diagnosis {
+        library_http::diagnosis(Service::Registry, step, &self.base.parse().unwrap_or_default(), "")
     }
 
     /// Returns the status, and the body or null.
@@ -383,14 +389,16 @@ impl Registry {
             .body(body.map(Value::to_string).unwrap_or_default())
             .map_err(|error| RegistryError::Configuration(error.to_string()))?;
 
-        let host = self.client.route(request.uri());
+        let url = request.uri().clone();
         let response =
             self.client.fetch(request, 4 * MAX_SCHEMA_BYTES, TIMEOUT).await.map_err(|error| {
                 match error {
                     library_http::Error::TooLarge(_) => RegistryError::Rejected(format!(
                         "the schema exceeds the limit of {MAX_SCHEMA_BYTES} bytes"
                     )),
-                    _ => RegistryError::Unavailable(format!("{host}: {}", chain(&error))),
+                    _ => RegistryError::Unavailable(
+                        error.diagnose(Service::Registry, &url).to_string(),
+                    ),
                 }
             })?;
 

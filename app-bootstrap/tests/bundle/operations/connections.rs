@@ -72,7 +72,7 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
     becomes_ready(false);
     write("user.nk", &nkeys::KeyPair::new_user().seed().unwrap());
     configure(&second, "nkey-file = 'user.nk'");
-    site.wait_for_log("stay in use: cannot connect to the NATS server: authorization violation");
+    site.wait_for_log("stay in use: cannot connect to the NATS server: the login to NATS failed");
     write("user.nk", &key.seed().unwrap());
     becomes_ready(true);
 
@@ -101,9 +101,7 @@ fn serve_explains_rejected_credentials() {
     site.nats = Nats::configured(VERSIONS[1], "authorization { user: ops, password: hunter2 }");
     site.configure("");
     let _serve = site.spawn(&["serve"]);
-    let log = site.wait_for_log(
-        "not connected to NATS: authorization violation; check the user and password",
-    );
+    let log = site.wait_for_log("authorization violation). Check the user and password");
     assert_eq!(log.matches("authorization violation").count(), 1, "{log}");
 }
 

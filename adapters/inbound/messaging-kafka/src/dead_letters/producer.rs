@@ -76,7 +76,14 @@ impl Producer {
         sent.unwrap_or_else(|_| {
             Err("the Kafka cluster did not acknowledge the record in time".to_owned())
         })
-        .map_err(|reason| rejection().unwrap_or(reason))
+        .map_err(|reason| rejection().unwrap_or_else(|| self.explain_timeout(reason)))
+    }
+
+    fn explain_timeout(&self, reason: String) -> String {
+        match &*lock(&self.client) {
+            Some(client) => client.watch.connections.explain_timeout(&reason),
+            None => reason,
+        }
     }
 
     /// `None` if the client has reached another cluster.

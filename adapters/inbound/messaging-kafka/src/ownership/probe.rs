@@ -12,7 +12,7 @@
 use crate::inspector::Inspector;
 use application_core::inbox::ports::RankedMember;
 use library_consumer::source::SourceError;
-use library_kafka::{Connection, WatchedConsumer as Client, creation_failure};
+use library_kafka::{Connection, WatchedConsumer as Client, creation_failure, unanswered};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::topic_partition_list::TopicPartitionList;
@@ -149,7 +149,12 @@ impl Blocking {
                 .or_else(|| client.context().rejection(start));
             return Err(match rejection {
                 Some(failure) => ProbeError::Denied(failure.to_string()),
-                None => ProbeError::Unavailable(format!("no Kafka broker answered: {error}")),
+                None => {
+                    let failure = unanswered(error.rdkafka_error_code());
+                    ProbeError::Unavailable(
+                        client.context().diagnose(&error).unwrap_or(failure).reason,
+                    )
+                }
             });
         }
 

@@ -138,7 +138,8 @@ impl Keys {
     }
 
     async fn load(&self) -> Result<JwkSet, String> {
-        let set = timeout(LOAD_TIMEOUT, load(self.source.clone())).await;
+        // A request ends by its own limit first, with a diagnosis. A file may block too.
+        let set = timeout(LOAD_TIMEOUT + Duration::from_secs(1), load(self.source.clone())).await;
         set.unwrap_or_else(|_| Err(format!("no response within {LOAD_TIMEOUT:?}")))
     }
 
@@ -155,9 +156,9 @@ async fn load(source: KeySource) -> Result<JwkSet, String> {
             text.unwrap_or_else(|error| Err(error.into()))
                 .map_err(|error| format!("{shown}: {error}"))?
         }
-        KeySource::Url(url) => {
-            remote::get(&url, KEY_SET.bytes()).await.map_err(|error| chain(&*error))?
-        }
+        KeySource::Url(url) => remote::get(&url, KEY_SET.bytes(), LOAD_TIMEOUT)
+            .await
+            .map_err(|error| chain(&*error))?,
     };
     let mut set: JwkSet = serde_json::from_str(&text)
         .map_err(|error| format!("not a valid JWKS document: {error}"))?;

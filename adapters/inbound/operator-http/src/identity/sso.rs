@@ -24,7 +24,7 @@ use serde_json::Value;
 use std::fmt;
 use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use url::Url;
 use url::form_urlencoded::byte_serialize;
 
@@ -109,13 +109,12 @@ type Client<Endpoint> = oauth2::Client<
 struct Http;
 
 impl<'c> AsyncHttpClient<'c> for Http {
-    type Error = library_http::Error;
+    type Error = library_http::Diagnosis;
     type Future = BoxFuture<'c, Result<HttpResponse, Self::Error>>;
 
     fn call(&'c self, request: HttpRequest) -> Self::Future {
         Box::pin(async move {
-            let client = library_http::Client::from_environment()?;
-            let response = client.fetch(request, RESPONSE_BYTES, RESPONSE_TIME).await?;
+            let response = remote::ask_issuer(request, RESPONSE_BYTES, RESPONSE_TIME).await?;
             Ok(response.map(|body| without_expiry(&body)))
         })
     }
@@ -252,12 +251,13 @@ impl Sso {
         }
 
         let url = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
-        let result = match timeout(RESPONSE_TIME, remote::get(&url, RESPONSE_BYTES)).await {
-            Ok(Ok(text)) => Metadata::parse(&text, &self.issuer),
-            Ok(Err(error)) => Err(chain(&*error)),
-            Err(_) => Err(format!("no response within {RESPONSE_TIME:?}")),
+        let result = match remote::get(&url, RESPONSE_BYTES, RESPONSE_TIME).await {
+            Ok(text) => Metadata::parse(&text, &self.issuer),
+            Err(error) => Err(chain(&*error)),
         };
-        let result = result.map_err(|error| format!("cannot use {url}: {error}"));
+        let result = result.map_err(|error| {
+            format!("cannot use the discovery document of operators.issuer: {error}")
+        });
         let keep = if result.is_ok() { METADATA_TTL } else { RETRY };
         *cached = Some((result.clone(), Instant::now() + keep));
         result

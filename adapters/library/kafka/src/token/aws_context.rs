@@ -2,7 +2,7 @@
 //!
 //! Invariant: this runs on a token refresh thread, so a blocking file read delays nothing else.
 
-use super::request::{send, with_causes};
+use super::request::send;
 use library_http::{Bytes, Request, Response};
 use library_input::CREDENTIALS;
 use reqsign_core::crypto::CryptoProvider;
@@ -34,7 +34,7 @@ impl FileRead for Host {
 
 impl HttpSend for Host {
     async fn http_send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
-        send(request).await.map_err(|error| Error::unexpected(with_causes(&error)))
+        send(request).await.map_err(|error| Error::unexpected(error.to_string()))
     }
 }
 
@@ -96,7 +96,7 @@ mod tests {
             Host.file_read("/dev/zero").await.unwrap_err(),
             Host.command_execute("yes", &[]).await.unwrap_err(),
         ] {
-            let error = with_causes(&error);
+            let error = crate::token::request::with_causes(&error);
             assert!(error.contains("exceeds the limit of 4 MiB"), "{error}");
         }
     }

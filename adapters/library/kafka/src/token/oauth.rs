@@ -3,10 +3,11 @@
 //! Invariant: of an error response only the status and the standard error code are reported,
 //! because a description may quote the request.
 
-use super::request::{Token, send, with_causes};
+use super::request::{Token, send};
 use crate::login::{LoginError, credential};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use domain_core::diagnosis::{Service, Step};
 use library_http::{Bytes, Request, StatusCode, Uri, header};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
@@ -105,10 +106,17 @@ impl ClientCredentials {
     }
 
     pub(super) async fn fetch(&self, now: SystemTime) -> Result<Token, String> {
-        let response = send(self.request()).await.map_err(|error| {
-            format!("the OAuth token endpoint is unavailable: {}", with_causes(&error))
+        let response = send(self.request()).await;
+        let response = response
+            .map_err(|error| format!("the OAuth token endpoint is unavailable: {error}"))?;
+
+        let status = response.status();
+        let (value, lifetime) = parse_response(status, response.body()).map_err(|error| {
+            let is_refused = matches!(status.as_u16(), 400 | 401 | 403);
+            let step = if is_refused { Step::Login } else { Step::Protocol };
+            let url = &self.token_url;
+            format!("{error}: {}", library_http::diagnosis(Service::TokenIssuer, step, url, ""))
         })?;
-        let (value, lifetime) = parse_response(response.status(), response.body())?;
         Ok(Token { value, issued: now, lifetime, extensions: self.extensions.clone() })
     }
 

@@ -1,5 +1,6 @@
 //! The HTTP request that token providers make, and the token that they return.
 
+use domain_core::diagnosis::{Diagnosis, Service};
 use secrecy::SecretString;
 use std::time::{Duration, SystemTime};
 
@@ -17,9 +18,11 @@ pub(crate) struct Token {
 
 pub(super) async fn send(
     request: library_http::Request<library_http::Bytes>,
-) -> Result<library_http::Response<library_http::Bytes>, library_http::Error> {
-    let client = library_http::Client::from_environment()?;
-    client.fetch(request, MAX_RESPONSE_BYTES, REQUEST_TIMEOUT).await
+) -> Result<library_http::Response<library_http::Bytes>, Diagnosis> {
+    let url = request.uri().clone();
+    let diagnose = |error: library_http::Error| error.diagnose(Service::TokenIssuer, &url);
+    let client = library_http::Client::from_environment().map_err(diagnose)?;
+    client.fetch(request, MAX_RESPONSE_BYTES, REQUEST_TIMEOUT).await.map_err(diagnose)
 }
 
 pub(super) fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {

@@ -6,6 +6,7 @@ use crate::Connection;
 use crate::acknowledgement::ApiError;
 use crate::publish::{self, DUPLICATE_IN_PROGRESS, TIMEOUT};
 use async_nats::Request;
+use domain_core::diagnosis::Step;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::topic::TopicIdentity;
 use domain_core::verification::Cleanup;
@@ -143,15 +144,11 @@ pub(super) fn denied(certainty: Certainty, subject: &str) -> Failure {
 /// Waits for the first attempt to connect, and fails during an outage.
 pub(super) async fn require_connected(connection: &Connection) -> Result<(), Failure> {
     connection.require_connected().await.map_err(|failure| {
-        // The client reports a failed reconnect only as text.
         let reason = failure.to_string();
-        let cause = reason.split(';').next().unwrap_or_default().to_lowercase();
-        let class = if cause.contains("authorization") || cause.contains("authentication") {
-            FailureClass::AuthenticationFailed
-        } else if cause.contains("tls") || cause.contains("certificate") {
-            FailureClass::TlsFailed
-        } else {
-            FailureClass::BrokerUnavailable
+        let class = match Step::named_in(&reason) {
+            Some(Step::Login) => FailureClass::AuthenticationFailed,
+            Some(Step::Tls) => FailureClass::TlsFailed,
+            _ => FailureClass::BrokerUnavailable,
         };
         rejected(class, reason)
     })

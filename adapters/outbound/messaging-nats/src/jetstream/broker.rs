@@ -164,8 +164,7 @@ impl Broker for JetStream {
             return Ok(());
         }
         self.monitor.probe_now.notify_one();
-        let reason = "not connected to NATS";
-        Err(rejected(FailureClass::BrokerUnavailable, reason))
+        Err(rejected(FailureClass::BrokerUnavailable, state.connection.outage()))
     }
 
     /// Any partition is ready: a destination that has moved here from Kafka keeps its old lanes.

@@ -44,7 +44,7 @@ pub(crate) async fn preflight_tries_the_handshake_and_a_reload_applies_the_certi
     let _serving = app.serve_fast();
     app.append(0..1).await;
     let status = await_status_problems(&app, &["CONSUMER_WAITS"]).await.to_string();
-    assert!(status.contains("Check the subscription's `ca`"), "{status}");
+    assert!(status.contains("the subscription's `ca`"), "{status}");
 
     set("ca", &ca.pem);
     assert_rejected("CertificateRequired");

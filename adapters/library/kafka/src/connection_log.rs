@@ -1,0 +1,239 @@
+//! Reads from a client's log why its connections failed.
+//!
+//! A request reports only that no broker was usable, and librdkafka's error callback omits
+//! disconnects and repeated errors. Its `broker` debug log has every attempt.
+
+use crate::classify::provider_refusal;
+use crate::cluster_watch::lock;
+use crate::connection::Connection;
+use crate::topic::refused;
+use domain_core::diagnosis::{Diagnosis, Service, Step};
+use domain_core::failure::{Failure, FailureClass};
+use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
+use rdkafka::types::RDKafkaErrorCode as Code;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Mutex;
+
+/// The errors of a request for which no connection was open.
+const UNCONNECTED: [Code; 3] = [Code::BrokerTransportFailure, Code::AllBrokersDown, Code::Resolve];
+/// librdkafka's guess when a broker ends a new connection that has no login.
+const NEEDS_LOGIN: &str = "broker might require SASL authentication";
+
+/// The failure of a request that got no answer. [`ConnectionLog::diagnose`] may know why.
+#[doc(hidden)]
+pub fn unanswered(code: Option<Code>) -> Failure {
+    let code = code.unwrap_or(Code::Fail);
+    refused(code, format!("no Kafka broker answered: {code}"))
+}
+
+/// The failed connections of one client.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct ConnectionLog {
+    listed: Vec<String>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The IP address that the client dialled last, by broker address.
+    dialled: BTreeMap<String, String>,
+    /// By broker address and IP address. A name such as `localhost` has several of those, which
+    /// the client tries in turn.
+    failures: BTreeMap<(String, String), Diagnosis>,
+}
+
+impl ConnectionLog {
+    /// Prepares the log of a client that is about to be created from `config`.
+    pub(crate) fn new(connection: &Connection, config: &mut ClientConfig) -> Self {
+        config.set("debug", "broker").set_log_level(RDKafkaLogLevel::Debug);
+        Self { listed: connection.brokers.clone(), state: Mutex::default() }
+    }
+
+    pub(crate) fn record(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
+        // A failure may be repeated at a higher level.
+        let is_debug = matches!(level, RDKafkaLogLevel::Debug);
+        let Some((address, text)) = split_line(line).filter(|_| is_debug) else { return };
+
+        let mut state = lock(&self.state);
+        match facility {
+            "CONNECT" => {
+                let target = text.strip_prefix("Connecting to ip");
+                if let Some(ip) = target.and_then(|target| target.split(' ').next()) {
+                    state.dialled.insert(address.to_owned(), ip.to_owned());
+                }
+            }
+            // A broker that needs a login accepts the connection first, and then ends it.
+            "STATE" if text.ends_with("-> UP") => state
+                .failures
+                .retain(|(other, _), failure| other != address || failure.step() == Step::Login),
+            "FAIL" => {
+                // An established connection has ended, so the earlier failures are outdated.
+                if phase(text) == "UP" {
+                    state.failures.clear();
+                }
+                if let Some(step) = failed_step(text) {
+                    let ip = state.dialled.remove(address).unwrap_or_default();
+                    let diagnosis = self.diagnosis(step, address, text);
+                    state.failures.insert((address.to_owned(), ip), diagnosis);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Why a request failed with this error, if that was for lack of a connection.
+    pub fn diagnose(&self, error: &impl Display) -> Option<Failure> {
+        let error = error.to_string();
+        let code = UNCONNECTED.into_iter().find(|code| error.contains(&code.to_string()))?;
+        Some(refused(code, self.failure()?.to_string()))
+    }
+
+    /// Adds a failed connection to the reason for a record's timeout. Other brokers may be usable.
+    pub fn explain_timeout(&self, reason: &str) -> String {
+        self.failure().map_or_else(|| reason.to_owned(), |failure| format!("{reason}; {failure}"))
+    }
+
+    /// Like [`provider_refusal`], with the diagnosis of a rejected handshake or login.
+    pub fn refusal(&self, code: Code, message: &str) -> Option<Failure> {
+        let refusal = provider_refusal(code, message)?;
+        let step = match refusal.class {
+            FailureClass::TlsFailed => Step::Tls,
+            FailureClass::AuthenticationFailed => Step::Login,
+            _ => return Some(refusal),
+        };
+
+        let Some((address, text)) = split_line(message) else { return Some(refusal) };
+        let reason = self.diagnosis(step, address, text).to_string();
+        Some(Failure::new(refusal.certainty, refusal.class, reason))
+    }
+
+    /// The failure that got furthest. A client learns an advertised address only from an answer.
+    fn failure(&self) -> Option<Diagnosis> {
+        let state = lock(&self.state);
+        let failures = state.failures.values();
+        failures.max_by_key(|failure| (failure.is_advertised(), failure.step())).cloned()
+    }
+
+    fn diagnosis(&self, step: Step, address: &str, text: &str) -> Diagnosis {
+        let normal = |address: &str| address.replace(['[', ']'], "").to_ascii_lowercase();
+        let is_listed = self.listed.iter().any(|listed| normal(listed) == normal(address));
+        Diagnosis::new(Service::Kafka, step, address, cause(text)).advertised(!is_listed)
+    }
+}
+
+/// Splits `[thrd:THREAD]: ssl://HOST:PORT/ID: TEXT` into the address and the text. A coordinator's
+/// lines have `GroupCoordinator: HOST:PORT: TEXT`, if they have an address at all.
+fn split_line(line: &str) -> Option<(&str, &str)> {
+    let line = line
+        .strip_prefix("[thrd:")
+        .map_or(Some(line), |rest| rest.split_once("]: ").map(|(_, line)| line))?;
+
+    let (mut name, mut text) = line.split_once(": ")?;
+    if name.starts_with("GroupCoordinator") {
+        (name, text) = text.split_once(": ")?;
+    }
+
+    let address = name.rsplit("://").next()?.split('/').next()?;
+    let (host, port) = address.rsplit_once(':')?;
+    (!host.contains(' ') && port.parse::<u16>().is_ok()).then_some((address, text))
+}
+
+/// The connection's state, from the `(after 3ms in state CONNECT)` of a failure.
+fn phase(text: &str) -> &str {
+    let state = text.rsplit_once("ms in state ").map_or("", |(_, state)| state);
+    state.split([')', ',']).next().unwrap_or_default()
+}
+
+/// `None` for a connection that the client closed, or that had been working.
+fn failed_step(text: &str) -> Option<Step> {
+    match phase(text) {
+        _ if text.contains("(_DESTROY") => None,
+        _ if text.starts_with("Failed to resolve") => Some(Step::NameLookup),
+        _ if text.contains(NEEDS_LOGIN) => Some(Step::Login),
+        "TRY_CONNECT" | "CONNECT" => Some(Step::Connection),
+        "SSL_HANDSHAKE" => Some(Step::Tls),
+        "APIVERSION_QUERY" => Some(Step::Protocol),
+        "AUTH_LEGACY" | "AUTH_HANDSHAKE" | "AUTH_REQ" => Some(Step::Login),
+        _ => None,
+    }
+}
+
+/// librdkafka's reason, without timings or advice about properties that cannot be configured here.
+fn cause(text: &str) -> &str {
+    let text = text.rsplit_once(" (after ").map_or(text, |(text, _)| text);
+
+    if let Some((_, size)) = text.split_once("Invalid response size ") {
+        // The size is the first four bytes of the answer.
+        let size = size.split(' ').next().and_then(|size| size.parse().ok());
+        return match size.map(i32::to_be_bytes) {
+            Some([b'H', b'T', b'T', b'P']) => "the server answered in HTTP",
+            Some([0x15 | 0x16, 0x03, ..]) => "the server answered in TLS",
+            _ => "the server answered in another protocol",
+        };
+    }
+
+    if text.contains(NEEDS_LOGIN) {
+        "the broker closed the connection, and may require a login"
+    } else if let Some((_, reason)) = text.split_once("SSL routines::") {
+        reason.split([':', ',']).next().unwrap_or(reason)
+    } else if text.starts_with("Disconnected") {
+        "the server closed the connection"
+    } else if text.starts_with("Connection setup timed out") || text.contains("Local: Timed out") {
+        "timed out"
+    } else if ["Connect to", "Failed to connect", "Failed to resolve"]
+        .iter()
+        .any(|start| text.starts_with(start))
+    {
+        text.rsplit(": ").next().unwrap_or(text)
+    } else {
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NAME: &str = "[thrd:localhost:9092/bootstrap]: localhost:9092/bootstrap";
+    const REFUSED: &str = "Connect to ipv6#[::1]:9092 failed: Connection refused \
+                           (after 0ms in state CONNECT) (_TRANSPORT)";
+
+    fn log_of(lines: &[(&str, &str)]) -> ConnectionLog {
+        let connection = Connection::plaintext(&["LOCALHOST:9092"]);
+        let log = ConnectionLog::new(&connection, &mut ClientConfig::new());
+        for (facility, text) in lines {
+            log.record(RDKafkaLogLevel::Debug, facility, &format!("{NAME}: {text}"));
+        }
+        log
+    }
+
+    #[test]
+    fn prefers_the_ip_address_that_got_furthest() {
+        let http = "Receive failed: Invalid response size 1213486160 (0..100000000): increase \
+                    receive.message.max.bytes (after 1ms in state APIVERSION_QUERY) (_BAD_MSG)";
+        let log = log_of(&[
+            ("CONNECT", "Connecting to ipv4#127.0.0.1:9092 (plaintext) with socket 9"),
+            ("FAIL", http),
+            ("CONNECT", "Connecting to ipv6#[::1]:9092 (plaintext) with socket 9"),
+            ("FAIL", REFUSED),
+        ]);
+
+        let reason = log.diagnose(&Code::BrokerTransportFailure).expect("a diagnosis").reason;
+        assert!(
+            reason.contains("(address localhost:9092: the server answered in HTTP)"),
+            "{reason}"
+        );
+    }
+
+    #[test]
+    fn blames_no_connection_for_a_slow_answer_or_after_a_recovery() {
+        assert_eq!(log_of(&[("FAIL", REFUSED)]).diagnose(&Code::OperationTimedOut), None);
+
+        let recovered =
+            log_of(&[("FAIL", REFUSED), ("STATE", "Broker changed state APIVERSION_QUERY -> UP")]);
+        assert_eq!(recovered.diagnose(&Code::BrokerTransportFailure), None);
+        assert_eq!(recovered.explain_timeout("timed out"), "timed out");
+    }
+}

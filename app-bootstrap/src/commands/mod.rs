@@ -11,6 +11,7 @@ mod dev;
 mod environment;
 mod formats;
 mod help;
+mod incompatible;
 mod migrate;
 mod nats_profile;
 mod operator;
@@ -25,12 +26,12 @@ pub use serve::serve_in_service;
 use crate::config::{self, Profile, Secret};
 use crate::release::cards::{QUALIFICATION, Tuple, cards, scenarios};
 use crate::release::evidence::{Identity, SOURCES, Status};
-use crate::runtime::Host;
+use crate::runtime::{Host, webhook};
 use anyhow::Context as _;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use inbound_cli::{
     Command, ConfigCommand, ContractsCommand, Exit, GlobalOptions, SecretRef, WithContractActions,
-    print_line,
+    print_line, print_stderr,
 };
 use inbound_operator_http::{fetch, sockets};
 use outbound_persistence_postgres::{SCHEMA_VERSION, migration_script, receipts_script};
@@ -247,6 +248,9 @@ async fn dispatch(
         Command::Config(ConfigCommand::Check) => {
             let profile = &load()?;
             profile.check_token_keys()?;
+            for problem in webhook::unusable_literal_secrets(profile) {
+                print_stderr(format_args!("warning: {problem}"));
+            }
             contracts(ContractsCommand::Check, profile, Online).await?;
         }
         Command::Config(ConfigCommand::Convert { file, to }) => {
@@ -274,7 +278,12 @@ async fn contracts(
     let project = publish::project(profile);
     match command {
         ContractsCommand::Add(add) => registry::add(profile, add).await,
-        ContractsCommand::Lock => project.lock(),
+        ContractsCommand::Lock => {
+            let earlier = incompatible::locked(profile);
+            project.lock()?;
+            incompatible::warn(profile, &earlier, None).await;
+            Ok(())
+        }
         // A profile that only reads has nothing to check or publish.
         _ if profile.destinations.is_empty() => Ok(Tuple::of(profile).admit(profile.environment)?),
         ContractsCommand::Check => project.check_with(Some(incompatibilities), || {
@@ -286,7 +295,11 @@ async fn contracts(
                 let store = operator::store(profile, &user)?;
                 let existing = store.contract_retirements().await?;
                 let mode = if offline { Offline } else { mode };
-                Ok((publish::publish(profile, &store, contracts, mode).await?, existing))
+                let bindings = publish::publish(profile, &store, contracts, mode).await?;
+
+                let earlier = Vec::from_iter(existing.iter().map(|(stem, _)| stem.clone()));
+                incompatible::warn(profile, &earlier, Some(&store)).await;
+                Ok((bindings, existing))
             };
             project.publish_changes(!no_lock, store).await
         }

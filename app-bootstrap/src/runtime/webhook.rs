@@ -14,10 +14,8 @@ pub(crate) fn callback(profile: &Profile, subscription: &Subscription) -> anyhow
     let name = subscription.consumer.as_str();
     let read = |key: String, secret: &Secret| secret.read().context(key);
     let webhook = profile.webhook(subscription);
-    let secret = read(keys::SUBSCRIPTION_SECRET.of(name).to_string(), &subscription.secret)?;
+    let secret = signing_secret(subscription)?;
 
-    // Base64 has no spaces, so any around it are left from copying.
-    let secret = SecretString::from(secret.expose_secret().trim());
     let [ca, certificate, key] = profile
         .webhook_tls(name)
         .map(|setting| setting.map(|(key, secret)| read(key, secret)).transpose());
@@ -26,7 +24,8 @@ pub(crate) fn callback(profile: &Profile, subscription: &Subscription) -> anyhow
     let ca = ca.as_ref().map(|ca| ca.expose_secret());
 
     let mut callback = Callback::with_tls(&subscription.url, &secret, ca, identity)
-        .map_err(anyhow::Error::from_boxed)?;
+        .map_err(anyhow::Error::from_boxed)
+        .with_context(|| format!("subscriptions.{name}"))?;
     if let Some(credentials) = &webhook.basic_auth {
         let key = keys::SUBSCRIPTION_BASIC_AUTH.of(name);
         let credentials = read(key.to_string(), credentials)?;
@@ -48,6 +47,24 @@ pub(crate) fn callback(profile: &Profile, subscription: &Subscription) -> anyhow
         .with_timeout(webhook.timeout)
         .with_forwarded_headers(profile.forwarded_headers(subscription))
         .with_destination(&subscription.destination))
+}
+
+/// What `serve` would say about each malformed secret that is written in the profile itself.
+/// References are not read, because they may resolve only where the relay runs.
+pub(crate) fn unusable_literal_secrets(profile: &Profile) -> impl Iterator<Item = String> {
+    let subscriptions = profile.subscriptions.iter();
+    let literal = subscriptions.filter(|one| matches!(one.secret, Secret::Literal(_)));
+    literal.filter_map(|one| signing_secret(one).err()).map(|error| format!("{error:#}"))
+}
+
+fn signing_secret(subscription: &Subscription) -> anyhow::Result<SecretString> {
+    let key = || keys::SUBSCRIPTION_SECRET.of(subscription.consumer.as_str()).to_string();
+    let secret = subscription.secret.read().with_context(key)?;
+
+    // Base64 has no spaces, so any around it are left from copying.
+    let secret = SecretString::from(secret.expose_secret().trim());
+    Callback::check_secret(&secret).with_context(key)?;
+    Ok(secret)
 }
 
 /// Builds the Kafka Connect client from the current value of its secret.

@@ -329,6 +329,26 @@ pub fn require_compatibility_with(
     Findings(found).or(())
 }
 
+/// The versions that are not compatible with their predecessor, each with the verdicts that
+/// [`check_with`] prints for that.
+///
+/// # Errors
+/// A registry schema cannot be read.
+#[doc(hidden)]
+pub fn incompatible<'c>(
+    folder: &Path,
+    contracts: &'c [Contract],
+    rules: Option<EncodingRules>,
+) -> Result<Vec<(&'c Contract, Vec<String>)>, Findings> {
+    let verdicts = versions::compare(folder, contracts, rules)?;
+    let versions = contracts.iter().map(|contract| {
+        let own = verdicts.get(&contract.stem()).into_iter().flatten();
+        let negative = own.filter(|verdict| !verdict.is_compatible());
+        (contract, Vec::from_iter(negative.map(ToString::to_string)))
+    });
+    Ok(versions.filter(|(_, verdicts)| !verdicts.is_empty()).collect())
+}
+
 /// Adds every new version to `contracts.lock`. From then on it cannot change.
 ///
 /// # Errors

@@ -181,7 +181,8 @@ pub struct SubscriptionDelivery {
     /// When the record was applied, stored, dead-lettered or skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
-    /// The latest failure, if it is retrying, held or dead-lettered.
+    /// The latest failure, if it is retrying, held or dead-lettered. With `NOT_RECORDED`, it is `NOT_SUBSCRIBED` if the
+    /// subscription does not accept the event's contract.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// The stored record's id, for the inbox routes, while it is retrying, held or blocked.
@@ -355,11 +356,22 @@ impl SubscriptionDelivery {
             generation => format!("{}@{generation}", self.consumer),
         }
     }
+
+    /// Whether there is no outcome because the subscription does not accept the event's contract.
+    #[doc(hidden)]
+    pub fn is_unsubscribed(&self) -> bool {
+        self.state == Consumption::NotRecorded.as_str()
+            && self.reason.as_deref() == Some("NOT_SUBSCRIBED")
+    }
 }
 
 /// The state in words, with its reason.
 impl fmt::Display for SubscriptionDelivery {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_unsubscribed() {
+            return out.write_str("not subscribed to its contract");
+        }
+
         out.write_str(match Consumption::from_name(&self.state) {
             Some(Consumption::Applied) => "applied",
             Some(Consumption::Retrying) => "retrying",

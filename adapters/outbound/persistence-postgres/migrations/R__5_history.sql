@@ -307,7 +307,7 @@ CREATE OR REPLACE FUNCTION consumer_outcomes(positions bigint[]) RETURNS TABLE (
 AS $$
     WITH RECURSIVE event AS MATERIALIZED (
         SELECT e.position, e.event_id, coalesce(header ->> 'tenantId', 'system') AS tenant,
-               header ->> 'logicalDestination' AS destination
+               header ->> 'logicalDestination' AS destination, e.contract_id
           FROM outbox_event e, LATERAL (SELECT head(e.envelope_bytes)::json OFFSET 0) AS parsed (header)
          WHERE e.position = ANY (positions)
     -- Both inboxes are keyed by consumer first, so the consumers are found by skipping through their indexes.
@@ -355,7 +355,11 @@ AS $$
             SELECT received_at FROM inbox_receipt r
              WHERE r.consumer_id = i.consumer_id AND r.tenant_scope IN (e.tenant, '') AND r.event_id = e.event_id LIMIT 1) AS r
      UNION ALL
-    SELECT e.position, s.consumer_id, 0, 5, 'NOT_RECORDED', NULL, NULL, NULL, NULL, NULL, 0, NULL
+    -- A closed filter counts too, because the subscription may have been owed the event.
+    SELECT e.position, s.consumer_id, 0, 5, 'NOT_RECORDED', NULL,
+           (SELECT 'NOT_SUBSCRIBED' FROM inbox_filter f WHERE (f.consumer_id, f.topic) = (s.consumer_id, s.topic)
+            HAVING NOT bool_or(filter_accepts(f.contracts, e.contract_id))),
+           NULL, NULL, NULL, 0, NULL
       FROM event e JOIN outbox_destination d ON d.destination = e.destination
       -- Under `dev`, subscriptions read the log whatever the destination's topic is.
       JOIN inbox_subscription s ON s.topic = d.topic OR s.topic = '@' || d.destination AND s.moved_to IS NULL

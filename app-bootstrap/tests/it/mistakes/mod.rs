@@ -1,5 +1,7 @@
 //! The messages for a new user's ordinary mistakes.
 
+mod checks;
+mod connections;
 mod contracts;
 mod events;
 mod settings;

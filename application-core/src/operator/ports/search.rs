@@ -143,7 +143,7 @@ pub struct ConsumerOutcome {
     pub state: Consumption,
     /// When the record was applied, stored, dead-lettered or skipped.
     pub at: Option<DatabaseInstant>,
-    /// The latest failure, if the record is retrying, held or dead-lettered.
+    /// The latest failure, if the record is retrying, held or dead-lettered; or `NOT_SUBSCRIBED`.
     pub reason: Option<String>,
     /// The stored record, if there is one.
     pub record: Option<HeldRecord>,

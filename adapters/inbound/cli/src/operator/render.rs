@@ -162,6 +162,9 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventTimelin
         let name = delivery.name();
         let state = &delivery.state;
         let _ = write!(text, "{INDENT}{:<13} {name}: {state}", "subscription");
+        if delivery.is_unsubscribed() {
+            let _ = write!(text, " ({delivery})");
+        }
     }
 
     for step in &event.extra.timeline {

@@ -19,6 +19,7 @@ mod idle;
 mod log;
 mod replays;
 mod retries;
+mod subscribers;
 mod topics;
 
 pub use handle::PostgresInbox;

@@ -129,6 +129,7 @@ pub(crate) fn outcome(delivery: &SubscriptionDelivery) -> Markup {
     html! {
         @match delivery.record.as_ref().filter(|_| delivery.state == "HELD") {
             Some(record) => a href={ "/console/inbox/" (segment(record)) } { (badge(&delivery.state)) },
+            None if delivery.is_unsubscribed() => (badge("NOT_SUBSCRIBED")),
             None => (badge(&delivery.state)),
         }
     }

@@ -31,7 +31,7 @@ pub(crate) fn summary(event: &EventTimeline) -> Markup {
         @let broker = if event.extra.in_log { "The log in PostgreSQL" } else { banner::broker() };
         " " (broker) " has this event."
         @for (state, singular, plural) in PREDICATES {
-            @let own = event.extra.subscriptions.iter().filter(|one| one.state == state.as_str());
+            @let own = event.extra.subscriptions.iter().filter(|one| one.state == state.as_str() && !one.is_unsubscribed());
             @let names = Vec::from_iter(own.map(SubscriptionDelivery::name));
             @if !names.is_empty() {
                 " " span.consumption data-outcome=(state.as_str()) {
@@ -57,10 +57,11 @@ fn row(one: &SubscriptionDelivery) -> Markup {
         td.line.wrap {
             @match one.state.as_str() {
                 "BLOCKED" => "Waiting behind an earlier record of its aggregate. ",
+                _ if one.is_unsubscribed() => "The subscription does not accept this contract, so it ignores the event. ",
                 "NOT_RECORDED" => "Not consumed yet, filtered out, or no longer remembered by the inbox. ",
                 _ => {}
             }
-            @if let Some(reason) = &one.reason { p { (reason) } }
+            @if let Some(reason) = one.reason.as_ref().filter(|_| !one.is_unsubscribed()) { p { (reason) } }
             @if let Some(at) = &one.retry_at {
                 // Only the timeline counts the attempts.
                 // `attempts` omits those during an outage, so it can be lower.

@@ -8,7 +8,7 @@ CREATE OR REPLACE FUNCTION envelope_term(envelope bytea) RETURNS text LANGUAGE s
                              'escape') COLLATE "C", ',"id":"', 2);
 
 CREATE OR REPLACE FUNCTION aggregate_term(id text) RETURNS text LANGUAGE sql STABLE PARALLEL SAFE
-    RETURN encode(convert_to(replace(replace(id, '\', '\\'), '"', '\"') || '"', 'UTF8'), 'escape');
+    RETURN encode(convert_to(replace(replace(id, E'\\', E'\\\\'), '"', E'\\"') || '"', 'UTF8'), 'escape');
 
 -- The upper 22 bits of an index entry. PostgreSQL keeps `hashtext` stable, because hash indexes depend on it.
 CREATE OR REPLACE FUNCTION term_hash(term text) RETURNS integer LANGUAGE sql IMMUTABLE PARALLEL SAFE

@@ -10,8 +10,8 @@ const WARNING: &str = "memberships of the countersign_* roles depend on the user
 
 /// Runs the SQL block of the guide that begins with `start`, for the app's database.
 async fn follow_guide(app: &TestApp, url: &str, start: &str) {
-    let blocks = GUIDE.split("```sql\n").filter_map(|rest| Some(rest.split_once("```")?.0));
-    let block = blocks.into_iter().find(|block| block.starts_with(start)).expect(start);
+    let mut blocks = GUIDE.split("```sql\n").filter_map(|rest| Some(rest.split_once("```")?.0));
+    let block = blocks.find(|block| block.starts_with(start)).expect(start);
     let block = block.replace("DATABASE shop ", &format!("DATABASE {} ", app.topic));
     execute(url, &block.replace("PASSWORD '…'", "PASSWORD 'test'")).await;
 }

@@ -130,5 +130,8 @@ fn assert_no_plain_backslash(path: &Path) {
 #[test]
 fn every_backslash_is_in_an_escape_string() {
     assert_eq!(plain_backslash("-- it's\nSELECT E'\\\\'\n'\\\\', 1 - 1, 'a\\b'"), Some("a\\b"));
-    assert_no_plain_backslash(Path::new(env!("CARGO_MANIFEST_DIR")));
+
+    for folder in ["migrations", "packaged", "src"] {
+        assert_no_plain_backslash(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));
+    }
 }

@@ -6,6 +6,7 @@
 //! anything saved is compared or disclosed.
 
 use super::Refusal;
+use super::recent::RecentSessions;
 use crate::Cause;
 use crate::operator::Principal;
 use crate::sessions::ports::{SessionStore, StoredSession};
@@ -53,6 +54,7 @@ pub trait Actor: Send + Sync {
 pub(super) struct Actors {
     pub(super) store: Arc<dyn SessionStore>,
     pub(super) actors: Vec<Arc<dyn Actor>>,
+    pub(super) recent: Arc<RecentSessions>,
 }
 
 impl Actors {
@@ -68,6 +70,8 @@ impl Actors {
             Some(stored) => stored,
             None => self.create(principal, id, actor, profile).await?,
         };
+        self.recent.remember(&stored);
+
         self.actor_of(principal, &stored).await?;
         if stored.session.actor != *actor || stored.session.profile != profile {
             return Err(Refusal::Conflict);

@@ -29,7 +29,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long the commands of a crashed worker stay leased.
-const LEASE: Duration = Duration::from_secs(20);
+#[doc(hidden)]
+pub const LEASE: Duration = Duration::from_secs(20);
 /// The interval between lease renewals, which also detect cancellations.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// How long an external handler may keep running after it was told to stop.

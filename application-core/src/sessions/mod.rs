@@ -12,12 +12,15 @@ mod handler;
 mod operators;
 pub mod payload;
 pub mod ports;
+mod recent;
 mod refusal;
 mod request;
 mod submitter;
 mod work;
 
 pub use actor::{Actor, CANCEL};
+#[doc(hidden)]
+pub use executor::LEASE;
 pub use executor::{Executed, Executor};
 pub use handler::{CommandHandler, Evidence, Execution, HandlerError, Step};
 pub use operators::operators;
@@ -32,7 +35,7 @@ use actor::Actors;
 use domain_core::command::{Command, Session, Update};
 use domain_core::identity::{ActorId, CommandId, SessionId};
 use futures_util::stream::{self, BoxStream};
-use ports::SessionStore;
+use ports::{SessionCommits, SessionStore};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -117,7 +120,7 @@ impl Host {
         store: Arc<dyn SessionStore>,
         actors: Vec<Arc<dyn Actor>>,
     ) -> Self {
-        self.actors = Some(Actors { store, actors });
+        self.actors = Some(Actors { store, actors, recent: Arc::default() });
         self
     }
 
@@ -136,6 +139,15 @@ impl Host {
     pub fn commits(&self, session: &SessionId) -> BoxStream<'static, ()> {
         match self.actors_for(session) {
             Some(actors) => actors.store.commits(session),
+            None => Box::pin(stream::pending()),
+        }
+    }
+
+    /// Like [`commits`](Self::commits), with their contents where possible.
+    #[doc(hidden)]
+    pub fn follow(&self, session: &SessionId) -> SessionCommits {
+        match self.actors_for(session) {
+            Some(actors) => actors.store.follow(session),
             None => Box::pin(stream::pending()),
         }
     }

@@ -7,7 +7,8 @@ use crate::operator::ports::{Receipt, Report};
 use crate::store::StoreError;
 use domain_core::command::{Command, Session, Update};
 use domain_core::identity::{ActorId, ClaimToken, CommandId, CommandName, OperatorId, SessionId};
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream::{self, BoxStream, StreamExt as _};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A session's row, read at one instant.
@@ -34,6 +35,81 @@ pub struct SessionSnapshot {
     pub session: Option<StoredSession>,
     /// The updates that were asked for, in order.
     pub updates: Vec<Update>,
+}
+
+impl SessionSnapshot {
+    /// The command's outcome, if it is among the updates.
+    pub fn outcome_of(&self, command: &CommandId) -> Option<&Update> {
+        self.updates.iter().find(|update| update.kind.is_outcome() && update.command == *command)
+    }
+}
+
+/// Updates that this process has just committed, with what their transaction read.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct SessionCommit {
+    /// The session has no state, and an admission has no input.
+    pub snapshot: SessionSnapshot,
+    /// What the session's next command waits for.
+    pub waits_for: WaitsFor,
+}
+
+/// Tells a follower how likely it is that another process commits next.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WaitsFor {
+    /// There is no command, or this process has leased it.
+    Nothing,
+    /// This process has a worker, but another may claim the command first.
+    AnyWorker,
+    /// This process has no worker.
+    OtherProcess,
+}
+
+impl SessionCommit {
+    /// Whether its first update directly follows this sequence.
+    pub fn follows(&self, sequence: i64) -> bool {
+        self.snapshot.updates.first().is_some_and(|first| first.sequence - 1 == sequence)
+    }
+
+    /// Whether it has an update after this sequence.
+    pub fn extends(&self, sequence: i64) -> bool {
+        self.snapshot.updates.last().is_some_and(|last| last.sequence > sequence)
+    }
+}
+
+/// A session's commits in this process. `None` stands for any that a follower must read itself.
+#[doc(hidden)]
+pub type SessionCommits = BoxStream<'static, Option<Arc<SessionCommit>>>;
+
+/// The admission of a new command.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct NewAdmission {
+    /// The store's identity, as the admitting transaction read it.
+    pub identity: String,
+    /// The sequence of the `accepted` update.
+    pub sequence: i64,
+}
+
+/// A worker in the process that admits commands, which has a handler for each of them.
+#[doc(hidden)]
+pub trait LocalWorker: Send + Sync {
+    /// Whether it is claiming commands.
+    fn is_active(&self) -> bool;
+
+    /// Reserves a slot, if one is free and no earlier command is known to wait.
+    fn reserve(&self) -> Option<Box<dyn ReservedSlot>>;
+}
+
+/// Room to run one command at once. Dropping it frees the slot.
+#[doc(hidden)]
+pub trait ReservedSlot: Send + Sync {
+    /// A new token for the command's lease.
+    fn token(&self) -> ClaimToken;
+
+    /// Runs a leased command. Returns `false` if the worker is gone.
+    fn start(self: Box<Self>, claim: ClaimedCommand) -> bool;
 }
 
 /// Creates sessions and admits their commands. Each method is one transaction, is safe to repeat,
@@ -97,6 +173,37 @@ pub trait SessionStore: Send + Sync {
     #[doc(hidden)]
     fn commits(&self, _id: &SessionId) -> BoxStream<'static, ()> {
         Box::pin(stream::pending())
+    }
+
+    /// Like [`snapshot`](Self::snapshot), but the session's state may be left empty.
+    #[doc(hidden)]
+    async fn snapshot_without_state(
+        &self,
+        id: &SessionId,
+        after: i64,
+        limit: u32,
+    ) -> Result<Option<SessionSnapshot>, StoreError> {
+        self.snapshot(id, after, limit).await
+    }
+
+    /// Like [`commits`](Self::commits), with their contents where possible.
+    #[doc(hidden)]
+    fn follow(&self, id: &SessionId) -> SessionCommits {
+        self.commits(id).map(|()| None).boxed()
+    }
+
+    /// A shortcut for [`submit_expecting`](Self::submit_expecting). It changes nothing and returns
+    /// `None` unless the command is new, and its session has room and still has the actor, profile
+    /// and creator of `authorized`.
+    #[doc(hidden)]
+    async fn admit_new(
+        &self,
+        _identity: Option<&str>,
+        _authorized: &StoredSession,
+        _command: &Command,
+        _submitter: &str,
+    ) -> Result<Option<NewAdmission>, StoreError> {
+        Ok(None)
     }
 }
 

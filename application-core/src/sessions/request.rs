@@ -5,8 +5,8 @@
 //! caller is authorized.
 
 use super::actor::{Actors, cancel_target};
-use super::ports::SessionSnapshot;
-use super::{Actor, Admitted, Host, Refusal, submitter};
+use super::ports::{NewAdmission, SessionCommit, SessionSnapshot, StoredSession};
+use super::{Actor, Admitted, CANCEL, Host, Refusal, submitter};
 use crate::operator::Principal;
 use crate::operator::ports::{CommandStatus, Receipt};
 use domain_core::command::{Command, Update};
@@ -18,12 +18,14 @@ pub struct Request<'a> {
     who: &'a Principal,
     snapshot: Option<SessionSnapshot>,
     expected_identity: Option<String>,
+    /// Whether the expected source is of a kind that no store with an identity has.
+    expects_other_host: bool,
 }
 
 impl<'a> Request<'a> {
     /// Starts a request that has read nothing yet.
     pub fn new(host: &'a Host, who: &'a Principal) -> Self {
-        Self { host, who, snapshot: None, expected_identity: None }
+        Self { host, who, snapshot: None, expected_identity: None, expects_other_host: false }
     }
 
     /// Reads the source, the session and up to `limit` updates at once, if the store is able to.
@@ -37,15 +39,53 @@ impl<'a> Request<'a> {
         limit: u32,
     ) -> Result<(), Refusal> {
         if let Some(actors) = self.host.actors_for(session) {
-            self.snapshot = actors.store.snapshot(session, after, limit).await?;
+            self.snapshot = actors.store.snapshot_without_state(session, after, limit).await?;
+            if let Some(SessionSnapshot { session: Some(stored), .. }) = &self.snapshot {
+                actors.recent.remember(stored);
+            }
         }
         Ok(())
+    }
+
+    /// Like [`prefetch`](Self::prefetch), but takes what a commit has just read and written.
+    pub fn use_commit(&mut self, commit: &SessionCommit) {
+        self.snapshot = Some(commit.snapshot.clone());
+    }
+
+    /// Admits a command to a recent session without reading it first, and returns the source with
+    /// the receipt. After `None`, nothing was changed, and [`admit`](Self::admit) must decide.
+    ///
+    /// # Errors
+    /// [`Refusal::Unavailable`].
+    pub async fn admit_unread(
+        &self,
+        command: &Command,
+    ) -> Result<Option<(String, Admitted)>, Refusal> {
+        let Some(actors) = self.host.actors_for(&command.session) else {
+            return Ok(None);
+        };
+        let is_ordinary = command.name.as_str() != CANCEL && !self.expects_other_host;
+        let Some(recent) = actors.recent.get(&command.session).filter(|_| is_ordinary) else {
+            return Ok(None);
+        };
+
+        match actors.actor_of(self.who, &recent).await {
+            Ok(actor) if actor.validate(self.who, command).is_ok() => {}
+            Err(unavailable @ Refusal::Unavailable(_)) => return Err(unavailable),
+            _ => return Ok(None),
+        }
+
+        let admission = self.admit_new(actors, &recent, command).await?;
+        Ok(admission.map(|NewAdmission { identity, sequence }| {
+            (source_of(Some(&identity)), Admitted { sequence, again: false })
+        }))
     }
 
     /// Admits a command only while the host has this source.
     pub fn expect_source(&mut self, source: &str) {
         let identity = source.strip_prefix(Host::UNIDENTIFIED).and_then(|id| id.strip_prefix(':'));
         self.expected_identity = identity.map(str::to_owned);
+        self.expects_other_host = identity.is_none();
     }
 
     /// See [`Host::source`].
@@ -120,6 +160,32 @@ impl<'a> Request<'a> {
         status.ok_or(Refusal::NotFound)
     }
 
+    /// A command's outcome, or `None` while it is pending.
+    ///
+    /// # Errors
+    /// [`Refusal`].
+    pub async fn outcome(
+        &self,
+        session: &SessionId,
+        command: &CommandId,
+    ) -> Result<Option<Update>, Refusal> {
+        match self.snapshot_of(session).and_then(|snapshot| snapshot.outcome_of(command)) {
+            Some(outcome) => self.authorize(session).await.map(|_| Some(outcome.clone())),
+            None => Ok(self.standing(session, command).await?.outcome),
+        }
+    }
+
+    async fn admit_new(
+        &self,
+        actors: &Actors,
+        authorized: &StoredSession,
+        command: &Command,
+    ) -> Result<Option<NewAdmission>, Refusal> {
+        let (identity, submitter) =
+            (self.expected_identity.as_deref(), submitter::encode(self.who));
+        Ok(actors.store.admit_new(identity, authorized, command, &submitter).await?)
+    }
+
     async fn admit_to_declared_session(&self, command: &Command) -> Result<Receipt, Refusal> {
         let (_, profile) = self.host.declared_session(self.who, &command.session)?;
         if let Err(refusal) = profile.judge(self.who, command) {
@@ -150,7 +216,14 @@ impl<'a> Request<'a> {
                 };
                 self.reject_unless_admitted(command, unknown).await?;
             }
-            Ok(None) => {}
+            Ok(None) => {
+                if let Some(SessionSnapshot { session: Some(stored), .. }) =
+                    self.snapshot_of(&command.session)
+                    && let Some(admission) = self.admit_new(actors, stored, command).await?
+                {
+                    return Ok(Receipt::Accepted(admission.sequence));
+                }
+            }
             Err(refusal) => self.reject_unless_admitted(command, refusal).await?,
         }
 

@@ -45,3 +45,5 @@ pub use sessions::REPLY_SCHEMA;
 pub use sessions::{SESSIONS, work};
 #[doc(hidden)]
 pub use {guard::REQUESTS_PER_SECOND, routers::sessions_with_rate};
+#[doc(hidden)]
+pub use {routers::sessions_with_limits, sessions::SessionLimits};

@@ -6,6 +6,7 @@
 //! pipelines without reading would stall the next response.
 
 use crate::request_scope;
+use crate::sessions::SessionLimits;
 use axum::Router;
 use axum::extract::Request;
 use axum::http::HeaderValue;
@@ -30,7 +31,7 @@ use tokio::time::timeout;
 use tower::ServiceExt as _;
 
 /// The number of request slots. Further requests wait.
-const MAX_REQUESTS: usize = 256;
+pub(crate) const MAX_REQUESTS: usize = 256;
 /// The limit for connections that are still sending headers or waiting for a slot.
 const MAX_WAITING: usize = 256;
 /// The timeout for reading request headers.
@@ -55,8 +56,26 @@ impl OperatorServer {
     /// # Errors
     /// The address cannot be bound.
     pub async fn start(address: SocketAddr, router: Router) -> io::Result<Self> {
+        Self::start_for_sessions(address, router, SessionLimits::default()).await
+    }
+
+    /// Like [`start`](Self::start), with a further request slot for each follower above the
+    /// default, because an event stream keeps its slot.
+    ///
+    /// # Errors
+    /// The address cannot be bound.
+    #[doc(hidden)]
+    pub async fn start_for_sessions(
+        address: SocketAddr,
+        router: Router,
+        limits: SessionLimits,
+    ) -> io::Result<Self> {
+        let further = limits.followers.saturating_sub(SessionLimits::default().followers);
+        let slots = MAX_REQUESTS + further as usize;
+
         let listener = TcpListener::bind(address).await?;
-        Ok(Self { address: listener.local_addr()?, task: tokio::spawn(accept(listener, router)) })
+        let address = listener.local_addr()?;
+        Ok(Self { address, task: tokio::spawn(accept(listener, router, slots)) })
     }
 
     /// The bound address.
@@ -71,8 +90,8 @@ impl Drop for OperatorServer {
     }
 }
 
-async fn accept(mut listener: TcpListener, router: Router) {
-    let slots = Arc::new(Semaphore::new(MAX_REQUESTS));
+async fn accept(mut listener: TcpListener, router: Router, slots: usize) {
+    let slots = Arc::new(Semaphore::new(slots));
     let mut serving = JoinSet::new();
     let mut waiting: VecDeque<(Weak<Slot>, AbortHandle)> = VecDeque::new();
     loop {

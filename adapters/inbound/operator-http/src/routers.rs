@@ -5,6 +5,7 @@ use crate::console;
 use crate::guard::{Guard, REQUESTS_PER_SECOND, admit, assign_request_id};
 use crate::identity::Authenticator;
 use crate::operator::api::findings::Findings;
+use crate::sessions::SessionLimits;
 use application_core::operator::{Operators, Principal};
 use application_core::sessions::Host;
 use axum::middleware::{from_fn, from_fn_with_state};
@@ -25,7 +26,7 @@ pub fn surface(
     let view = Arc::clone(&operators.view);
     let api = router(operators).layer(Extension(findings));
     let console = console::router(api.clone().layer(from_fn(assign_request_id)), &guard, view);
-    let paths = api.merge(crate::sessions::sessions(sessions, REQUESTS_PER_SECOND));
+    let paths = api.merge(crate::sessions::sessions(sessions, SessionLimits::default()));
     behind(guard, paths).merge(console).layer(from_fn(console::redirect_root))
 }
 
@@ -36,8 +37,18 @@ pub fn sessions(host: Host, authenticator: Authenticator) -> Router {
 
 /// Like [`sessions`], with another rate limit for each principal and each WebSocket.
 pub fn sessions_with_rate(host: Host, authenticator: Authenticator, per_second: u32) -> Router {
-    let guard = Guard::new(authenticator, false, per_second);
-    behind(guard, crate::sessions::sessions(host, per_second))
+    let limits = SessionLimits { requests_per_second: per_second, ..SessionLimits::default() };
+    sessions_with_limits(host, authenticator, limits)
+}
+
+/// Like [`sessions`], with other limits.
+pub fn sessions_with_limits(
+    host: Host,
+    authenticator: Authenticator,
+    limits: SessionLimits,
+) -> Router {
+    let guard = Guard::new(authenticator, false, limits.requests_per_second);
+    behind(guard, crate::sessions::sessions(host, limits))
 }
 
 fn behind(guard: Arc<Guard>, paths: Router) -> Router {

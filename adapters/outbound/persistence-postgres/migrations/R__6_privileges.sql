@@ -119,6 +119,7 @@ GRANT EXECUTE ON FUNCTION json_sha256, schema_identity TO countersign_operator;
 
 -- Session hosts admit and run commands. Their role exists only if it could be created.
 GRANT SELECT ON command_host TO countersign_reader, countersign_operator;
+GRANT EXECUTE ON FUNCTION command_route TO countersign_operator;
 DO $$
 BEGIN
     IF to_regrole('countersign_session') IS NOT NULL THEN
@@ -127,7 +128,8 @@ BEGIN
         GRANT SELECT, INSERT, UPDATE (head, taken, state) ON command_session TO countersign_session;
         GRANT SELECT, INSERT ON command_update TO countersign_session;
         GRANT SELECT, INSERT, UPDATE, DELETE ON command_pending TO countersign_session;
-        GRANT EXECUTE ON FUNCTION settle_command, dequeue_command, has_pending_command, read_session
+        GRANT EXECUTE ON FUNCTION settle_command, dequeue_command, has_pending_command, read_session,
+            command_route, admit_command, unlease_command, claim_commands, finish_command
            TO countersign_session;
     END IF;
 END $$;

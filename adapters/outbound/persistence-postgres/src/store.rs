@@ -49,6 +49,7 @@ pub struct PostgresStore {
     pub(crate) privilege_advice: PrivilegeAdvice,
     pub(crate) encoders: Option<application_core::wire::Encoders>,
     pub(crate) heartbeat: Arc<Heartbeat>,
+    planner_settings: &'static str,
 }
 
 impl PostgresStore {
@@ -87,7 +88,13 @@ impl PostgresStore {
             privilege_advice: PrivilegeAdvice::Text(crate::errors::ANY_ROLE),
             encoders: None,
             heartbeat: Arc::default(),
+            planner_settings: PLANS,
         }
+    }
+
+    /// The same store, for calling functions that have their own planner settings.
+    pub(crate) fn without_planner_settings(&self) -> Self {
+        Self { planner_settings: "", ..self.clone() }
     }
 
     /// Replaces the list of all roles that follows a "permission denied" error with advice for one
@@ -221,7 +228,7 @@ impl PostgresStore {
     /// Runs `statements` as a transaction of one round trip. They must be safe to repeat, and
     /// return rows only if they find work. The rows are in text format.
     pub(crate) async fn poll(&self, statements: &str) -> Result<Vec<PgRow>, StoreError> {
-        self.poll_with(&settings(self.deadline), statements).await
+        self.poll_with(&self.settings(self.deadline), statements).await
     }
 
     /// Like [`Self::poll`], without the planner settings, for a read by key.
@@ -258,7 +265,13 @@ impl PostgresStore {
         deadline: Duration,
         first: &str,
     ) -> Result<(Tx, Vec<PgRow>), Fault> {
-        self.pool.begin_with(deadline, &settings(deadline), first).await
+        self.pool.begin_with(deadline, &self.settings(deadline), first).await
+    }
+
+    fn settings(&self, deadline: Duration) -> String {
+        let (limits, planner) = (limits(deadline), self.planner_settings);
+        let idle = server_timeout_millis(deadline);
+        format!("{limits}; SET LOCAL idle_in_transaction_session_timeout = {idle}; {planner}")
     }
 }
 
@@ -430,12 +443,6 @@ fn server_timeout_millis(deadline: Duration) -> u128 {
 fn limits(deadline: Duration) -> String {
     let limit = server_timeout_millis(deadline);
     format!("SET LOCAL statement_timeout = {limit}; SET LOCAL lock_timeout = {limit}")
-}
-
-fn settings(deadline: Duration) -> String {
-    let limits = limits(deadline);
-    let idle = server_timeout_millis(deadline);
-    format!("{limits}; SET LOCAL idle_in_transaction_session_timeout = {idle}; {PLANS}")
 }
 
 pub(crate) fn late() -> sqlx::Error {

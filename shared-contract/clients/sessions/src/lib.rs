@@ -52,8 +52,10 @@ pub mod client;
 mod command;
 mod error;
 mod service;
+mod slots;
 mod step;
 pub mod types;
+mod worker;
 
 pub use actor::{Access, Actor};
 pub use application_core::inbox::ports::Later;

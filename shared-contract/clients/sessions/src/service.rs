@@ -5,43 +5,32 @@
 //! sessions.
 
 use crate::calls::RunningCalls;
-use crate::{Actor, Authenticator, ConfigurationError, Server, StoreError, Transaction};
+use crate::slots::ActiveSlots;
+use crate::worker::Worker;
+use crate::{Actor, Authenticator, ConfigurationError, Server, StoreError};
 use application_core::clock::Timer;
 use application_core::sessions;
-use application_core::sessions::ports::ClaimedCommand;
-use application_core::sessions::{Executed, Executor, Host, Refusal};
-use application_core::stop::{Stopped, with_stop};
-use domain_core::identity::ClaimToken;
-use futures_util::future::join_all;
+use application_core::sessions::{Executor, Host, Refusal};
+use application_core::stop::with_stop;
+use inbound_operator_http::SessionLimits;
 use outbound_persistence_postgres::{PostgresSessions, PostgresStore};
 use sqlx::PgPool;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 /// The database connections for requests, update streams and lease renewals.
 const CONNECTIONS: u32 = 8;
-/// How often to poll for commands that another process admitted, or whose backoff has ended.
-const POLL: Duration = Duration::from_millis(250);
-/// How often to poll while the database is unavailable.
-const POLL_AFTER_ERROR: Duration = Duration::from_secs(2);
-/// How long a shutdown waits for a cancelled handler to reach an `await`.
-const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A service's sessions. Clones share their connections.
 #[derive(Clone)]
 pub struct Service {
     host: Host,
-    store: Arc<PostgresSessions>,
-    executor: Arc<Executor<Transaction>>,
-    calls: RunningCalls,
-    concurrency: usize,
-    drain_timeout: Duration,
-    requests_per_second: u32,
+    worker: Worker,
+    limits: SessionLimits,
 }
 
 /// Configures a [`Service`].
@@ -51,7 +40,7 @@ pub struct Builder {
     concurrency: u32,
     timeout: Duration,
     drain_timeout: Duration,
-    requests_per_second: u32,
+    limits: SessionLimits,
 }
 
 impl Builder {
@@ -63,7 +52,7 @@ impl Builder {
             concurrency: 8,
             timeout: Duration::from_secs(30),
             drain_timeout: Duration::from_secs(10),
-            requests_per_second: inbound_operator_http::REQUESTS_PER_SECOND,
+            limits: SessionLimits::default(),
         }
     }
 
@@ -100,7 +89,21 @@ impl Builder {
     /// by default. A principal may send a burst of four times as many.
     #[must_use]
     pub fn requests_per_second(mut self, requests: u32) -> Self {
-        self.requests_per_second = requests;
+        self.limits.requests_per_second = requests;
+        self
+    }
+
+    /// Sets how many WebSockets and event streams may be open at once; 64 by default.
+    #[must_use]
+    pub fn followers(mut self, followers: u32) -> Self {
+        self.limits.followers = followers;
+        self
+    }
+
+    /// Sets how many of the [followers](Self::followers) one principal may have; all by default.
+    #[must_use]
+    pub fn followers_per_principal(mut self, followers: u32) -> Self {
+        self.limits.followers_per_principal = Some(followers);
         self
     }
 
@@ -116,8 +119,11 @@ impl Builder {
         if self.concurrency == 0 {
             findings.push("the concurrency must be at least 1".to_owned());
         }
-        if self.requests_per_second == 0 {
+        if self.limits.requests_per_second == 0 {
             findings.push("the requests per second must be at least 1".to_owned());
+        }
+        if self.limits.followers == 0 || self.limits.followers_per_principal == Some(0) {
+            findings.push("each limit of followers must be at least 1".to_owned());
         }
         if self.timeout.is_zero() || self.timeout > Duration::from_hours(24) {
             findings.push("the timeout must be above zero and at most 24 hours".to_owned());
@@ -140,8 +146,11 @@ impl Builder {
             return Err(ConfigurationError(findings));
         }
 
-        let store = PostgresSessions::new(&self.database, self.concurrency);
-        let store = Arc::new(store.with_handler_timeout(self.timeout));
+        let slots = Arc::new(ActiveSlots::default());
+        let store = PostgresSessions::new(&self.database, self.concurrency)
+            .with_handler_timeout(self.timeout)
+            .with_local_worker(slots.clone());
+        let store = Arc::new(store);
         let executor = Executor {
             queue: store.clone(),
             handlers,
@@ -151,12 +160,15 @@ impl Builder {
 
         Ok(Service {
             host: Host::new(Arc::new(self.database), []).with_actors(store.clone(), actors),
-            store,
-            executor: Arc::new(executor),
-            calls,
-            concurrency: self.concurrency as usize,
-            drain_timeout: self.drain_timeout,
-            requests_per_second: self.requests_per_second,
+            worker: Worker {
+                store,
+                executor: Arc::new(executor),
+                calls,
+                slots,
+                concurrency: self.concurrency as usize,
+                drain_timeout: self.drain_timeout,
+            },
+            limits: self.limits,
         })
     }
 }
@@ -190,8 +202,7 @@ impl Service {
 
     /// The routes under [`PATH`](crate::PATH), to merge into your own server.
     pub fn router(&self, authenticator: Authenticator) -> axum::Router {
-        let host = self.host.clone();
-        inbound_operator_http::sessions_with_rate(host, authenticator, self.requests_per_second)
+        inbound_operator_http::sessions_with_limits(self.host.clone(), authenticator, self.limits)
     }
 
     /// Serves the routes over plain HTTP until the server is dropped.
@@ -203,122 +214,14 @@ impl Service {
         address: SocketAddr,
         authenticator: Authenticator,
     ) -> io::Result<Server> {
-        Server::start(address, self.router(authenticator)).await
+        Server::start_for_sessions(address, self.router(authenticator), self.limits).await
     }
 
     /// Runs admitted commands until `shutdown`, and then gives running ones the drain timeout to
     /// finish. The rest are recovered as after a crash, except that an external handler which
     /// blocks its thread ends as `uncertain`. Database outages are logged and waited out.
     pub async fn run(&self, shutdown: impl Future<Output = ()>) {
-        with_stop(shutdown, |stopped| self.run_and_drain(stopped)).await;
-    }
-
-    async fn run_and_drain(&self, mut shutdown: Stopped) {
-        let mut running = JoinSet::new();
-        let mut claims: Vec<Weak<ClaimedCommand>> = Vec::new();
-        while !shutdown.is_requested() {
-            while running.try_join_next().is_some() {}
-            claims.retain(|claim| claim.strong_count() > 0);
-
-            let (claimed, pause) = self.claim(self.concurrency - running.len()).await;
-            for claim in claimed.into_iter().map(Arc::new) {
-                let executor = Arc::clone(&self.executor);
-                claims.push(Arc::downgrade(&claim));
-                running.spawn(async move { log(&claim, executor.execute(&claim).await) });
-            }
-
-            // A slot that stayed free means that no command is ready.
-            let is_full = running.len() == self.concurrency;
-            tokio::select! {
-                () = &mut shutdown => break,
-                _ = running.join_next(), if is_full => {}
-                () = self.store.submitted(), if !is_full => {}
-                () = TokioTimer.sleep(pause) => {}
-            }
-        }
-
-        let drained = async { while running.join_next().await.is_some() {} };
-        if timeout(self.drain_timeout, drained).await.is_err() {
-            let commands = running.len();
-            tracing::warn!(
-                commands,
-                "shutdown timed out; running commands will be recovered when their leases expire"
-            );
-            let claims = Vec::from_iter(claims.iter().filter_map(Weak::upgrade));
-            running.shutdown().await;
-            join_all(claims.iter().map(|claim| self.abandon_if_running(claim))).await;
-        }
-    }
-
-    /// Claims commands for the free slots, and returns them with the time until the next poll.
-    async fn claim(&self, free_slots: usize) -> (Vec<ClaimedCommand>, Duration) {
-        if free_slots == 0 {
-            return (Vec::new(), POLL);
-        }
-
-        let worker = ClaimToken::from_random(*uuid::Uuid::new_v4().as_bytes());
-        match self.executor.claim_many(worker, free_slots).await {
-            Ok(claimed) => (claimed, POLL),
-            Err(error) => {
-                tracing::warn!(?error, "cannot claim session commands; retrying in 2 s");
-                (Vec::new(), POLL_AFTER_ERROR)
-            }
-        }
-    }
-
-    async fn abandon_if_running(&self, claim: &ClaimedCommand) {
-        let ended = self.calls.clone().ended(claim.command.id.clone());
-        if timeout(CANCEL_TIMEOUT, ended).await.is_err() {
-            log(claim, self.executor.abandon(claim).await);
-        }
-    }
-}
-
-fn log(claim: &ClaimedCommand, executed: Result<Executed, StoreError>) {
-    let session = claim.command.session.as_str();
-    let command = claim.command.id.as_str();
-    let name = claim.command.name.as_str();
-    let attempt = claim.attempt;
-
-    match executed {
-        Ok(Executed::Settled) => tracing::debug!(session, command, name, "command settled"),
-        Ok(Executed::Retried(reason)) => {
-            tracing::warn!(
-                session,
-                command,
-                name,
-                attempt,
-                reason,
-                "command attempt did not finish; it will be retried or reconciled"
-            );
-        }
-        Ok(Executed::Abandoned(outcome, reason)) => {
-            tracing::error!(
-                session,
-                command,
-                name,
-                outcome = outcome.as_str(),
-                reason,
-                "gave up on a command"
-            );
-        }
-        Ok(Executed::Superseded) => {
-            tracing::warn!(
-                session,
-                command,
-                name,
-                "another worker took over the command; this attempt was rolled back"
-            );
-        }
-        Err(error) => {
-            tracing::error!(
-                session,
-                command,
-                name,
-                ?error,
-                "cannot save a command's result; it will be recovered when its lease expires"
-            );
-        }
+        with_stop(shutdown, |stopped| self.worker.run(stopped)).await;
     }
 }
 

@@ -1,16 +1,19 @@
-//! Streams session updates over Server-Sent Events and WebSocket. A follower reads after each
-//! commit of this process, and polls for those of others.
+//! Streams session updates over Server-Sent Events and WebSocket. A follower is handed the
+//! commits of this process, and polls for those of others.
 //!
 //! Invariant: a client receives every update after its starting point, in order, until the
 //! connection ends. Updates are read only when the client can accept them, so a slow client builds
-//! up no buffer. Every read is authorized again. Connections have a limited lifetime, which bounds
+//! up no buffer. Every read or commit is authorized again. Connections have a limited lifetime, which bounds
 //! access after a token has expired.
 
+use super::Endpoint;
+use super::limits::Place;
 use super::message::{self, Operation};
-use super::{Endpoint, FOLLOWERS};
+use super::polls::{POLL_INTERVAL, Polls, wait_until};
 use crate::api::{ApiError, Code};
 use application_core::operator::Principal;
 use application_core::sessions::Refusal;
+use application_core::sessions::ports::{SessionCommit, SessionCommits};
 use axum::Extension;
 use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
 use axum::extract::{Path, State};
@@ -22,15 +25,10 @@ use futures_util::stream::{self, BoxStream, SelectAll, StreamExt as _};
 use serde_json::Value;
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout};
 
-/// The polling interval of an idle session.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A WebSocket's first poll of a session after activity there.
-/// The interval doubles up to [`POLL_INTERVAL`].
-const FIRST_POLL: Duration = Duration::from_millis(25);
 /// Sessions that one WebSocket can follow. Each costs a poll.
 const SESSIONS: usize = 256;
 /// A connection's lifetime. The client must then reconnect with a valid token.
@@ -61,9 +59,9 @@ pub(super) async fn follow(
         }
     };
 
-    let place = endpoint.place()?;
-    let commits = endpoint.host.commits(&session);
-    let events = endpoint.events(&who, &session, after, BATCH_UPDATES).await?;
+    let place = endpoint.followers.take_place(&who.name, endpoint.limits)?;
+    let commits = endpoint.host.follow(&session);
+    let events = endpoint.events(&who, &session, after, BATCH_UPDATES, None).await?;
     let follower = Follower {
         endpoint,
         who,
@@ -95,10 +93,10 @@ struct Follower {
     read: VecDeque<(i64, Value)>,
     /// Whether the last read reached the session's end.
     is_current: bool,
-    commits: BoxStream<'static, ()>,
+    commits: SessionCommits,
     timer: Interval,
     end: Instant,
-    _place: OwnedSemaphorePermit,
+    _place: Place,
 }
 
 impl Follower {
@@ -114,14 +112,17 @@ impl Follower {
                 return None;
             }
 
+            let mut commit = None;
             if self.is_current {
                 tokio::select! {
-                    _ = self.commits.next() => {}
+                    Some(next) = self.commits.next() => commit = next,
                     _ = self.timer.tick() => {}
                 }
             }
 
-            let read = self.endpoint.events(&self.who, &self.session, self.after, BATCH_UPDATES);
+            let commit = commit.as_deref().filter(|commit| commit.follows(self.after));
+            let read =
+                self.endpoint.events(&self.who, &self.session, self.after, BATCH_UPDATES, commit);
             let read = read.await.inspect_err(super::log);
             self.read = read.ok()?.into();
             self.is_current = self.read.len() < BATCH_UPDATES as usize;
@@ -136,7 +137,7 @@ pub(super) async fn talk(
     Extension(who): Extension<Principal>,
     upgrade: WebSocketUpgrade,
 ) -> Result<Response, ApiError> {
-    let place = endpoint.place()?;
+    let place = endpoint.followers.take_place(&who.name, endpoint.limits)?;
     let talk = Talk { endpoint, who, followed: BTreeMap::new(), commits: SelectAll::new() };
     let upgrade = upgrade.max_message_size(super::MESSAGE_BYTES);
     Ok(upgrade.on_upgrade(async move |socket| {
@@ -150,7 +151,7 @@ struct Talk {
     endpoint: Endpoint,
     who: Principal,
     followed: BTreeMap<SessionId, Attachment>,
-    commits: SelectAll<BoxStream<'static, SessionId>>,
+    commits: SelectAll<BoxStream<'static, (SessionId, Option<Arc<SessionCommit>>)>>,
 }
 
 /// A session that a WebSocket follows.
@@ -158,16 +159,7 @@ struct Talk {
 struct Attachment {
     /// The last update that was sent.
     sent: i64,
-    due: Instant,
-    pause: Duration,
-}
-
-impl Attachment {
-    /// A command's outcome usually follows soon after it was accepted.
-    fn poll_soon(&mut self) {
-        self.pause = FIRST_POLL;
-        self.due = self.due.min(Instant::now() + FIRST_POLL);
-    }
+    polls: Polls,
 }
 
 impl Talk {
@@ -177,27 +169,22 @@ impl Talk {
 
         let mut taken = 0;
         let why = loop {
-            let due = self.followed.values().map(|session| session.due).min();
+            let due = self.followed.values().map(|session| session.polls.due).min();
             let messages = tokio::select! {
                 () = sleep_until(end) => break (close_code::AWAY, "the connection reached its 10-minute limit; reconnect"),
                 _ = second.tick() => {
                     taken = 0;
                     continue;
                 }
-                Some(session) = self.commits.next() => {
-                    if let Some(attachment) = self.followed.get_mut(&session) {
-                        attachment.due = attachment.due.min(Instant::now());
-                    }
-                    continue;
-                }
+                Some((session, commit)) = self.commits.next() => match self.hand_over(&session, commit).await {
+                    Ok(news) => news,
+                    Err(refusal) => break unreadable(&refusal),
+                },
                 () = wait_until(due.unwrap_or(end)) => match self.news().await {
                     Ok(news) => news,
-                    Err(refusal) => {
-                        super::log(&refusal);
-                        break (close_code::AWAY, "cannot read session updates; reconnect");
-                    }
+                    Err(refusal) => break unreadable(&refusal),
                 },
-                message = socket.recv(), if taken < self.endpoint.messages_per_second => match message {
+                message = socket.recv(), if taken < self.endpoint.limits.requests_per_second => match message {
                     Some(Ok(Message::Text(text))) => {
                         taken += 1;
                         match self.answer(text.as_bytes()).await {
@@ -240,22 +227,16 @@ impl Talk {
             });
         }
 
-        let reply = self.endpoint.answer(&self.who, received).await;
+        let reply = self.endpoint.answer(&self.who, received, None).await;
 
         // Reopening a session keeps the client's position.
         if let Some((session, head)) = reply.opened
             && !self.followed.contains_key(&session)
         {
             let id = session.clone();
-            self.commits.push(self.endpoint.host.commits(&id).map(move |()| id.clone()).boxed());
-            self.followed.insert(
-                session,
-                Attachment {
-                    sent: head,
-                    due: Instant::now() + POLL_INTERVAL,
-                    pause: POLL_INTERVAL,
-                },
-            );
+            let commits = self.endpoint.host.follow(&id).map(move |commit| (id.clone(), commit));
+            self.commits.push(commits.boxed());
+            self.followed.insert(session, Attachment { sent: head, polls: Polls::idle() });
         }
 
         let data = &reply.message["data"];
@@ -264,51 +245,70 @@ impl Talk {
                 data["session_id"].as_str().and_then(|id| id.parse::<SessionId>().ok())
             && let Some(attachment) = self.followed.get_mut(&session)
         {
-            attachment.poll_soon();
+            attachment.polls.expect_activity();
         }
         Some(reply.message)
     }
 
+    /// The updates of a local commit. After a gap there are none, and the session is polled instead.
+    async fn hand_over(
+        &mut self,
+        session: &SessionId,
+        commit: Option<Arc<SessionCommit>>,
+    ) -> Result<Vec<Value>, Refusal> {
+        let Some(attachment) = self.followed.get_mut(session) else {
+            return Ok(Vec::new());
+        };
+
+        match commit.as_deref() {
+            Some(commit) if commit.follows(attachment.sent) => {
+                let (who, sent) = (&self.who, attachment.sent);
+                let events = self.endpoint.events(who, session, sent, BATCH_UPDATES, Some(commit));
+                let events = events.await?;
+                attachment.polls.after_commit(commit.waits_for);
+                return Ok(attachment.take(events));
+            }
+            Some(commit) if !commit.extends(attachment.sent) => {}
+            _ => attachment.polls.read_now(),
+        }
+        Ok(Vec::new())
+    }
+
     /// Polls the session that is due first.
     async fn news(&mut self) -> Result<Vec<Value>, Refusal> {
-        let first = self.followed.iter_mut().min_by_key(|(_, session)| session.due);
+        let first = self.followed.iter_mut().min_by_key(|(_, session)| session.polls.due);
         let Some((session, attachment)) = first else {
             return Ok(Vec::new());
         };
 
         let events =
-            self.endpoint.events(&self.who, session, attachment.sent, BATCH_UPDATES).await?;
+            self.endpoint.events(&self.who, session, attachment.sent, BATCH_UPDATES, None).await?;
+        if !events.is_empty() {
+            attachment.polls.expect_activity();
+        }
+
+        attachment.polls.after_read();
+        if events.len() == BATCH_UPDATES as usize {
+            attachment.polls.read_now();
+        }
+        Ok(attachment.take(events))
+    }
+}
+
+impl Attachment {
+    /// Counts the events as sent.
+    fn take(&mut self, events: Vec<(i64, Value)>) -> Vec<Value> {
         if let Some((last, _)) = events.last() {
-            attachment.sent = *last;
-            attachment.pause = FIRST_POLL;
+            self.sent = *last;
         }
-
-        attachment.due = Instant::now();
-        if events.len() < BATCH_UPDATES as usize {
-            attachment.due += attachment.pause;
-            attachment.pause = POLL_INTERVAL.min(attachment.pause * 2);
-        }
-        Ok(events.into_iter().map(|(_, event)| event).collect())
+        events.into_iter().map(|(_, event)| event).collect()
     }
 }
 
-impl Endpoint {
-    fn place(&self) -> Result<OwnedSemaphorePermit, ApiError> {
-        let place = self.places.clone().try_acquire_owned();
-        place.map_err(|_| {
-            let detail = format!(
-                "The limit of {FOLLOWERS} session streams was exceeded. Retry after a second."
-            );
-            ApiError::detailed(Code::TOO_MANY, detail)
-        })
-    }
-}
-
-/// Unlike `sleep_until`, it does not round a time that has just passed up to the next millisecond.
-async fn wait_until(time: Instant) {
-    if time > Instant::now() {
-        sleep_until(time).await;
-    }
+/// The close frame's code and reason after a failed or denied read.
+fn unreadable(refusal: &Refusal) -> (u16, &'static str) {
+    super::log(refusal);
+    (close_code::AWAY, "cannot read session updates; reconnect")
 }
 
 fn poll_timer() -> Interval {

@@ -31,7 +31,7 @@ pub(super) struct Received {
 }
 
 /// The requested operation, named as in the DASP draft.
-#[derive(Debug, PartialEq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(tag = "type", content = "data")]
 pub(super) enum Operation {
     #[serde(rename = "dasp.v1.session.open")]
@@ -58,7 +58,7 @@ impl Operation {
     }
 }
 
-#[derive(Debug, PartialEq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Deserialize)]
 pub(super) struct ProfileName {
     pub(super) id: String,
     pub(super) version: String,

@@ -5,20 +5,27 @@
 //! Invariant: all transports make the same calls on one host, so they behave alike. Requests are
 //! authenticated before they reach this module.
 
+mod limits;
 mod live;
 mod message;
+mod polls;
 mod reply;
+mod wait;
 mod worker;
 
+pub use limits::SessionLimits;
 pub(crate) use message::MESSAGE_BYTES;
 pub use worker::work;
 
 use crate::api::{ApiError, Code};
+use crate::listener::MAX_REQUESTS;
 use application_core::operator::Principal;
-use application_core::sessions::{Host, Refusal, Request, payload};
+use application_core::sessions::ports::SessionCommit;
+use application_core::sessions::{Admitted, Host, Refusal, Request, payload};
 use application_core::store::StoreError;
 use axum::body::Bytes;
 use axum::extract::State;
+use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -26,6 +33,7 @@ use axum::{Extension, Router};
 use domain_core::command::Command;
 use domain_core::identity::{ActorId, CommandId, CommandName, IdentityError, SessionId};
 use domain_core::severity::code;
+use limits::FollowerCounts;
 use message::{Operation, Received};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -35,17 +43,16 @@ use tokio::sync::Semaphore;
 pub const SESSIONS: &str = "/internal/operations/messaging/sessions";
 /// The JSON Schema of every reply and update.
 pub const REPLY_SCHEMA: &str = include_str!("reply.schema.json");
-/// The limit for concurrent streaming clients. Each polls the store about once a second.
-const FOLLOWERS: usize = 64;
 /// The size limit of a page of updates. The first update is included whatever its size.
 const PAGE_BYTES: usize = message::MESSAGE_BYTES - 64 * 1024;
 
 /// The session routes. Requests must already be authenticated.
-pub(crate) fn sessions(host: Host, messages_per_second: u32) -> Router {
+pub(crate) fn sessions(host: Host, limits: SessionLimits) -> Router {
     let endpoint = Endpoint {
         host,
-        messages_per_second,
-        places: Arc::new(Semaphore::new(FOLLOWERS)),
+        limits,
+        followers: FollowerCounts::default(),
+        waiters: Arc::new(Semaphore::new(MAX_REQUESTS / 2)),
         last_source: Arc::new(Mutex::new(Host::UNIDENTIFIED.to_owned())),
     };
     Router::new()
@@ -57,10 +64,10 @@ pub(crate) fn sessions(host: Host, messages_per_second: u32) -> Router {
 #[derive(Clone)]
 struct Endpoint {
     host: Host,
-    /// The rate limit of each WebSocket.
-    messages_per_second: u32,
-    /// One permit for each streaming client, up to `FOLLOWERS`.
-    places: Arc<Semaphore>,
+    limits: SessionLimits,
+    followers: FollowerCounts,
+    /// One permit for each request that may wait.
+    waiters: Arc<Semaphore>,
     /// The last CloudEvents `source`, which identifies the database.
     /// Replies use it while the database is unavailable.
     last_source: Arc<Mutex<String>>,
@@ -72,27 +79,50 @@ struct Reply {
     opened: Option<(SessionId, i64)>,
 }
 
+impl IntoResponse for Reply {
+    fn into_response(self) -> Response {
+        let kind = [(CONTENT_TYPE, "application/cloudevents+json")];
+        (kind, self.message.to_string()).into_response()
+    }
+}
+
 async fn take(
     State(endpoint): State<Endpoint>,
     Extension(who): Extension<Principal>,
+    headers: HeaderMap,
     message: Bytes,
 ) -> Result<Response, ApiError> {
-    let reply = endpoint.answer(&who, message::read(&message)?).await;
-    let kind = [(CONTENT_TYPE, "application/cloudevents+json")];
-    Ok((kind, reply.message.to_string()).into_response())
+    Ok(wait::answer(&endpoint, &who, &headers, message::read(&message)?).await)
 }
 
 impl Endpoint {
-    async fn answer(&self, who: &Principal, received: Received) -> Reply {
-        let Received { id, expected_source, operation } = received;
+    /// Answers from `commit`, if there is one, in place of a read.
+    async fn answer(
+        &self,
+        who: &Principal,
+        received: Received,
+        commit: Option<&SessionCommit>,
+    ) -> Reply {
+        let Received { id, expected_source, mut operation } = received;
         let mut request = Request::new(&self.host, who);
         if let Some(expected) = &expected_source {
             request.expect_source(expected);
         }
 
+        match admit_unread(&request, &operation).await {
+            Ok(None) => {}
+            Ok(Some((source, receipt))) => {
+                let message = reply::message(&source, "receipt", &id, &receipt);
+                return Reply { message, opened: None };
+            }
+            Err(unavailable) => operation = Err(unavailable),
+        }
+
         let session = operation.as_ref().ok().and_then(|asked| asked.session_id().parse().ok());
         let source = async {
-            if let Some(session) = &session {
+            if let Some(commit) = commit {
+                request.use_commit(commit);
+            } else if let Some(session) = &session {
                 request.prefetch(session, 0, 0).await?;
             }
             self.source(&request).await
@@ -130,16 +160,22 @@ impl Endpoint {
         Ok(source)
     }
 
-    /// The next updates of a followed session, with their sequences.
+    /// The next updates of a followed session, with their sequences. They are those of `commit`,
+    /// if there is one.
     async fn events(
         &self,
         who: &Principal,
         session: &SessionId,
         after: i64,
         limit: u32,
+        commit: Option<&SessionCommit>,
     ) -> Result<Vec<(i64, Value)>, Refusal> {
         let mut request = Request::new(&self.host, who);
-        request.prefetch(session, after, limit).await?;
+        match commit {
+            Some(commit) => request.use_commit(commit),
+            None => request.prefetch(session, after, limit).await?,
+        }
+
         let (updates, _) = request.updates(session, after, limit).await?;
         if updates.is_empty() {
             return Ok(Vec::new());
@@ -174,33 +210,13 @@ impl Endpoint {
                 *opened = Some((session, head));
                 Ok(("session.opened", data))
             }
-            Operation::Command { session_id, command_id, name, mut input } => {
-                input.sort_all_objects();
-                let command = Command {
-                    id: known(CommandId::parse(command_id))?,
-                    session: known(SessionId::parse(session_id))?,
-                    name: known(CommandName::parse(name))?,
-                    input: input.to_string(),
-                };
-
-                let (disposition, sequence, error) = match request.admit(&command).await {
-                    Ok(one) if one.again => ("duplicate", Some(one.sequence), None),
-                    Ok(one) => ("accepted", Some(one.sequence), None),
+            Operation::Command { session_id, command_id, name, input } => {
+                let command = command(&session_id, &command_id, &name, input)?;
+                match request.admit(&command).await {
                     // The command was neither admitted nor rejected.
-                    Err(refusal @ (Refusal::NotFound | Refusal::Unavailable(_))) => {
-                        return Err(refusal);
-                    }
-                    Err(refusal) => ("rejected", None, Some(reply::error(&refusal))),
-                };
-
-                let data = json!({
-                    "session_id": command.session.as_str(),
-                    "command_id": command.id.as_str(),
-                    "disposition": disposition,
-                    "admission_sequence": sequence,
-                    "error": error,
-                });
-                Ok(("receipt", data))
+                    Err(refusal @ (Refusal::NotFound | Refusal::Unavailable(_))) => Err(refusal),
+                    admitted => Ok(("receipt", receipt(&command, &admitted))),
+                }
             }
             Operation::View { session_id } => {
                 let session = known(SessionId::parse(session_id))?;
@@ -244,8 +260,8 @@ impl Endpoint {
             Operation::Outcome { session_id, command_id } => {
                 let session = known(SessionId::parse(session_id))?;
                 let command = known(CommandId::parse(command_id))?;
-                let status = request.standing(&session, &command).await?;
-                let ended = status.outcome.as_ref();
+                let outcome = request.outcome(&session, &command).await?;
+                let ended = outcome.as_ref();
                 let data = json!({
                     "session_id": session.as_str(),
                     "command_id": command.as_str(),
@@ -257,6 +273,48 @@ impl Endpoint {
             }
         }
     }
+}
+
+/// The source and the receipt, if the operation is a command that needs no read before its admission.
+async fn admit_unread(
+    request: &Request<'_>,
+    operation: &Result<Operation, Refusal>,
+) -> Result<Option<(String, Value)>, Refusal> {
+    let Ok(Operation::Command { session_id, command_id, name, input }) = operation else {
+        return Ok(None);
+    };
+    let Ok(command) = command(session_id, command_id, name, input.clone()) else {
+        return Ok(None);
+    };
+
+    let admitted = request.admit_unread(&command).await?;
+    Ok(admitted.map(|(source, admitted)| (source, receipt(&command, &Ok(admitted)))))
+}
+
+fn command(session: &str, id: &str, name: &str, mut input: Value) -> Result<Command, Refusal> {
+    input.sort_all_objects();
+    Ok(Command {
+        id: known(CommandId::parse(id))?,
+        session: known(SessionId::parse(session))?,
+        name: known(CommandName::parse(name))?,
+        input: input.to_string(),
+    })
+}
+
+fn receipt(command: &Command, admitted: &Result<Admitted, Refusal>) -> Value {
+    let (disposition, sequence, error) = match admitted {
+        Ok(one) if one.again => ("duplicate", Some(one.sequence), None),
+        Ok(one) => ("accepted", Some(one.sequence), None),
+        Err(refusal) => ("rejected", None, Some(reply::error(refusal))),
+    };
+
+    json!({
+        "session_id": command.session.as_str(),
+        "command_id": command.id.as_str(),
+        "disposition": disposition,
+        "admission_sequence": sequence,
+        "error": error,
+    })
 }
 
 /// An id that passed the schema must still satisfy its type's grammar.

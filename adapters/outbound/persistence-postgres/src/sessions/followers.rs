@@ -1,35 +1,93 @@
-//! Wakes this process's followers of a session after a commit there.
+//! Hands a session's committed updates to its followers in this process.
 //!
-//! Invariant: a wake-up carries no data. A follower reads and is authorized as for a poll.
+//! Invariant: a follower that misses a commit, or cannot be given its contents, is told to read.
 
+use application_core::sessions::ports::{
+    SessionCommit, SessionCommits, SessionSnapshot, StoredSession, WaitsFor,
+};
+use domain_core::command::Update;
 use domain_core::identity::SessionId;
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream;
 use std::collections::BTreeMap;
-use std::future::pending;
-use std::sync::{Mutex, PoisonError};
-use tokio::sync::watch;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::broadcast::{Receiver, Sender};
 
-#[derive(Default)]
-pub(super) struct Followers(Mutex<BTreeMap<SessionId, watch::Sender<()>>>);
+/// The commits that are kept for a session's slowest follower, and the size limits of each.
+const BUFFERED_COMMITS: usize = 4;
+const COMMIT_UPDATES: usize = 16;
+const COMMIT_BYTES: usize = 8 * 1024;
+
+type Message = Option<Arc<SessionCommit>>;
+
+/// Clones share their followers.
+#[derive(Clone, Default)]
+pub(super) struct Followers(Arc<Mutex<BTreeMap<SessionId, Sender<Message>>>>);
+
+struct Follower {
+    all: Followers,
+    session: SessionId,
+    commits: Receiver<Message>,
+}
 
 impl Followers {
-    pub(super) fn subscribe(&self, session: &SessionId) -> BoxStream<'static, ()> {
-        let mut sessions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        sessions.retain(|_, followers| !followers.is_closed());
-        let commits = sessions.entry(session.clone()).or_default().subscribe();
+    pub(super) fn subscribe(&self, session: &SessionId) -> SessionCommits {
+        let mut sessions = self.sessions();
+        let channel = sessions.entry(session.clone());
+        let commits = channel.or_insert_with(|| Sender::new(BUFFERED_COMMITS)).subscribe();
 
-        Box::pin(stream::unfold(commits, |mut commits| async {
-            match commits.changed().await {
-                Ok(()) => Some(((), commits)),
-                Err(_) => pending().await,
-            }
+        let follower = Follower { all: self.clone(), session: session.clone(), commits };
+        Box::pin(stream::unfold(follower, async |mut follower| {
+            // The channel stays open while it has a follower, so an error means missed commits.
+            let commit = follower.commits.recv().await.unwrap_or_default();
+            Some((commit, follower))
         }))
     }
 
+    /// Makes the session's followers read.
     pub(super) fn wake(&self, session: &SessionId) {
-        let sessions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(followers) = sessions.get(session) {
-            followers.send_replace(());
+        self.send(session, None);
+    }
+
+    /// Passes on the `updates` that lead to the session's `head`.
+    pub(super) fn publish(
+        &self,
+        identity: String,
+        stored: StoredSession,
+        updates: Vec<Update>,
+        waits_for: WaitsFor,
+    ) {
+        let session = stored.session.id.clone();
+        let bytes: usize = updates.iter().map(|update| update.data.len()).sum();
+        if updates.len() > COMMIT_UPDATES || bytes > COMMIT_BYTES {
+            return self.wake(&session);
+        }
+
+        let mut snapshot = SessionSnapshot::default();
+        snapshot.identity = Some(identity);
+        snapshot.session = Some(stored);
+        snapshot.updates = updates;
+        self.send(&session, Some(Arc::new(SessionCommit { snapshot, waits_for })));
+    }
+
+    fn send(&self, session: &SessionId, message: Message) {
+        if let Some(channel) = self.sessions().get(session) {
+            drop(channel.send(message));
+        }
+    }
+
+    fn sessions(&self) -> MutexGuard<'_, BTreeMap<SessionId, Sender<Message>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        let mut sessions = self.all.sessions();
+
+        // The receiver is replaced under the lock, so that exactly one follower is the last.
+        self.commits = Sender::new(1).subscribe();
+        if sessions.get(&self.session).is_some_and(|channel| channel.receiver_count() == 0) {
+            sessions.remove(&self.session);
         }
     }
 }

@@ -6,22 +6,26 @@
 use crate::columns::{Columns, Rows};
 use crate::connection::Pool;
 use crate::errors::{Fault, Result};
+use crate::sessions::admission::Admission;
 use crate::sessions::commands::{admit, append, append_admission, identity, require_identity};
 use crate::sessions::followers::Followers;
 use crate::store::{Statement, Tx, late};
 use crate::{PostgresStore, literal};
 use application_core::operator::ports::Receipt;
 use application_core::operator::ports::rows::{self, Decoded, Row as _};
+use application_core::sessions::LEASE;
 use application_core::sessions::ports::{
     ClaimedCommand, CommandLease, CommandQueue, CommandRetry, CommandRoute, CommandSettled,
-    CommandSettlement, SerializationFailure, SessionSnapshot, SessionStore, StoredSession,
+    CommandSettlement, LocalWorker, NewAdmission, SerializationFailure, SessionCommits,
+    SessionSnapshot, SessionStore, StoredSession, WaitsFor,
 };
 use application_core::store::StoreError;
-use domain_core::command::{Command, Session, UpdateKind};
+use domain_core::command::{Command, Session, Update, UpdateKind};
 use domain_core::identity::{ClaimToken, CommandId, OperatorId, SessionId};
-use futures_util::stream::BoxStream;
+use futures_util::stream::{BoxStream, StreamExt as _};
 use serde_json::json;
 use sqlx::{Postgres, Transaction};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::timeout;
@@ -29,21 +33,21 @@ use tokio::time::timeout;
 const SESSION: &str = "SELECT session, actor, profile, capacity, creator, head, state \
                          FROM countersign.command_session WHERE session = $1";
 
-type HandlerTx = Transaction<'static, Postgres>;
+/// The columns of `read_session`, with an empty state in place of one that can have 60 KiB.
+const WITHOUT_STATE: &str = "id, session, actor, profile, capacity, creator, head, '' AS state, \
+                             sequence, command_id, kind, name, data, written_at";
 
-/// The reply to a settlement.
-struct Settled {
-    result: CommandSettled,
-    /// Whether the session has another command to run.
-    has_next: bool,
-}
+type HandlerTx = Transaction<'static, Postgres>;
 
 /// The store of a session host. Its database user needs the role `countersign_session`.
 pub struct PostgresSessions {
     store: PostgresStore,
+    /// The same store, for a transaction that only calls a function.
+    functions: PostgresStore,
     handlers: Pool,
-    claimable: Notify,
+    claimable: Arc<Notify>,
     followers: Followers,
+    worker: Option<Arc<dyn LocalWorker>>,
     /// The longest that the handler and the hook of one attempt can take together.
     longest_attempt: Duration,
     snapshot_isolation: OnceCell<bool>,
@@ -54,9 +58,11 @@ impl PostgresSessions {
     pub fn new(store: &PostgresStore, connections: u32) -> Self {
         Self {
             store: store.clone(),
+            functions: store.without_planner_settings(),
             handlers: store.pool.for_handlers(connections),
-            claimable: Notify::new(),
+            claimable: Arc::default(),
             followers: Followers::default(),
+            worker: None,
             longest_attempt: Duration::ZERO,
             snapshot_isolation: OnceCell::new(),
         }
@@ -71,11 +77,76 @@ impl PostgresSessions {
         self
     }
 
+    /// Lets an admission lease its command to this worker.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_local_worker(mut self, worker: Arc<dyn LocalWorker>) -> Self {
+        self.worker = Some(worker);
+        self
+    }
+
     /// Whether a lease covers a whole attempt instead of being renewed. A transaction that reads
     /// from one snapshot cannot settle a command whose row was updated after it began.
     async fn leases_whole_attempts(&self) -> Result<bool> {
         let find = || self.handlers.has_snapshot_isolation();
         self.snapshot_isolation.get_or_try_init(find).await.copied()
+    }
+
+    fn lease_length(&self, lease: Duration, covers_attempt: bool) -> Duration {
+        if covers_attempt { lease + self.longest_attempt } else { lease }
+    }
+
+    fn queued_commands_wait_for(&self) -> WaitsFor {
+        match &self.worker {
+            Some(worker) if worker.is_active() => WaitsFor::AnyWorker,
+            _ => WaitsFor::OtherProcess,
+        }
+    }
+
+    async fn read(
+        &self,
+        columns: &str,
+        id: &SessionId,
+        after: i64,
+        limit: u32,
+    ) -> Result<Option<SessionSnapshot>, StoreError> {
+        let id = literal::text(id.as_str());
+        let read =
+            format!("SELECT {columns} FROM countersign.read_session({id}, {after}, {limit})");
+        Ok(Some(snapshot(&self.store.look_up(&read).await?)?))
+    }
+
+    /// Tells the followers and the worker about a saved result of `finish_command`.
+    fn announce(
+        &self,
+        row: Columns<'_>,
+        claim: &ClaimedCommand,
+        settlement: &CommandSettlement,
+    ) -> Decoded<()> {
+        let mut waits_for = WaitsFor::Nothing;
+        if row.get("has_next")? {
+            waits_for = self.queued_commands_wait_for();
+            self.claimable.notify_one();
+        }
+
+        let (stored, written_at) = (stored_session(row)?, row.instant("written_at")?);
+        let first = stored.head + 1 - settlement.updates.len() as i64;
+        let updates = (first..).zip(&settlement.updates).map(|(sequence, report)| Update {
+            sequence,
+            command: claim.command.id.clone(),
+            kind: report.kind,
+            name: report.name.clone(),
+            data: report.data.clone(),
+            written_at,
+        });
+
+        match row.get("id")? {
+            Some(identity) => {
+                self.followers.publish(identity, stored, updates.collect(), waits_for)
+            }
+            None => self.followers.wake(&claim.command.session),
+        }
+        Ok(())
     }
 
     /// Returns when this process has admitted a command or let one move up, so that its worker need
@@ -92,11 +163,7 @@ impl PostgresSessions {
         fault.into()
     }
 
-    async fn commit(
-        &self,
-        mut tx: HandlerTx,
-        settle: Statement<'_>,
-    ) -> Result<Settled, StoreError> {
+    async fn commit(&self, mut tx: HandlerTx, settle: Statement<'_>) -> Result<Rows, StoreError> {
         let deadline = self.store.deadline;
         let failure = |error, classify: fn(sqlx::Error) -> Fault| {
             if Fault::is_again(&error) {
@@ -108,15 +175,15 @@ impl PostgresSessions {
 
         // This fails if the handler ignored a failed statement, where COMMIT would silently roll
         // back.
-        let row = timeout(deadline, settle.persistent(false).fetch_one(&mut *tx))
+        let rows = timeout(deadline, settle.persistent(false).fetch_all(&mut *tx))
             .await
             .unwrap_or_else(|_| Err(late()));
-        let settled = settled(Columns(&row.map_err(|error| failure(error, Fault::from))?))?;
-        if settled.result == CommandSettled::Saved {
+        let rows = Rows(rows.map_err(|error| failure(error, Fault::from))?);
+        if settled(rows.row()?)? == CommandSettled::Saved {
             let committed = timeout(deadline, tx.commit()).await.unwrap_or_else(|_| Err(late()));
             committed.map_err(|error| failure(error, Fault::of_commit))?;
         }
-        Ok(settled)
+        Ok(rows)
     }
 }
 
@@ -132,13 +199,49 @@ impl SessionStore for PostgresSessions {
         after: i64,
         limit: u32,
     ) -> Result<Option<SessionSnapshot>, StoreError> {
-        let id = literal::text(id.as_str());
-        let read = format!("SELECT * FROM countersign.read_session({id}, {after}, {limit})");
-        Ok(Some(snapshot(&self.store.look_up(&read).await?)?))
+        self.read("*", id, after, limit).await
+    }
+
+    async fn snapshot_without_state(
+        &self,
+        id: &SessionId,
+        after: i64,
+        limit: u32,
+    ) -> Result<Option<SessionSnapshot>, StoreError> {
+        self.read(WITHOUT_STATE, id, after, limit).await
     }
 
     fn commits(&self, id: &SessionId) -> BoxStream<'static, ()> {
+        self.follow(id).map(drop).boxed()
+    }
+
+    fn follow(&self, id: &SessionId) -> SessionCommits {
         self.followers.subscribe(id)
+    }
+
+    async fn admit_new(
+        &self,
+        identity: Option<&str>,
+        authorized: &StoredSession,
+        command: &Command,
+        submitter: &str,
+    ) -> Result<Option<NewAdmission>, StoreError> {
+        // The worker's first claim finds out how long a lease must be.
+        let covers_attempt = self.snapshot_isolation.get().copied();
+        let worker = self.worker.as_ref().filter(|_| covers_attempt.is_some());
+
+        let admission = Admission {
+            store: self.functions.clone(),
+            followers: self.followers.clone(),
+            claimable: Arc::clone(&self.claimable),
+            expected_identity: identity.map(str::to_owned),
+            authorized: authorized.clone(),
+            command: command.clone(),
+            submitter: submitter.to_owned(),
+            lease: self.lease_length(LEASE, covers_attempt == Some(true)),
+            if_queued: self.queued_commands_wait_for(),
+        };
+        admission.run(worker.and_then(|worker| worker.reserve())).await
     }
 
     async fn create(
@@ -266,22 +369,23 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
         lease: Duration,
         limit: usize,
     ) -> Result<Vec<ClaimedCommand>, StoreError> {
-        let key =
-            |route: &CommandRoute| format!("{} {} {}", route.actor, route.name, route.profile);
-        let routes: Vec<_> = routes.iter().map(key).collect();
+        let actors = Vec::from_iter(routes.iter().map(|route| route.actor.as_str()));
+        let names = Vec::from_iter(routes.iter().map(|route| route.name.as_str()));
+        let profiles = Vec::from_iter(routes.iter().map(|route| route.profile.as_str()));
+        let lease = self.lease_length(lease, self.leases_whole_attempts().await?);
 
-        let lease =
-            if self.leases_whole_attempts().await? { lease + self.longest_attempt } else { lease };
-        let claim = async |tx: Tx| {
-            let claim = sqlx::query(include_str!("sql/claim_command.sql"))
-                .bind(&routes)
+        // COMMIT has a message of its own. Otherwise a frozen server would run an abandoned poll
+        // later, and lease commands that no worker starts.
+        let claim = || {
+            sqlx::query("SELECT * FROM countersign.claim_commands($1, $2, $3, $4, $5, $6)")
+                .bind(&actors)
+                .bind(&names)
+                .bind(&profiles)
                 .bind(&worker.as_bytes()[..])
                 .bind(lease.as_secs_f64())
-                .bind(i64::try_from(limit).unwrap_or(i64::MAX));
-            let rows = tx.fetch_and_commit(claim).await?;
-            rows.each(|row| claimed(row, worker))
+                .bind(i64::try_from(limit).unwrap_or(i64::MAX))
         };
-        self.store.run(claim).await
+        Ok(self.functions.run_query(claim).await?.each(|row| claimed(row, worker))?)
     }
 
     async fn renew(
@@ -351,18 +455,16 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
         claim: &ClaimedCommand,
         settlement: &CommandSettlement,
     ) -> Result<CommandSettled, StoreError> {
-        let settled = match tx {
+        let rows = match tx {
             Some(tx) => self.commit(tx, settle(claim, settlement)).await?,
-            None => settled(self.store.run_query(|| settle(claim, settlement)).await?.row()?)?,
+            None => self.functions.run_query(|| settle(claim, settlement)).await?,
         };
 
-        if settled.result == CommandSettled::Saved {
-            self.followers.wake(&claim.command.session);
-            if settled.has_next {
-                self.claimable.notify_one();
-            }
+        let result = settled(rows.row()?)?;
+        if result == CommandSettled::Saved {
+            self.announce(rows.row()?, claim, settlement).map_err(Fault::from)?;
         }
-        Ok(settled.result)
+        Ok(result)
     }
 }
 
@@ -381,8 +483,8 @@ fn settle<'q>(claim: &'q ClaimedCommand, settlement: &'q CommandSettlement) -> S
         documents.push(update.data.as_str());
     }
 
-    let settle = "SELECT result, countersign.has_pending_command($3) AS has_next \
-                    FROM countersign.settle_command($3, $1, $2, $4, $5, $6, $7, $8) AS result";
+    let settle = "SELECT *, $3 AS session, '' AS state \
+                    FROM countersign.finish_command($3, $1, $2, $4, $5, $6, $7, $8)";
     leased(settle, claim)
         .bind(claim.command.session.as_str())
         .bind(settlement.cancellable)
@@ -392,15 +494,14 @@ fn settle<'q>(claim: &'q ClaimedCommand, settlement: &'q CommandSettlement) -> S
         .bind(settlement.state.as_deref())
 }
 
-fn settled(row: Columns<'_>) -> Result<Settled> {
-    let result = match row.get("result")? {
-        "SAVED" => CommandSettled::Saved,
-        "CANCEL_REQUESTED" => CommandSettled::CancelRequested,
-        "FULL" => CommandSettled::Full,
-        "LOST" => CommandSettled::Lost,
-        other => return Err(Fault::Refused(format!("settle_command returned {other}"))),
-    };
-    Ok(Settled { result, has_next: row.get("has_next")? })
+fn settled(row: Columns<'_>) -> Result<CommandSettled> {
+    match row.get("result")? {
+        "SAVED" => Ok(CommandSettled::Saved),
+        "CANCEL_REQUESTED" => Ok(CommandSettled::CancelRequested),
+        "FULL" => Ok(CommandSettled::Full),
+        "LOST" => Ok(CommandSettled::Lost),
+        other => Err(Fault::Refused(format!("finish_command returned {other}"))),
+    }
 }
 
 async fn append_outcome(

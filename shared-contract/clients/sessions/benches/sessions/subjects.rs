@@ -132,8 +132,8 @@ impl Caller {
                 while receive(socket).await["kind"] != "command.outcome" {}
             }
             Self::RustClient(session) => {
-                session.submit(&id, "place", json!({})).await.unwrap();
-                assert_eq!(session.outcome(&id).await.unwrap().status, Status::Completed);
+                let outcome = session.call(&id, "place", json!({})).await.unwrap();
+                assert_eq!(outcome.status, Status::Completed);
             }
             Self::TwoCommits(pool) => {
                 for insert in ["INSERT INTO external (command) VALUES ($1)", INSERT] {

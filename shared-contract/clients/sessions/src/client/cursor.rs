@@ -3,7 +3,7 @@
 //! history that a database restore changed.
 //!
 //! Invariant: a cursor is immutable, and the only way to the next one is a valid update with the
-//! next sequence number.
+//! next sequence number. Only a view's cursor starts later.
 
 use super::message::{decode, validate};
 use super::{Change, Violation};
@@ -65,6 +65,16 @@ pub struct Update {
     pub cursor: Cursor,
 }
 
+/// A session's state as of one update.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct View {
+    /// A JSON object, which the handlers set.
+    pub state: Value,
+    /// The position after the last update that the state includes.
+    pub cursor: Cursor,
+}
+
 /// How to continue after receiving an update.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -99,19 +109,8 @@ impl Cursor {
     /// # Errors
     /// The reason to stop. Do not skip the update.
     pub fn check(&self, profile: &Profile, event: &Value) -> Result<Verdict, Violation> {
-        validate(event)?;
+        let (sequence, hash) = self.identify(event)?;
         let data = &event["data"];
-        let has_other_subject = event.get("subject").is_some_and(|id| *id != data["session_id"]);
-        if event["type"] != "dasp.v1.update" || has_other_subject {
-            return Err(Violation::Malformed);
-        }
-
-        let source: String = decode(&event["source"])?;
-        let session: String = decode(&data["session_id"])?;
-        self.require_session(&source, &session)?;
-
-        let sequence: u64 = decode(&data["sequence"])?;
-        let hash = json_sha256(&json!([event["id"], event["time"], data]));
         if let Some(age) = self.sequence.checked_sub(sequence) {
             return match usize::try_from(age).ok().and_then(|age| self.hashes.get(age)) {
                 Some(applied) if *applied == hash => Ok(Verdict::Duplicate),
@@ -135,6 +134,33 @@ impl Cursor {
         cursor.hashes.push_front(hash);
         cursor.hashes.truncate(REMEMBERED);
         Ok(Verdict::Apply(Update { command_id: decode(&data["command_id"])?, change, cursor }))
+    }
+
+    /// The position after `event`, which must be the update with this sequence number.
+    pub(super) fn skip_to(self, sequence: u64, event: &Value) -> Result<Self, Violation> {
+        match self.identify(event)? {
+            (found, hash) if found == sequence => {
+                Ok(Self { sequence, hashes: [hash].into(), ..self })
+            }
+            _ => Err(Violation::Malformed),
+        }
+    }
+
+    /// The sequence number and the hash of a valid update of this session.
+    fn identify(&self, event: &Value) -> Result<(u64, String), Violation> {
+        validate(event)?;
+        let data = &event["data"];
+        let has_other_subject = event.get("subject").is_some_and(|id| *id != data["session_id"]);
+        if event["type"] != "dasp.v1.update" || has_other_subject {
+            return Err(Violation::Malformed);
+        }
+
+        let source: String = decode(&event["source"])?;
+        let session: String = decode(&data["session_id"])?;
+        self.require_session(&source, &session)?;
+
+        let hash = json_sha256(&json!([event["id"], event["time"], data]));
+        Ok((decode(&data["sequence"])?, hash))
     }
 
     pub(super) fn require_session(&self, source: &str, session: &str) -> Result<(), Violation> {

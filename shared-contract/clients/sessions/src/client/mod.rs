@@ -1,4 +1,4 @@
-//! A client that submits commands and follows a session by polling.
+//! A client that submits commands and follows a session over HTTP.
 //!
 //! ```no_run
 //! # use countersign_sessions::client::{Client, ClientError, Cursor, Profile, Update};
@@ -28,7 +28,7 @@ mod message;
 mod session;
 mod transport;
 
-pub use cursor::{Cursor, Profile, Update, Verdict};
+pub use cursor::{Cursor, Profile, Update, Verdict, View};
 pub use error::{ClientError, Violation};
 pub use message::{Change, HostError, Outcome, Receipt, Status};
 pub use session::Session;

@@ -4,8 +4,10 @@
 //! is also reopened after any failure but a rate limit, before a command is retried.
 
 use super::message::decode;
-use super::transport::RequestError;
-use super::{Client, ClientError, Cursor, Outcome, Profile, Receipt, Update, Verdict, Violation};
+use super::transport::{Answer, Exchange, RequestError};
+use super::{
+    Client, ClientError, Cursor, Outcome, Profile, Receipt, Update, Verdict, View, Violation,
+};
 use crate::service::TokioTimer;
 use application_core::clock::Timer as _;
 use serde::Deserialize;
@@ -15,7 +17,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The first pause between reads of an outcome. It grows to [`POLL_INTERVAL`].
+/// The first pause between reads of an outcome, if the host does not wait. It grows to [`POLL_INTERVAL`].
 const FIRST_OUTCOME_POLL: Duration = Duration::from_millis(4);
 /// The pause between reads of updates doubles from [`POLL_INTERVAL`] up to this.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -43,6 +45,9 @@ struct Page {
     events: VecDeque<Value>,
     /// The sequence number of the session's last update.
     head: u64,
+    /// Whether the host would wait for an update if there were none.
+    #[serde(skip)]
+    can_wait: bool,
 }
 
 impl Client {
@@ -77,11 +82,47 @@ impl Session {
         input: Value,
     ) -> Result<Receipt, ClientError> {
         let command = json!({ "command_id": id, "name": name, "input": input });
-        let receipt = self.request("command", "receipt", command).await?;
+        let receipt = self.request(Exchange::SUBMIT, command).await?.data;
         Ok(Receipt {
             sequence: decode(&receipt["admission_sequence"])?,
             is_duplicate: receipt["disposition"] == "duplicate",
         })
+    }
+
+    /// Like [`submit`](Self::submit) followed by [`outcome`](Self::outcome), but usually with one
+    /// request.
+    ///
+    /// # Errors
+    /// Those of both.
+    pub async fn call(
+        &mut self,
+        id: &str,
+        name: &str,
+        input: Value,
+    ) -> Result<Outcome, ClientError> {
+        let command = json!({ "command_id": id, "name": name, "input": input });
+        let reply = self.request(Exchange::CALL, command).await?.outcome.unwrap_or_default();
+        match decode(&reply["outcome"])? {
+            Some(outcome) => Ok(outcome),
+            None => self.outcome(id).await,
+        }
+    }
+
+    /// Reads the session's state, with the cursor from which [`next`](Self::next) follows it.
+    ///
+    /// # Errors
+    /// [`ClientError::Violation`] if the host does not return the view's last update.
+    pub async fn view(&mut self) -> Result<View, ClientError> {
+        let mut view = self.request(Exchange::VIEW, json!({})).await?.data;
+        let (state, sequence) = (view["state"].take(), decode::<u64>(&view["cursor"])?);
+        if sequence == 0 {
+            return Ok(View { state, cursor: self.start() });
+        }
+
+        // A cursor has the hash of its last update.
+        let page = self.read_page(sequence - 1, sequence, 1).await?;
+        let last = page.events.front().ok_or(Violation::MissingUpdate(sequence))?;
+        Ok(View { state, cursor: self.start().skip_to(sequence, last)? })
     }
 
     /// Waits for the outcome of an admitted command.
@@ -91,13 +132,14 @@ impl Session {
     pub async fn outcome(&mut self, id: &str) -> Result<Outcome, ClientError> {
         let mut pause = FIRST_OUTCOME_POLL;
         loop {
-            let reply =
-                self.request("outcome.read", "outcome", json!({ "command_id": id })).await?;
-            if let Some(outcome) = decode(&reply["outcome"])? {
+            let asked = Instant::now();
+            let reply = self.request(Exchange::OUTCOME, json!({ "command_id": id })).await?;
+            if let Some(outcome) = decode(&reply.data["outcome"])? {
                 return Ok(outcome);
             }
 
-            TokioTimer.sleep(pause).await;
+            // A host that waits has already used up the pause.
+            TokioTimer.sleep(pause.saturating_sub(asked.elapsed())).await;
             pause = POLL_INTERVAL.min(4 * pause);
         }
     }
@@ -120,7 +162,7 @@ impl Session {
         let applied = cursor.sequence();
         let mut pause = POLL_INTERVAL;
         loop {
-            let Page { events, head } = self.read(applied).await?;
+            let Page { events, head, can_wait } = self.read(applied).await?;
             if let Some(update) = self.take_next(cursor, events)? {
                 return Ok(update);
             }
@@ -131,8 +173,15 @@ impl Session {
                 return Err(Violation::MissingUpdate(applied + 1).into());
             }
 
+            // The answer is only a signal, because it lacks the last applied update. The shortest
+            // pause remains, so that a busy session does not use up the rate limit.
+            let started = Instant::now();
+            if can_wait && head == applied && self.read_page(applied, applied, 1).await?.can_wait {
+                pause = POLL_INTERVAL.saturating_sub(started.elapsed());
+            }
+
             TokioTimer.sleep(pause).await;
-            pause = IDLE_POLL_INTERVAL.min(2 * pause);
+            pause = (2 * pause).clamp(POLL_INTERVAL, IDLE_POLL_INTERVAL);
         }
     }
 
@@ -158,20 +207,26 @@ impl Session {
 
     /// Reads from the last applied update on. Comparing that one reveals a restore of the host.
     async fn read(&mut self, applied: u64) -> Result<Page, ClientError> {
-        let mut page = self.read_page(applied.saturating_sub(1), applied).await?;
+        let mut page = self.read_page(applied.saturating_sub(1), applied, PAGE_SIZE).await?;
 
         // A host's page may have room for that update alone.
         let last = page.events.back();
         if page.head > applied && last.is_some_and(|event| event["data"]["sequence"] == applied) {
-            page.events.extend(self.read_page(applied, applied).await?.events);
+            page.events.extend(self.read_page(applied, applied, PAGE_SIZE).await?.events);
         }
         Ok(page)
     }
 
-    async fn read_page(&mut self, after: u64, applied: u64) -> Result<Page, ClientError> {
-        let read = json!({ "after": after, "limit": PAGE_SIZE });
-        match self.request("updates.read", "updates", read).await {
-            Ok(page) if page["head"].as_u64() >= Some(applied) => Ok(decode(&page)?),
+    async fn read_page(
+        &mut self,
+        after: u64,
+        applied: u64,
+        limit: u32,
+    ) -> Result<Page, ClientError> {
+        match self.request(Exchange::UPDATES, json!({ "after": after, "limit": limit })).await {
+            Ok(Answer { data, can_wait, .. }) if data["head"].as_u64() >= Some(applied) => {
+                Ok(Page { can_wait, ..decode(&data)? })
+            }
             Ok(_) => Err(Violation::HistoryLost(applied).into()),
             Err(ClientError::Rejected(error)) if error.code == "invalid_cursor" => {
                 Err(Violation::HistoryLost(applied).into())
@@ -182,14 +237,13 @@ impl Session {
 
     async fn request(
         &mut self,
-        kind: &str,
-        reply_kind: &str,
+        exchange: Exchange,
         mut data: Value,
-    ) -> Result<Value, ClientError> {
+    ) -> Result<Answer, ClientError> {
         data["session_id"] = json!(self.id);
         let mut backoff = POLL_INTERVAL;
         loop {
-            let (cause, pause) = match self.attempt(kind, reply_kind, &data).await {
+            let (cause, pause) = match self.attempt(exchange, &data).await {
                 Ok(reply) => return Ok(reply),
                 Err(RequestError::Permanent(error)) => return Err(error),
                 Err(RequestError::Temporary { cause, retry_after }) => {
@@ -210,21 +264,16 @@ impl Session {
         }
     }
 
-    async fn attempt(
-        &mut self,
-        kind: &str,
-        reply_kind: &str,
-        data: &Value,
-    ) -> Result<Value, RequestError> {
+    async fn attempt(&mut self, exchange: Exchange, data: &Value) -> Result<Answer, RequestError> {
         // The flag stays false if this attempt fails or is dropped.
         if !std::mem::take(&mut self.is_open) {
             let Profile { actor, id, version, .. } = &self.profile;
             let profile = json!({ "id": id, "version": version });
             let open = json!({ "session_id": self.id, "actor_id": actor, "profile": profile });
-            self.client.request("session.open", "session.opened", &open).await?;
+            self.client.request(Exchange::OPEN, &open).await?;
         }
 
-        let reply = self.client.request(kind, reply_kind, data).await;
+        let reply = self.client.request(exchange, data).await;
         self.is_open = reply.as_ref().err().is_none_or(RequestError::is_rate_limit);
         reply
     }

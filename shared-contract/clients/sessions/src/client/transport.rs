@@ -14,6 +14,9 @@ use std::time::{Duration, UNIX_EPOCH};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest `Retry-After` that is honoured.
 const MAX_RETRY_AFTER: Duration = Duration::from_hours(1);
+/// Below the host's limit of 25 seconds, and the 30 of many proxies.
+const WAIT_PREFERENCE: &str = "wait=20";
+const EVENT_OR_BATCH: &str = "application/cloudevents+json, application/cloudevents-batch+json";
 /// Twice the protocol's limit for a message.
 const REPLY_BYTES: usize = 2 << 20;
 
@@ -26,6 +29,41 @@ pub struct Client {
     token: Arc<dyn Fn() -> String + Send + Sync>,
     /// Whether the URL is known to lead to a session host.
     has_valid_reply: Arc<AtomicBool>,
+}
+
+/// The type of a request and of its reply.
+#[derive(Clone, Copy)]
+pub(super) struct Exchange {
+    request: &'static str,
+    reply: &'static str,
+    /// Whether to ask the host to wait for an outcome or an update.
+    prefers_wait: bool,
+}
+
+impl Exchange {
+    pub(super) const OPEN: Self = Self::new("session.open", "session.opened");
+    pub(super) const SUBMIT: Self = Self::new("command", "receipt");
+    pub(super) const CALL: Self = Self::SUBMIT.waiting();
+    pub(super) const VIEW: Self = Self::new("view.read", "view");
+    pub(super) const UPDATES: Self = Self::new("updates.read", "updates").waiting();
+    pub(super) const OUTCOME: Self = Self::new("outcome.read", "outcome").waiting();
+
+    const fn new(request: &'static str, reply: &'static str) -> Self {
+        Self { request, reply, prefers_wait: false }
+    }
+
+    const fn waiting(self) -> Self {
+        Self { prefers_wait: true, ..self }
+    }
+}
+
+/// The data of a valid reply.
+pub(super) struct Answer {
+    pub(super) data: Value,
+    /// The data of the outcome that followed a receipt, if one did.
+    pub(super) outcome: Option<Value>,
+    /// Whether the host has applied the preference to wait.
+    pub(super) can_wait: bool,
 }
 
 /// Why one request failed.
@@ -88,26 +126,46 @@ impl Client {
         })
     }
 
-    /// Returns the data of the reply, which must have the type `reply_kind`.
     pub(super) async fn request(
         &self,
-        kind: &str,
-        reply_kind: &str,
+        exchange: Exchange,
         data: &Value,
-    ) -> Result<Value, RequestError> {
+    ) -> Result<Answer, RequestError> {
         let id = uuid::Uuid::new_v4().to_string();
         let request = json!({
             "specversion": "1.0", "id": id, "requestid": id, "source": "urn:countersign:client",
-            "type": format!("dasp.v1.{kind}"), "datacontenttype": "application/json", "data": data,
-            "expectedsource": self.source,
+            "type": format!("dasp.v1.{}", exchange.request), "datacontenttype": "application/json",
+            "data": data, "expectedsource": self.source,
         });
-        let mut reply = self.post(&request).await?;
+        let response = self.post(&request, exchange.prefers_wait).await?;
 
+        let mut replies = match self.parse(response.body())? {
+            Value::Array(batch) if exchange.prefers_wait => batch.into_iter(),
+            reply => vec![reply].into_iter(),
+        };
+        let data = self.check(&request, replies.next().unwrap_or_default(), exchange.reply)?;
+
+        // The command is admitted whatever follows its receipt. Reading the outcome reports a failure.
+        let outcome = replies.next().and_then(|reply| self.check(&request, reply, "outcome").ok());
+
+        let applied = response.headers().get("preference-applied");
+        let can_wait =
+            applied.and_then(|it| it.to_str().ok()).is_some_and(|it| it.contains("wait="));
+        Ok(Answer { data, outcome, can_wait })
+    }
+
+    /// Returns the data of a reply, which must have the type `reply_kind` and answer the request.
+    fn check(
+        &self,
+        request: &Value,
+        mut reply: Value,
+        reply_kind: &str,
+    ) -> Result<Value, RequestError> {
         // The cursor validates each update, so that those before a malformed one can be applied.
         let events =
             reply.pointer_mut("/data/events").and_then(Value::as_array_mut).map(std::mem::take);
         validate(&reply)?;
-        if reply["requestid"] != id {
+        if reply["requestid"] != request["requestid"] {
             return Err(Violation::Malformed.into());
         }
         self.has_valid_reply.store(true, Ordering::Relaxed);
@@ -130,7 +188,9 @@ impl Client {
             None => {}
         }
 
-        let mut repeated = ["session_id", "command_id", "actor_id", "profile", "after"].into_iter();
+        let data = &request["data"];
+        let repeated = ["session_id", "command_id", "actor_id", "profile", "after"].into_iter();
+        let mut repeated = repeated.filter(|field| !data[field].is_null());
         if reply["type"] != format!("dasp.v1.{reply_kind}")
             || repeated.any(|field| answer[field] != data[field])
         {
@@ -141,13 +201,20 @@ impl Client {
         Ok(answer)
     }
 
-    async fn post(&self, message: &Value) -> Result<Value, RequestError> {
-        let request = Request::post(&self.url)
+    async fn post(
+        &self,
+        message: &Value,
+        prefers_wait: bool,
+    ) -> Result<Response<Bytes>, RequestError> {
+        let mut request = Request::post(&self.url)
             .header(header::AUTHORIZATION, format!("Bearer {}", (self.token)()))
             .header(header::CONTENT_TYPE, "application/cloudevents+json")
-            .extension(library_http::Idempotent)
-            .body(message.to_string())
-            .map_err(misconfigured)?;
+            .extension(library_http::Idempotent);
+        if prefers_wait {
+            request =
+                request.header("prefer", WAIT_PREFERENCE).header(header::ACCEPT, EVENT_OR_BATCH);
+        }
+        let request = request.body(message.to_string()).map_err(misconfigured)?;
 
         let response = match self.http.fetch(request, REPLY_BYTES, REQUEST_TIMEOUT).await {
             Ok(response) => response,
@@ -157,7 +224,7 @@ impl Client {
         };
 
         match response.status().as_u16() {
-            200 => self.parse(response.body()),
+            200 => Ok(response),
             status @ (408 | 429 | 500..) => Err(RequestError::Temporary {
                 cause: ClientError::Status(status).into(),
                 retry_after: retry_after(&response).unwrap_or_default().min(MAX_RETRY_AFTER),

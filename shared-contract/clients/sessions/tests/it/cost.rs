@@ -3,14 +3,17 @@
 use crate::client::{Client, order};
 use crate::database::{DEADLINE, SessionDatabase, service_pool};
 use crate::shop::{PROFILE, Shop, TOKEN};
+use crate::waiting::event_stream;
 use countersign_sessions::{Actor, Command, PATH, Service};
 use serde_json::{Value, json};
 use sqlx::PgPool;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Instant;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
@@ -19,8 +22,15 @@ fn echo() -> Actor {
         .handle("echo", async |_, command: Command<Value>| Ok(command.input))
 }
 
-/// Connects through a proxy that counts the transactions that begin.
-async fn counting_pool(database: &str, transactions: Arc<AtomicUsize>) -> PgPool {
+/// What a service has sent to the database, and received from it.
+#[derive(Default)]
+struct Traffic {
+    transactions: AtomicUsize,
+    received_bytes: AtomicUsize,
+}
+
+/// Connects through a proxy that counts the traffic.
+async fn counting_pool(database: &str, traffic: Arc<Traffic>) -> PgPool {
     let options = PgConnectOptions::clone(&service_pool(database).connect_options());
     let postgres = (options.get_host().to_owned(), options.get_port());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -29,60 +39,89 @@ async fn counting_pool(database: &str, transactions: Arc<AtomicUsize>) -> PgPool
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
             let server = TcpStream::connect(&postgres).await.unwrap();
-            tokio::spawn(forward(client, server, Arc::clone(&transactions)));
+            tokio::spawn(forward(client, server, Arc::clone(&traffic)));
         }
     });
     PgPool::connect_lazy_with(options.host("127.0.0.1").port(port).ssl_mode(PgSslMode::Disable))
 }
 
-async fn forward(
-    client: TcpStream,
-    server: TcpStream,
-    transactions: Arc<AtomicUsize>,
-) -> std::io::Result<()> {
+async fn forward(client: TcpStream, server: TcpStream, traffic: Arc<Traffic>) -> io::Result<()> {
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let (from_client, mut to_client) = client.into_split();
-    let (mut from_server, mut to_server) = server.into_split();
-    tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut to_client).await });
+    let (from_client, to_client) = client.into_split();
+    let (from_server, to_server) = server.into_split();
 
-    let mut from_client = BufReader::new(from_client);
-    while let sent @ [_, ..] = from_client.fill_buf().await? {
-        transactions.fetch_add(String::from_utf8_lossy(sent).matches("BEGIN ").count(), SeqCst);
-        to_server.write_all(sent).await?;
-        let length = sent.len();
-        from_client.consume(length);
+    let requests = copy(from_client, to_server, |sent| {
+        let begun = String::from_utf8_lossy(sent).matches("BEGIN ").count();
+        traffic.transactions.fetch_add(begun, SeqCst);
+    });
+    let replies = copy(from_server, to_client, |received| {
+        traffic.received_bytes.fetch_add(received.len(), SeqCst);
+    });
+    tokio::try_join!(requests, replies).map(drop)
+}
+
+async fn copy(
+    from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    count: impl Fn(&[u8]),
+) -> io::Result<()> {
+    let mut from = BufReader::new(from);
+    while let bytes @ [_, ..] = from.fill_buf().await? {
+        count(bytes);
+        to.write_all(bytes).await?;
+        let length = bytes.len();
+        from.consume(length);
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn a_command_takes_at_most_six_transactions() {
+async fn a_command_takes_two_transactions() {
     let database = SessionDatabase::create().await;
-    let transactions = Arc::default();
-    let pool = counting_pool(&database.name, Arc::clone(&transactions)).await;
+    let traffic = Arc::<Traffic>::default();
+    let pool = counting_pool(&database.name, Arc::clone(&traffic)).await;
     let service =
         Service::with_pool(&pool).actor(echo()).requests_per_second(1_000).build().unwrap();
     let shop = Shop::of(service).await.with_worker();
     let mut client = Client::connect(shop.server.address()).await;
     client.open("s").await;
 
-    // A busy machine leaves time for polls, so continue until a command has got by without one.
-    transactions.store(0, SeqCst);
+    // A timer can only add transactions, so the smallest count is the command's own. The shortest
+    // timer fires every 250 ms.
     let started = Instant::now();
     let mut counts = Vec::new();
-    while counts.len() < 40 || counts.iter().all(|count| *count > 6) {
+    while counts.len() < 20 || counts.iter().all(|count| *count > 2) {
         assert!(started.elapsed() < DEADLINE, "{counts:?}");
         let id = counts.len().to_string();
         client.submit("s", &id, "echo", json!({})).await;
         assert_eq!(client.outcome(&id).await["status"], "completed");
-        counts.push(transactions.swap(0, SeqCst));
+        counts.push(traffic.transactions.swap(0, SeqCst));
     }
-    println!("transactions of each command: {counts:?}");
 
-    // The follower's polls, the worker's and the lease renewals together are fewer than this.
-    let polls = 2 + started.elapsed().as_millis() as usize / 20;
-    assert!((3 * counts.len()..=6 * counts.len() + polls).contains(&counts.iter().sum()));
+    assert_eq!(counts.iter().min(), Some(&2), "{counts:?}");
+    database.remove().await;
+}
+
+#[tokio::test]
+async fn only_a_view_fetches_the_state() {
+    const STATE_BYTES: usize = 50_000;
+
+    let database = SessionDatabase::create().await;
+    let traffic = Arc::<Traffic>::default();
+    let pool = counting_pool(&database.name, Arc::clone(&traffic)).await;
+    let shop = Shop::of(Service::with_pool(&pool).actor(echo()).build().unwrap()).await;
+    let mut client = Client::connect(shop.server.address()).await;
+    client.open("s").await;
+
+    let state = json!({ "text": "x".repeat(STATE_BYTES) });
+    database.execute(&format!("UPDATE countersign.command_session SET state = '{state}'")).await;
+    traffic.received_bytes.store(0, SeqCst);
+    client.updates("s", 0).await;
+    drop(event_stream(&shop, "s").await);
+    assert!(traffic.received_bytes.load(SeqCst) < STATE_BYTES);
+
+    assert_eq!(client.view("s").await["state"], state);
     database.remove().await;
 }
 
@@ -94,11 +133,7 @@ async fn a_commit_wakes_an_event_stream() {
     let mut client = Client::connect(shop.server.address()).await;
     client.open("s").await;
 
-    let mut stream = TcpStream::connect(shop.server.address()).await.unwrap();
-    let get = format!("GET {PATH}/s HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {TOKEN}\r\n\r\n");
-    stream.write_all(get.as_bytes()).await.unwrap();
-    let mut lines = BufReader::new(stream).lines();
-
+    let mut lines = event_stream(&shop, "s").await;
     let commands = async {
         for number in 0..2 * DEADLINE.as_secs() {
             client.submit("s", &number.to_string(), "place", order(1, "")).await;

@@ -5,7 +5,9 @@
 #![expect(deprecated, reason = "`Actor::reconcile` is released, so it stays tested")]
 
 mod access;
+mod admission;
 mod cancellation;
+mod claims;
 mod client;
 mod commands;
 mod cost;
@@ -20,3 +22,4 @@ mod recovery;
 mod restores;
 mod shared_pool;
 mod shop;
+mod waiting;

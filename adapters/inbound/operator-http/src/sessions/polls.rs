@@ -1,0 +1,64 @@
+//! Decides when a follower or a waiting request reads its session. It is handed the commits of this
+//! process, so it polls only for those of others.
+
+use application_core::sessions::ports::WaitsFor;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+/// The polling interval of an idle session.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The first poll after activity in a session. The interval doubles up to [`POLL_INTERVAL`].
+const FIRST_POLL: Duration = Duration::from_millis(25);
+/// The first poll for a command that this process will probably claim itself. Earlier polls would
+/// add load just when commands have to queue.
+const FIRST_POLL_BESIDE_WORKER: Duration = Duration::from_millis(250);
+
+/// The time of a session's next poll.
+pub(super) struct Polls {
+    pub(super) due: Instant,
+    pause: Duration,
+}
+
+impl Polls {
+    pub(super) fn idle() -> Self {
+        Self { due: Instant::now() + POLL_INTERVAL, pause: POLL_INTERVAL }
+    }
+
+    /// Another process may commit soon, as when it can claim a command.
+    pub(super) fn expect_activity(&mut self) {
+        self.expect(WaitsFor::OtherProcess);
+    }
+
+    pub(super) fn expect(&mut self, waits_for: WaitsFor) {
+        let pause = match waits_for {
+            WaitsFor::Nothing => POLL_INTERVAL,
+            WaitsFor::AnyWorker => FIRST_POLL_BESIDE_WORKER,
+            WaitsFor::OtherProcess => FIRST_POLL,
+        };
+        self.pause = self.pause.min(pause);
+        self.due = self.due.min(Instant::now() + pause);
+    }
+
+    pub(super) fn read_now(&mut self) {
+        self.due = self.due.min(Instant::now());
+    }
+
+    /// A poll has reached the session's end.
+    pub(super) fn after_read(&mut self) {
+        self.due = Instant::now() + self.pause;
+        self.pause = POLL_INTERVAL.min(self.pause * 2);
+    }
+
+    /// A local commit has brought the reader to the session's end.
+    pub(super) fn after_commit(&mut self, waits_for: WaitsFor) {
+        *self = Self::idle();
+        self.expect(waits_for);
+    }
+}
+
+/// Unlike `sleep_until`, it does not round a time that has just passed up to the next millisecond.
+pub(super) async fn wait_until(time: Instant) {
+    if time > Instant::now() {
+        sleep_until(time).await;
+    }
+}

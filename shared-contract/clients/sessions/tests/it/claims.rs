@@ -1,0 +1,89 @@
+//! A service claims its own commands, whoever queued them, and does not read those of others.
+
+use crate::client::{Client, order};
+use crate::database::{SessionDatabase, service_pool};
+use crate::shop::{PROFILE, Shop};
+use countersign_sessions::{Actor, Command, Service};
+use serde_json::{Value, json};
+use testkit::postgres::buffers;
+
+const MIGRATION: &str = include_str!(
+    "../../../../../adapters/outbound/persistence-postgres/migrations/0068_command_routes.sql"
+);
+
+/// Queues one command in each of `count` new sessions, with the columns that 0.1.8 writes.
+async fn queue_as_0_1_8(database: &SessionDatabase, actor: &str, count: u32) {
+    let numbers =
+        format!("(SELECT '{actor}-' || n AS id FROM generate_series(1, {count}) AS n) ids");
+    let input = order(1, "");
+    database
+        .execute(&format!(
+            "SET LOCAL search_path = countersign; SET LOCAL ROLE countersign_session;
+             INSERT INTO command_session (session, actor, profile, capacity, creator, head, taken)
+             SELECT id, '{actor}', '{PROFILE}#1', 100, 'ada', 1, 2 FROM {numbers};
+             INSERT INTO command_update (session, sequence, command_id, kind, name, data)
+             SELECT id, 1, id, 'ACCEPTED', 'place', '{input}' FROM {numbers};
+             INSERT INTO command_pending (session, sequence, command_id, submitter, due_at)
+             SELECT id, 1, id, NULL, now() FROM {numbers}"
+        ))
+        .await;
+}
+
+#[tokio::test]
+async fn a_claim_reads_no_commands_of_other_services() {
+    let database = SessionDatabase::create().await;
+    let claim = format!(
+        "SELECT * FROM countersign.claim_commands('{{orders}}', '{{place}}', '{{{PROFILE}#1}}', 'worker', 20, 8)"
+    );
+    queue_as_0_1_8(&database, "carts", 10_000).await;
+
+    // With statistics, the planner believes that every command has the same route.
+    for statistics in ["SELECT", "ANALYZE"] {
+        database.execute(statistics).await;
+        let mut connection = database.owner.acquire().await.unwrap();
+        buffers(&mut connection, &claim).await;
+
+        let touched = buffers(&mut connection, &claim).await;
+        assert!(touched <= 10, "{statistics}: {touched}");
+    }
+
+    queue_as_0_1_8(&database, "orders", 1).await;
+    let _shop = Shop::start(&database).await;
+    database.wait_for("orders WHERE command = 'orders-1'").await;
+    assert_eq!(database.count("countersign.command_pending WHERE attempts = 0").await, 10_000);
+    database.remove().await;
+}
+
+#[tokio::test]
+async fn claims_a_command_that_waited_behind_another_services() {
+    let database = SessionDatabase::create().await;
+    let audits = Actor::new("orders", PROFILE, "1")
+        .handle("audit", async |_, command: Command<Value>| Ok(command.input));
+    let other = Service::builder(&service_pool(&database.name)).actor(audits).build().unwrap();
+    let other = Shop::of(other).await;
+    let mut auditor = Client::connect(other.server.address()).await;
+    auditor.open("s").await;
+    auditor.submit("s", "first", "audit", json!({})).await;
+
+    let shop = Shop::start(&database).await;
+    let mut client = Client::connect(shop.server.address()).await;
+    client.open("s").await;
+    client.submit("s", "second", "place", order(1, "")).await;
+    assert_eq!(database.count("countersign.command_pending WHERE attempts = 0").await, 2);
+
+    let _other = other.with_worker();
+    assert_eq!(client.outcome("second").await["status"], "completed");
+    database.remove().await;
+}
+
+#[tokio::test]
+async fn the_migration_routes_the_commands_that_are_queued() {
+    let database = SessionDatabase::create().await;
+    database.execute("ALTER TABLE countersign.command_pending DROP route CASCADE").await;
+    queue_as_0_1_8(&database, "orders", 1).await;
+    database.execute(MIGRATION).await;
+
+    let _shop = Shop::start(&database).await;
+    database.wait_for("orders WHERE command = 'orders-1'").await;
+    database.remove().await;
+}

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints shell scripts with ShellCheck, Python with Ruff and mypy, and the console's JavaScript with ESLint.
+# Lints shell scripts with ShellCheck, Python with Ruff and mypy, and the JavaScript of the console and the benchmarks with ESLint.
 # New files are found automatically.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -28,7 +28,7 @@ if ((${#python[@]} > 0)); then
 fi
 
 console=adapters/inbound/operator-http
-mapfile -t javascript < <(files "$console/*."{js,mjs,cjs})
+mapfile -t javascript < <(files "$console/*."{js,mjs,cjs} 'app-bootstrap/benches/*.mjs')
 npm ci --prefix $console/browser --ignore-scripts --no-audit --no-fund --silent
 $console/browser/node_modules/.bin/eslint --max-warnings 0 --config $console/browser/eslint.config.mjs "${javascript[@]}"
 echo "linted ${#scripts[@]} shell scripts, ${#python[@]} Python files and ${#javascript[@]} JavaScript files"

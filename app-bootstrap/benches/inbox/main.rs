@@ -1,9 +1,10 @@
 //! Webhook delivery through `countersign serve`, to a receiver that takes 200 ms, from a topic of
 //! three partitions. `cargo xtask bench inbox` runs it together with the benchmark of Rust
-//! handlers.
+//! handlers. `--https` or `--brokers` runs only the cases of that module.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
+mod brokers;
 mod https;
 
 use app::{TestApp, eventually};
@@ -28,10 +29,25 @@ enum Arrival {
 
 #[tokio::main]
 async fn main() {
-    let quick = std::env::args().any(|argument| argument == "--quick");
+    let has = |flag: &str| std::env::args().any(|argument| argument == flag);
+    let quick = has("--quick");
     let mut report = Report::default();
-    https::measure(&mut report, if quick { 5 } else { 500 }).await;
-    if std::env::args().any(|argument| argument == "--https") {
+
+    if !has("--brokers") {
+        https::measure(&mut report, if quick { 5 } else { 500 }).await;
+    }
+
+    // Even its smallest run takes a minute, so `--quick` leaves it out unless it is named.
+    if has("--brokers") || !(quick || has("--https")) {
+        let size = if quick {
+            brokers::Size { turns: 1, backlog: 5_000, latency_samples: 100 }
+        } else {
+            brokers::Size { turns: 3, backlog: 30_000, latency_samples: 1_500 }
+        };
+        brokers::measure(&mut report, &size, has("--peers")).await;
+    }
+
+    if has("--brokers") || has("--https") {
         return report.write("webhooks");
     }
 

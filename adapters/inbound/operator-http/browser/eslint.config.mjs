@@ -6,5 +6,6 @@ export default [
   js.configs.recommended,
   // The tests run in Node.js, and pass functions to the page.
   { files: ["**/browser/**"], languageOptions: { globals: { ...globals.node, ...globals.browser } } },
+  { files: ["**/benches/**"], languageOptions: { globals: globals.node } },
   { files: ["**/assets/**"], languageOptions: { sourceType: "script", globals: globals.browser } },
 ];

@@ -62,7 +62,7 @@ clean_up() {
     rm -rf "$project"
 }
 
-# Follows the getting-started guide. Kafka's own consumer must read every appended event, in order.
+# Runs the sample project. Kafka's own consumer must read every appended event, in order.
 relay_events() {
     psql -q "$COUNTERSIGN_TEST_POSTGRES_URL" -c "CREATE DATABASE $name"
     kafka_tool TopicCommand --create --partitions 1

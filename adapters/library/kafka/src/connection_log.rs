@@ -11,7 +11,7 @@ use domain_core::diagnosis::{Diagnosis, Service, Step};
 use domain_core::failure::{Failure, FailureClass};
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::types::RDKafkaErrorCode as Code;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Mutex;
 
@@ -42,6 +42,8 @@ struct State {
     /// By broker address and IP address. A name such as `localhost` has several of those, which
     /// the client tries in turn.
     failures: BTreeMap<(String, String), Diagnosis>,
+    /// The addresses whose latest connection ended as if it needed a login.
+    suspects: BTreeSet<String>,
 }
 
 impl ConnectionLog {
@@ -73,6 +75,14 @@ impl ConnectionLog {
                 if phase(text) == "UP" {
                     state.failures.clear();
                 }
+
+                // A broker that crashes just after a client has connected looks the same, once.
+                if !text.contains(NEEDS_LOGIN) {
+                    state.suspects.remove(address);
+                } else if state.suspects.insert(address.to_owned()) {
+                    return;
+                }
+
                 if let Some(step) = failed_step(text) {
                     let ip = state.dialled.remove(address).unwrap_or_default();
                     let diagnosis = self.diagnosis(step, address, text);
@@ -225,6 +235,18 @@ mod tests {
             reason.contains("(address localhost:9092: the server answered in HTTP)"),
             "{reason}"
         );
+    }
+
+    #[test]
+    fn suspects_a_missing_login_only_if_the_disconnect_repeats() {
+        let text = format!("Disconnected: {NEEDS_LOGIN} (after 3ms in state UP) (_TRANSPORT)");
+        let (closed, up) =
+            (("FAIL", text.as_str()), ("STATE", "Broker changed state CONNECT -> UP"));
+        let step = |lines: &[_]| log_of(lines).failure().map(|failure| failure.step());
+
+        assert_eq!(step(&[up, closed]), None);
+        assert_eq!(step(&[up, closed, ("FAIL", REFUSED)]), Some(Step::Connection));
+        assert_eq!(step(&[up, closed, up, closed, up]), Some(Step::Login));
     }
 
     #[test]

@@ -148,8 +148,12 @@ async fn reports_an_unavailable_broker_and_recovers() {
     .await;
 
     // Checked before the restart, because a starting broker can cause further warnings.
+    // Each failed step of connecting is logged once, and a dying broker may show several.
+    let diagnosis = "the connection to Kafka failed (address ";
+    relay.logged(diagnosis).await;
     let log = relay.log();
-    assert!(log.matches("WARN").count() <= 2, "{log}");
+    let others = log.lines().filter(|line| line.contains("WARN") && !line.contains("(address "));
+    assert!(others.count() <= 2 && log.matches(diagnosis).count() == 1, "{log}");
 
     broker.server.start_again().await;
     assert!(app.records(60).await.len() >= 60);

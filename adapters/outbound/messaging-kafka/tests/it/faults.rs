@@ -9,6 +9,7 @@ use application_core::relay::ports::{BatchOutcome, Broker as _};
 use domain_core::failure::FailureClass;
 use outbound_messaging_kafka::{Evidence, Kafka, Security, TopicBinding};
 use std::time::{Duration, Instant};
+use testkit::kafka::gateway::Gateway;
 
 /// Replicates a partition on all three brokers, and rotates the leader by partition.
 fn on_all_brokers(partition: i32) -> Vec<i32> {
@@ -51,6 +52,30 @@ async fn survives_leader_changes_and_cut_connections() {
     // cut.
     harness.append_during(brokers.cut_more(6)).await;
     harness.assert_delivered(brokers, &[]).await;
+}
+
+/// The other brokers answer every probe, so only the batch can tell.
+#[tokio::test(flavor = "multi_thread")]
+async fn names_the_advertised_address_of_an_unreachable_leader() {
+    let (brokers, _lock) = Brokers::exclusive().await;
+    let topic = brokers.topic(1, |_| vec![2]).await;
+    let addresses = brokers.addresses(Listener::Plain);
+    let listed = Gateway::to(&addresses[0]).await;
+    let [closed] = testkit::ports::reserve();
+    listed.sibling(&addresses[1]).await.advertise(([127, 0, 0, 1], closed).into());
+    listed.sibling(&addresses[2]).await;
+
+    let topics = [("shop-events", topic.as_str(), TopicBinding::MESSAGE_BYTES)];
+    let settings = configuration(vec![listed.address.to_string()], Security::Plaintext, &topics);
+    let kafka = Kafka::start(settings).expect("a configuration");
+    probe_until(&kafka, None).await;
+
+    let end = kafka.publish(batch(0, vec![event(1, 10)])).await.end;
+    let diagnosis = format!("failed (address 127.0.0.1:{closed}, advertised and not configured");
+    assert!(
+        matches!(&end, BatchOutcome::Failed(failed) if failed.failure.reason.contains(&diagnosis)),
+        "{end:?}"
+    );
 }
 
 /// The leader stays up throughout, so `acks=1` would acknowledge the second record.

@@ -5,12 +5,15 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::server::Server;
+use crate::services::TOPIC;
 use crate::step::Step;
 use crate::{deployable, nextest, ports, root, setup};
 
-/// A component. The outbox has `countersign demo`.
+/// A component.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Demo {
+    /// Deliver orders through Kafka to a webhook, across a killed relay and a stopped receiver.
+    Outbox,
     /// Append to a journal, replay it, and detect a changed byte.
     Journal,
     /// Submit commands and follow their session across a restart of the host.
@@ -23,6 +26,7 @@ impl Demo {
     /// Installs its tools and builds its programs.
     pub(crate) fn prepare(self) -> Result<()> {
         let targets: &[&str] = match self {
+            Self::Outbox => &[],
             Self::Journal => &["--example=owners"],
             Self::Sessions => &["--example=print-client", "--bin=printing"],
             Self::Nats => &["--example=plant-worker"],
@@ -36,8 +40,9 @@ impl Demo {
         Step::build("the demo's build", build)
     }
 
-    pub(crate) fn run(self) -> Result<bool> {
+    pub(crate) fn run(self, keep: bool) -> Result<bool> {
         let script = match self {
+            Self::Outbox => "xtask/demo/outbox.sh",
             Self::Journal => "adapters/outbound/journal/examples/demo.sh",
             Self::Sessions => "examples/printing/demo.sh",
             Self::Nats => "examples/plant-workers/run.sh",
@@ -45,10 +50,21 @@ impl Demo {
         let build = deployable::path()?.with_file_name("");
         let mut command = Command::new(root().join(script));
         command.arg(&build).env("PLANT_BUILD", &build).env("PATH", setup::path());
+        command.args(keep.then_some("--keep"));
 
-        // The server stops when this is dropped.
-        let mut postgres = None;
-        if self == Self::Sessions {
+        // The servers stop when these are dropped.
+        let (mut postgres, mut kafka) = (None, None);
+        if self == Self::Outbox {
+            println!("== Start PostgreSQL and Kafka");
+            // Kafka needs two ports.
+            let [port, _, receiver, console] = ports::reserve();
+            let server = kafka.insert(Server::spawn("kafka", port, &[TOPIC], &[])?);
+            server.wait()?;
+            command.env("KAFKA", server.url());
+            command.env("RECEIVER_PORT", receiver.to_string());
+            command.env("CONSOLE_PORT", console.to_string());
+        }
+        if matches!(self, Self::Outbox | Self::Sessions) {
             let [port] = ports::reserve();
             let server = postgres.insert(Server::spawn("postgres", port, &[], &[])?);
             server.wait()?;

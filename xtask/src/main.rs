@@ -35,7 +35,7 @@ mod workspace;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Parser, Subcommand};
 
 use nextest::Selection;
@@ -93,6 +93,10 @@ enum Task {
         /// Use the programs and tools of the last test run.
         #[arg(long)]
         no_build: bool,
+        /// After the outbox demo, go on with light traffic and a failed event, and print the
+        /// console's link.
+        #[arg(long)]
+        keep: bool,
     },
     /// Run everything that a change must pass; the same as `test --all`.
     Ci,
@@ -175,11 +179,12 @@ fn perform(task: Task) -> Result<bool> {
             Action::Hold => services::hold(),
         },
         Task::Check => run::check(),
-        Task::Demo { component, no_build } => {
+        Task::Demo { component, no_build, keep } => {
+            ensure!(!keep || component == demo::Demo::Outbox, "only the outbox demo has --keep");
             if !no_build {
                 component.prepare()?;
             }
-            component.run()
+            component.run(keep)
         }
         Task::Ci => Ok(run::suites(&Tier::Ci.suites(), &Selection::of(Tier::Ci))?.finish()),
         Task::Test { all, release_tier, extended, package, binary, suite, filter } => {

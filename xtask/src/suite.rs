@@ -199,6 +199,7 @@ impl Suite {
             Self::Extended => {
                 let mut steps = extended_scripts()?;
                 steps.extend(pages(Tier::Extended)?);
+                steps.push(step("demo outbox", program("xtask"), "demo outbox --no-build"));
                 steps
             }
             Self::Releases => {
@@ -247,7 +248,6 @@ impl Suite {
                 vec![Step::new("benches, a little of each", command)]
             }
             Self::Demo => {
-                let program = |name| Command::new(root().join("target/debug").join(name));
                 let mut steps = vec![step("demo", program("countersign"), "demo")];
                 steps.extend(
                     ["demo journal", "demo sessions", "demo nats"]
@@ -320,6 +320,11 @@ fn step(name: &str, mut command: Command, arguments: &str) -> Step {
     Step::new(name, command)
 }
 
+/// A program of the test build.
+fn program(name: &str) -> Command {
+    Command::new(root().join("target/debug").join(name))
+}
+
 /// A script of this workspace, with the test build's `countersign` on its path.
 fn with_binary(script: &str) -> Command {
     let path = crate::setup::path().display().to_string();
@@ -385,7 +390,7 @@ const EXTENDED_BLOCK: &str = "<!-- extended -->";
 /// `countersign` on the path and `$COUNTERSIGN_SOURCE` for this workspace.
 ///
 /// CI leaves out a block that follows a line `<!-- extended -->`.
-/// The extended tier runs those pages whole.
+/// The extended tier runs those pages whole, and only it runs a page without `<!-- run -->`.
 fn pages(tier: Tier) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
     for page in entries("docs/guides")? {
@@ -403,7 +408,7 @@ fn pages(tier: Tier) -> Result<Vec<Step>> {
 
             let mut command = shell(&format!(
                 "export PATH={root}/target/debug:$PATH COUNTERSIGN_SOURCE={root}\n\
-                 export DATABASE_URL=$COUNTERSIGN_TEST_POSTGRES_URL KAFKA=$COUNTERSIGN_TEST_KAFKA_BOOTSTRAP\n{}",
+                 source {root}/xtask/page.sh\n{}",
                 blocks(&text, tier),
                 root = root().display()
             ));
@@ -414,7 +419,8 @@ fn pages(tier: Tier) -> Result<Vec<Step>> {
     Ok(steps)
 }
 
-/// The contents of a page's `sh` code blocks.
+/// The contents of a page's `sh` code blocks. A line `<!-- until: CONDITION -->` waits for a shell
+/// condition, where the page tells its reader what to expect.
 fn blocks(page: &str, tier: Tier) -> String {
     let mut inside = false;
     let mut skip_next = false;
@@ -425,10 +431,16 @@ fn blocks(page: &str, tier: Tier) -> String {
             "```sh" => inside = !std::mem::take(&mut skip_next),
             "```" => inside = false,
             _ if inside => script.extend([line, "\n"]),
-            _ => {}
+            _ => script.extend(wait(line)),
         }
     }
     script
+}
+
+/// The command for a line `<!-- until: CONDITION -->`.
+fn wait(line: &str) -> Option<String> {
+    let condition = line.strip_prefix("<!-- until: ")?.strip_suffix(" -->")?;
+    Some(format!("eventually '{}'\n", condition.replace('\'', r"'\''")))
 }
 
 /// The sorted entries of a folder; none when it does not exist.
@@ -455,6 +467,12 @@ mod tests {
         let page = format!("{EXTENDED_BLOCK}\n{page}");
         assert_eq!(blocks(&page, Tier::Ci), "pwd\n");
         assert_eq!(blocks(&page, Tier::Extended), "cd x\nls\npwd\n");
+    }
+
+    #[test]
+    fn a_page_waits_for_its_conditions() {
+        let page = "```sh\nls\n```\n<!-- until: grep 'a b' log -->\n<!-- other -->\n";
+        assert_eq!(blocks(page, Tier::Ci), "ls\neventually 'grep '\\''a b'\\'' log'\n");
     }
 
     #[test]

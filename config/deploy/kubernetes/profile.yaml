@@ -1,4 +1,4 @@
-# The profile shared by all relays of one database. docs/guides/deployment.md shows how to create its secret files.
+# The profile shared by all relays of one database. docs/guides/kubernetes.md shows how to create its secret files.
 apiVersion: v1
 kind: ConfigMap
 metadata:

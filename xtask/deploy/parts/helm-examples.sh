@@ -51,7 +51,7 @@ kafka_tool kafka.admin.ConfigCommand --alter --topic shop.events --add-config mi
 echo 'hostnossl all all all scram-sha-256' > "$work/postgres/hba.conf"
 sql <<< 'SELECT pg_reload_conf()' > /dev/null
 new_url owner 'postgres/shop?sslmode=disable' > postgres.url
-documented docs/guides/deployment.md 'Try it on a local cluster'
+documented docs/guides/kubernetes.md 'Try it on a local cluster'
 
 step "the commands in the notes work"
 commands=$(helm get notes countersign | grep '^  kubectl')

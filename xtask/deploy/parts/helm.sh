@@ -5,7 +5,7 @@ source "$(dirname "$0")/../servers.sh"
 source "$deploy/kubernetes.sh"
 source "$deploy/tokens.sh"
 chart=config/deploy/helm/countersign
-guide=docs/guides/deployment.md
+guide=docs/guides/kubernetes.md
 
 upgrade() { helm upgrade countersign $chart --reuse-values "$@"; }
 

@@ -1,16 +1,13 @@
-//! One profile can prepare, relay and monitor a database per tenant. The test runs the deployment
+//! One profile can prepare, relay and monitor a database per tenant. The test runs the sharding
 //! guide's three shell loops on two databases.
 
 use crate::app::{TestApp, eventually};
 use std::process::{Command, Output};
 
-const GUIDE: &str = include_str!("../../../../docs/guides/deployment.md");
+const GUIDE: &str = include_str!("../../../../docs/guides/sharding.md");
 
 fn blocks(language: &str) -> Vec<&'static str> {
-    let mut sections = GUIDE.split("\n## ");
-    let section = sections.find(|text| text.starts_with("A database per tenant or shard\n"));
-    let blocks = section.unwrap().split("```");
-    Vec::from_iter(blocks.filter_map(|block| block.strip_prefix(language)))
+    Vec::from_iter(GUIDE.split("```").filter_map(|block| block.strip_prefix(language)))
 }
 
 fn shell(app: &TestApp, script: &str) -> Output {

@@ -58,15 +58,15 @@ func (o *Outbox) appendMany(ctx context.Context, tx transaction, events []Outgoi
 	batch := make([]pgx.NamedArgs, len(events))
 	for index, event := range events {
 		batch[index] = o.arguments(ctx, event)
-		findings := o.judge(batch[index], event.payload)
-		if len(findings) == 0 {
-			findings = unencodable(batch[index])
+		why := o.judge(batch[index], event.payload)
+		if len(why.findings) == 0 {
+			why.findings = unencodable(batch[index])
 		}
-		if len(findings) > 0 {
+		if len(why.findings) > 0 {
 			if o.recorder == nil && !isDryRun(tx) {
 				abort(ctx, tx)
 			}
-			return nil, &BatchError{index, newRefused(batch[index], findings)}
+			return nil, &BatchError{index, newRefused(batch[index], why)}
 		}
 	}
 
@@ -86,7 +86,7 @@ func (o *Outbox) appendMany(ctx context.Context, tx transaction, events []Outgoi
 	if SQLState(err) == "CS001" {
 		if match := rejectedIndex.FindStringSubmatch(err.Error()); match != nil {
 			index, _ := strconv.Atoi(match[1])
-			return nil, &BatchError{index, newRefused(batch[index], strings.Split(detail(err), "\n"))}
+			return nil, &BatchError{index, newRefused(batch[index], serverRejection(err))}
 		}
 	}
 	if err != nil || joined == "" {

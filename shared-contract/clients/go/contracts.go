@@ -65,7 +65,7 @@ func (o *Outbox) checkContracts(query func(hashes string) (string, error)) error
 	text, _ := json.Marshal(hashes) // strings cannot fail
 	findings, err := query(string(text))
 	if err != nil {
-		return fmt.Errorf("cannot check the contracts: %w", err)
+		return fmt.Errorf("cannot check the contracts: %w", explainSetup(err, checkContracts))
 	}
 	if findings != "" {
 		return &ContractMismatch{strings.Split(findings, "\n")}

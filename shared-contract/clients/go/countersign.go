@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"math"
 	"regexp"
 	"slices"
@@ -41,31 +42,42 @@ type Refused struct {
 	Contract string
 	// Each offending field and rule, without payload values.
 	Findings []string
-	// If the payload has undeclared fields, names them and the contract version.
+	// After a common mistake, the cause and the remedy.
 	Hint string
 }
 
-// The validator reports a field that unevaluatedProperties forbids as "not allowed".
-var undeclared = regexp.MustCompile(`^(.*): (?:additionalProperties|not allowed)$`)
-
-func newRefused(event pgx.NamedArgs, findings []string) *Refused {
-	refused := &Refused{Contract: fmt.Sprint(event["contract"]), Findings: findings}
-	var fields []string
-	for _, finding := range findings {
-		if match := undeclared.FindStringSubmatch(finding); match != nil {
-			fields = append(fields, match[1])
-		}
-	}
-
-	if fields != nil {
-		refused.Hint = fmt.Sprintf("version %d of %s does not declare %s; remove each undeclared field, or append with a version that declares it",
-			event["version"], refused.Contract, strings.Join(fields, ", "))
-	}
-	return refused
+// rejection is why an event is invalid. It is valid if there are no findings.
+type rejection struct {
+	findings []string
+	hint     string
 }
 
+func serverRejection(err error) rejection {
+	hint, _ := errorField(err, 'H', "Hint")
+	return rejection{strings.Split(detail(err), "\n"), hint}
+}
+
+func newRefused(event pgx.NamedArgs, why rejection) *Refused {
+	return &Refused{Contract: fmt.Sprint(event["contract"]), Findings: why.findings, Hint: why.hint}
+}
+
+// Error returns the contract and the findings.
 func (r *Refused) Error() string {
 	return r.Contract + " is refused: " + strings.Join(r.Findings, "; ")
+}
+
+// Format prints the error with its hint. Programs compare the text of a field that has none, so only %+v adds
+// general advice to that.
+func (r *Refused) Format(state fmt.State, verb rune) {
+	text, hint := r.Error(), r.Hint
+	namesField := func(finding string) bool { return strings.HasPrefix(finding, "payload/") }
+	if hint == "" && state.Flag('+') && slices.ContainsFunc(r.Findings, namesField) {
+		hint = otherRuleHint
+	}
+	if hint != "" {
+		text += " (hint: " + strings.ReplaceAll(hint, "\n", "; ") + ")"
+	}
+	fmt.Fprintf(state, fmt.FormatString(state, verb), text)
 }
 
 // Outbox appends events for the contracts in a directory. Create one at startup; it is safe for concurrent use.
@@ -87,6 +99,10 @@ func Load(contracts fs.FS) (*Outbox, error) {
 	}
 
 	files, err := fs.ReadDir(contracts, ".")
+	if errors.Is(err, fs.ErrNotExist) {
+		slog.Warn("countersign: " + missingDirectoryHint) // os.IsNotExist would not recognize a wrapped error.
+	}
+
 	for _, file := range files {
 		if stem, found := strings.CutSuffix(file.Name(), ending); found {
 			text, failed := fs.ReadFile(contracts, file.Name())
@@ -192,20 +208,20 @@ func (o *Outbox) append(
 	ctx context.Context, tx transaction, contract, aggregateID string, sequence int64, payload any, options []Option,
 ) (string, error) {
 	event := o.arguments(ctx, NewEvent(contract, aggregateID, sequence, payload, options...))
-	findings := o.judge(event, payload)
+	why := o.judge(event, payload)
 	deliverAt, isScheduled := event["deliver_at"].(time.Time)
 	if isScheduled && (deliverAt.IsZero() || event["event_index"] != 0) {
-		findings = append(findings, "deliver_at, event_index: a scheduled event needs a time, and takes no index")
+		why.findings = append(why.findings, "deliver_at, event_index: a scheduled event needs a time, and takes no index")
 	}
 
 	key, hasKey := event["key"]
 	if hasKey && event["event_id"] != nil {
-		findings = append(findings, "event_id: not allowed for an event with a key")
+		why.findings = append(why.findings, "event_id: not allowed for an event with a key")
 	}
 
 	switch {
-	case len(findings) > 0 && (o.recorder != nil || isDryRun(tx)):
-		return "", newRefused(event, findings)
+	case len(why.findings) > 0 && (o.recorder != nil || isDryRun(tx)):
+		return "", newRefused(event, why)
 	case o.recorder != nil:
 		return o.recorder.record(event), nil
 	case isDryRun(tx):
@@ -213,8 +229,8 @@ func (o *Outbox) append(
 	}
 
 	warnOfHookWithoutWrite(ctx, tx)
-	query, arguments := refuseEvent, []any{strings.Join(findings, "\n")}
-	if len(findings) == 0 {
+	query, arguments := refuseEvent, []any{strings.Join(why.findings, "\n")}
+	if len(why.findings) == 0 {
 		query, arguments = appendEvent, []any{
 			event["contract"], event["aggregate_id"], event["payload"], event["sequence"], event["event_index"],
 			event["version"], event["event_id"], event["occurred_at"], event["correlation_id"], event["causation_id"],
@@ -230,7 +246,10 @@ func (o *Outbox) append(
 
 	id, err := run(ctx, tx, query, arguments...)
 	if SQLState(err) == "CS001" {
-		return "", newRefused(event, strings.Split(detail(err), "\n"))
+		if len(why.findings) == 0 {
+			why = serverRejection(err)
+		}
+		return "", newRefused(event, why)
 	}
 	return id, err
 }
@@ -262,11 +281,13 @@ func (o *Outbox) arguments(ctx context.Context, event OutgoingEvent) pgx.NamedAr
 }
 
 // judge writes the payload, once, and holds it against the schema.
-func (o *Outbox) judge(event pgx.NamedArgs, payload any) []string {
-	stem := fmt.Sprintf("%s.v%d", event["contract"], event["version"])
+func (o *Outbox) judge(event pgx.NamedArgs, payload any) rejection {
+	contract := fmt.Sprint(event["contract"])
+	stem := fmt.Sprintf("%s.v%d", contract, event["version"])
 	schema, known := o.schemas[stem]
 	if !known {
-		return []string{"contract, version: " + stem + ending + " is not in the contracts directory"}
+		finding := "contract, version: " + stem + ending + " is not in the contracts directory"
+		return rejection{[]string{finding}, o.unknownContractHint(contract)}
 	}
 
 	text, written := payload.(json.RawMessage)
@@ -274,13 +295,23 @@ func (o *Outbox) judge(event pgx.NamedArgs, payload any) []string {
 		var err error
 		if text, err = json.Marshal(payload); err != nil {
 			// The error itself may quote what could not be written.
-			return []string{fmt.Sprintf("payload: cannot marshal %T as JSON (%T)", payload, err)}
+			return rejection{[]string{fmt.Sprintf("payload: cannot marshal %T as JSON (%T)", payload, err)}, notJSONHint}
 		}
 		if cut.Match(text) {
-			return []string{"payload: contains invalid UTF-8; check for a string truncated mid-character"}
+			return rejection{findings: []string{"payload: contains invalid UTF-8; check for a string truncated mid-character"}}
 		}
 	}
 
 	event["payload"], event["schema_sha256"] = string(text), schema.sha256
-	return schema.check(text)
+	findings := schema.check(text)
+	if len(findings) == 0 {
+		return rejection{}
+	}
+
+	hint := payloadHint(contract, event["version"], findings, text)
+	switch payload.(type) {
+	case string, []byte:
+		hint += "; pass JSON text as a json.RawMessage"
+	}
+	return rejection{findings, strings.TrimPrefix(hint, "; ")}
 }

@@ -47,7 +47,7 @@ type KafkaHeader interface {
 func EventFromWebhook(body []byte) (Event, error) {
 	event, ok := fromEnvelope(body)
 	if !ok || event.ID == "" {
-		return Event{}, fmt.Errorf("%w: the request body is not an event envelope", ErrMalformedEvent)
+		return Event{}, fmt.Errorf("%w: the request body is not an event envelope (hint: %s)", ErrMalformedEvent, bodyHint(body))
 	}
 	event.Content = body
 	return event, nil

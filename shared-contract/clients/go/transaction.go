@@ -36,7 +36,7 @@ func run(ctx context.Context, tx transaction, statement string, arguments ...any
 	if err != nil && !failsCommit(err) {
 		abort(ctx, tx)
 	}
-	return value, err
+	return value, explainSetup(err, statement)
 }
 
 // runBoolean is run for a boolean that is cast to text. An unexpected answer must not pass for false.

@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 mod attribute;
+mod nearest;
 
 use attribute::Declared;
 use proc_macro2::TokenStream;
@@ -54,9 +55,12 @@ fn body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> {
     let contract_error = |text: String| syn::Error::new(declared.contract.span(), text);
     let stem = declared.stem();
     let (schema, settings) = find(&stem).ok_or_else(|| {
+        let suggestion = nearest::suggestion(&declared.contract.value(), file_names());
+        let suggestion = suggestion.map(|text| format!("{text}; correct the attribute, or "));
+        let suggestion = suggestion.unwrap_or_default();
         contract_error(format!(
             "cannot find messaging/contracts/{stem}.schema.json and its .toml file; \
-             generate both with\n \
+             {suggestion}generate both with\n \
              countersign contracts add {source} {name}"
         ))
     })?;
@@ -90,13 +94,24 @@ fn body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> {
 /// Finds the contract's schema and `.toml` file, in the crate's directory or the nearest parent
 /// that has both.
 fn find(stem: &str) -> Option<(PathBuf, PathBuf)> {
-    let crate_folder = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR")?);
-    let folders = crate_folder.ancestors().map(|folder| folder.join("messaging/contracts"));
-    folders
+    folders()
+        .into_iter()
         .map(|folder| {
             (folder.join(format!("{stem}.schema.json")), folder.join(format!("{stem}.toml")))
         })
         .find(|(schema, settings)| schema.is_file() && settings.is_file())
+}
+
+/// The directories that may hold contracts, nearest first.
+fn folders() -> Vec<PathBuf> {
+    let crate_folder = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
+    let parents = crate_folder.iter().flat_map(|folder| folder.ancestors());
+    parents.map(|folder| folder.join("messaging/contracts")).collect()
+}
+
+fn file_names() -> impl Iterator<Item = String> {
+    let entries = folders().into_iter().flat_map(std::fs::read_dir).flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok())
 }
 
 /// Reads a `key = "value"` line without a TOML parser. That is enough to detect a conflict with the
@@ -135,6 +150,7 @@ mod tests {
                 "expected `version`, `to` or `aggregate`",
             ),
             (quote!(#[event("shop.order.lost")]), "contracts add src/events.rs OrderPlaced"),
+            (quote!(#[event("shop.ordr.placed")]), "directory is shop.order.placed; correct"),
             (
                 quote!(#[event("shop.order.placed", version = 3)]),
                 "shop.order.placed.v3.schema.json",

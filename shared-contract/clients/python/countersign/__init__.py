@@ -18,12 +18,13 @@ from uuid import UUID
 
 from ._contracts import ContractMismatch, check_published, check_published_async, contracts_directory
 from ._guard import AlreadyInTransaction, TransactionAborted, TransactionEnded
+from ._hints import NOT_JSON, OTHER_RULE, UNDECLARED_RULES, Hint, payload_hint, unknown_contract_hint, with_note
 from ._inbox import Event, IdentityCollision, Inbox, InboxError, MalformedEvent, TooOld, is_permanent_failure
 from ._metadata import request_id, trace_context
 from ._misuse import TransactionWarning
 from ._record_metadata import RecordMetadata
-from ._schema import Schema, undeclared_hint
-from ._transactions import AsyncHandle, Handle, detail, run, run_async, sqlstate, to_boolean
+from ._schema import Schema
+from ._transactions import AsyncHandle, Handle, detail, run, run_async, server_hint, sqlstate, to_boolean
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -99,8 +100,8 @@ class NewEvent:
 class Refused(ValueError):
     """The event failed validation. `findings` lists up to 20 offending fields and rules, without payload values.
 
-    After `append_many`, `index` is the event's position in the batch. If the payload has undeclared fields, `hint`
-    names them and the contract version.
+    After `append_many`, `index` is the event's position in the batch. After a common mistake, `hint` has the cause
+    and the remedy, and a traceback shows it.
     """
 
     def __init__(self, contract: str, findings: list[str], index: int | None = None, hint: str | None = None) -> None:
@@ -109,6 +110,14 @@ class Refused(ValueError):
         self.findings = findings
         self.index = index
         self.hint = hint
+
+        # pytest's `match` includes notes, and programs match this message up to its end.
+        if hint and all(finding.endswith(UNDECLARED_RULES) for finding in findings):
+            self.__cause__ = Hint(hint)
+        elif hint is None and any(finding.startswith("payload/") for finding in findings):
+            with_note(self, OTHER_RULE)  # programs expect no `hint` for these
+        else:
+            with_note(self, hint)
 
 
 class Outbox:
@@ -272,7 +281,7 @@ class Outbox:
             try:
                 _, values = self._call(event.contract, event.aggregate_id, event.sequence, event.payload, **event.options)
             except Refused as refused:
-                raise Refused(event.contract, refused.findings, index, refused.hint) from None
+                raise Refused(event.contract, refused.findings, index, refused.hint) from refused.__cause__
             members.append({name: value for name, value in zip(_ARGUMENTS, values) if value is not None})
 
         text = _to_json(members)
@@ -295,20 +304,22 @@ class Outbox:
             version = self._default_versions.get(contract, 1)
         if f"{contract}.v{version}" not in self._schemas:
             raise Refused(
-                contract, [f"contract, version: {contract}.v{version}.schema.json is not in the contracts directory"])
+                contract, [f"contract, version: {contract}.v{version}.schema.json is not in the contracts directory"],
+                hint=unknown_contract_hint(contract, self._schemas))
 
         schema = self._schemas[f"{contract}.v{version}"]
         try:
             text = payload if isinstance(payload, str) else _pydantic_json(payload) or _to_json(payload)
             findings = schema.check(text)
+            hint = payload_hint(contract, version, findings, text) if findings else None
         except Exception as error:  # whatever it is, the business row must not commit alone
-            findings = [f"payload: {error}"]
+            findings, hint = [f"payload: {error}"], NOT_JSON
 
         findings += [f"{name}: no such option" for name in unknown]
         if isinstance(occurred_at, datetime) and occurred_at.utcoffset() is None:
             findings.append("occurred_at: must be timezone-aware")  # the session's would be taken
         if findings:
-            raise Refused(contract, findings, hint=undeclared_hint(contract, version, findings))
+            raise Refused(contract, findings, hint=hint)
 
         return (
             "SELECT countersign.append(%s, %s::text, %s, %s::bigint, %s::integer, %s::integer, %s::text,"
@@ -364,9 +375,10 @@ _to_json = json.JSONEncoder(default=_plain, ensure_ascii=False, separators=(",",
 
 
 def _told(error: BaseException, contract: str) -> Exception | None:
-    return Refused(contract, detail(error).split("\n")) if sqlstate(error) == "CS001" else None
+    return Refused(contract, detail(error).split("\n"), hint=server_hint(error)) if sqlstate(error) == "CS001" else None
 
 
 def _refused_in(batch: list[NewEvent], error: BaseException) -> Exception | None:
     position = re.search(r"the event at index ([0-9]+)", str(error)) if sqlstate(error) == "CS001" else None
-    return position and Refused(batch[int(position[1])].contract, detail(error).split("\n"), int(position[1]))
+    return position and Refused(
+        batch[int(position[1])].contract, detail(error).split("\n"), int(position[1]), server_hint(error))

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from ._guard import AlreadyInTransaction, run_guarded, run_guarded_async
+from ._hints import MISSING_DIRECTORY, with_note
 from ._schema import Schema
 from ._transactions import UNEXPECTED, AsyncHandle, Handle, Prepare, run, run_async
 
@@ -29,6 +30,12 @@ class ContractMismatch(Exception):
 
 def contracts_directory(root: str | PathLike[str]) -> Path:
     """`root`, or if it has no contracts, the one directory below it that has."""
+    try:
+        Path(root).stat()
+    except FileNotFoundError as error:
+        with_note(error, MISSING_DIRECTORY)
+        raise
+
     found = sorted(_search(Path(root), _MAX_DEPTH))
     if len(found) > 1:
         raise ValueError(f"several directories have contracts; pass one of them: {', '.join(map(str, found))}")

@@ -10,6 +10,7 @@ from typing import Any, Protocol, TypeVar
 
 from ._fence import fenced
 from ._guard import pin_session, run_guarded, run_guarded_async
+from ._hints import body_hint, with_note
 from ._returned_work import finish, finish_async
 from ._transactions import AsyncHandle, Handle, detail, is_statement_error, run, run_async, sqlstate, to_boolean
 
@@ -97,8 +98,12 @@ class Event:
         Raises `MalformedEvent`, or `TypeError` for a body that is already parsed.
         """
         content = _raw(body, "the raw request body", "read it before any JSON parsing")
-        with _parsing("the request body is not an event envelope"):
-            return _from_envelope(content, None)
+        try:
+            with _parsing("the request body is not an event envelope"):
+                return _from_envelope(content, None)
+        except MalformedEvent as error:
+            with_note(error, body_hint(content))
+            raise
 
     @classmethod
     def from_kafka(cls, message: KafkaMessage | KafkaRecord) -> "Event":

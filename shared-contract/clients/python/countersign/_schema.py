@@ -83,13 +83,3 @@ class Schema:
         """One step of a JSON Pointer. Map keys can be payload data, so all but identifiers and declared names are *."""
         identifier = re.fullmatch(r"[A-Za-z0-9_$/-]{0,64}", name) and sum(map(str.isdigit, name)) <= 6
         return name.replace("~", "~0").replace("/", "~1") if identifier or f'"{name}"' in self._source else "*"
-
-
-def undeclared_hint(contract: str, version: int, findings: list[str]) -> str | None:
-    """Explains the findings that are about undeclared fields, if there are any."""
-    parts = (finding.rpartition(": ") for finding in findings)
-    fields = [place for place, _, rule in parts if rule in ("additionalProperties", "unevaluatedProperties")]
-    if not fields:
-        return None
-    return (f"version {version} of {contract} does not declare {', '.join(fields)};"
-            " remove each undeclared field, or append with a version that declares it")

@@ -5,12 +5,13 @@ After any failure the transaction cannot commit. A framework is imported only wh
 
 import re
 import sys
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from inspect import iscoroutinefunction
 from itertools import count
 from typing import Any, NamedTuple, Protocol
 
+from ._hints import setup_hint, with_note
 from ._misuse import WROTE_NOTHING, check_django_test_case, check_session_binds, expect_commit
 
 
@@ -52,7 +53,9 @@ def run(handle: object, prepare: Prepare, translate: Translate, appends: bool = 
     """Returns the statement's single value. If it `appends` events, the caller is expected to commit."""
     transaction = _adapt(handle, appends)
     try:
-        return transaction.fetch(*prepare())
+        statement, parameters = prepare()
+        with _explaining_setup(statement):
+            return transaction.fetch(statement, parameters)
     except BaseException as error:
         with suppress(Exception):
             transaction.fetch(*_ABORT)
@@ -71,12 +74,23 @@ async def run_async(handle: Any, prepare: Prepare, translate: Translate, appends
 
     fetch = _adapt_async(handle)
     try:
-        return await fetch(*prepare())
+        statement, parameters = prepare()
+        with _explaining_setup(statement):
+            return await fetch(statement, parameters)
     except BaseException as error:  # includes cancellation, which the caller may catch as a timeout
         with suppress(Exception):
             await fetch(*_ABORT)
         if translated := translate(error):
             raise translated from None
+        raise
+
+
+@contextmanager
+def _explaining_setup(statement: str) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        with_note(error, setup_hint(sqlstate(error), statement))
         raise
 
 
@@ -96,6 +110,12 @@ def detail(error: BaseException) -> str:
     """The DETAIL field of a database error."""
     diagnostics = _diagnostics(error)
     return getattr(diagnostics, "message_detail", None) or getattr(diagnostics, "detail", None) or ""
+
+
+def server_hint(error: BaseException) -> str | None:
+    """The HINT field of a database error."""
+    diagnostics = _diagnostics(error)
+    return getattr(diagnostics, "message_hint", None) or getattr(diagnostics, "hint", None)
 
 
 def is_statement_error(error: BaseException) -> bool:

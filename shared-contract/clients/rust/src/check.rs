@@ -1,6 +1,6 @@
 //! Compares an application's contracts with the published ones.
 
-use crate::{Contract, Outbox};
+use crate::{Contract, Outbox, hint};
 use shared_contract::findings::Findings;
 use sqlx::PgExecutor;
 
@@ -12,7 +12,7 @@ pub enum CheckError {
     #[error("the contracts do not match the database: {0}")]
     Mismatch(Findings),
     /// The database is unavailable, is not migrated, or denies the user access.
-    #[error("cannot check the contracts: database error")]
+    #[error("cannot check the contracts: database error{}", hint::setup_suffix(.0))]
     Database(#[source] sqlx::Error),
 }
 

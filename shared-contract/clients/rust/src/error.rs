@@ -1,10 +1,10 @@
 //! Why an event was not appended.
 
+use crate::hint;
 use shared_contract::findings::Findings;
 use std::fmt;
 
 /// Why an event was not appended. The transaction cannot commit any more.
-#[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {
     /// The event is invalid. Each finding names a field and the rule that it breaks, but never its
@@ -35,15 +35,31 @@ impl fmt::Display for Error {
                 "duplicate event: the outbox already has this event ID, \
                  or this aggregate's sequence and event index"
             }
-            Self::Database(_) => "cannot append the event: database error",
+            Self::Database(error) => {
+                let suffix = hint::setup_suffix(error);
+                return write!(f, "cannot append the event: database error{suffix}");
+            }
         })
+    }
+}
+
+/// Includes the hint, because `expect` and `main` print an error in this form.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Refused(findings) => f.debug_tuple("Refused").field(findings).finish(),
+            Self::Frozen => f.write_str("Frozen"),
+            Self::Exists(error) => f.debug_tuple("Exists").field(error).finish(),
+            Self::Database(error) => f.debug_tuple("Database").field(error).finish(),
+        }?;
+        self.hint().map_or(Ok(()), |hint| write!(f, " (hint: {hint})"))
     }
 }
 
 impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
-            Self::Refused(_) => None,
+            Self::Refused(findings) => hint::of_findings(findings).map(|hint| hint as _),
             Self::Frozen => Some(&FrozenMarker),
             Self::Exists(error) | Self::Database(error) => Some(error),
         }
@@ -51,6 +67,15 @@ impl std::error::Error for Error {
 }
 
 impl Error {
+    /// After a common mistake, the remedy. `{:?}` and the chain of sources also show it.
+    pub fn hint(&self) -> Option<&'static str> {
+        match self {
+            Self::Refused(findings) => hint::of_findings(findings).map(|hint| hint.0),
+            Self::Database(error) => hint::of_setup(error),
+            Self::Frozen | Self::Exists(_) => None,
+        }
+    }
+
     /// Whether an error is [`Self::Frozen`], or hides one.
     #[doc(hidden)]
     pub fn is_frozen(error: &dyn std::error::Error) -> bool {

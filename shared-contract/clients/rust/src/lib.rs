@@ -44,6 +44,7 @@
 mod check;
 mod contract;
 mod error;
+mod hint;
 mod outbox;
 #[cfg(feature = "postgres")]
 mod postgres;

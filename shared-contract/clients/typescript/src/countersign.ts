@@ -9,8 +9,9 @@ import { join } from "node:path";
 import { types } from "node:util";
 import { checkPublished, contractFiles, contractsDirectory } from "./contracts.js";
 import { recognizeAcrossCopies } from "./copies.js";
+import { addToStack, NOT_JSON, OTHER_RULE, payloadHint, unknownContractHint, withHint } from "./hints.js";
 import { requestId, traceContext } from "./metadata.js";
-import { Schema, undeclaredHint } from "./schema.js";
+import { Schema } from "./schema.js";
 import { type Call, diagnostics, type Handle, invoke, parameter, preventCommit, toBoolean, transactionOf } from "./transactions.js";
 
 export { ContractMismatch, ContractsNotFound } from "./contracts.js";
@@ -89,11 +90,22 @@ export class Refused extends Error {
     readonly findings: readonly string[],
     /** The event's position in the argument of `appendMany`. */
     readonly index?: number,
-    /** If the payload has undeclared fields, names them and the contract version. */
+    /** After a common mistake, the cause and the remedy. The stack also has it. */
     readonly hint?: string,
   ) {
     super(`${contract}${index === undefined ? "" : ` at index ${index}`} is refused: ${findings.join("; ")}`);
+    withHint(this, hint);
+    if (!hint && findings.some((finding) => finding.startsWith("payload/"))) {
+      addToStack(this, OTHER_RULE); // programs expect no `hint` for these
+    }
   }
+}
+
+/** Why an event is invalid. */
+interface Rejection {
+  /** One per line. */
+  findings: string;
+  hint?: string;
 }
 
 /** Appends events for the contracts in a directory. Create one at startup. */
@@ -148,7 +160,7 @@ export class Outbox {
     payload: object | string,
     options: Options = {},
   ): Promise<string> {
-    return store(handle, APPEND, this.#refusal(contract, options), this.#call(contract, aggregateId, sequence, payload, options ?? {}));
+    return store(handle, APPEND, contract, this.#call(contract, aggregateId, sequence, payload, options ?? {}));
   }
 
   /**
@@ -164,7 +176,7 @@ export class Outbox {
     payload: object | string,
     options: Omit<Options, "eventIndex"> = {},
   ): Promise<string> {
-    return store(handle, SCHEDULE, this.#refusal(contract, options), this.#scheduleCall(deliverAt, contract, aggregateId, payload, options ?? {}));
+    return store(handle, SCHEDULE, contract, this.#scheduleCall(deliverAt, contract, aggregateId, payload, options ?? {}));
   }
 
   /** Cancels a scheduled event in the handle's transaction. Returns false if it is unknown or has entered the outbox. */
@@ -187,10 +199,12 @@ export class Outbox {
     options: Omit<Options, "eventIndex" | "eventId"> = {},
   ): Promise<string> {
     let call = this.#scheduleCall(deliverAt, contract, aggregateId, payload, options ?? {});
-    if (typeof call !== "string") {
-      call = (call[5] ?? null) === null ? [scheduleKey(key), ...call.slice(0, 5), ...call.slice(6)] : "event_id: not allowed for an event with a key";
+    if (Array.isArray(call)) {
+      call = (call[5] ?? null) === null
+        ? [scheduleKey(key), ...call.slice(0, 5), ...call.slice(6)]
+        : { findings: "event_id: not allowed for an event with a key" };
     }
-    return store(handle, SCHEDULE_BY_KEY, this.#refusal(contract, options), call);
+    return store(handle, SCHEDULE_BY_KEY, contract, call);
   }
 
   /** Cancels the event that is pending under the tenant's `key`, in the handle's transaction. Returns false if there is none. */
@@ -208,42 +222,37 @@ export class Outbox {
     const calls = events.map(({ contract, aggregateId, sequence = null, payload, ...options }) =>
       this.#call(contract, aggregateId, sequence, payload, options));
 
-    const refused = (index: number, findings: string): Refused => this.#refusal(events[index]!.contract, events[index], index)(findings);
-    const invalid = calls.findIndex((call) => typeof call === "string");
+    const refused = (index: number, rejection: Rejection): Refused => refusal(events[index]!.contract, rejection, index);
+    const invalid = calls.findIndex((call) => !Array.isArray(call));
+    const rejection = calls[invalid] as Rejection | undefined;
     try {
-      if (invalid < 0) {
-        const batch = calls.map((call) => Object.fromEntries(ARGUMENTS.map((name, at) => [name, member(call[at])])));
+      if (!rejection) {
+        const batch = calls.map((call) => Object.fromEntries(ARGUMENTS.map((name, at) => [name, member((call as unknown[])[at])])));
         const ids = await invoke(transaction, APPEND_MANY, [JSON.stringify(batch)]);
         return ids === "" ? [] : ids.split(",");
       }
-      await preventCommit(transaction, calls[invalid] as string);
+      await preventCommit(transaction, rejection.findings);
     } catch (error) {
-      const { code, message = "", detail } = diagnostics(error);
+      const { code, message = "", detail, hint = rejection?.hint } = diagnostics(error);
       const index = Number(/at index (\d+)/.exec(message)?.[1] ?? invalid);
-      throw code === "CS001" && index >= 0 ? refused(index, detail) : error;
+      throw code === "CS001" && index >= 0 ? refused(index, { findings: detail, hint }) : error;
     }
-    throw refused(invalid, calls[invalid] as string);
+    throw refused(invalid, rejection);
   }
 
-  /** Builds an event's error from its findings, one per line. */
-  #refusal(contract: string, options?: Options, index?: number): (findings: string) => Refused {
-    const version = options?.version ?? this.#defaultVersions.get(contract) ?? 1;
-    return (findings) => new Refused(contract, findings.split("\n"), index, undeclaredHint(contract, version, findings.split("\n")));
-  }
-
-  /** The arguments of `SCHEDULE`, or the findings that reject the event. */
-  #scheduleCall(deliverAt: Date, contract: string, aggregateId: string, payload: object | string, options: Options): unknown[] | string {
+  /** The arguments of `SCHEDULE`, or why the event is invalid. */
+  #scheduleCall(deliverAt: Date, contract: string, aggregateId: string, payload: object | string, options: Options): unknown[] | Rejection {
     if (!types.isDate(deliverAt) || Number.isNaN(deliverAt.getTime())) {
-      return "deliver_at: must be a valid Date";
+      return { findings: "deliver_at: must be a valid Date" };
     }
     const call = this.#call(contract, aggregateId, null, payload, options);
-    if (typeof call === "string") {
+    if (!Array.isArray(call)) {
       return call;
     }
-    return call[4] ? "event_index: not allowed for a scheduled event" : [deliverAt.toISOString(), ...call.slice(0, 3), ...call.slice(5)];
+    return call[4] ? { findings: "event_index: not allowed for a scheduled event" } : [deliverAt.toISOString(), ...call.slice(0, 3), ...call.slice(5)];
   }
 
-  /** The arguments of the append, or the findings that reject it, one per line. */
+  /** The arguments of the append, or why the event is invalid. */
   #call(
     contract: string,
     aggregateId: string,
@@ -253,15 +262,16 @@ export class Outbox {
       version = this.#defaultVersions.get(contract) ?? 1, eventIndex = 0, eventId, occurredAt, correlationId,
       causationId, traceparent, tracestate, tenantId, ...unknown
     }: Options,
-  ): unknown[] | string {
+  ): unknown[] | Rejection {
     // Without a compiler, a misspelt tenant would be none.
     if (Object.keys(unknown).length > 0) {
-      return Object.keys(unknown).map((name) => `${name}: no such option`).join("\n");
+      return { findings: Object.keys(unknown).map((name) => `${name}: no such option`).join("\n") };
     }
 
     const schema = this.#schemas.get(`${contract}.v${version}`);
     if (!schema) {
-      return `contract, version: ${contract}.v${version}${SCHEMA} is not in the contracts directory`;
+      const findings = `contract, version: ${contract}.v${version}${SCHEMA} is not in the contracts directory`;
+      return { findings, hint: unknownContractHint(contract, this.#schemas.keys()) };
     }
 
     let text: string;
@@ -270,23 +280,23 @@ export class Outbox {
       schema.warnOfLostValues(contract, payload, text);
       const findings = schema.check(text);
       if (findings.length > 0) {
-        return findings.join("\n");
+        return { findings: findings.join("\n"), hint: payloadHint(contract, version, findings, text) };
       }
     } catch (error) {
       // A type error names types; a syntax error would quote the text.
-      return `payload: ${error instanceof TypeError ? error.message : "invalid JSON"}`;
+      return { findings: `payload: ${error instanceof TypeError ? error.message : "invalid JSON"}`, hint: NOT_JSON };
     }
 
     // The driver would send another character.
     if (/\p{Surrogate}/u.test(aggregateId + text)) {
-      return "aggregate_id, payload: contains an unpaired UTF-16 surrogate; check for a truncated string";
+      return { findings: "aggregate_id, payload: contains an unpaired UTF-16 surrogate; check for a truncated string" };
     }
 
     // PostgreSQL would abort the transaction before the append starts, which some frameworks report as a commit.
     const texts = { aggregate_id: aggregateId, sequence, event_id: eventId, tenant_id: tenantId };
     const withNul = Object.entries(texts).filter(([, value]) => typeof value === "string" && value.includes("\0"));
     if (withNul.length > 0) {
-      return withNul.map(([name]) => `${name}: must not contain a NUL character`).join("\n");
+      return { findings: withNul.map(([name]) => `${name}: must not contain a NUL character`).join("\n") };
     }
 
     return [
@@ -296,19 +306,23 @@ export class Outbox {
   }
 }
 
-/** Runs a statement that stores one event. If `call` has findings instead of arguments, keeps the transaction from committing. */
-async function store(handle: Handle, statement: Call, refused: (findings: string) => Refused, call: unknown[] | string): Promise<string> {
+/** Runs a statement that stores one event. If `call` is a rejection, keeps the transaction from committing. */
+async function store(handle: Handle, statement: Call, contract: string, call: unknown[] | Rejection): Promise<string> {
   const transaction = transactionOf(handle);
   try {
-    if (typeof call !== "string") {
+    if (Array.isArray(call)) {
       return await invoke(transaction, statement, call);
     }
-    await preventCommit(transaction, call);
+    await preventCommit(transaction, call.findings);
   } catch (error) {
-    const { code, detail } = diagnostics(error);
-    throw code === "CS001" ? refused(detail) : error;
+    const { code, detail, hint } = diagnostics(error);
+    throw code === "CS001" ? refusal(contract, { findings: detail, hint: Array.isArray(call) ? hint : call.hint }) : error;
   }
-  throw refused(call);
+  throw refusal(contract, call);
+}
+
+function refusal(contract: string, { findings, hint }: Rejection, index?: number): Refused {
+  return new Refused(contract, findings.split("\n"), index, hint);
 }
 
 /** A key that PostgreSQL would not receive unchanged becomes the empty one, which it rejects. */

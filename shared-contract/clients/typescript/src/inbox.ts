@@ -3,6 +3,7 @@
 import { types } from "node:util";
 import { recognizeAcrossCopies } from "./copies.js";
 import { connectionErrors, runGuarded, type TransactionOf } from "./guard.js";
+import { bodyHint, withHint } from "./hints.js";
 import { memberText } from "./json.js";
 import { runHandler } from "./returned-work.js";
 import { type Call, diagnostics, evaluate, type Handle, invoke, toBoolean, transactionOf } from "./transactions.js";
@@ -164,7 +165,13 @@ export function fromWebhook(body: Uint8Array | string): ReceivedEvent {
   if (!isRaw(body)) {
     throw new TypeError("expected the raw request body as bytes or a string; turn off JSON parsing for this route");
   }
-  return parsing("the request body is not an event envelope", () => fromEnvelope(Buffer.from(body)));
+
+  const content = Buffer.from(body);
+  try {
+    return parsing("the request body is not an event envelope", () => fromEnvelope(content));
+  } catch (error) {
+    throw withHint(error, bodyHint(content));
+  }
 }
 
 /** Parses a record in any wire format, or one from Debezium's outbox router. Throws `MalformedEvent`. */

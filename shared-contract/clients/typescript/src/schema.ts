@@ -70,13 +70,6 @@ export class Schema {
   }
 }
 
-/** Explains the findings that are about undeclared fields, if there are any. */
-export function undeclaredHint(contract: string, version: number, findings: readonly string[]): string | undefined {
-  const fields = findings.flatMap((one) => /^(.*): (?:additional|unevaluated)Properties$/.exec(one)?.[1] ?? []);
-  return fields.length === 0 ? undefined
-    : `version ${version} of ${contract} does not declare ${fields.join(", ")}; remove each undeclared field, or append with a version that declares it`;
-}
-
 function compile(source: string, allErrors: boolean): ValidateFunction {
   // The first compilation has checked the schema.
   const ajv = new Ajv2020({ ...RULES, allErrors, validateSchema: !allErrors });

@@ -2,6 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import { type DrizzleInternals, requireOpen } from "./drizzle.js";
+import { setupHint, withHint } from "./hints.js";
 
 /** An open transaction of pg, postgres.js, Prisma, Drizzle, Knex, Kysely, TypeORM, Sequelize or MikroORM. */
 export type Handle = PgClient | PostgresJs | Prisma | Prisma8 | Drizzle | Knex | Kysely | TypeOrm | Sequelize | MikroOrm;
@@ -258,7 +259,7 @@ export async function evaluate(transaction: Transaction, expression: string, val
     ? [transaction.query(PROBE, []), transaction.query(select + IF_PROBED, values.map(parameter))]
     : [transaction.query(select, values.map(parameter))];
   const answers = await Promise.all(results).catch((error: unknown) => {
-    throw sqlstate(error) === "25P01" ? new Error(NO_TRANSACTION, { cause: error }) : error;
+    throw sqlstate(error) === "25P01" ? new Error(NO_TRANSACTION, { cause: error }) : explainSetup(error, expression);
   });
   if (!answers.at(-1)) {
     throw new TypeError(UNRECOGNIZED);
@@ -288,7 +289,15 @@ export function toBoolean(text: string): boolean {
 export async function preventCommit(transaction: Transaction, reason: string): Promise<void> {
   // COMMIT runs a holdable cursor's query, so COMMIT itself fails and the framework has to report it.
   const cursor = `DECLARE "countersign ${randomUUID()}" CURSOR WITH HOLD FOR `;
-  await transaction.query(transaction.ignoresRollback ? cursor + REFUSE : REFUSE, [reason]);
+  try {
+    await transaction.query(transaction.ignoresRollback ? cursor + REFUSE : REFUSE, [reason]);
+  } catch (error) {
+    throw explainSetup(error, REFUSE);
+  }
+}
+
+function explainSetup(error: unknown, statement: string): unknown {
+  return withHint(error, setupHint(sqlstate(error), statement));
 }
 
 /** The SQLSTATE of a database error, however the framework wrapped it. */
@@ -301,19 +310,20 @@ interface DatabaseError {
   originalCode?: string;
   message?: string;
   detail?: string;
+  hint?: string;
   severity?: string;
   cause?: DatabaseError;
   original?: DatabaseError;
   meta?: DatabaseError & { driverAdapterError?: DatabaseError };
 }
 
-export function diagnostics(error: unknown): { code?: string; message?: string; severity?: string; detail: string } {
+export function diagnostics(error: unknown): { code?: string; message?: string; severity?: string; detail: string; hint?: string } {
   const outer = error as DatabaseError | undefined;
   for (const inner of [outer, outer?.cause, outer?.cause?.cause, outer?.original, outer?.meta?.driverAdapterError?.cause, outer?.meta]) {
     const code = inner?.originalCode ?? inner?.code;
     // Prisma's P2010 and Node's EPIPE also have five characters.
     if (typeof code === "string" && /^(\d\w|CS|F0|HV|P0|XX)\w{3}$/.test(code)) {
-      return { code, message: inner?.message, severity: inner?.severity, detail: inner?.detail ?? "" };
+      return { code, message: inner?.message, severity: inner?.severity, detail: inner?.detail ?? "", hint: inner?.hint };
     }
   }
   return { detail: "" };

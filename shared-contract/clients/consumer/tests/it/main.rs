@@ -11,6 +11,7 @@ mod dead_letters;
 mod errors;
 mod fixture;
 mod hangs;
+mod hints;
 mod membership;
 mod misbehaviour;
 mod moves;

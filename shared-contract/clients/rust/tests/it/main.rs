@@ -6,6 +6,7 @@ mod check;
 mod database;
 mod everything;
 mod golden;
+mod hints;
 mod metadata;
 mod scheduling;
 mod statement;

@@ -3,6 +3,7 @@ package countersign;
 import java.io.IOException;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
+import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.SQLException;
@@ -50,7 +51,7 @@ public final class Outbox {
     private static final Pattern REJECTED_INDEX = Pattern.compile("the event at index (\\d+)");
 
     private static final String ENDING = ".schema.json";
-    private static final Pattern STEM = Pattern.compile("(.+)\\.v(\\d{1,9})");
+    static final Pattern STEM = Pattern.compile("(.+)\\.v(\\d{1,9})");
 
     private final Map<String, Contract> contracts;
     private final Serializer serializer;
@@ -65,7 +66,17 @@ public final class Outbox {
         String toJson(Object payload) throws Exception;
     }
 
-    private record Call(String sql, Object... values) {}
+    /** A statement. {@code hint} explains a refusal, and may be null. */
+    private record Call(String sql, Object[] values, String hint) {
+        static Call of(String sql, Object... values) {
+            return new Call(sql, values, null);
+        }
+
+        /** {@code findings} has one per line. */
+        static Call refusal(String findings, String hint) {
+            return new Call(REFUSE, new Object[] {findings}, hint);
+        }
+    }
 
     /** Loads the contracts in a directory, and serializes payloads with Jackson's default settings. */
     public Outbox(Path contracts) throws IOException {
@@ -259,7 +270,8 @@ public final class Outbox {
             } catch (PSQLException error) {
                 if (REFUSED.equals(error.getSQLState())) {
                     List<String> findings = error.getServerErrorMessage().getDetail().lines().toList();
-                    throw new Refused(contract, findings, -1, versionOf(contract));
+                    String hint = call.sql.equals(REFUSE) ? call.hint : error.getServerErrorMessage().getHint();
+                    throw new Refused(contract, findings, -1, hint);
                 }
                 throw error;
             }
@@ -346,13 +358,13 @@ public final class Outbox {
         values.subList(ARGUMENTS.indexOf("sequence"), ARGUMENTS.indexOf("version")).clear();
         values.add(0, said.get("deliver_at").toString());
         if (!said.containsKey("key")) {
-            return new Call(SCHEDULE, values.toArray());
+            return Call.of(SCHEDULE, values.toArray());
         }
 
         // The event id follows the time, the contract, the aggregate, the payload and the version.
         values.remove(5);
         values.add(0, said.get("key"));
-        return new Call(SCHEDULE_BY_KEY, values.toArray());
+        return Call.of(SCHEDULE_BY_KEY, values.toArray());
     }
 
     /** An event for {@link #appendMany}, with this outbox's metadata. The outbox numbers it. */
@@ -392,7 +404,7 @@ public final class Outbox {
                 if (REFUSED.equals(error.getSQLState()) && position.find()) {
                     int index = Integer.parseInt(position.group(1));
                     List<String> findings = error.getServerErrorMessage().getDetail().lines().toList();
-                    throw new Refused(events.get(index).contract, findings, index, null);
+                    throw new Refused(events.get(index).contract, findings, index, error.getServerErrorMessage().getHint());
                 }
                 throw error;
             }
@@ -415,7 +427,7 @@ public final class Outbox {
                     : members(call).entrySet().stream().filter(member -> member.getValue().toString().contains("\0"))
                             .map(member -> member.getKey() + ": must not contain a NUL character").toList();
             if (!findings.isEmpty()) {
-                throw new Refused(event.contract, findings, calls.size(), event.outbox.versionOf(event.contract));
+                throw new Refused(event.contract, findings, calls.size(), call.hint);
             }
             calls.add(call);
         }
@@ -435,7 +447,7 @@ public final class Outbox {
     private String record(List<RecordingOutbox.RecordedEvent> into, String contract, String aggregateId, Long sequence,
             Call call) throws Refused {
         if (call.sql.equals(REFUSE)) {
-            throw new Refused(contract, call.values[0].toString().lines().toList(), -1, versionOf(contract));
+            throw new Refused(contract, call.values[0].toString().lines().toList(), -1, call.hint);
         }
 
         Map<String, Object> options = new HashMap<>(said);
@@ -454,23 +466,24 @@ public final class Outbox {
     /** The statement to run: the append, or the refusal that keeps the transaction from committing. */
     private Call judge(String name, String aggregateId, Long sequence, Object payload) {
         if (said.containsKey("deliver_at") && (said.get("deliver_at") == null || !said.get("event_index").equals(0))) {
-            return new Call(REFUSE, "deliver_at, event_index: a scheduled event needs a time, and takes no index");
+            return Call.refusal("deliver_at, event_index: a scheduled event needs a time, and takes no index", null);
         }
         if (said.containsKey("key") && said.get("event_id") != null) {
-            return new Call(REFUSE, "event_id: not allowed for an event with a key");
+            return Call.refusal("event_id: not allowed for an event with a key", null);
         }
 
         String stem = name + ".v" + versionOf(name);
         Contract contract = contracts.get(stem);
         if (contract == null) {
-            return new Call(REFUSE, "contract, version: " + stem + ENDING + " is not in the contracts directory");
+            return Call.refusal("contract, version: " + stem + ENDING + " is not in the contracts directory",
+                    Hint.ofUnknownContract(String.valueOf(name), contracts.keySet()));
         }
 
         String text;
         try {
             text = payload instanceof String written ? written : serializer.toJson(payload);
         } catch (Exception error) {
-            return new Call(REFUSE, contract.serializationFinding(error));
+            return Call.refusal(contract.serializationFinding(error), Hint.NOT_JSON);
         }
 
         List<String> findings;
@@ -478,20 +491,20 @@ public final class Outbox {
             findings = contract.check(text);
         } catch (RuntimeException error) {
             // Its message may quote what could not be read.
-            return new Call(REFUSE, "payload: invalid JSON (" + error.getClass().getSimpleName() + ")");
+            return Call.refusal("payload: invalid JSON (" + error.getClass().getSimpleName() + ")", Hint.NOT_JSON);
         }
 
         // The driver would send a question mark.
         if (!StandardCharsets.UTF_8.newEncoder().canEncode(aggregateId + text)) {
-            return new Call(REFUSE,
-                    "aggregate_id, payload: contains an unpaired UTF-16 surrogate; check for a truncated string");
+            return Call.refusal(
+                    "aggregate_id, payload: contains an unpaired UTF-16 surrogate; check for a truncated string", null);
         }
         if (!findings.isEmpty()) {
-            return new Call(REFUSE, String.join("\n", findings));
+            return Call.refusal(String.join("\n", findings), Hint.ofPayload(name, versionOf(name), findings, text));
         }
 
         var trace = TraceContext.of((String) said.get("traceparent"), (String) said.get("tracestate"));
-        return new Call(APPEND, name, aggregateId, text, sequence, said.get("event_index"), versionOf(name),
+        return Call.of(APPEND, name, aggregateId, text, sequence, said.get("event_index"), versionOf(name),
                 said.get("event_id"), said.get("occurred_at"), said.get("correlation_id"), said.get("causation_id"),
                 trace.parent(), trace.state(), said.get("tenant_id"), contract.sha256);
     }
@@ -509,6 +522,8 @@ public final class Outbox {
                     throw new IOException(file + ": " + error.getMessage(), error);
                 }
             }
+        } catch (NoSuchFileException error) {
+            throw Hint.add(error, Hint.MISSING_DIRECTORY);
         }
         return contracts;
     }

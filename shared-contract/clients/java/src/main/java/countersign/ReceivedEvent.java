@@ -40,7 +40,8 @@ public final class ReceivedEvent {
             return Event.fromEnvelope(body, null);
         } catch (RuntimeException error) {
             // The parser's error may quote the payload.
-            throw new InboxException.MalformedEvent("the request body is not an event envelope");
+            var malformed = new InboxException.MalformedEvent("the request body is not an event envelope");
+            throw Hint.add(malformed, Hint.ofBody(body));
         }
     }
 

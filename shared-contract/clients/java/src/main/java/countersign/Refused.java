@@ -13,18 +13,18 @@ public final class Refused extends SQLException {
     /** The event's position in the argument of {@link Outbox#appendMany}; -1 after a single append. */
     public final int index;
 
-    /** If the payload has undeclared fields, names them and the contract version; otherwise null. */
+    /** After a common mistake, the cause and the remedy, which a stack trace also shows; otherwise null. */
     public final String hint;
 
-    /** {@code version} is needed only with the findings of a payload's validation. */
-    Refused(String contract, List<String> findings, int index, Object version) {
+    Refused(String contract, List<String> findings, int index, String hint) {
         super(contract + (index < 0 ? "" : " at index " + index) + " is refused: " + String.join("; ", findings),
                 Outbox.REFUSED);
         this.findings = findings;
         this.index = index;
-        List<String> fields = findings.stream().filter(one -> one.matches(".*: (additional|unevaluated)Properties"))
-                .map(one -> one.substring(0, one.lastIndexOf(':'))).toList();
-        hint = fields.isEmpty() ? null : "version " + version + " of " + contract + " does not declare "
-                + String.join(", ", fields) + "; remove each undeclared field, or append with a version that declares it";
+        this.hint = hint;
+
+        // Programs expect no hint for the other rules, so their advice is only printed.
+        boolean isOtherRule = hint == null && findings.stream().anyMatch(finding -> finding.startsWith("payload/"));
+        Hint.add(this, isOtherRule ? Hint.OTHER_RULE : hint);
     }
 }

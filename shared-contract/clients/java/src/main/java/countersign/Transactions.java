@@ -93,6 +93,8 @@ final class Transactions {
             var rows = statement.executeQuery();
             rows.next();
             return rows.getString(1);
+        } catch (SQLException error) {
+            throw Hint.add(error, Hint.ofSetup(error.getSQLState(), sql));
         }
     }
 

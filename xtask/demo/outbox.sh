@@ -5,6 +5,7 @@ set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
 PATH=$1:$PATH keep=${2:-}
 work=$(mktemp -d)
+export TMPDIR=$work # for the relay's socket
 cd "$work"
 
 finish() {

@@ -167,7 +167,7 @@ impl Client {
     /// Like [`Self::send`], with a time limit.
     ///
     /// # Errors
-    /// Those of [`Self::send`], or [`Error::Timeout`] if a connection was open when the limit passed.
+    /// Those of [`Self::send`], or [`Error::Timeout`] if it had connected in time.
     #[doc(hidden)]
     pub async fn send_within(
         &self,

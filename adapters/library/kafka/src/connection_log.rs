@@ -4,28 +4,19 @@
 //! disconnects and repeated errors. Its `broker` debug log has every attempt.
 
 use crate::classify::provider_refusal;
-use crate::cluster_watch::lock;
 use crate::connection::Connection;
-use crate::topic::refused;
 use domain_core::diagnosis::{Diagnosis, Service, Step};
-use domain_core::failure::{Failure, FailureClass};
+use domain_core::failure::{Certainty, Failure, FailureClass};
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::types::RDKafkaErrorCode as Code;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The errors of a request for which no connection was open.
 const UNCONNECTED: [Code; 3] = [Code::BrokerTransportFailure, Code::AllBrokersDown, Code::Resolve];
 /// librdkafka's guess when a broker ends a new connection that has no login.
 const NEEDS_LOGIN: &str = "broker might require SASL authentication";
-
-/// The failure of a request that got no answer. [`ConnectionLog::diagnose`] may know why.
-#[doc(hidden)]
-pub fn unanswered(code: Option<Code>) -> Failure {
-    let code = code.unwrap_or(Code::Fail);
-    refused(code, format!("no Kafka broker answered: {code}"))
-}
 
 /// The failed connections of one client.
 #[doc(hidden)]
@@ -58,7 +49,7 @@ impl ConnectionLog {
         let is_debug = matches!(level, RDKafkaLogLevel::Debug);
         let Some((address, text)) = split_line(line).filter(|_| is_debug) else { return };
 
-        let mut state = lock(&self.state);
+        let mut state = self.state();
         match facility {
             "CONNECT" => {
                 let target = text.strip_prefix("Connecting to ip");
@@ -96,8 +87,9 @@ impl ConnectionLog {
     /// Why a request failed with this error, if that was for lack of a connection.
     pub fn diagnose(&self, error: &impl Display) -> Option<Failure> {
         let error = error.to_string();
-        let code = UNCONNECTED.into_iter().find(|code| error.contains(&code.to_string()))?;
-        Some(refused(code, self.failure()?.to_string()))
+        let is_unconnected = UNCONNECTED.iter().any(|code| error.contains(&code.to_string()));
+        let reason = self.failure().filter(|_| is_unconnected)?.to_string();
+        Some(Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, reason))
     }
 
     /// Adds a failed connection to the reason for a record's timeout. Other brokers may be usable.
@@ -119,9 +111,13 @@ impl ConnectionLog {
         Some(Failure::new(refusal.certainty, refusal.class, reason))
     }
 
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The failure that got furthest. A client learns an advertised address only from an answer.
     fn failure(&self) -> Option<Diagnosis> {
-        let state = lock(&self.state);
+        let state = self.state();
         let failures = state.failures.values();
         failures.max_by_key(|failure| (failure.is_advertised(), failure.step())).cloned()
     }

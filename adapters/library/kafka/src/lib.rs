@@ -39,7 +39,7 @@ pub use classify::{Phase, failure, names_record, provider_refusal};
 pub use client_watch::ClientWatch;
 pub use connection::{Connection, creation_failure};
 #[doc(hidden)]
-pub use connection_log::{ConnectionLog, unanswered};
+pub use connection_log::ConnectionLog;
 #[doc(hidden)]
 pub use durability::Durability;
 pub use evidence::{Evidence, EvidenceError};
@@ -58,6 +58,8 @@ pub use thread::on_thread;
 pub use throttle::Throttle;
 pub use tls::{ClientCertificate, Sasl, Tls};
 pub use token::{ClientCredentials, MskIam};
+#[doc(hidden)]
+pub use topic::unanswered;
 pub use topic::{TopicBinding, inspect};
 #[doc(hidden)]
 pub use watched_consumer::WatchedConsumer;

@@ -5,11 +5,11 @@
 use crate::classify::provider_refusal;
 use crate::client_watch::ClientWatch;
 use crate::connection::{Connection, creation_failure};
-use crate::connection_log::{ConnectionLog, unanswered};
+use crate::connection_log::ConnectionLog;
 use crate::ffi::is_authorized;
 use crate::metadata::Access;
 use crate::throttle::Throttle;
-use crate::topic::refused;
+use crate::topic::{refused, unanswered};
 use domain_core::failure::{Failure, FailureClass};
 use rdkafka::Statistics;
 use rdkafka::client::ClientContext;

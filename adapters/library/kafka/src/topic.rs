@@ -4,7 +4,6 @@
 //! as opposed to one that an operator must fix.
 
 use crate::classify::class;
-use crate::connection_log::unanswered;
 use crate::ffi::{describe_settings, describe_topics};
 use crate::metadata::Topic;
 use crate::options::Options;
@@ -107,6 +106,13 @@ fn describe<C: ClientContext>(
         ((*name).to_owned(), topic)
     });
     Ok(facts.collect())
+}
+
+/// The failure of a request that got no answer. The client's connection log may know why.
+#[doc(hidden)]
+pub fn unanswered(code: Option<Code>) -> Failure {
+    let code = code.unwrap_or(Code::Fail);
+    refused(code, format!("no Kafka broker answered: {code}"))
 }
 
 pub(crate) fn refused(code: Code, reason: String) -> Failure {

@@ -14,7 +14,7 @@ const MANY_KEYS: u64 = 10;
 /// A single record is reported once it has been retried for this long.
 const LONG_RETRY_SECONDS: u64 = 3_600;
 
-/// The store's measurements of a subscription's failures, which `R__5_subscription_health.sql`
+/// The store's measurements of a subscription's failures, which `R__05_inbox_health.sql`
 /// defines.
 #[derive(Debug, Clone, Deserialize)]
 pub struct SubscriptionHealth {

@@ -1,4 +1,4 @@
--- Lets a subscription keep its consumer group when the database's name changes. R__5_groups.sql has
+-- Lets a subscription keep its consumer group when the database's name changes. R__05_inbox_groups.sql has
 -- the rules. No table is rewritten.
 SET LOCAL search_path = countersign, pg_temp;
 

@@ -1,4 +1,4 @@
--- The logs of destinations whose broker is PostgreSQL. R__3_log.sql has the rules. No table is
+-- The logs of destinations whose broker is PostgreSQL. R__03_relay_log.sql has the rules. No table is
 -- rewritten.
 SET LOCAL search_path = countersign, pg_temp;
 

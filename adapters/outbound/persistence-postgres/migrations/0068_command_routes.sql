@@ -1,7 +1,7 @@
 -- Lets a service claim its own commands without reading those of other services. No table is rewritten.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Identifies the handler that a command needs. R__5_sessions.sql has the current definitions of both functions.
+-- Identifies the handler that a command needs. R__09_sessions.sql has the current definitions of both functions.
 ALTER TABLE command_pending ADD IF NOT EXISTS route bytea;
 
 CREATE OR REPLACE FUNCTION command_route(actor text, name text, profile text) RETURNS bytea

@@ -1,5 +1,5 @@
 //! Saves each process's health findings, and reads the data for `countersign status`.
-//! See `R__5_status.sql`.
+//! See `R__10_status.sql`.
 
 use crate::PostgresStore;
 use crate::errors::Fault;

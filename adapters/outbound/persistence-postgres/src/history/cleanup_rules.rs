@@ -1,6 +1,6 @@
 //! Records a topic's retention and compaction settings over time, so that a record that Kafka
 //! deleted under them is not reported as lost. The SQL functions are in
-//! `R__5_reconciliation_rules.sql`.
+//! `R__07_history_reconciliation_rules.sql`.
 
 use crate::columns::Columns;
 use crate::store::Statement;

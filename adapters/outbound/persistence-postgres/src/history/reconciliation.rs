@@ -1,6 +1,6 @@
 //! Runs reconciliation, which checks that each event reached its topic and subscriptions, and
-//! lists, repairs or acknowledges its discrepancies. The logic is in `R__5_reconciliation_job.sql`
-//! and `R__5_reconciliation_results.sql`.
+//! lists, repairs or acknowledges its discrepancies. The logic is in
+//! `R__07_history_reconciliation_job.sql` and `R__07_history_reconciliation_results.sql`.
 
 use super::cleanup_rules;
 use crate::PostgresStore;

@@ -1,6 +1,6 @@
 //! Stores a consumer's checkpoints (the next offset of each partition), where it starts, and its
 //! moves between topics. Here an *epoch* changes with each database restart, failover or restore.
-//! The rules are in `R__5_checkpoints.sql`.
+//! The rules are in `R__05_inbox_checkpoints.sql`.
 
 use super::handle::PostgresInbox;
 use crate::errors::Fault;

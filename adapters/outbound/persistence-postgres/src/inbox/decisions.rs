@@ -1,5 +1,5 @@
 //! Remembers dead letters, and tells a partition's new owner which records not to process again.
-//! The rules are in `R__5_decisions.sql`.
+//! The rules are in `R__05_inbox_decisions.sql`.
 
 use super::handle::PostgresInbox;
 use crate::errors::Fault;

@@ -1,4 +1,5 @@
-//! Recognises the records of erased events. The rule is `is_erased_record` in `R__5_erasure.sql`.
+//! Recognises the records of erased events. The rule is `is_erased_record` in
+//! `R__07_history_erasure.sql`.
 
 use crate::errors::Fault;
 use crate::store::Tx;

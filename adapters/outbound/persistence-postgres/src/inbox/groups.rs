@@ -1,7 +1,7 @@
 //! Keeps a copy of the database, such as a restored backup, out of the original's Kafka consumer
-//! groups, where it would take the original's records (`R__5_copies.sql`). Also chooses each
-//! subscription's group (`R__5_groups.sql`), and lists unserved subscriptions
-//! (`R__5_retirement.sql`).
+//! groups, where it would take the original's records (`R__05_inbox_copies.sql`). Also chooses each
+//! subscription's group (`R__05_inbox_groups.sql`), and lists unserved subscriptions
+//! (`R__05_inbox_retirement.sql`).
 
 use crate::PostgresStore;
 use crate::errors::Fault;

@@ -1,5 +1,5 @@
-//! The logs of destinations whose broker is PostgreSQL. The rules are in `R__3_log.sql` and
-//! `R__5_log_readers.sql`.
+//! The logs of destinations whose broker is PostgreSQL. The rules are in `R__03_relay_log.sql` and
+//! `R__05_inbox_log_readers.sql`.
 
 use crate::PostgresStore;
 use crate::columns::Columns;

@@ -1,5 +1,5 @@
 //! Validates compensations, and previews the bulk action that replaces invalid or expired events.
-//! `R__5_compensation.sql` has the replacement itself.
+//! `R__04_operator_compensation.sql` has the replacement itself.
 //!
 //! Invariant: payloads and published schemas never change, so an event that was validated at the
 //! preview stays valid.

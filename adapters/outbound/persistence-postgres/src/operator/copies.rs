@@ -1,6 +1,6 @@
 //! Resolves a conflict between a database and its copy, such as a restored backup. `claim` makes
 //! this database own the consumer groups, and `detach` makes a copy independent of its original.
-//! The SQL is in `R__5_copies.sql`.
+//! The SQL is in `R__05_inbox_copies.sql`.
 
 use crate::errors::Result;
 use crate::store::Tx;

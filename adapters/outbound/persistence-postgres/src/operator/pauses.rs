@@ -1,4 +1,4 @@
-//! Pauses and unpauses a subscription. The change itself is in `R__5_subscription_controls.sql`.
+//! Pauses and unpauses a subscription. The change itself is in `R__05_inbox_controls.sql`.
 
 use crate::errors::Result;
 use crate::store::Tx;

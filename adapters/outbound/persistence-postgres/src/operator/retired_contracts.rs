@@ -1,5 +1,5 @@
 //! Retires a contract version, so that appends of it fail, or reinstates it.
-//! See `R__2_retired_contracts.sql`.
+//! See `R__02_catalog_retirement.sql`.
 
 use crate::PostgresStore;
 use crate::errors::Result;

@@ -1,5 +1,5 @@
 //! Retires a subscription that no process serves, optionally transferring its stored records
-//! (`R__5_retirement.sql`).
+//! (`R__05_inbox_retirement.sql`).
 
 use crate::errors::Result;
 use crate::store::Tx;

@@ -1,5 +1,5 @@
 //! Renews a worker's lease and rebalances the lanes.
-//! `migrations/R__3_leases.sql` decides which destinations it serves.
+//! `migrations/R__03_relay_leases.sql` decides which destinations it serves.
 
 use crate::PostgresStore;
 use crate::columns::from_row;

@@ -1,0 +1,107 @@
+-- Appends several events in one call, with the rules of `append`.
+--
+-- Entry points, and their callers:
+-- - `append_many`: applications, directly or through a client library.
+--
+-- Terms:
+-- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
+-- - A lane is the queue of one topic partition. One relay worker owns it at a time.
+-- - A route (`outbox_route`) is the one row in which an append finds all the rules for a contract version.
+-- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- Stores the events of `append_many` with one statement, because starting an INSERT costs more than building an event.
+-- Each row is inserted before the next is built, so the first error is the one that single appends would raise.
+CREATE OR REPLACE FUNCTION insert_events(events json) RETURNS text[] LANGUAGE plpgsql
+AS $$
+DECLARE
+    ids       text[];
+    malformed text;
+    first_contract text;
+BEGIN
+    SELECT string_agg(CASE WHEN is_object THEN name || ': no such argument'
+                           ELSE 'event: must be a JSON object' END, E'\n')
+      INTO malformed
+      FROM (SELECT is_object, json_object_keys(CASE WHEN is_object THEN event ELSE '{"":0}' END) AS name
+              FROM (SELECT event, json_typeof(event) = 'object' AS is_object
+                      FROM json_array_elements(events) AS event) AS typed
+           ) AS members
+     WHERE name <> ALL ('{contract,aggregate_id,payload,schema_sha256,version,sequence,event_index,event_id,'
+                        'occurred_at,correlation_id,causation_id,traceparent,tracestate,tenant_id}'::text[]);
+    IF malformed IS NOT NULL THEN
+        PERFORM countersign.refuse(malformed);
+    END IF;
+
+    first_contract := events -> 0 ->> 'contract';
+    -- Takes the sequence lock before the next statement reads the routes, as `build_event` does. The position stays
+    -- unused.
+    PERFORM nextval('countersign.outbox_position');
+
+    WITH route AS MATERIALIZED (
+        -- Most batches have one contract. `build_event` reads the routes of others, and those that it has to lock.
+        SELECT contract_id, payload_version, known FROM countersign.outbox_route AS known
+         WHERE current_setting('transaction_isolation') = 'read committed' AND contract_id = first_contract
+    ), stored AS (
+        INSERT INTO countersign.outbox_event (position, aggregate_sequence, created_at, aggregate_event_index, lane,
+            payload_version, vouched, contract_id, event_id, partition_key_text, traceparent, tracestate,
+                                              envelope_sha256,
+            envelope_bytes, wire_format, key_hash)
+        SELECT (built).place, (built).sequence, (built).now, event_index, (built).lane, version, vouched, contract,
+               (built).event_id, (built).key, (built).traceparent, (built).tracestate, (built).envelope_sha256,
+               (built).envelope, (built).wire_format, (built).key_hash
+          FROM (SELECT contract, coalesce(event_index, 0), coalesce(version, 1), schema_sha256 IS NOT NULL,
+                       countersign.build_event(
+                           contract, aggregate_id, payload, sequence, coalesce(event_index, 0),
+                           coalesce(version, 1), event_id, occurred_at, correlation_id, causation_id, traceparent,
+                           tracestate, tenant_id, schema_sha256,
+                           -- Not a join, which the planner could reorder the events for.
+                           (SELECT known FROM route
+                             WHERE contract_id = contract AND payload_version = coalesce(version, 1)))
+                  FROM json_to_recordset(events) AS given (
+                       contract text, aggregate_id text, payload text, sequence bigint, event_index integer,
+                       version integer, event_id text, occurred_at timestamptz, correlation_id text, causation_id text,
+                       traceparent text, tracestate text, tenant_id text, schema_sha256 text)
+               ) AS event (contract, event_index, version, vouched, built)
+        RETURNING position, event_id, lane, octet_length(envelope_bytes) AS bytes
+    ), queued AS (
+        INSERT INTO countersign.outbox_waiting
+        SELECT position >> 16 & 7, lane, bytes, position FROM stored WHERE lane IS NOT NULL
+    )
+    SELECT coalesce(array_agg(event_id ORDER BY position), '{}') INTO ids FROM stored;
+    RETURN ids;
+END $$;
+
+-- Appends a JSON array of events in order, and returns their ids. An event's members are the arguments of `append`;
+-- `payload` is an object, or a string of JSON text. Errors are those of `append`, and the message of CS001 has the
+-- event's index, from 0. The batch is one subtransaction.
+CREATE OR REPLACE FUNCTION append_many(events json) RETURNS text[] LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+    ids    text[] := '{}';
+    event  json;
+    detail text;
+    advice text;
+BEGIN
+    IF json_typeof(events) IS DISTINCT FROM 'array' THEN
+        PERFORM countersign.refuse('events: must be a JSON array of objects');
+    END IF;
+    BEGIN
+        RETURN countersign.insert_events(events);
+    EXCEPTION WHEN SQLSTATE 'CS001' THEN
+        NULL; -- The error does not say which event it is about, so the batch is repeated one event at a time.
+    END;
+    BEGIN
+        FOR event IN SELECT json_array_elements(events) LOOP
+            ids := ids || countersign.insert_events(json_build_array(event));
+        END LOOP;
+    EXCEPTION WHEN SQLSTATE 'CS001' THEN
+        GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL, advice = PG_EXCEPTION_HINT;
+        IF advice <> '' THEN
+            RAISE EXCEPTION 'the event at index % was rejected', cardinality(ids)
+                USING ERRCODE = 'CS001', DETAIL = detail, HINT = advice;
+        END IF;
+        RAISE EXCEPTION 'the event at index % was rejected', cardinality(ids) USING ERRCODE = 'CS001', DETAIL = detail;
+    END;
+    RETURN ids;
+END $$;

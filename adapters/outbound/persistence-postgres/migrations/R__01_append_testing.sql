@@ -1,0 +1,64 @@
+-- Sets up an application's test database, so that its tests can append and receive without the binary.
+--
+-- Entry points, and their callers:
+-- - `prepare_test_database`: the test helpers of the client libraries.
+--
+-- Terms:
+-- - A contract is a versioned event type with a schema, and belongs to a destination.
+-- - A receipt (`inbox_receipt`) records that a consumer has applied an event id.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- Deletes all events and receipts, and publishes the contracts that are missing, with default destinations. `files`
+-- maps the file names of a contracts directory to their text. Only the schema's owner may call it. Returns the number
+-- of contracts that it published.
+CREATE OR REPLACE FUNCTION prepare_test_database(files json) RETURNS integer
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    file      record;
+    settings  jsonb;
+    published integer := 0;
+BEGIN
+    IF EXISTS (TABLE outbox_worker) OR EXISTS (TABLE outbox_window) THEN
+        RAISE EXCEPTION 'a relay has run on this database, so it is not treated as a test database; '
+                        'use one for tests only'
+            USING ERRCODE = 'CS001';
+    END IF;
+
+    DELETE FROM outbox_event;
+    DELETE FROM outbox_waiting;
+    DELETE FROM outbox_scheduled;
+    DELETE FROM outbox_contract_use;
+    DELETE FROM inbox_receipt;
+    DELETE FROM inbox_receipt_horizon;
+
+    FOR file IN
+        SELECT name[1] || '.toml' AS toml, name[2] AS contract, name[3]::integer AS version,
+               ltrim(value, E'\uFEFF') AS schema
+          FROM json_each_text(files), regexp_match(key, E'^((.+)\\.v([0-9]+))\\.schema\\.json$') AS name
+         WHERE name IS NOT NULL
+           AND NOT EXISTS (SELECT FROM outbox_contract
+                            WHERE contract_id = name[2] AND payload_version = name[3]::integer)
+         ORDER BY contract, version
+    LOOP
+        -- A contract's TOML file is flat, and these settings are strings.
+        SELECT jsonb_object_agg(pair[1], pair[2]) INTO settings
+          FROM regexp_matches(ltrim(files ->> file.toml, E'\uFEFF'), E'^\\s*([\\w-]+)\\s*=\\s*["'']([^"'']*)',
+                              'gn') AS pair;
+        IF (settings ?& '{destination,aggregate}') IS NOT TRUE THEN
+            RAISE EXCEPTION '% is missing, or does not set destination and aggregate', file.toml
+                USING ERRCODE = 'CS001';
+        END IF;
+
+        IF NOT EXISTS (SELECT FROM outbox_destination WHERE destination = settings ->> 'destination') THEN
+            PERFORM publish_binding(settings ->> 'destination', settings ->> 'destination', 1, 1000000, 'optional',
+                                    NULL, NULL, '{"normalizesRequestIds": true}');
+        END IF;
+
+        PERFORM publish_contract(file.contract, file.version, settings ->> 'destination', settings ->> 'aggregate',
+                                 settings ->> 'ordering' IS DISTINCT FROM 'none', '7 days', 'internal', file.schema);
+        PERFORM require_sequence(file.contract, file.version, settings ->> 'sequence' IS NOT DISTINCT FROM 'required');
+        published := published + 1;
+    END LOOP;
+    RETURN published;
+END $$;

@@ -1,0 +1,212 @@
+-- The statements of a relay's cycle: it fetches pending events, records a batch, sends it, and records the result. As
+-- functions they keep their plans, although the relay calls them without preparing a statement, in one message with
+-- BEGIN or COMMIT. They run with the caller's privileges and planner settings.
+--
+-- Entry points, and their callers:
+-- - `any_pending`: an idle relay's poll.
+-- - `fetch_short_queue`, or `read_lanes` and the view `outbox_relay_event`: the relay's fetch.
+-- - `lock_lanes` and `write_batches`: the relay, before and after a send.
+--
+-- Terms:
+-- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
+-- - A lane is the queue of one topic partition. One relay worker owns it at a time.
+-- - A lane's revision changes whenever a worker must discard the events that it has fetched.
+-- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
+--   when it was SETTLED with the broker's answer.
+-- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- Whether any event is pending. It forces an index scan, because a partition that is vacuumed but
+-- never truncated keeps its empty pages.
+CREATE OR REPLACE FUNCTION any_pending() RETURNS boolean
+    LANGUAGE plpgsql STABLE SET enable_seqscan = off SET enable_bitmapscan = off
+AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM countersign.outbox_waiting);
+END $$;
+
+-- Returns each lane's first pending events, up to its limit, and the first eight bytes of the last one's hash. Omits a
+-- lane whose last fetched event (`seen`, or 0, with its digest) was lost in a failover or restore. STABLE gives all its
+-- statements one snapshot.
+CREATE OR REPLACE FUNCTION read_lanes(lanes integer[], limits integer[], seen bigint[], digests bigint[])
+    RETURNS TABLE (lane integer, revision bigint, positions bigint[], bytes integer[], since_micros bigint[],
+                   last_position bigint, last_digest bigint)
+    LANGUAGE plpgsql STABLE
+AS $$
+DECLARE
+    short   integer := greatest(8 * cardinality(lanes), 1000);
+    pending countersign.outbox_waiting[];
+BEGIN
+    -- Reading a short queue whole costs less than a lookup for each lane. The condition selects the index, which skips
+    -- empty pages.
+    pending := ARRAY(SELECT w FROM countersign.outbox_waiting w WHERE w.lane >= 0 LIMIT short);
+    IF cardinality(pending) = short THEN
+        pending := ARRAY(
+            SELECT head.w FROM unnest(lanes, limits) AS request (lane, most) CROSS JOIN LATERAL (
+                SELECT w FROM countersign.outbox_waiting w WHERE w.lane = request.lane
+                 ORDER BY w.position LIMIT request.most) AS head);
+    END IF;
+
+    RETURN QUERY
+    SELECT l.lane, countersign.revision_here(l.revision), head.positions[:limits[i]], head.bytes[:limits[i]],
+           head.since[:limits[i]], last.position, ('x' || encode(last.envelope_sha256, 'hex'))::bit(64)::bigint
+      FROM (SELECT array_position(lanes, w.lane) AS i, array_agg(w.position ORDER BY w.position) AS positions,
+                   array_agg(w.bytes ORDER BY w.position) AS bytes,
+                   array_agg((date_part('epoch', w.since) * 1000000)::bigint ORDER BY w.position) AS since
+              FROM unnest(pending) AS w GROUP BY w.lane) AS head
+     -- OFFSET 0 forces a primary key lookup, even in a plan that was cached while the table was small.
+     CROSS JOIN LATERAL (SELECT l.lane, l.revision FROM countersign.outbox_open_lane l
+                          WHERE l.lane = lanes[i] OFFSET 0) AS l
+     CROSS JOIN LATERAL (
+        -- Falls back to the previous event, so that a row deleted by hand does not stall the lane.
+        SELECT e.position, e.envelope_sha256 FROM countersign.outbox_event e
+         WHERE e.position <= head.positions[least(cardinality(head.positions), limits[i])]
+         ORDER BY e.position DESC LIMIT 1) AS last
+     WHERE seen[i] = 0
+        OR EXISTS (SELECT FROM countersign.outbox_event e
+                    WHERE e.position = seen[i] AND substring(e.envelope_sha256 FOR 8) = int8send(digests[i]) OFFSET 0);
+END $$;
+
+-- Every event, as the relay loads it. A function would not be inlined once someone pins its
+-- `search_path`, and each fetch would then read the whole outbox. The view uses its reader's
+-- privileges, so granting it discloses no payload.
+CREATE OR REPLACE VIEW outbox_relay_event WITH (security_invoker) AS
+    SELECT e.position, e.event_id, e.partition_key_text AS ordering_key, e.envelope_bytes, e.envelope_sha256,
+           e.traceparent, e.tracestate, e.vouched AS prevalidated,
+           (date_part('epoch', e.created_at) * 1000000)::bigint AS created_micros,
+           -- A paused key has a parked row at position 0, which blocks unordered events too. The first EXISTS runs
+           -- once, and is usually false. BETWEEN with ORDER BY forces the primary key: a plan that was cached while the
+           -- table was empty could otherwise scan the rows of every key.
+           (SELECT EXISTS (SELECT FROM countersign.outbox_parked))
+           AND EXISTS (SELECT FROM (
+                    SELECT p.position FROM countersign.outbox_parked p
+                     WHERE p.partition_key_text BETWEEN e.partition_key_text AND e.partition_key_text AND p.blocks
+                     ORDER BY p.partition_key_text, p.position LIMIT 1) AS first
+                 WHERE first.position < e.position
+                   AND (first.position = 0 OR coalesce((SELECT c.ordered FROM countersign.outbox_contract c
+                         WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version), true)))
+             AS blocked,
+           CASE WHEN e.wire_format IS NOT NULL
+                THEN concat(e.wire_format, (SELECT '#' || p.digest FROM countersign.outbox_schema_pin p
+                 WHERE (SELECT EXISTS (TABLE countersign.outbox_schema_pin))
+                   AND (p.contract_id, p.payload_version,
+                        p.format) = (e.contract_id, e.payload_version, split_part(e.wire_format, '@', 1))))
+            END AS wire_format, e.key_hash IS NOT NULL AS has_own_key,
+           CASE WHEN e.wire_format IS NOT NULL THEN (SELECT c.event_type FROM countersign.outbox_contract c
+                 WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version) END AS event_type,
+           e.wire_format IS NOT NULL AND coalesce((SELECT c.tombstone FROM countersign.outbox_contract c
+                 WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version), false) AS tombstone
+      FROM countersign.outbox_event e;
+
+-- Relays of 0.1.7 read the view through this function.
+CREATE OR REPLACE FUNCTION relay_events()
+    RETURNS TABLE ("position" bigint, event_id text, ordering_key text, envelope_bytes bytea, envelope_sha256 bytea,
+                   traceparent text, tracestate text, prevalidated boolean, created_micros bigint, blocked boolean,
+                   wire_format text, has_own_key boolean, event_type text, tombstone boolean)
+    LANGUAGE sql STABLE
+AS $$
+    SELECT * FROM countersign.outbox_relay_event
+$$;
+
+-- Returns the events that `read_lanes` finds, except those in flight. If they exceed either limit, none `is_loaded`.
+CREATE OR REPLACE FUNCTION fetch_short_queue(lanes integer[], limits integer[], seen bigint[], digests bigint[],
+                                             in_flight_lanes integer[], in_flight bigint[], max_events integer,
+                                             max_bytes integer)
+    RETURNS TABLE (lane integer, revision bigint, last_position bigint, last_digest bigint, since_micros bigint,
+                   is_loaded boolean, now_micros bigint,
+                   "position" bigint, event_id text, ordering_key text, envelope_bytes bytea, envelope_sha256 bytea,
+                   traceparent text, tracestate text, prevalidated boolean, created_micros bigint, blocked boolean,
+                   wire_format text, has_own_key boolean, event_type text, tombstone boolean)
+    LANGUAGE plpgsql STABLE
+AS $$
+BEGIN
+    RETURN QUERY
+    WITH queued AS MATERIALIZED (
+        SELECT head.lane, head.revision, head.last_position, head.last_digest, q.*
+          FROM countersign.read_lanes(lanes, limits, seen, digests) AS head,
+               unnest(head.positions, head.bytes, head.since_micros) AS q (position, bytes, since_micros)
+         WHERE (head.lane, q.position) NOT IN (SELECT * FROM unnest(in_flight_lanes, in_flight))
+         LIMIT max_events + 1
+    )
+    SELECT q.lane, q.revision, q.last_position, q.last_digest, q.since_micros, e.position IS NOT NULL,
+           (SELECT (date_part('epoch', clock_timestamp()) * 1000000)::bigint), e.*
+      FROM queued q LEFT JOIN LATERAL (
+            SELECT * FROM countersign.outbox_relay_event e
+             WHERE e.position = q.position AND (SELECT count(*) <= max_events AND sum(bytes) <= max_bytes FROM queued)
+            OFFSET 0) AS e ON true;
+END $$;
+
+-- Locks the lanes in ascending order, which prevents deadlocks, and only then checks the lease. `forgot` is true if the
+-- last event of one of the lane's fetches is gone or has changed, as after a failover or restore.
+CREATE OR REPLACE FUNCTION lock_lanes(worker_token bytea, lanes integer[], seen_lanes integer[], seen bigint[],
+                                      digests bigint[])
+    RETURNS TABLE (lane integer, revision bigint, held boolean, forgot boolean) LANGUAGE plpgsql
+AS $$
+BEGIN
+    RETURN QUERY
+    SELECT locked.lane, countersign.revision_here(locked.revision),
+           coalesce(locked.owner = worker_token AND clock_timestamp() < (
+               SELECT w.lease_until FROM countersign.outbox_worker w WHERE w.token = worker_token), false),
+           locked.lane = ANY (ARRAY(
+               SELECT one.lane FROM unnest(seen_lanes, seen, digests) AS one (lane, position, digest)
+                WHERE NOT EXISTS (SELECT FROM countersign.outbox_event e
+                                   WHERE e.position = one.position
+                                     AND substring(e.envelope_sha256 FOR 8) = int8send(one.digest) OFFSET 0)))
+      FROM (SELECT l.lane, l.revision, l.owner FROM countersign.outbox_lane l
+             WHERE l.lane = ANY (lanes) ORDER BY l.lane FOR NO KEY UPDATE) AS locked;
+END $$;
+
+-- Inserts batch rows, ignoring duplicates, and dequeues the acknowledged events of settled batches. A batch without an
+-- OPENED row was opened before a failover or restore; its positions may belong to other events by now, so it is stored
+-- as LATE and dequeues nothing. If PostgreSQL is the broker, settling a batch is what publishes it, so a LATE one lists
+-- no event. The double negation forces a hashed subplan. OFFSET 0 prevents one: a plan that was cached while there were
+-- few batches would read all of them on every call.
+CREATE OR REPLACE FUNCTION write_batches(worker_token bytea, batches json, settled bigint[]) RETURNS void
+    LANGUAGE plpgsql
+AS $$
+DECLARE
+    -- The queue partitions of the settled positions; see `truncate_drained`.
+    parts integer[] := ARRAY(SELECT DISTINCT unnest(settled) >> 16 & 7);
+BEGIN
+    WITH given AS MATERIALIZED (
+        SELECT * FROM json_to_recordset(batches) AS one (
+            window_id bytea, phase text, lane integer, first bigint, last bigint, positions bytea, offsets bytea,
+            producer text, certainty text, class text, reason text, events bigint)
+    ), judged AS MATERIALIZED (
+        SELECT *, phase = 'SETTLED' AND (
+                      EXISTS (SELECT FROM countersign.outbox_window o
+                               WHERE o.window_id = given.window_id AND o.phase = 'OPENED' OFFSET 0)
+                      OR EXISTS (SELECT FROM given o WHERE o.window_id = given.window_id AND o.phase = 'OPENED'))
+                 AS settles,
+               (producer = 'postgresql' AND events > 0) IS TRUE AS is_for_log
+          FROM given
+    ), worker AS MATERIALIZED (
+        -- The running total of events that this worker has sent, for the throughput chart.
+        SELECT number,
+               coalesce((SELECT w.sent FROM countersign.outbox_window w WHERE w.worker = number AND w.sent IS NOT NULL
+                          ORDER BY w.written_at DESC, w.sent DESC LIMIT 1), 0) AS sent
+          FROM countersign.outbox_worker WHERE token = worker_token
+    ), written AS (
+        INSERT INTO countersign.outbox_window (window_id, phase, lane, first_position, last_position, positions,
+                                               offsets, producer, certainty, failure_class, reason, worker, sent)
+        SELECT window_id, CASE WHEN phase = 'SETTLED' AND NOT settles THEN 'LATE' ELSE phase END,
+               lane, first, last,
+               CASE WHEN is_for_log AND NOT settles THEN '' ELSE positions END,
+               CASE WHEN NOT is_for_log THEN offsets
+                    WHEN settles THEN countersign.log_batch(window_id, lane, positions) ELSE '' END,
+               producer, certainty, class, reason, worker.number,
+               CASE WHEN settles AND events > 0
+                    THEN worker.sent + sum(events) FILTER (WHERE settles) OVER (ROWS UNBOUNDED PRECEDING) END
+          FROM judged LEFT JOIN worker ON true
+        ON CONFLICT DO NOTHING
+        RETURNING phase, lane, first_position, last_position
+    )
+    -- ANY forces an index lookup. With a plain equality, a plan that was cached after a vacuum of the empty queue would
+    -- scan the whole index for each batch.
+    DELETE FROM countersign.outbox_waiting w USING written
+     WHERE written.phase = 'SETTLED' AND w.lane = ANY (ARRAY[written.lane])
+       -- A generic plan prunes partitions only for an array whose elements are spelled out.
+       AND w.part = ANY (ARRAY[parts[1], parts[2], parts[3], parts[4], parts[5], parts[6], parts[7], parts[8]])
+       AND w.position BETWEEN written.first_position AND written.last_position
+       AND NOT w.position NOT IN (SELECT unnest(settled));
+END $$;

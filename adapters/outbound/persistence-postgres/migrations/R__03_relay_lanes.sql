@@ -1,0 +1,233 @@
+-- Moves stored events into lanes and between them. Nothing here updates `outbox_event`: a change of lane is recorded in
+-- `outbox_placement`.
+--
+-- Entry points, and their callers:
+-- - `release_scope`: operator actions and maintenance, once a failed event no longer blocks its key.
+-- - `resend`: a requeue, a republish and a repair.
+-- - `rebind`: a change of a destination's binding.
+-- - `revision_here`: the relay's fetch. `republish_floor`: retention.
+--
+-- Terms:
+-- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
+-- - A lane is the queue of one topic partition. One relay worker owns it at a time.
+-- - A lane's revision changes whenever a worker must discard the events that it has fetched.
+-- - An ordering key (`partition_key_text`, or "scope") is shared by an aggregate's events, which are sent in order.
+-- - A parked event waits in `outbox_parked`: it has failed, or an earlier event of its key has.
+-- - An event's delivery generation rises each time that an operator has it sent again.
+-- - A destination's binding is its topic, number of partitions and wire format.
+-- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
+-- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
+-- - A rule number, such as L6, refers to docs/internals/protocol.md.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- Invalidates earlier fetches from a lane when its owner changes (rule L6).
+CREATE OR REPLACE FUNCTION change_owner() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    NEW.revision := OLD.revision + 1;
+    RETURN NEW;
+END $$;
+
+-- The lane revision given to workers (rule L8). It includes the server's start time and the table's OID, because the
+-- stored counter can repeat after a failover or restore.
+CREATE OR REPLACE FUNCTION revision_here(revision bigint) RETURNS bigint LANGUAGE sql STABLE
+    RETURN revision + (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint
+         + ('outbox_lane'::regclass::oid::bigint << 24);
+
+-- Moves an ordering key's parked events to its current lane, oldest first, up to its first failed event or the barrier
+-- of a republish. Examines at most `most` events and returns their number; `maintain` continues with the rest. Nothing
+-- moves while the key is paused, or while the destination's old lanes are draining: a later event there would overtake.
+CREATE OR REPLACE FUNCTION release_scope(key text, most bigint DEFAULT 200, done_to bigint DEFAULT 0) RETURNS bigint
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+#variable_conflict use_variable
+DECLARE
+    name    text;
+    target  integer;
+    behind  boolean;
+    barrier bigint := (SELECT min(k.barrier) FROM outbox_republish_key k WHERE k.partition_key_text = key);
+    seen    bigint;
+    seen_to bigint;
+    free    bigint[];
+BEGIN
+    -- Find the key's destination and current lane. Earlier calls have examined the events up to
+    -- `done_to`.
+    SELECT d.destination, d.first_lane + partition_of_event(key, e.key_hash, d.partitions) INTO name, target
+      FROM outbox_parked p JOIN outbox_event e ON e.position = p.position
+      JOIN outbox_contract c ON c.contract_id = e.contract_id AND c.payload_version = e.payload_version
+      JOIN outbox_destination d ON d.destination = c.destination
+     WHERE p.partition_key_text = key AND p.position > done_to ORDER BY p.position LIMIT 1;
+
+    IF name IN (SELECT destination FROM outbox_draining) THEN
+        INSERT INTO outbox_release VALUES (key, name, done_to)
+            ON CONFLICT (partition_key_text) DO UPDATE SET done_to = excluded.done_to;
+        RETURN 0;
+    END IF;
+
+    -- Stops a worker from parking events on the basis of an earlier fetch (rule L6).
+    UPDATE outbox_lane SET revision = revision + 1 WHERE lane = target;
+
+    -- Collect the events that are `free` to move. An ordered event (`blocks`) is not free if an
+    -- earlier ordered one stays parked, in this page or in a previous one (`behind`).
+    behind := EXISTS (SELECT FROM outbox_parked p
+                       WHERE p.partition_key_text = key AND p.position BETWEEN 1 AND done_to AND p.blocks);
+
+    WITH parked AS MATERIALIZED (
+        SELECT p.position, p.blocks,
+               coalesce(d.state IN ('EXHAUSTED', 'HOLD') OR p.blocks AND p.position >= barrier, false) AS stays
+          FROM outbox_parked p LEFT JOIN outbox_delivery d ON d.position = p.position
+         WHERE p.partition_key_text = key AND p.position > done_to ORDER BY p.position LIMIT most
+    ), trouble AS MATERIALIZED (
+        SELECT min(position) AS first FROM parked WHERE stays AND blocks
+    )
+    SELECT count(*), max(position),
+           array_agg(position) FILTER (WHERE NOT stays
+                                       AND (NOT blocks OR NOT behind AND position < coalesce(first, position + 1)))
+      INTO seen, seen_to, free
+      FROM parked CROSS JOIN trouble;
+
+    -- Move them, unless a row at position 0 marks the key as paused.
+    IF EXISTS (SELECT FROM outbox_parked p WHERE p.partition_key_text = key AND p.position = 0) THEN
+        seen := 0;
+    ELSE
+        DELETE FROM outbox_parked p WHERE p.partition_key_text = key AND p.position = ANY (free);
+        INSERT INTO outbox_placement (position, lane)
+        SELECT e.position, target FROM outbox_event_lane e WHERE e.position = ANY (free) AND e.lane <> target
+            ON CONFLICT (position) DO UPDATE SET lane = excluded.lane, placed_at = excluded.placed_at;
+
+        -- The delivery deadline restarts. For a requeued event it still ends with the requeue horizon, unless the
+        -- requeue was approved after the horizon had passed, or `resend` queued it.
+        INSERT INTO outbox_waiting (part, lane, bytes, position, since)
+        SELECT e.position >> 16 & 7, target, octet_length(e.envelope_bytes), e.position,
+               least(clock_timestamp(),
+                     CASE WHEN d.written_at < coalesce(d.appended_at, e.created_at) + c.requeue_horizon
+                               AND d.written_at IS DISTINCT FROM d.resent_at
+                          THEN coalesce(d.appended_at, e.created_at) + c.requeue_horizon / 4 END)
+          FROM outbox_event e
+          LEFT JOIN outbox_delivery d ON d.position = e.position
+          LEFT JOIN outbox_contract c ON c.contract_id = e.contract_id AND c.payload_version = e.payload_version
+         WHERE e.position = ANY (free);
+    END IF;
+
+    -- After a full page, save the place from which `maintain` continues.
+    IF seen = most THEN
+        INSERT INTO outbox_release VALUES (key, name, seen_to)
+            ON CONFLICT (partition_key_text) DO UPDATE SET done_to = excluded.done_to;
+    ELSE
+        DELETE FROM outbox_release r WHERE r.partition_key_text = key;
+    END IF;
+    RETURN seen;
+END $$;
+
+-- Whether an event in this state was, or may have been, published. Skipped and compensated events are never sent.
+CREATE OR REPLACE FUNCTION is_resendable(state text) RETURNS boolean LANGUAGE sql IMMUTABLE PARALLEL SAFE
+    RETURN state IN ('DELIVERY_RECORDED', 'LEGACY_RECORDED_UNVERIFIED', 'LEGACY_ACCEPTED_UNVERIFIED');
+
+-- Queues stored events that are delivered or unverified for their next delivery generation, with a new delivery
+-- deadline, and returns their number (rule T7). Other events are left alone. Ordering, pauses and rebinding apply as
+-- they do to any requeue. The caller writes the audit row.
+CREATE OR REPLACE FUNCTION resend(positions bigint[]) RETURNS bigint
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    resent_time timestamptz;
+    queued      bigint;
+    keys        text[];
+BEGIN
+    -- An epoch switch takes the same locks, so the authority cannot change before this transaction ends.
+    PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
+    IF (SELECT authority FROM outbox_gate) <> 'POLLING_V2' THEN
+        RAISE EXCEPTION 'events can be resent only while the publication authority is POLLING_V2'
+            USING ERRCODE = 'CS001';
+    END IF;
+
+    resent_time := clock_timestamp();
+    WITH event AS MATERIALIZED (
+        SELECT s.position, s.partition_key_text, s.contract_id, s.delivery_generation, s.row_version,
+               s.head::jsonb AS header, c.ordered, d.destination,
+               d.first_lane + partition_of_event(s.partition_key_text, e.key_hash, d.partitions) AS lane,
+               octet_length(e.envelope_bytes) AS bytes,
+               -- If nothing can block the key, its events skip the parking, which costs several statements per key.
+               d.destination = ANY (ARRAY(SELECT destination FROM outbox_draining))
+               OR EXISTS (SELECT FROM outbox_parked p WHERE p.partition_key_text = s.partition_key_text OFFSET 0)
+               OR EXISTS (SELECT FROM outbox_republish_key k
+                           WHERE k.partition_key_text = s.partition_key_text AND k.barrier IS NOT NULL OFFSET 0) AS park
+          FROM outbox_status s JOIN outbox_contract c USING (contract_id, payload_version)
+          JOIN outbox_destination d USING (destination)
+          JOIN outbox_event e ON e.position = s.position
+         WHERE s.position = ANY (positions) AND is_resendable(s.state)
+    ), placed AS (
+        -- Written even if the lane is unchanged: its foreign key decides a race with retention.
+        INSERT INTO outbox_placement (position, lane) SELECT position, lane FROM event
+            ON CONFLICT (position) DO UPDATE SET lane = excluded.lane, placed_at = excluded.placed_at
+    ), requeued AS (
+        INSERT INTO outbox_delivery (position, delivery_generation, row_version, state,
+                                     contract_id, destination, tenant_scope, aggregate_id, written_at, resent_at)
+        SELECT position, delivery_generation + 1, row_version + 1, 'READY', contract_id, destination,
+               coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}', resent_time, resent_time
+          FROM event
+            ON CONFLICT (position) DO UPDATE
+           SET delivery_generation = excluded.delivery_generation, row_version = excluded.row_version,
+               state = excluded.state, written_at = excluded.written_at, resent_at = excluded.resent_at
+    ), parked AS (
+        INSERT INTO outbox_parked (partition_key_text, position, blocks)
+        SELECT partition_key_text, position, ordered FROM event WHERE park
+    ), waiting AS (
+        INSERT INTO outbox_waiting (part, lane, bytes, position, since)
+        SELECT position >> 16 & 7, lane, bytes, position, resent_time FROM event WHERE NOT park
+    ), invalidated AS (
+        -- Later events that a worker has fetched must not be sent first (rule L6). They may be in a lane of an old
+        -- binding.
+        UPDATE outbox_lane l SET revision = revision + 1
+         WHERE l.lane = ANY (ARRAY(SELECT DISTINCT lane FROM event))
+            OR l.destination = ANY (ARRAY(SELECT DISTINCT destination FROM event WHERE park))
+    )
+    SELECT count(*), array_agg(partition_key_text) FILTER (WHERE park) INTO queued, keys FROM event;
+
+    PERFORM release_scope(key, count(*) + 200) FROM unnest(keys) AS key GROUP BY key;
+    RETURN queued;
+END $$;
+
+-- The position from which retention must keep events, because a republish may still send them. A preview that nobody
+-- starts counts for one day.
+CREATE OR REPLACE FUNCTION republish_floor() RETURNS bigint LANGUAGE sql STABLE SET search_path FROM CURRENT
+AS $$
+    SELECT coalesce(min(r.first_position), 9223372036854775807) FROM outbox_republish r
+      JOIN outbox_bulk b USING (bulk_id)
+     WHERE NOT r.finished
+       AND (b.state IN ('RUNNING', 'PAUSED') OR b.state = 'PREVIEWED' AND b.selected_at > now() - interval '1 day'
+           OR EXISTS (SELECT FROM outbox_republish_key k WHERE k.bulk_id = b.bulk_id AND k.first_position <= b.done_to))
+$$;
+
+-- Moves pending events from a destination's old lanes to its current ones and returns their number. The newest move
+-- first, which keeps order because new lanes start only when the old ones are empty.
+CREATE OR REPLACE FUNCTION rebind(name text, most bigint) RETURNS bigint
+    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    WITH old AS MATERIALIZED (
+        SELECT w.lane AS before, w.position, w.bytes, w.since,
+               d.first_lane + partition_of_event(e.partition_key_text, e.key_hash, d.partitions) AS lane
+          FROM outbox_destination d
+         CROSS JOIN LATERAL (
+                SELECT last.* FROM outbox_lane l
+                 CROSS JOIN LATERAL (SELECT * FROM outbox_waiting w WHERE w.lane = l.lane
+                                      ORDER BY w.position DESC LIMIT most) AS last
+                 WHERE l.destination = d.destination AND l.binding_revision < d.binding_revision
+                 ORDER BY last.position DESC LIMIT most) AS w
+          JOIN outbox_event e ON e.position = w.position
+         WHERE d.destination = name
+    ), gone AS (
+        -- The same rows as `old`. With the statistics of an empty queue, a join would scan the queue once for each of
+        -- them.
+        DELETE FROM outbox_waiting w
+         WHERE w.lane = ANY (ARRAY(SELECT DISTINCT before FROM old)) AND w.position >= (SELECT min(position) FROM old)
+           AND EXISTS (SELECT FROM outbox_event e WHERE e.position = w.position OFFSET 0)
+    ), moved AS (
+        INSERT INTO outbox_placement (position, lane) SELECT position, lane FROM old
+            ON CONFLICT (position) DO UPDATE SET lane = excluded.lane, placed_at = excluded.placed_at
+    ), placed AS (
+        INSERT INTO outbox_waiting (part, lane, bytes, position, since)
+        SELECT position >> 16 & 7, lane, bytes, position, since FROM old
+        RETURNING 1
+    )
+    SELECT count(*) FROM placed
+$$;

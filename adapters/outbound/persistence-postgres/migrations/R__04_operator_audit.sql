@@ -1,0 +1,118 @@
+-- Keeps the audit log append-only and hash-chained, and lets operators read events without their payloads.
+--
+-- Entry points, and their callers:
+-- - `refuse_change` and `seal_audit`: triggers.
+-- - `audit_process`: a starting or reloading `serve`.
+-- - `document`: an operator's audited read of a payload.
+-- - `head` and `numbers`: every view and function that reads an envelope's header or a batch's lists.
+--
+-- Terms:
+-- - An envelope is the JSON document that holds an event's payload. Its header is everything but the payload.
+-- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
+-- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
+--   when it was SETTLED with the broker's answer.
+-- - A rule number, such as C7, refers to docs/internals/protocol.md.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- Makes a table append-only.
+CREATE OR REPLACE FUNCTION refuse_change() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE EXCEPTION '% is not allowed on the append-only table %', TG_OP, TG_TABLE_NAME
+        USING ERRCODE = 'restrict_violation';
+END $$;
+
+-- Numbers an audit row and chains its hash to the previous row (rule C7). Writers are serialized until they commit.
+CREATE OR REPLACE FUNCTION seal_audit() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    before record;
+BEGIN
+    LOCK TABLE outbox_audit_turn IN EXCLUSIVE MODE;
+    SELECT number, seal INTO before FROM outbox_audit ORDER BY number DESC LIMIT 1;
+    new.number := coalesce(before.number, 0) + 1;
+    new.acted_at := clock_timestamp();
+
+    new.seal := sha256(E'countersign.audit.v1\\000'::bytea
+        || int4send(coalesce(octet_length(before.seal), 0)) || coalesce(before.seal, '')
+        || (SELECT string_agg(int4send(octet_length(bytes)) || bytes, '' ORDER BY place)
+              FROM unnest(ARRAY[new.number::text, (extract(epoch FROM new.acted_at) * 1000000)::bigint::text,
+                                new.operator, new.permission, new.reason_code, new.reason, new.reference, new.approval,
+                                new.command_id, new.act, new.subject, new.details])
+                   WITH ORDINALITY AS given (text, place)
+             CROSS JOIN LATERAL (SELECT convert_to(coalesce(given.text, ''), 'UTF8')) AS part (bytes)));
+    RETURN new;
+END $$;
+
+-- Lets a process audit its own settings and reloads, and nothing else: a relay must not be able to
+-- forge an approval. Settings are audited only if their digest differs from the last one.
+CREATE OR REPLACE FUNCTION audit_process(worker text, action text, settings text) RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    described text := '{"settings":' || to_json(settings) || '}';
+BEGIN
+    CASE action
+        WHEN 'renew_secrets' THEN
+            INSERT INTO outbox_audit (operator, act, subject, details)
+            VALUES ('serve:' || worker, action, 'secrets', '{}');
+        WHEN 'use_profile' THEN
+            INSERT INTO outbox_audit (operator, act, subject, details)
+            SELECT 'serve:' || worker, action, 'profile', described
+             WHERE described IS DISTINCT FROM (SELECT details FROM outbox_audit WHERE subject = 'profile'
+                                                ORDER BY number DESC LIMIT 1);
+        ELSE
+            RAISE EXCEPTION '% is not an action of a process', action USING ERRCODE = 'invalid_parameter_value';
+    END CASE;
+END $$;
+
+-- Returns an envelope with an empty payload. A corrupt envelope yields a placeholder, so that its event can still be
+-- held, listed and resolved.
+CREATE OR REPLACE FUNCTION head(envelope bytea) RETURNS text LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+DECLARE
+    head text;
+BEGIN
+    BEGIN
+        head := convert_from(substring(envelope FOR position(',"contentType":'::bytea IN envelope) - 1), 'UTF8')
+             || ',"contentType":"application/json","payload":{}}';
+    EXCEPTION WHEN data_exception THEN
+        NULL;
+    END;
+    RETURN CASE WHEN head IS JSON OBJECT THEN head
+                ELSE '{"envelopeVersion":1,"eventId":"unreadable","contractId":"unreadable.event","payloadVersion":1,'
+                  || '"logicalDestination":"unreadable","aggregate":{"type":"unreadable","id":"unreadable",'
+                  || '"sequence":1,"eventIndex":0},"occurredAt":"1970-01-01T00:00:00.000Z",'
+                  || '"correlationId":"unreadable","contentType":"application/json","payload":{}}' END;
+END $$;
+
+-- Decodes a batch's list of positions or offsets: deltas, zigzag-encoded, as LEB128.
+CREATE OR REPLACE FUNCTION numbers(list bytea) RETURNS bigint[] LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE AS $$
+DECLARE
+    result bigint[] := '{}';
+    number bigint := 0;
+    value  bigint := 0;
+    shift  integer := 0;
+    byte   integer;
+BEGIN
+    FOR at IN 0..octet_length(list) - 1 LOOP
+        byte := get_byte(list, at);
+        value := value | ((byte & 127)::bigint << shift);
+        shift := shift + 7;
+        IF byte < 128 THEN
+            number := number + ((value >> 1) # -(value & 1));
+            result := result || number;
+            value := 0;
+            shift := 0;
+        END IF;
+    END LOOP;
+    RETURN result;
+END $$;
+
+-- Returns an event's envelope with its payload, provided that this transaction has audited the access.
+CREATE OR REPLACE FUNCTION document(event text) RETURNS bytea
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    SELECT e.envelope_bytes FROM outbox_event e
+     WHERE e.event_id = event
+       AND EXISTS (SELECT FROM outbox_audit a WHERE a.subject = event AND a.permission = 'outbox:payload'
+                      AND a.xmin = pg_current_xact_id()::xid)
+$$;

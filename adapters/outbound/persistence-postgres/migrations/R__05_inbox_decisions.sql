@@ -1,0 +1,86 @@
+-- Remembers which records were dead-lettered or skipped, so that they are not delivered again.
+--
+-- A busy key holds a partition's committed offset back, so its next owner fetches finished records again.
+-- `inbox_consumption` recognizes applied events. `inbox_decision` recognizes the records that were given up. Deleting
+-- one of its rows is always safe: the record is delivered again.
+--
+-- Entry points, and their callers:
+-- - `remember_decision`: a member that has written a dead letter.
+-- - `skip_record`: an operator's skip.
+-- - `forget_decisions`: a member, after Kafka has committed an offset.
+--
+-- Terms:
+-- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
+-- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
+-- - A checkpoint (`inbox_partition.next_offset`) is the first offset that a subscription has not finished.
+-- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- Remembers a record, if the subscription itself can fetch it again. That excludes a reprocessing
+-- replay (`generation` above 0), a dead-letter topic, and a replaced topic's negative offsets.
+CREATE OR REPLACE FUNCTION remember_decision(
+    consumer text, generation bigint, topic_name text, part integer, at bigint,
+    value_hash bytea, key_hash bytea, event text
+) RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    INSERT INTO inbox_decision
+    SELECT consumer, topic_name, part, at, value_hash, key_hash, event FROM inbox_partition
+     WHERE (consumer_id, topic, partition) = (consumer, topic_name, part) AND generation = 0 AND at >= 0
+        ON CONFLICT (consumer_id, topic, partition, record_offset) DO UPDATE
+       SET envelope_sha256 = value_hash, key_sha256 = key_hash, event_id = event
+$$;
+
+-- Deletes a stored record and its stored duplicates, and returns the hash of its key for the audit
+-- log. Its event counts as applied, so later duplicates and plain replays skip it too.
+CREATE OR REPLACE FUNCTION skip_record(consumer text, generation bigint, topic_name text, part integer, at bigint)
+    RETURNS bytea LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    held    inbox_hold;
+    deleted bigint;
+BEGIN
+    SELECT * INTO STRICT held FROM inbox_hold
+     WHERE (consumer_id, effect_generation, topic, partition,
+            record_offset) = (consumer, generation, topic_name, part, at);
+
+    FOR deleted IN
+        DELETE FROM inbox_hold
+         WHERE (consumer_id, effect_generation, topic, partition,
+                scope) = (consumer, generation, topic_name, part, held.scope)
+           AND envelope_sha256 = held.envelope_sha256 AND event_id IS NOT DISTINCT FROM held.event_id
+           AND NOT are_twins(twin_hash, held.twin_hash)
+        RETURNING record_offset
+    LOOP
+        PERFORM remember_decision(consumer, generation, topic_name, part, deleted,
+                                  held.envelope_sha256, sha256(held.record_key), held.event_id);
+    END LOOP;
+
+    INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256,
+                                   twin_hash, skipped)
+    SELECT consumer, generation, held.tenant_scope, held.event_id, held.envelope_sha256, held.twin_hash, true
+     WHERE held.event_id IS NOT NULL
+        ON CONFLICT DO NOTHING;
+    RETURN sha256(held.record_key);
+END $$;
+
+-- Forgets a partition's decisions before an offset.
+CREATE OR REPLACE FUNCTION forget_decisions(consumer text, topic_name text, part integer, before bigint)
+    RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    DELETE FROM inbox_decision
+     WHERE (consumer_id, topic, partition) = (consumer, topic_name, part) AND record_offset < before
+$$;
+
+-- Offsets lose their meaning when a topic is replaced or a subscription is retired, which deletes
+-- the checkpoints, and when a log is truncated. Triggers also cover earlier releases.
+CREATE OR REPLACE FUNCTION forget_partition_decisions() RETURNS trigger
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    DELETE FROM inbox_decision WHERE (consumer_id, topic, partition) = (old.consumer_id, old.topic, old.partition);
+    RETURN NULL;
+END $$;
+CREATE OR REPLACE TRIGGER forget_deleted_partition AFTER DELETE ON inbox_partition
+   FOR EACH ROW EXECUTE FUNCTION forget_partition_decisions();
+CREATE OR REPLACE TRIGGER forget_truncated_partition AFTER UPDATE ON inbox_partition
+   FOR EACH ROW WHEN (old.truncated <> new.truncated) EXECUTE FUNCTION forget_partition_decisions();

@@ -1,0 +1,135 @@
+-- Lets the idle consumers of a process share one query, in place of several polls each. It relies on counts of each
+-- partition's stored records and of the changes to them, which triggers keep in `inbox_hold_count`.
+--
+-- Entry points, and their callers:
+-- - `inbox_heartbeat`: a process with idle consumers.
+-- - `recount_holds`: a starting member.
+--
+-- Terms:
+-- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
+-- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
+-- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- Notes a change to a partition's stored records. It runs in handlers' transactions, so it must neither wait nor cause
+-- a serialization failure: it adds a row if it cannot update one.
+CREATE OR REPLACE FUNCTION add_hold_count(consumer text, generation bigint, topic_name text, part integer, added bigint)
+    RETURNS void
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+BEGIN
+    IF current_setting('transaction_isolation') = 'read committed' THEN
+        UPDATE inbox_hold_count SET records = records + added, changes = changes + 1
+         WHERE (consumer_id, effect_generation, topic, partition) = (consumer, generation, topic_name, part)
+           AND shard = (SELECT shard FROM inbox_hold_count
+                         WHERE (consumer_id, effect_generation, topic,
+                                partition) = (consumer, generation, topic_name, part)
+                         LIMIT 1 FOR NO KEY UPDATE SKIP LOCKED);
+    END IF;
+    IF NOT FOUND THEN
+        INSERT INTO inbox_hold_count (consumer_id, effect_generation, topic, partition, records)
+        VALUES (consumer, generation, topic_name, part, added);
+    END IF;
+END $$;
+
+-- Triggers keep the counts, because earlier releases write `inbox_hold` too.
+CREATE OR REPLACE FUNCTION count_holds() RETURNS trigger
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET jit = off
+AS $$
+BEGIN
+    IF TG_OP <> 'INSERT' THEN
+        PERFORM add_hold_count(consumer_id, effect_generation, topic, partition, -count(*))
+           FROM old_rows GROUP BY consumer_id, effect_generation, topic, partition;
+    END IF;
+    IF TG_OP <> 'DELETE' THEN
+        PERFORM add_hold_count(consumer_id, effect_generation, topic, partition, count(*))
+           FROM new_rows GROUP BY consumer_id, effect_generation, topic, partition;
+    END IF;
+    RETURN NULL;
+END $$;
+CREATE OR REPLACE TRIGGER count_inserted_holds AFTER INSERT ON inbox_hold REFERENCING NEW TABLE AS new_rows
+    EXECUTE FUNCTION count_holds();
+CREATE OR REPLACE TRIGGER count_updated_holds AFTER UPDATE ON inbox_hold
+    REFERENCING OLD TABLE AS old_rows NEW TABLE AS new_rows
+    EXECUTE FUNCTION count_holds();
+CREATE OR REPLACE TRIGGER count_deleted_holds AFTER DELETE ON inbox_hold REFERENCING OLD TABLE AS old_rows
+    EXECUTE FUNCTION count_holds();
+
+-- Corrects the counts after an upgrade or a partial restore. The caller has locked the subscription's row.
+CREATE OR REPLACE FUNCTION recount_holds(consumer text, topic_name text) RETURNS void
+    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    INSERT INTO inbox_hold_count (consumer_id, effect_generation, topic, partition, records)
+    SELECT consumer, effect_generation, topic_name, partition, sum(records)
+      FROM (SELECT effect_generation, partition, 1 AS records FROM inbox_hold
+             WHERE (consumer_id, topic) = (consumer, topic_name)
+             UNION ALL
+            SELECT effect_generation, partition, -records FROM inbox_hold_count
+             WHERE (consumer_id, topic) = (consumer, topic_name)) AS both_sides
+     GROUP BY effect_generation, partition HAVING sum(records) <> 0
+$$;
+
+-- Tells each consumer whether any of its polls could find something new. It waits for no row lock, and reads no blocked
+-- record.
+--
+-- `digest` covers everything that a member polls for. A partition is named `GENERATION/PARTITION/TOPIC`. Its version
+-- changes whenever one of its records may have been unblocked, which another partition can cause. `due` has those with
+-- a retry that is due before the next call.
+CREATE OR REPLACE FUNCTION inbox_heartbeat(consumers text[])
+    RETURNS TABLE (consumer text, epoch text, digest text, has_replays boolean, partitions text[], versions text[],
+                   due text[])
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    soon   timestamptz := clock_timestamp() + interval '2 seconds';
+    common text := concat(
+        inbox_epoch(), database_instance(), (SELECT count(*) FROM outbox_former_store),
+        ARRAY(SELECT (group_id, cluster_id, instance, rank, rival_rank, refused_since) FROM inbox_group
+               ORDER BY group_id, cluster_id),
+        ARRAY(SELECT (destination, topic) FROM outbox_destination ORDER BY destination),
+        ARRAY(SELECT (destination, incarnation, topic) FROM outbox_topic ORDER BY destination, incarnation));
+BEGIN
+    IF EXISTS (SELECT FROM inbox_hold_count WHERE consumer_id = ANY (consumers)
+                GROUP BY consumer_id, effect_generation, topic, partition HAVING count(*) > 8) THEN
+        WITH merged AS (
+            DELETE FROM inbox_hold_count
+             WHERE ctid = ANY (ARRAY(SELECT ctid FROM inbox_hold_count
+                                      WHERE consumer_id = ANY (consumers) FOR UPDATE SKIP LOCKED))
+            RETURNING *
+        )
+        INSERT INTO inbox_hold_count (consumer_id, effect_generation, topic, partition, records, changes)
+        SELECT consumer_id, effect_generation, topic, partition, sum(records), sum(changes) FROM merged
+         GROUP BY 1, 2, 3, 4;
+    END IF;
+
+    RETURN QUERY
+    WITH retrying AS MATERIALIZED (
+        SELECT DISTINCT consumer_id, concat_ws('/', effect_generation, partition, topic) AS name
+          FROM (SELECT consumer_id, effect_generation, partition, topic FROM inbox_hold WHERE retry_at <= soon
+                 ORDER BY retry_at) AS h
+    )
+    SELECT c, inbox_epoch(), encode(sha256(convert_to(concat(
+               common, stored.names, stored.numbers,
+               ARRAY(SELECT s FROM inbox_subscription s WHERE consumer_id = c ORDER BY topic),
+               ARRAY(SELECT (topic, partition, group_id, next_offset, end_offset, truncated, reset_revision, reason)
+                       FROM inbox_partition WHERE consumer_id = c ORDER BY topic, partition),
+               ARRAY(SELECT (topic, number) FROM inbox_filter WHERE consumer_id = c AND until_offsets IS NULL
+                      ORDER BY topic, number),
+               ARRAY(SELECT p FROM inbox_pause p WHERE consumer_id = c)), 'UTF8')), 'hex'),
+           stored.has_reprocessed IS TRUE
+           OR EXISTS (SELECT FROM inbox_replay
+                       WHERE consumer_id = c AND (state = 'RUNNING' OR state = 'PREVIEWED' AND parts IS NULL)),
+           coalesce(stored.names, '{}'), coalesce(stored.numbers, '{}'),
+           ARRAY(SELECT name FROM retrying WHERE consumer_id = c)
+      FROM unnest(consumers) AS c
+     CROSS JOIN LATERAL (
+            SELECT array_agg(name ORDER BY name) AS names, array_agg(version ORDER BY name) AS numbers,
+                   bool_or(is_reprocessed) AS has_reprocessed
+              FROM (SELECT concat_ws('/', effect_generation, partition, topic) AS name,
+                           effect_generation > 0 AND sum(records) > 0 AS is_reprocessed,
+                           concat_ws('/', sum(changes), CASE WHEN sum(records) <> 0
+                                                             THEN sum(sum(changes)) OVER (
+                                                                 PARTITION BY effect_generation, topic) END) AS version
+                      FROM inbox_hold_count WHERE consumer_id = c
+                     GROUP BY effect_generation, topic, partition) AS counts) AS stored;
+END $$;

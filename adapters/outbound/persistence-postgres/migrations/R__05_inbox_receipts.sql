@@ -1,0 +1,116 @@
+-- Lets a consumer in any language discard duplicates, in its own transaction. `migrate --only receipts` installs the
+-- first two functions too, so a change to their text needs a new receipts revision.
+--
+-- Entry points, and their callers:
+-- - `receive` and `purge_receipts`: applications, directly or through a client library.
+-- - `receive_only_consumers`: the list of subscriptions.
+--
+-- Terms:
+-- - A receipt (`inbox_receipt`) records that a consumer has applied an event id.
+-- - A consumer's horizon (`inbox_receipt_horizon`) is the time before which its receipts have been deleted.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- Deletes up to `most` of a consumer's receipts that are older than `retention`, and returns how many. It never waits:
+-- while another transaction purges, it deletes nothing.
+CREATE OR REPLACE FUNCTION purge_receipts(consumer text, retention interval DEFAULT '60 days', most integer DEFAULT 10000)
+    RETURNS bigint LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    cutoff timestamptz := clock_timestamp() - retention;
+    purged bigint;
+    newest timestamptz;
+BEGIN
+    IF retention < '31 days' THEN
+        RAISE WARNING 'purging receipts after % can let an event be applied twice', retention
+            USING HINT = 'An event can be sent again for 30 days. Pass the retention of the inbox, which is at least 31 days.';
+    END IF;
+    IF NOT pg_try_advisory_xact_lock('inbox_receipt'::regclass::oid::int, hashtext(consumer)) THEN
+        RETURN 0;
+    END IF;
+    WITH gone AS (
+        DELETE FROM inbox_receipt
+         WHERE ctid = ANY (ARRAY(SELECT ctid FROM inbox_receipt WHERE consumer_id = consumer AND received_at < cutoff
+                                  ORDER BY received_at LIMIT most))
+        RETURNING received_at
+    )
+    SELECT count(*), max(received_at) INTO purged, newest FROM gone;
+    -- The hour allows for the difference between the producer's clock and this one.
+    IF purged > 0 THEN
+        INSERT INTO inbox_receipt_horizon AS h VALUES (consumer, newest + interval '1 hour')
+            ON CONFLICT (consumer_id) DO UPDATE SET purged_before = greatest(h.purged_before, excluded.purged_before);
+    END IF;
+    RETURN purged;
+END $$;
+
+-- Records an event in the caller's transaction. Returns true if the caller must apply it, and false for a duplicate. A
+-- concurrent call for the same event waits until the first one's transaction ends. `content` is the record's value or
+-- the request's body, and `written_at` the record's timestamp.
+-- Errors: CS001, invalid arguments; CS020, the id was received with other content; CS021, too old to tell.
+CREATE OR REPLACE FUNCTION receive(
+    consumer text, event_id text, content bytea, tenant_id text DEFAULT NULL, written_at timestamptz DEFAULT NULL,
+    retention interval DEFAULT '60 days'
+) RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+#variable_conflict use_variable
+DECLARE
+    digest bytea := sha256(coalesce(content, ''));
+    scope  text := coalesce(tenant_id, '');
+    known  bytea;
+    wrong  text := concat_ws(E'\n',
+        CASE WHEN octet_length(consumer) BETWEEN 1 AND 128 IS NOT TRUE THEN 'consumer: must be 1 to 128 bytes' END,
+        CASE WHEN octet_length(event_id) BETWEEN 1 AND 512 IS NOT TRUE THEN 'event_id: must be 1 to 512 bytes' END,
+        CASE WHEN octet_length(scope) > 96 THEN 'tenant_id: must be at most 96 bytes' END,
+        CASE WHEN retention >= '31 days' IS NOT TRUE
+             THEN 'retention: must be at least 31 days, because an event can be sent again for 30' END);
+BEGIN
+    IF wrong <> '' THEN
+        RAISE EXCEPTION 'cannot record the event in the inbox' USING ERRCODE = 'CS001', DETAIL = wrong;
+    END IF;
+    -- It repeats only if the receipt is purged between the two statements.
+    LOOP
+        INSERT INTO inbox_receipt VALUES (consumer, scope, event_id, digest) ON CONFLICT DO NOTHING;
+        EXIT WHEN FOUND;
+        SELECT r.content_sha256 INTO known FROM inbox_receipt r
+         WHERE r.consumer_id = consumer AND r.tenant_scope = scope AND r.event_id = event_id;
+        IF known = digest THEN
+            RETURN false;
+        ELSIF FOUND THEN
+            RAISE EXCEPTION 'the event id was already received with different content' USING ERRCODE = 'CS020',
+                HINT = 'Two events share an id, or the bytes were changed on the way. Set this one aside and check its producer.';
+        END IF;
+    END LOOP;
+    IF written_at < (SELECT purged_before FROM inbox_receipt_horizon WHERE consumer_id = consumer) THEN
+        RAISE EXCEPTION 'the event is older than the inbox remembers, and may already have been applied' USING ERRCODE = 'CS021',
+            HINT = 'Check whether its effect exists. To apply it anyway, omit its timestamp.';
+    END IF;
+    -- About one event in 64 purges, so receipts go faster than they come. At a stricter isolation level, concurrent
+    -- purges could fail the caller's transaction.
+    IF random() < 1 / 64.0 AND current_setting('transaction_isolation') = 'read committed' THEN
+        PERFORM purge_receipts(consumer, retention, 256);
+    END IF;
+    RETURN true;
+END $$;
+
+-- The first 1,000 consumers that have receipts but no subscription, each with its latest receipt. They are found by
+-- skipping through the index. A webhook's receiver that shares its subscription's name is monitored as that
+-- subscription.
+CREATE OR REPLACE FUNCTION receive_only_consumers()
+    RETURNS TABLE (consumer_id text, event_id text, received_at timestamptz)
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
+AS $$
+    WITH RECURSIVE consumer (name) AS (
+        SELECT min(consumer_id) FROM inbox_receipt
+         UNION ALL
+        SELECT (SELECT min(consumer_id) FROM inbox_receipt WHERE consumer_id > name) FROM consumer
+         WHERE name IS NOT NULL
+    )
+    SELECT latest.*
+      FROM (SELECT name FROM consumer
+             WHERE name NOT IN (SELECT consumer_id FROM inbox_subscription) LIMIT 1000) AS listed
+     CROSS JOIN LATERAL (
+            -- This range and order fit only the index by age.
+            SELECT consumer_id, event_id, received_at FROM inbox_receipt
+             WHERE consumer_id >= name AND consumer_id <= name
+             ORDER BY consumer_id DESC, received_at DESC LIMIT 1) AS latest
+     ORDER BY 1
+$$;

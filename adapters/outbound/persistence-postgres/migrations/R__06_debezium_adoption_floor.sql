@@ -1,0 +1,112 @@
+-- Tracks the floor of an adopted table's queue: the `number` from which it is read. An old snapshot keeps the deleted
+-- rows below it from vacuum, and a read from the start would visit them all.
+--
+-- Invariant: no waiting row is or will be below the floor. It changes only under `lock_adopted_rows`.
+--
+-- Entry points, and their callers:
+-- - `queue_floor`: every reader of a queue.
+-- - `raise_queue_floor`: `release_adopted_rows`.
+-- - `lower_queue_floor`: whatever puts a row ahead of the others.
+--
+-- Terms:
+-- - An adopted table's queue is its rows in `outbox_adopted_row`, in the order of `number`. A row is WAITING,
+--   QUARANTINED because it cannot become an event, or BLOCKED behind such a row of its key.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- The current floor, or the lowest possible one after a restart, a restore or a reset of the sequence.
+CREATE OR REPLACE FUNCTION read_queue_floor(adopted text) RETURNS outbox_adopted_floor LANGUAGE plpgsql STABLE
+AS $$
+DECLARE
+    numbering text := extract(epoch FROM pg_postmaster_start_time()) || ' '
+        || pg_relation_filepath('outbox_adopted_row_number_seq');
+    stored    outbox_adopted_floor;
+BEGIN
+    SELECT * INTO stored FROM outbox_adopted_floor WHERE adoption = adopted ORDER BY revision DESC LIMIT 1;
+    IF (stored.numbering = numbering
+        AND stored.closing <= (SELECT last_value FROM outbox_adopted_row_number_seq)) IS NOT TRUE THEN
+        SELECT adopted, coalesce(stored.revision, 0), numbering, -(1::bigint << 62), 0, 0, '{}'::text[] INTO stored;
+    END IF;
+    RETURN stored;
+END $$;
+
+CREATE OR REPLACE FUNCTION write_queue_floor(changed outbox_adopted_floor) RETURNS void LANGUAGE plpgsql
+AS $$
+BEGIN
+    DELETE FROM outbox_adopted_floor WHERE (adoption, revision) = (changed.adoption, changed.revision);
+    changed.revision := changed.revision + 1;
+    INSERT INTO outbox_adopted_floor SELECT changed.*;
+END $$;
+
+CREATE OR REPLACE FUNCTION queue_floor(adopted text) RETURNS bigint LANGUAGE plpgsql STABLE SECURITY DEFINER
+    SET search_path FROM CURRENT SET enable_seqscan = off SET enable_sort = off SET jit = off
+AS $$ BEGIN RETURN (read_queue_floor(adopted)).floor; END $$;
+
+-- Raises the floor once it is 256 numbers behind, and returns it. An insert locks the table before it draws its number,
+-- and keeps that lock until its commit is visible, so the order of the reads below matters, and each needs a new
+-- snapshot.
+CREATE OR REPLACE FUNCTION raise_queue_floor(adopted text) RETURNS bigint LANGUAGE plpgsql
+AS $$
+DECLARE
+    drawn   bigint := (SELECT last_value - (NOT is_called)::integer FROM outbox_adopted_row_number_seq);
+    before  outbox_adopted_floor := read_queue_floor(adopted);
+    after   outbox_adopted_floor;
+    writers text[];
+BEGIN
+    IF before.floor > drawn - 256 OR current_setting('transaction_isolation') <> 'read committed' THEN
+        RETURN before.floor;
+    END IF;
+
+    PERFORM lock_adopted_rows();
+    before := read_queue_floor(adopted);
+    after := before;
+    writers := lock_holders('outbox_adopted_row', 'RowExclusiveLock');
+
+    -- A prepared transaction has a new name after a crash.
+    IF NOT EXISTS (SELECT FROM unnest(writers) AS open WHERE open = ANY (before.writers) OR open LIKE '-1/%') THEN
+        after.closing := greatest(drawn, before.closing);
+        after.closed := CASE writers WHEN '{}' THEN after.closing ELSE before.closing END;
+        after.writers := writers;
+    END IF;
+
+    after.floor := least(after.closed + 1, (SELECT number FROM outbox_adopted_row
+                                             WHERE adoption = adopted AND state = 'WAITING' AND number >= before.floor
+                                             ORDER BY number LIMIT 1));
+    IF after IS DISTINCT FROM before THEN
+        PERFORM write_queue_floor(after);
+    END IF;
+    RETURN after.floor;
+END $$;
+
+-- Makes room for a waiting row that has not just drawn its number.
+CREATE OR REPLACE FUNCTION lower_queue_floor(adopted text, number bigint) RETURNS void LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path FROM CURRENT SET enable_seqscan = off SET enable_sort = off SET jit = off
+AS $$
+DECLARE
+    stored outbox_adopted_floor;
+BEGIN
+    PERFORM lock_adopted_rows();
+    stored := read_queue_floor(adopted);
+    IF number < stored.floor THEN
+        stored.floor := number;
+        PERFORM write_queue_floor(stored);
+    END IF;
+END $$;
+
+-- A trigger, because earlier releases return rows to the queue with their own statements.
+CREATE OR REPLACE FUNCTION note_requeued_row() RETURNS trigger
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    PERFORM lower_queue_floor(new.adoption, new.number);
+    RETURN NULL;
+END $$;
+
+-- Creating a trigger blocks the table's writers, so it happens only once.
+DO $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_trigger
+                    WHERE tgrelid = 'outbox_adopted_row'::regclass AND tgname = 'note_requeued_row') THEN
+        CREATE TRIGGER note_requeued_row AFTER UPDATE OF state ON outbox_adopted_row FOR EACH ROW
+            WHEN (new.state = 'WAITING') EXECUTE FUNCTION note_requeued_row();
+    END IF;
+END $$;

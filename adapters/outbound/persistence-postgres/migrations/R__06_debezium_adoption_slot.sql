@@ -1,0 +1,223 @@
+-- Reads a Debezium connector's replication slot during an adoption, to find the rows that it has not published.
+--
+-- Entry points, and their callers:
+-- - `queue_unpublished_rows` and `slot_copy_name`: `countersign adopt`, during the handover.
+--
+-- Terms:
+-- - An adopted table is an application's own outbox table, whose inserts become events. Its `mapping` is the JSON form
+--   of `application_core::adopt::Mapping`, and says which column is what.
+-- - The handover is the switch from the table's former publisher to the relay. Its barrier is the WAL position after
+--   which our trigger sees every insert.
+-- - An adopted table's queue is its rows in `outbox_adopted_row`, in the order of `number`. A row is WAITING,
+--   QUARANTINED because it cannot become an event, or BLOCKED behind such a row of its key.
+-- - An LSN is a position in the WAL.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- The name of the handover's copy of a slot. A connector may drop its own slot when it stops.
+CREATE OR REPLACE FUNCTION slot_copy_name(slot text) RETURNS name LANGUAGE sql STABLE
+AS $$
+    SELECT ('countersign_adopt_' || left(encode(sha256(convert_to(slot, 'UTF8')), 'hex'), 12))::name
+$$;
+
+-- Whether a relation that has no trigger now was part of the adopted table when the slot recorded its rows; null if
+-- that cannot be told. It may have been dropped, detached or renamed since, so `schema`, `name` and `columns` are the
+-- slot's. `since` is the slot's `catalog_xmin`.
+CREATE OR REPLACE FUNCTION was_adopted_relation(held outbox_adoption, relation oid, schema text, name text,
+                                                columns text[], since xid)
+    RETURNS boolean LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+AS $$
+DECLARE
+    qualified text := format('%I.%I', schema, name);
+    root      text[] := parse_ident(held.name);
+    parts     oid[] := ARRAY(SELECT relid FROM pg_partition_tree(held.name::regclass));
+    decided   boolean := (SELECT publish FROM outbox_former_partition f
+                           WHERE (f.adoption, f.relation) = (held.name, qualified));
+BEGIN
+    IF decided IS NOT NULL OR qualified = held.name THEN
+        RETURN coalesce(decided, true);
+    -- One of the three columns may have been renamed. Detaching or renaming a table rewrites its catalog row.
+    ELSIF (SELECT count(*) FROM unnest(ARRAY[held.mapping #>> '{key,column}', held.mapping #>> '{payload,column}',
+                                             held.mapping #>> '{route,field,column}']) AS mapped
+            WHERE mapped = ANY (columns)) < 2
+       OR parts = '{}' AND NOT starts_with(name, root[2]) OR schema = 'countersign'
+       OR EXISTS (SELECT FROM pg_class WHERE oid = relation AND age(xmin) NOT BETWEEN 0 AND age(since)) THEN
+        RETURN false;
+    -- It is named like a current partition, but for its numbers.
+    ELSIF EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+                   WHERE c.oid = ANY (parts) AND n.nspname = schema AND starts_with(name, root[2])
+                     AND regexp_replace(c.relname, '[0-9]+', '0', 'g') = regexp_replace(name, '[0-9]+', '0', 'g')) THEN
+        RETURN true;
+    END IF;
+
+    -- It is named after the table, and came through a publication of this table alone.
+    RETURN nullif(schema = root[1] AND starts_with(name, root[2]) AND EXISTS (
+        SELECT FROM pg_publication p WHERE pubname = held.source ->> 'publication' AND NOT puballtables
+           AND NOT EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = p.oid)
+           AND NOT EXISTS (SELECT FROM pg_publication_rel WHERE prpubid = p.oid AND prrelid <> ALL (parts))), false);
+END $$;
+
+-- The next three functions read messages of the `pgoutput` plugin, whose first byte is their kind. The formats are in
+-- https://www.postgresql.org/docs/current/protocol-logicalrep-message-formats.html
+
+-- The big-endian integer of up to eight bytes that starts at byte `at`, counted from 1.
+CREATE OR REPLACE FUNCTION message_integer(data bytea, at integer, bytes integer) RETURNS bigint
+    LANGUAGE sql IMMUTABLE
+    RETURN ('x' || lpad(encode(substr(data, at, bytes), 'hex'), 16, '0'))::bit(64)::bigint;
+
+-- The names in a Relation message. Each ends with a zero byte.
+CREATE OR REPLACE FUNCTION read_relation_message(data bytea, OUT schema text, OUT name text, OUT columns text[])
+    LANGUAGE plpgsql STABLE
+AS $$
+DECLARE
+    -- After the kind and the relation's id.
+    at     integer := 6;
+    length integer;
+BEGIN
+    length := position(E'\\000'::bytea IN substr(data, at)) - 1;
+    schema := convert_from(substr(data, at, length), 'UTF8');
+    at := at + length + 1;
+
+    length := position(E'\\000'::bytea IN substr(data, at)) - 1;
+    name := convert_from(substr(data, at, length), 'UTF8');
+    at := at + length + 1;
+
+    -- Skip the replica identity and the number of columns. Each column has a byte of flags, its name, and eight bytes
+    -- for its type.
+    at := at + 3;
+    columns := '{}';
+    WHILE at < octet_length(data) LOOP
+        length := position(E'\\000'::bytea IN substr(data, at + 1)) - 1;
+        columns := columns || convert_from(substr(data, at + 1, length), 'UTF8');
+        at := at + 1 + length + 1 + 8;
+    END LOOP;
+END $$;
+
+-- The values in an Insert message, as text. Each is 'n' for null, or 't' followed by a length and the text.
+CREATE OR REPLACE FUNCTION read_insert_message(data bytea) RETURNS text[]
+    LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+AS $$
+DECLARE
+    -- After the kind, the relation's id, the marker of a new row and the number of columns.
+    at     integer := 9;
+    length integer;
+    texts  text[] := '{}';
+BEGIN
+    WHILE at <= octet_length(data) LOOP
+        IF get_byte(data, at - 1) = ascii('t') THEN
+            length := message_integer(data, at + 1, 4);
+            texts := texts || convert_from(substr(data, at + 5, length), 'UTF8');
+            at := at + 5 + length;
+        ELSE
+            texts := texts || NULL::text;
+            at := at + 1;
+        END IF;
+    END LOOP;
+    RETURN texts;
+END $$;
+
+-- Queues the inserts that precede the barrier and that the connector has not published, in commit order and ahead of
+-- all other rows. Returns their number. The slot is read but not advanced, which needs the REPLICATION attribute.
+-- The connector has published the transactions that ended by `published_commit`, and in `published_xid` the rows before
+-- `published_lsn`, plus `published_at_lsn` rows at it (a COPY writes several rows at one position).
+CREATE OR REPLACE FUNCTION queue_unpublished_rows(
+    adopted text, published_commit pg_lsn, published_xid bigint, published_lsn pg_lsn, published_at_lsn integer
+) RETURNS bigint LANGUAGE plpgsql SET search_path FROM CURRENT SET DateStyle = 'ISO' SET TimeZone = 'UTC'
+    SET bytea_output = 'hex'
+AS $$
+DECLARE
+    held      outbox_adoption := (SELECT a FROM outbox_adoption a WHERE name = adopted AND state = 'HOLDING');
+    tables    oid[] := ARRAY(SELECT relation FROM adoption_triggers(adopted));
+    -- By relation id: its name, its columns' names, and whether it is the adopted table (null if that is unknown).
+    layouts   jsonb := '{}';
+    queued    bigint := 0;
+    slot      record;
+    change    record;
+    described record;
+    layout    jsonb;
+    published boolean;
+    relation  oid;
+    columns   jsonb;
+BEGIN
+    IF held.barrier IS NULL OR (SELECT bool_and(enabled) FROM adoption_triggers(adopted)) IS NOT TRUE THEN
+        RAISE EXCEPTION 'the trigger on % was removed or disabled during the handover', adopted USING ERRCODE = 'CS001';
+    ELSIF greatest(published_commit, published_lsn) > held.barrier THEN
+        RAISE EXCEPTION 'the connector''s offset % is beyond the end of the WAL, %',
+            greatest(published_commit, published_lsn), held.barrier
+            USING ERRCODE = 'CS001', DETAIL = 'it belongs to another server or predates a restore. '
+                                              'Delete the connector''s offsets and apply again';
+    END IF;
+
+    -- A handover that an earlier release began has no copy.
+    SELECT slot_name, catalog_xmin INTO slot FROM pg_replication_slots
+     WHERE slot_name IN (held.source ->> 'slot', slot_copy_name(held.source ->> 'slot'))
+       AND database = current_database()
+       AND wal_status <> 'lost' ORDER BY slot_name = held.source ->> 'slot';
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'replication slot % was dropped or has lost its WAL, so the unpublished rows are unknown',
+            held.source ->> 'slot'
+            USING ERRCODE = 'CS001';
+    END IF;
+
+    -- Without an offset, the original shows what the connector has confirmed since the copy was made.
+    IF published_commit IS NULL THEN
+        SELECT confirmed_flush_lsn INTO published_commit FROM pg_replication_slots
+         WHERE slot_name = held.source ->> 'slot';
+    END IF;
+
+    FOR change IN SELECT lsn, xid, data, chr(get_byte(data, 0)) AS kind
+                    FROM pg_logical_slot_peek_binary_changes(slot.slot_name, held.barrier, NULL,
+                             'proto_version', '1', 'publication_names', quote_ident(held.source ->> 'publication')) LOOP
+        -- B begins a transaction, and has the position of its commit.
+        IF change.kind = 'B' THEN
+            published := '0/0'::pg_lsn + message_integer(change.data, 2, 8) < published_commit;
+        END IF;
+
+        CONTINUE WHEN change.kind NOT IN ('R', 'I');
+        relation := message_integer(change.data, 2, 4);
+
+        -- R describes a relation before its first row.
+        IF change.kind = 'R' THEN
+            described := read_relation_message(change.data);
+            layouts := layouts || jsonb_build_object(relation::text, jsonb_build_object(
+                'name', format('%I.%I', described.schema, described.name),
+                'columns', described.columns,
+                'adopted', relation = ANY (tables) OR was_adopted_relation(
+                    held, relation, described.schema, described.name, described.columns, slot.catalog_xmin)));
+            CONTINUE;
+        END IF;
+
+        -- I inserts a row. Skip it if it was published, if the trigger has it, or if it is another table's.
+        layout := layouts -> relation::text;
+        CONTINUE WHEN published OR change.lsn >= held.barrier OR layout ->> 'adopted' = 'false';
+
+        -- The connector stopped in the middle of this transaction.
+        IF change.xid::text::bigint = published_xid % 4294967296 THEN
+            CONTINUE WHEN change.lsn < published_lsn;
+            IF change.lsn = published_lsn AND published_at_lsn > 0 THEN
+                published_at_lsn := published_at_lsn - 1;
+                CONTINUE;
+            END IF;
+        END IF;
+
+        IF layout ->> 'adopted' IS NULL THEN
+            RAISE EXCEPTION 'the slot has unpublished rows of %, which may be a former partition of %',
+                layout ->> 'name', adopted
+                USING ERRCODE = 'CS001', DETAIL = format(
+                    'to publish them, run `INSERT INTO countersign.outbox_former_partition VALUES (%L, %L, true)` '
+                    'and apply again; to skip them, insert false', adopted, layout ->> 'name');
+        END IF;
+
+        columns := jsonb_object(ARRAY(SELECT jsonb_array_elements_text(layout -> 'columns')),
+                                read_insert_message(change.data));
+
+        -- A negative number puts the row ahead of those that the trigger has queued.
+        queued := queued + 1;
+        INSERT INTO outbox_adopted_row (adoption, number, key_hash, columns)
+        VALUES (adopted, queued - (1::bigint << 62),
+                sha256(convert_to(columns ->> (held.mapping #>> '{key,column}'), 'UTF8')), columns);
+    END LOOP;
+
+    PERFORM lower_queue_floor(adopted, -(1::bigint << 62));
+    DELETE FROM outbox_former_partition WHERE adoption = adopted;
+    RETURN queued;
+END $$;

@@ -1,0 +1,330 @@
+-- Consistency checks, queue maintenance, and the cleanup after deleted events.
+--
+-- Entry points, and their callers:
+-- - `maintain`: the relay's maintenance job, every second.
+-- - `check_consistency`: `migrate`, and every lease renewal.
+-- - `forget_deleted_events`: a trigger on `outbox_event`.
+--
+-- Terms:
+-- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
+-- - A lane is the queue of one topic partition. One relay worker owns it at a time.
+-- - A lane's revision changes whenever a worker must discard the events that it has fetched.
+-- - An ordering key (`partition_key_text`, or "scope") is shared by an aggregate's events, which are sent in order.
+-- - A parked event waits in `outbox_parked`: it has failed, or an earlier event of its key has.
+-- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
+--   when it was SETTLED with the broker's answer.
+-- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
+-- - A rule number, such as L9, refers to docs/internals/protocol.md.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- The number that a sequence issued last.
+CREATE OR REPLACE FUNCTION last_issued(sequence regclass) RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    issued bigint;
+BEGIN
+    EXECUTE format('SELECT last_value - (NOT is_called)::integer FROM %s', sequence) INTO issued;
+    RETURN issued;
+END $$;
+
+-- The highest position that was ever sent. Batch records outlive their events. Every lease renewal calls this, so the
+-- settings force one index probe per lane whatever the statistics say.
+CREATE OR REPLACE FUNCTION last_sent_position() RETURNS bigint LANGUAGE sql STABLE SET search_path FROM CURRENT
+    SET enable_seqscan = off SET enable_sort = off SET jit = off
+AS $$
+    SELECT max((SELECT w.last_position FROM outbox_window w
+                 WHERE w.lane = l.lane AND w.phase = 'OPENED' AND w.last_position IS NOT NULL
+                 ORDER BY w.last_position DESC LIMIT 1))
+      FROM outbox_lane l
+$$;
+
+-- Raises CS004 if a restore or upgrade left the outbox in a state in which sending is unsafe (rule L9).
+CREATE OR REPLACE FUNCTION check_consistency() RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    -- In this order, so that a concurrent append cannot make the sequence appear to lag.
+    stored bigint := greatest((SELECT max(position) FROM outbox_event), last_sent_position());
+    issued bigint := last_issued('outbox_position');
+BEGIN
+    IF NOT EXISTS (SELECT FROM outbox_gate) THEN
+        RAISE EXCEPTION 'countersign.outbox_gate is empty, as after a schema-only restore' USING ERRCODE = 'CS004';
+    ELSIF issued < stored THEN
+        RAISE EXCEPTION 'sequence countersign.outbox_position is at %, behind the stored position %', issued, stored
+            USING ERRCODE = 'CS004';
+    END IF;
+END $$;
+
+-- Whether a physical standby replays this server's WAL, or did so in the last hour and may reconnect. Uses only
+-- columns that an unprivileged role can see. Aurora replicas share storage instead of streaming, so one is assumed.
+CREATE OR REPLACE FUNCTION has_standby() RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+BEGIN
+    IF EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'physical')
+       -- A logical WAL sender is connected to a database; a physical one is not.
+       OR EXISTS (SELECT FROM pg_stat_replication JOIN pg_stat_activity USING (pid) WHERE datid IS NULL)
+       OR to_regproc('pg_catalog.aurora_version') IS NOT NULL THEN
+        UPDATE installation SET standby_seen_at = clock_timestamp()
+         WHERE standby_seen_at < clock_timestamp() - interval '1 minute';
+        RETURN true;
+    END IF;
+    RETURN EXISTS (SELECT FROM installation WHERE standby_seen_at > clock_timestamp() - interval '1 hour');
+END $$;
+
+-- The other transactions that hold or await a lock on a table, in one mode or in any.
+CREATE OR REPLACE FUNCTION lock_holders(target regclass, in_mode text DEFAULT NULL) RETURNS text[] LANGUAGE sql
+AS $$
+    SELECT ARRAY(SELECT virtualtransaction FROM pg_locks
+                  WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())
+                    AND relation = target
+                    AND mode = coalesce(in_mode, mode) AND pid IS DISTINCT FROM pg_backend_pid())
+$$;
+
+-- Locks a table exclusively, or raises `lock_not_available`. The workers of a parallel dump lock with NOWAIT, and fail
+-- if a request is queued behind their leader. A busy table may never be free, so this does queue, but only after seeing
+-- all its holders leave.
+CREATE OR REPLACE FUNCTION lock_unless_pinned(target regclass) RETURNS void
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    holders text[];
+    passing boolean;
+BEGIN
+    FOR attempt IN 1..3 LOOP
+        holders := lock_holders(target);
+        EXIT WHEN holders = '{}';
+        PERFORM pg_sleep(0.015);
+        -- True if none of the earlier holders is left; `&&` tests arrays for overlap.
+        passing := NOT holders && lock_holders(target);
+        EXIT WHEN passing;
+    END LOOP;
+    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE %s', target,
+                   CASE WHEN holders <> '{}' AND NOT passing THEN 'NOWAIT' END);
+END $$;
+
+-- Truncates one drained partition of `outbox_waiting`. This removes dead rows even while an old snapshot keeps them
+-- from vacuum. A partition that is in use is skipped and tried again later.
+--
+-- The queue is a ring of eight partitions. Each takes 65,536 (2^16) consecutive positions in turn,
+-- so a position's partition is (position / 65536) % 8, written `position >> 16 & 7`.
+CREATE OR REPLACE FUNCTION truncate_drained() RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    number integer;
+    part   regclass;
+    empty  boolean;
+    latest bigint;
+BEGIN
+    -- Readers queue behind the lock request, so it must be brief.
+    PERFORM set_config('lock_timeout', '20ms', true);
+    FOR number IN SELECT p.part FROM outbox_part p WHERE p.after < clock_timestamp()
+                   ORDER BY p.part FOR UPDATE SKIP LOCKED LOOP
+        part := format('outbox_waiting_%s', number);
+        BEGIN
+            CONTINUE WHEN pg_relation_size(part) = 0;
+            EXECUTE format('SELECT NOT EXISTS (SELECT FROM %s)', part) INTO empty;
+            -- A policy can make a partition look empty, and TRUNCATE ignores policies.
+            CONTINUE WHEN row_security_active(part);
+            SELECT last_value INTO latest FROM outbox_position;
+
+            -- Appends go to another partition, so truncate this one if it is still empty under the
+            -- lock.
+            IF number <> latest >> 16 & 7 THEN
+                CONTINUE WHEN NOT empty;
+                PERFORM lock_unless_pinned(part);
+                EXECUTE format('SELECT NOT EXISTS (SELECT FROM %s)', part) INTO empty;
+                IF empty THEN
+                    EXECUTE format('TRUNCATE %s', part);
+                END IF;
+                EXIT;
+            END IF;
+
+            -- This partition receives the appends. Once it holds a few thousand dead rows, or a long transaction pins
+            -- it, the sequence skips to the next empty partition so that this one can be truncated later.
+            -- `1 << 18` is 256 KiB. A long transaction is one that has drawn a position and is over
+            -- 1,000 transactions old.
+            IF pg_relation_size(part) > 1 << 18 AND (empty OR EXISTS (
+                SELECT FROM pg_locks drawn JOIN pg_locks own USING (virtualtransaction)
+                 WHERE drawn.database = (SELECT oid FROM pg_database WHERE datname = current_database())
+                   AND drawn.relation = 'outbox_position'::regclass AND age(own.transactionid) > 1000
+            )) THEN
+                -- Skipping ahead would hide a sequence that lags.
+                PERFORM check_consistency();
+
+                -- Draw all positions up to that partition. `latest & 65535` is the place within the
+                -- current partition, and `ahead << 16` the start of the one that is `ahead` steps
+                -- further round the ring.
+                -- `count` saves memory: PERFORM keeps every result row, as does a function in FROM.
+                PERFORM count(nextval('outbox_position')) FROM (SELECT generate_series(latest & 65535, (
+                    SELECT (min(ahead) << 16) - 1 FROM generate_series(1, 7) AS ahead
+                     WHERE pg_relation_size(format('outbox_waiting_%s', number + ahead & 7)) = 0))) AS skipped;
+            END IF;
+        EXCEPTION WHEN lock_not_available THEN
+            UPDATE outbox_part p SET after = clock_timestamp() + interval '2 s' WHERE p.part = number;
+        END;
+    END LOOP;
+END $$;
+
+-- Analyzes the tables that have outgrown their statistics, for about a second. The planner takes a table or partial
+-- index that was empty at its last analysis to be empty at any size, and scans all of it once per row of a join.
+-- Autovacuum corrects that a minute later at best. A table that was never analyzed is planned by its size, and the
+-- queue's partitions have only one index.
+CREATE OR REPLACE FUNCTION refresh_statistics() RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
+    SET default_statistics_target = 10 SET client_min_messages = error
+AS $$
+DECLARE
+    deadline timestamptz := clock_timestamp() + interval '1 second';
+    changed  record;
+BEGIN
+    -- The analyzed tables of this schema in which over 200 rows have changed since.
+    FOR changed IN SELECT c.oid::regclass AS name, c.reltuples FROM pg_depend d JOIN pg_class c ON c.oid = d.objid
+                    WHERE (d.refclassid, d.refobjid,
+                           d.classid) = ('pg_namespace'::regclass, 'countersign'::regnamespace, 'pg_class'::regclass)
+                      AND pg_stat_get_mod_since_analyze(d.objid) > 200 AND c.relkind = 'r' AND NOT c.relispartition
+                      AND c.reltuples >= 0 LOOP
+        -- Analyze it if its rows, or the 8 KiB pages of a partial index, have quadrupled.
+        -- The row count notices a table that refills its free pages.
+        IF pg_stat_get_live_tuples(changed.name) > 4 * changed.reltuples + 200 OR EXISTS (
+            SELECT FROM pg_index i WHERE i.indrelid = changed.name AND i.indpred IS NOT NULL
+               AND pg_relation_size(i.indexrelid) / 8192 > (SELECT 4 * relpages::bigint FROM pg_class
+                                                             WHERE oid = i.indexrelid)
+        ) THEN
+            EXECUTE format('ANALYZE (SKIP_LOCKED) %s', changed.name);
+            EXIT WHEN clock_timestamp() > deadline;
+        END IF;
+    END LOOP;
+END $$;
+
+-- One bounded step of maintenance: refreshes statistics, continues large releases, deletes long-expired workers and
+-- reclaims queue space. `may_truncate` null means "unless there is a standby": TRUNCATE takes an ACCESS EXCLUSIVE lock,
+-- which a standby must replay, so it would stall replication and then cancel any query there that has read the table,
+-- such as pg_dump.
+CREATE OR REPLACE FUNCTION maintain(may_truncate boolean) RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    scope  record;
+    budget bigint := 10000;
+BEGIN
+    PERFORM refresh_statistics();
+    PERFORM prune_delivery_counts();
+
+    -- Return more parked events to the queue, for ordering keys that had too many to release at
+    -- once. `budget` counts events.
+    IF EXISTS (SELECT FROM outbox_release) THEN
+        PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
+        FOR scope IN SELECT * FROM outbox_release r
+                      WHERE r.destination NOT IN (SELECT destination FROM outbox_draining)
+                      ORDER BY partition_key_text LOOP
+            -- Each key has a fixed cost of about four events.
+            budget := budget - 4 - release_scope(scope.partition_key_text, budget, scope.done_to);
+            EXIT WHEN budget <= 0;
+        END LOOP;
+    END IF;
+
+    DELETE FROM outbox_worker WHERE lease_until < clock_timestamp() - interval '1 day';
+    IF coalesce(may_truncate, NOT has_standby()) THEN
+        PERFORM truncate_drained();
+    END IF;
+END $$;
+
+-- `maintain` with its default policy.
+CREATE OR REPLACE FUNCTION tidy() RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$ SELECT maintain(NULL) $$;
+
+-- Deletes the queue and delivery rows in a range of positions whose events are gone, and releases the events parked
+-- behind them. Returns the positions of those that were unresolved.
+CREATE OR REPLACE FUNCTION remove_orphans(first bigint, last bigint) RETURNS bigint[]
+    LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
+AS $$
+DECLARE
+    orphans bigint[] := ARRAY(
+        SELECT position FROM (
+            SELECT w.position FROM outbox_lane l JOIN outbox_waiting w USING (lane)
+             WHERE w.position BETWEEN first AND last
+             UNION SELECT position FROM outbox_parked WHERE position BETWEEN greatest(first, 1) AND last
+             UNION SELECT position FROM outbox_delivery WHERE position BETWEEN first AND last) AS known
+         WHERE NOT EXISTS (SELECT FROM outbox_event e WHERE e.position = known.position));
+    keys       text[];
+    unresolved bigint[];
+BEGIN
+    IF orphans = '{}' THEN
+        RETURN orphans;
+    END IF;
+
+    -- Invalidate the relays' earlier fetches, which may include these events (rule L6).
+    PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
+    UPDATE outbox_lane SET revision = revision + 1;
+    WITH pending AS (
+        DELETE FROM outbox_waiting w
+         WHERE w.lane = ANY (ARRAY(SELECT lane FROM outbox_lane)) AND w.position BETWEEN first AND last
+           AND NOT EXISTS (SELECT FROM outbox_event e WHERE e.position = w.position)
+        RETURNING w.position
+    ), parked AS (
+        DELETE FROM outbox_parked WHERE position = ANY (orphans) RETURNING position, partition_key_text
+    ), deliveries AS (
+        DELETE FROM outbox_delivery WHERE position = ANY (orphans) RETURNING position, state
+    )
+    SELECT ARRAY(SELECT DISTINCT partition_key_text FROM parked),
+           ARRAY(TABLE pending UNION SELECT position FROM parked
+                 UNION SELECT position FROM deliveries
+                                      WHERE state IN ('EXHAUSTED', 'HOLD', 'LEGACY_RECORDED_UNVERIFIED') ORDER BY 1)
+      INTO keys, unresolved;
+
+    PERFORM release_scope(key) FROM unnest(keys) AS key
+     WHERE EXISTS (SELECT FROM outbox_parked WHERE partition_key_text = key);
+    RETURN unresolved;
+END $$;
+
+-- Writes an audit entry for unresolved events that were deleted, and lists the first 100.
+CREATE OR REPLACE FUNCTION audit_deleted_events(positions bigint[], event_ids text[]) RETURNS void
+    LANGUAGE sql SET search_path FROM CURRENT
+AS $$
+    INSERT INTO outbox_audit (operator, act, subject, details)
+    SELECT 'local:' || session_user, 'delete_unresolved_events',
+           CASE cardinality(event_ids) WHEN 1 THEN event_ids[1] ELSE 'outbox' END,
+           json_build_object('events', cardinality(positions), 'positions', positions[:100], 'eventIds', event_ids)
+     WHERE positions <> '{}'
+$$;
+
+-- An event that is deleted by hand would otherwise stay in the backlog and block its aggregate, with no id to list or
+-- skip it by. Retention and erasure leave no such rows, so for them this only trims the logs.
+CREATE OR REPLACE FUNCTION forget_deleted_events() RETURNS trigger
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    unresolved bigint[];
+    event_ids  text[];
+BEGIN
+    IF TG_OP = 'TRUNCATE' THEN
+        -- All positions, up to the largest bigint.
+        unresolved := remove_orphans(1, 9223372036854775807) || trim_log(ARRAY(SELECT position FROM outbox_log));
+    ELSE
+        -- `contracts retire` still needs to know when each version was last used.
+        INSERT INTO outbox_contract_use (contract_id, payload_version, used_at)
+        SELECT contract_id, payload_version, max(created_at) FROM deleted GROUP BY contract_id, payload_version;
+        SELECT remove_orphans(min(position), max(position)) INTO unresolved FROM deleted HAVING count(*) > 0;
+        IF EXISTS (TABLE outbox_log) THEN
+            unresolved := unresolved || trim_log(ARRAY(SELECT position FROM deleted));
+        END IF;
+
+        IF unresolved <> '{}' THEN
+            event_ids := ARRAY(SELECT event_id FROM deleted WHERE position = ANY (unresolved[:100]) ORDER BY position);
+        END IF;
+    END IF;
+
+    PERFORM audit_deleted_events(unresolved, event_ids);
+    RETURN NULL;
+END $$;
+
+-- Creating a trigger blocks appends, so it happens only once, after the rows that earlier deletions left are removed.
+DO $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_trigger
+                    WHERE tgrelid = 'outbox_event'::regclass AND tgname = 'forget_deleted_events') THEN
+        PERFORM audit_deleted_events(remove_orphans(1, 9223372036854775807), NULL);
+        CREATE TRIGGER forget_deleted_events AFTER DELETE ON outbox_event REFERENCING OLD TABLE AS deleted
+            FOR EACH STATEMENT EXECUTE FUNCTION forget_deleted_events();
+        CREATE OR REPLACE TRIGGER forget_truncated_events AFTER TRUNCATE ON outbox_event
+            FOR EACH STATEMENT EXECUTE FUNCTION forget_deleted_events();
+    END IF;
+END $$;

@@ -1,0 +1,327 @@
+-- Deletes the events that were resolved longer ago than their retention period, and later their history.
+--
+-- A step reads a page before it filters, so its cost does not depend on how many events must be kept. Each period has a
+-- cursor: the position up to which its events have been examined. The events of contracts without a period of their own
+-- have the cursor of period 0.
+--
+-- Entry points, and their callers:
+-- - `retention_step` and `forget_selections`: the relay's retention job. Start at `retention_step`.
+-- - `remove_old`: callers that want several steps at once.
+-- - `publish_retention`: `countersign contracts publish`.
+--
+-- Terms:
+-- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
+-- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
+--   when it was SETTLED with the broker's answer.
+-- - A bulk action (`outbox_bulk`) applies one operator action to many events, its items, after a preview.
+-- - A verification reads a topic itself, compares it with the outbox, and produces a report.
+-- - An event is resolved once it is delivered, or an operator has skipped or replaced it. A legal hold keeps it anyway.
+-- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
+-- - A rule number, such as O4, refers to docs/internals/protocol.md.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- The events that were resolved before `cutoff`, have no legal hold, are not reported as missing and are not unread in
+-- a log. An event is resolved by a settled batch, an operator's decision (rule O4) or a CDC proof. It has no settings,
+-- so that it is inlined into its caller's statement.
+CREATE OR REPLACE FUNCTION resolved_before(cutoff timestamptz) RETURNS TABLE ("position" bigint, placed_at timestamptz)
+    LANGUAGE sql STABLE
+AS $$
+        SELECT e.position, e.placed_at FROM outbox_event_lane e
+          LEFT JOIN outbox_delivery d ON d.position = e.position
+         WHERE coalesce(d.written_at < cutoff, true)
+           AND NOT EXISTS (SELECT FROM outbox_waiting w WHERE w.lane = e.lane AND w.position = e.position)
+           AND NOT EXISTS (SELECT FROM outbox_parked p WHERE p.position = e.position)
+           AND e.position < (SELECT republish_floor())
+           AND NOT EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = e.position)
+           AND NOT EXISTS (SELECT FROM outbox_discrepancy m WHERE m.position = e.position AND m.acknowledged_at IS NULL)
+           AND ((SELECT first_needed_offsets()) IS NULL OR NOT EXISTS (
+                SELECT FROM outbox_log l
+                 WHERE l.position = e.position
+                   AND l.record_offset >= ((SELECT first_needed_offsets()) ->> l.destination)::bigint OFFSET 0))
+           AND CASE WHEN d.state <> 'READY' THEN d.state IN ('SKIPPED', 'COMPENSATED', 'LEGACY_ACCEPTED_UNVERIFIED')
+                    WHEN e.lane IS NULL THEN e.position < (SELECT cdc_proved_below())
+                         AND (SELECT c.dispatch_authority = 'CDC' FROM outbox_event c WHERE c.position = e.position)
+                    ELSE coalesce((SELECT s.written_at < cutoff FROM outbox_window s
+                                    WHERE s.lane = e.lane AND s.last_position >= e.position AND s.phase = 'SETTLED'
+                                    ORDER BY s.last_position LIMIT 1),
+                                  -- An event that was acknowledged as missing may have no batch.
+                                  (SELECT max(m.acknowledged_at) < cutoff FROM outbox_discrepancy m
+                                    WHERE m.position = e.position)) END
+$$;
+
+-- Replaces the retention periods of these contract versions; a null period restores the profile's. Audits each change.
+CREATE OR REPLACE FUNCTION publish_retention(contracts text[], versions integer[], periods interval[]) RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    change record;
+BEGIN
+    FOR change IN SELECT given.*
+                    FROM unnest(contracts, versions, periods) AS given (contract_id, payload_version, period)
+                    LEFT JOIN outbox_contract_retention r USING (contract_id, payload_version)
+                   WHERE given.period IS DISTINCT FROM r.period LOOP
+        -- Waits for `retention_step`, which then starts again from the oldest event.
+        LOCK TABLE outbox_retention_cursor IN EXCLUSIVE MODE;
+        DELETE FROM outbox_retention_cursor;
+        DELETE FROM outbox_retention_due;
+        DELETE FROM outbox_contract_retention
+         WHERE (contract_id, payload_version) = (change.contract_id, change.payload_version);
+        INSERT INTO outbox_contract_retention
+        SELECT change.contract_id, change.payload_version, change.period WHERE change.period IS NOT NULL;
+        INSERT INTO outbox_audit (operator, act, subject, details)
+        VALUES ('local:' || session_user, 'set_retention', change.contract_id,
+                json_build_object('payloadVersion', change.payload_version,
+                                  'seconds', extract(epoch FROM change.period)::bigint));
+    END LOOP;
+END $$;
+
+DROP FUNCTION IF EXISTS queue_expired(interval, interval, bigint, timestamptz),
+    delete_expired(bigint[], timestamptz[], timestamptz, bigint);
+
+-- Deletes the first `most` of the candidates that were resolved before `cutoff`, and returns their positions in order.
+CREATE OR REPLACE FUNCTION expire_events(candidates bigint[], cutoff timestamptz, most bigint) RETURNS bigint[]
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    positions bigint[];
+    placed    timestamptz[];
+BEGIN
+    SELECT array_agg(r.position), array_agg(r.placed_at) INTO positions, placed FROM (
+        SELECT e.* FROM unnest(candidates) AS one
+         CROSS JOIN LATERAL (SELECT * FROM resolved_before(cutoff) e WHERE e.position = one OFFSET 0) AS e
+         LIMIT most) AS r;
+    IF positions IS NULL THEN
+        RETURN '{}';
+    END IF;
+
+    PERFORM note_expiry(positions, cutoff);
+    WITH resolved AS MATERIALIZED (
+        SELECT * FROM unnest(positions, placed) AS given (position, placed_at)
+    ), old AS MATERIALIZED (
+        -- A position that is pending in any lane is kept, not only one in the event's own lane.
+        SELECT * FROM resolved WHERE position NOT IN (
+            SELECT w.position FROM outbox_lane l CROSS JOIN LATERAL (
+                SELECT w.position FROM outbox_waiting w
+                 WHERE w.lane = l.lane AND w.position BETWEEN positions[1] AND positions[cardinality(positions)]
+                OFFSET 0) AS w
+            INTERSECT SELECT position FROM resolved)
+    ), placements AS (
+        -- A row that a concurrent resend has written stays, and its foreign key then rolls this statement back.
+        DELETE FROM outbox_placement p
+         WHERE p.position = ANY (ARRAY(SELECT position FROM old WHERE placed_at IS NOT NULL))
+           AND p.placed_at = placed[width_bucket(p.position, positions)]
+    ), deliveries AS (
+        DELETE FROM outbox_delivery WHERE position = ANY (ARRAY(SELECT position FROM old))
+    ), events AS (
+        DELETE FROM outbox_event WHERE position = ANY (ARRAY(SELECT position FROM old)) RETURNING position
+    )
+    SELECT ARRAY(SELECT position FROM events ORDER BY 1) INTO positions;
+    RETURN positions;
+END $$;
+
+-- Examines a page of the events that a period's cursor had to keep, in rotation, and a page of those that it has not
+-- reached.
+CREATE OR REPLACE FUNCTION expire_period(
+    INOUT progress outbox_retention_cursor, cutoff timestamptz, most bigint, page bigint, OUT removed bigint,
+    OUT more boolean
+) LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    bound  bigint := least(position_at(cutoff), republish_floor(),
+                           (SELECT coalesce(max(position) + 1, 0) FROM outbox_event));
+    start  bigint := progress.next_position;
+    events bigint[] := ARRAY(SELECT due.position FROM outbox_retention_due due
+                              WHERE due.period = progress.period AND due.position > progress.rechecked_to
+                              ORDER BY due.position LIMIT page);
+    gone   bigint[] := expire_events(ARRAY(SELECT one FROM unnest(events) AS one WHERE one < bound), cutoff, most);
+BEGIN
+    DELETE FROM outbox_retention_due due
+     WHERE due.period = progress.period AND due.position BETWEEN events[1] AND events[cardinality(events)]
+       AND NOT EXISTS (SELECT FROM outbox_event e WHERE e.position = due.position OFFSET 0);
+    more := FOUND AND (cardinality(events) = page OR progress.rechecked_to > 0);
+    removed := cardinality(gone);
+    IF removed >= most THEN
+        RETURN;
+    END IF;
+
+    progress.rechecked_to := CASE WHEN cardinality(events) = page THEN events[page] ELSE 0 END;
+
+    -- A long transaction or an import can commit events below the cursor, so it starts over if that is cheap, and else
+    -- daily.
+    IF (SELECT position FROM outbox_event ORDER BY position OFFSET page / 10 LIMIT 1) < start IS NOT TRUE THEN
+        start := 0;
+    END IF;
+
+    SELECT CASE WHEN count(*) = page THEN max(e.position) + 1 ELSE greatest(start, bound) END,
+           array_agg(e.position ORDER BY e.position) FILTER (WHERE coalesce(r.period, '0') = progress.period)
+      INTO progress.next_position, events
+      FROM (SELECT position, contract_id, payload_version FROM outbox_event WHERE position >= start AND position < bound
+             ORDER BY position LIMIT page) AS e
+      LEFT JOIN outbox_contract_retention r USING (contract_id, payload_version);
+
+    gone := expire_events(events, cutoff, most - removed);
+    removed := removed + cardinality(gone);
+    IF removed >= most THEN
+        progress.next_position := gone[cardinality(gone)] + 1;
+    END IF;
+
+    INSERT INTO outbox_retention_due
+    SELECT progress.period, one FROM unnest(positions_except(events, gone)) AS one
+     WHERE one < progress.next_position ON CONFLICT DO NOTHING;
+    IF progress.next_position >= bound AND progress.started_at < clock_timestamp() - interval '1 day' THEN
+        progress.started_at := clock_timestamp();
+        progress.next_position := 0;
+    END IF;
+    more := more OR progress.next_position < bound;
+END $$;
+
+-- Deletes the batch records and proofs from before `cutoff` whose events are gone. It examines the page of records that
+-- follows the time `after`, in rotation.
+CREATE OR REPLACE FUNCTION expire_history(INOUT after timestamptz, cutoff timestamptz, page bigint, OUT more boolean)
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    -- A batch has two records, and may hold a single event.
+    last timestamptz := (SELECT written_at FROM outbox_window WHERE written_at > after AND written_at < cutoff
+                          ORDER BY written_at OFFSET 2 * page LIMIT 1);
+BEGIN
+    DELETE FROM outbox_window w
+     WHERE w.written_at > after AND w.written_at <= coalesce(last, cutoff)
+       AND NOT EXISTS (SELECT FROM outbox_window o
+                        WHERE o.window_id = w.window_id
+                          AND EXISTS (SELECT FROM outbox_event e
+                                       WHERE e.position BETWEEN o.first_position AND o.last_position OFFSET 0)
+                       OFFSET 0);
+    more := FOUND AND last IS NOT NULL;
+    after := coalesce(last, '-infinity');
+    DELETE FROM outbox_cdc_proof p
+     WHERE p.id = ANY (ARRAY(SELECT id FROM outbox_cdc_proof ORDER BY id LIMIT page)) AND p.proved_at < cutoff
+       AND NOT EXISTS (SELECT FROM outbox_event e WHERE e.position BETWEEN p.first_position AND p.last_position);
+END $$;
+
+-- Deletes up to `most` inbox rows of subscriptions that were retired before `cutoff` and have applied nothing since,
+-- and returns their number. It records the deletion as a consumer's own cleanup does, in case the subscription comes
+-- back.
+CREATE OR REPLACE FUNCTION trim_retired_inboxes(cutoff timestamptz, most bigint) RETURNS bigint
+    LANGUAGE sql SET search_path FROM CURRENT
+AS $$
+    WITH RECURSIVE inbox (name) AS (
+        SELECT min(consumer_id) FROM inbox_consumption
+         UNION ALL
+        SELECT (SELECT min(consumer_id) FROM inbox_consumption WHERE consumer_id > name) FROM inbox
+         WHERE name IS NOT NULL
+    ), retired AS MATERIALIZED (
+        SELECT name FROM inbox
+         WHERE CASE WHEN NOT EXISTS (SELECT FROM inbox_subscription s WHERE s.consumer_id = name) THEN
+               (SELECT max(a.acted_at) FROM outbox_audit a
+                 WHERE a.subject = name COLLATE "default" AND a.act = 'retire_subscription')
+               BETWEEN (SELECT max(c.applied_at) FROM inbox_consumption c WHERE c.consumer_id = name) AND cutoff END
+    ), gone AS (
+        DELETE FROM inbox_consumption WHERE ctid = ANY (ARRAY(
+            SELECT c.ctid FROM retired CROSS JOIN LATERAL (
+                SELECT ctid FROM inbox_consumption WHERE consumer_id = name ORDER BY applied_at LIMIT most) AS c
+             LIMIT most))
+        RETURNING consumer_id, effect_generation, applied_at
+    ), noted AS (
+        INSERT INTO inbox_forgotten AS f
+        SELECT consumer_id, effect_generation, max(applied_at) + interval '1 hour' FROM gone
+         GROUP BY consumer_id, effect_generation
+            ON CONFLICT (consumer_id, effect_generation) DO UPDATE SET before = greatest(f.before, excluded.before)
+    )
+    SELECT count(*) FROM gone
+$$;
+
+-- Deletes up to `most` events that were resolved more than `older_than` ago, or longer ago than their contract's own
+-- period. Batch records and proofs are deleted at twice `older_than`, once their events are gone. `more` means that
+-- another step is due at once. No role has the DELETE privilege on events; this function and an erasure are the only
+-- ways.
+CREATE OR REPLACE FUNCTION retention_step(older_than interval, most bigint, page bigint, OUT removed bigint,
+                                          OUT more boolean)
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+    SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off
+    SET jit = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    progress outbox_retention_cursor;
+    step     record;
+BEGIN
+    LOCK TABLE outbox_retention_cursor IN EXCLUSIVE MODE;
+    -- The cursors of release 0.1.2 depend on the default period.
+    IF EXISTS (SELECT FROM outbox_retention_cursor WHERE default_period <> '0') THEN
+        DELETE FROM outbox_retention_cursor;
+        DELETE FROM outbox_retention_due;
+    END IF;
+
+    INSERT INTO outbox_retention_cursor (period, default_period, next_position)
+    SELECT period, '0', 0 FROM (SELECT period FROM outbox_contract_retention UNION SELECT '0') AS periods
+        ON CONFLICT DO NOTHING;
+    removed := 0;
+    more := trim_retired_inboxes(clock_timestamp() - older_than, page) = page;
+    more := trim_contract_uses(page) = page OR more;
+
+    FOR progress IN SELECT * FROM outbox_retention_cursor ORDER BY coalesce(nullif(period, '0'), older_than) LOOP
+        IF progress.period = '0' THEN
+            step := expire_history(progress.batches_to, clock_timestamp() - 2 * older_than, page);
+            progress.batches_to := step.after;
+            more := more OR step.more;
+        END IF;
+
+        IF removed < most THEN
+            step := expire_period(progress, clock_timestamp() - coalesce(nullif(progress.period, '0'), older_than),
+                                  most - removed, page);
+            progress := step.progress;
+            removed := removed + step.removed;
+            more := more OR step.more OR removed >= most;
+        END IF;
+
+        UPDATE outbox_retention_cursor c
+           SET (next_position, started_at, rechecked_to, batches_to)
+             = (progress.next_position, progress.started_at, progress.rechecked_to, progress.batches_to)
+         WHERE c.period = progress.period AND c <> progress;
+    END LOOP;
+END $$;
+
+-- Takes steps until `most` events are deleted, a step deletes none or two seconds have passed. Returns their number.
+CREATE OR REPLACE FUNCTION remove_old(older_than interval, most bigint) RETURNS bigint
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    deadline timestamptz := clock_timestamp() + interval '2 seconds';
+    removed  bigint := 0;
+    step     record;
+BEGIN
+    LOOP
+        step := retention_step(older_than, most - removed, least(greatest(most, 5000), 10000000));
+        removed := removed + step.removed;
+        IF removed >= most OR step.removed = 0 OR NOT step.more OR clock_timestamp() > deadline THEN
+            RETURN removed;
+        END IF;
+    END LOOP;
+END $$;
+
+-- Cancels bulk selections that were not started within `older_than`, and deletes the items of finished ones and
+-- the verifications of that age. An erasure that was not applied is cancelled after 30 days at the earliest.
+CREATE OR REPLACE FUNCTION forget_selections(older_than interval, most bigint) RETURNS void
+    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    UPDATE outbox_erasure SET state = 'CANCELLED', aggregate_id = NULL
+     WHERE state IN ('PREVIEWED', 'APPROVED') AND requested_at < clock_timestamp() - greatest(older_than, '30 days');
+    UPDATE outbox_bulk SET state = 'CANCELLED'
+     WHERE state = 'PREVIEWED' AND selected_at < clock_timestamp() - older_than;
+    DELETE FROM inbox_bulk_item WHERE (bulk_id, position) IN (
+        SELECT i.bulk_id, i.position FROM outbox_bulk b JOIN inbox_bulk_item i USING (bulk_id)
+         WHERE b.state IN ('DONE', 'CANCELLED') AND b.selected_at < clock_timestamp() - older_than LIMIT most);
+    DELETE FROM outbox_bulk_item WHERE (bulk_id, position) IN (
+        SELECT i.bulk_id, i.position FROM outbox_bulk b JOIN outbox_bulk_item i USING (bulk_id)
+         WHERE b.state IN ('DONE', 'CANCELLED') AND b.selected_at < clock_timestamp() - older_than LIMIT most);
+    DELETE FROM outbox_verification_item WHERE (report_id, position) IN (
+        SELECT i.report_id, i.position FROM outbox_verification v JOIN outbox_verification_item i USING (report_id)
+         WHERE v.lease_until < clock_timestamp() AND v.requested_at < clock_timestamp() - older_than LIMIT most);
+    -- A report that has lost items is marked as failed, so that no republish uses it.
+    UPDATE outbox_verification SET state = 'FAILED', finished_at = NULL,
+           error = 'the report is older than the retention period'
+     WHERE state <> 'FAILED' AND lease_until < clock_timestamp() AND requested_at < clock_timestamp() - older_than;
+    DELETE FROM outbox_verification v
+     WHERE v.state = 'FAILED' AND v.requested_at < clock_timestamp() - older_than
+       AND NOT EXISTS (SELECT FROM outbox_verification_item i WHERE i.report_id = v.report_id)
+$$;

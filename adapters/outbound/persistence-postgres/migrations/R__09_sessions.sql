@@ -1,0 +1,275 @@
+-- Admits idempotent commands, leases them to workers, and saves their outcomes.
+--
+-- Entry points, and their callers:
+-- - `admit_command`, `unlease_command`, `claim_commands` and `finish_command`: a service that hosts sessions.
+-- - `read_session`: its requests and followers. `dequeue_command`: a cancellation.
+-- - `settle_command` and `has_pending_command`: hosts up to 0.1.8.
+--
+-- Terms:
+-- - A session is a numbered history of updates: admissions, progress and outcomes. `head` is the last number, and
+--   `taken` is the used part of its `capacity`.
+-- - An actor and a profile name a kind of session. With a command's name they form its route, which selects the
+--   handler.
+-- - A command is pending (`command_pending`) until it has an outcome. A worker runs it under a lease.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- Session hosts share the command tables with operators, and must not forge the history of operator actions.
+CREATE OR REPLACE FUNCTION protect_operator_session() RETURNS trigger
+    LANGUAGE plpgsql
+AS $$
+BEGIN
+    IF NOT pg_catalog.has_table_privilege('countersign.outbox_audit', 'INSERT') THEN
+        RAISE insufficient_privilege USING MESSAGE = 'only countersign_operator can write to the session "operators"';
+    END IF;
+    RETURN NEW;
+END $$;
+
+-- Removes a command from the queue and makes the session's next one due. A command is queued with `due_at` at infinity
+-- while it has a predecessor, so that claims do not scan one session's backlog. The caller has locked the session.
+CREATE OR REPLACE FUNCTION dequeue_command(of_session text, command text) RETURNS void
+    LANGUAGE plpgsql SET search_path = countersign, pg_temp SET enable_seqscan = off
+AS $$
+BEGIN
+    DELETE FROM command_pending WHERE command_id = command;
+    UPDATE command_pending SET due_at = clock_timestamp()
+     WHERE session = of_session AND sequence = (SELECT min(sequence) FROM command_pending WHERE session = of_session)
+       AND NOT isfinite(due_at);
+END $$;
+
+-- Appends a command's application updates and outcome, replaces the session's state and dequeues the command. The last
+-- array element is the outcome, whose room was reserved at admission. Changes nothing unless it returns 'SAVED'.
+CREATE OR REPLACE FUNCTION settle_command(of_session text, command text, worker bytea, cancellable boolean,
+                                          kinds text[], names text[], documents text[], new_state text) RETURNS text
+    LANGUAGE plpgsql SET search_path = countersign, pg_temp SET enable_seqscan = off
+    SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+DECLARE
+    room      integer := cardinality(kinds) - 1;
+    last      bigint;
+    free      bigint;
+    cancelled boolean;
+BEGIN
+    -- The session is locked before the command, as in a cancellation.
+    SELECT head, capacity - taken INTO last, free FROM command_session WHERE session = of_session FOR NO KEY UPDATE;
+    SELECT cancel_requested INTO cancelled FROM command_pending
+     WHERE command_id = command AND session = of_session AND owner = worker FOR UPDATE;
+    IF NOT FOUND THEN
+        RETURN 'LOST';
+    ELSIF cancelled AND cancellable THEN
+        RETURN 'CANCEL_REQUESTED';
+    ELSIF room > free THEN
+        RETURN 'FULL';
+    END IF;
+
+    INSERT INTO command_update (session, sequence, command_id, kind, name, data)
+    SELECT of_session, last + place, command, kind, name, data
+      FROM unnest(kinds, names, documents) WITH ORDINALITY AS saved (kind, name, data, place);
+    UPDATE command_session SET head = head + cardinality(kinds), taken = taken + room,
+           state = coalesce(new_state, state)
+     WHERE session = of_session;
+    PERFORM dequeue_command(of_session, command);
+    RETURN 'SAVED';
+END $$;
+
+-- Whether a session has a queued command. It is volatile, so a call after `settle_command` in the same statement sees
+-- an admission that `settle_command` waited for.
+CREATE OR REPLACE FUNCTION has_pending_command(of_session text) RETURNS boolean
+    LANGUAGE plpgsql VOLATILE SET search_path = countersign, pg_temp SET enable_seqscan = off
+AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM command_pending WHERE session = of_session);
+END $$;
+
+-- Returns the host's id and a session, in one row for each of up to `max_updates` updates, or in one row without an
+-- update. Only the first row has the state, which can be large. A function keeps its plan even behind a pooler.
+CREATE OR REPLACE FUNCTION read_session(of_session text, after_sequence bigint, max_updates bigint)
+    RETURNS TABLE (id text, session text, actor text, profile text, capacity bigint, creator text, head bigint,
+                   state text, sequence bigint, command_id text, kind text, name text, data text, written_at bigint)
+    LANGUAGE plpgsql STABLE SET search_path = countersign, pg_temp SET enable_seqscan = off
+    SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET jit = off
+AS $$
+BEGIN
+    SELECT replace(h.id::text, '-', '') INTO id FROM command_host h WHERE h.only_row;
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+
+    SELECT s.session, s.actor, s.profile, s.capacity, s.creator, s.head, s.state
+      INTO session, actor, profile, capacity, creator, head, state
+      FROM command_session s WHERE s.session = of_session;
+
+    IF max_updates > 0 AND head > after_sequence THEN
+        FOR sequence, command_id, kind, name, data, written_at IN
+            SELECT u.sequence, u.command_id, u.kind, u.name, u.data,
+                   (extract(epoch FROM u.written_at) * 1000000)::bigint
+              FROM command_update u WHERE u.session = of_session AND u.sequence > after_sequence
+             ORDER BY u.sequence LIMIT max_updates
+        LOOP
+            RETURN NEXT;
+            state := NULL;
+        END LOOP;
+    END IF;
+
+    IF sequence IS NULL THEN
+        RETURN NEXT;
+    END IF;
+END $$;
+
+-- Identifies the handler that a command needs. It is a hash, because a profile can be too long for an index.
+CREATE OR REPLACE FUNCTION command_route(actor text, name text, profile text) RETURNS bytea
+    LANGUAGE sql STABLE PARALLEL SAFE
+    RETURN sha256(convert_to(actor || ' ' || name || ' ' || profile, 'UTF8'));
+
+-- A trigger for commands that are queued without `admit_command`, as hosts up to 0.1.8 do.
+CREATE OR REPLACE FUNCTION set_command_route() RETURNS trigger
+    LANGUAGE plpgsql SET search_path = countersign, pg_temp SET enable_seqscan = off
+AS $$
+BEGIN
+    SELECT command_route(s.actor, u.name, s.profile) INTO NEW.route
+      FROM command_session s JOIN command_update u USING (session)
+     WHERE s.session = NEW.session AND u.sequence = NEW.sequence;
+    RETURN NEW;
+END $$;
+
+-- Admits a new command, if the host has the expected id and the session still has the actor, profile and creator that
+-- the caller authorized. If there is a `worker` and the session is idle, it also leases the command, and returns the
+-- session's `state`. After any obstacle it returns no sequence, and the caller must roll back.
+CREATE OR REPLACE FUNCTION admit_command(of_session text, command text, command_name text, input text, principal text,
+                                         expected_id text, of_actor text, of_profile text, of_creator text,
+                                         worker bytea, lease double precision,
+                                         OUT id text, OUT sequence bigint, OUT written_at bigint, OUT state text)
+    LANGUAGE plpgsql SET search_path = countersign, pg_temp SET enable_seqscan = off
+    SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET jit = off
+AS $$
+DECLARE
+    place   bigint;
+    is_idle boolean;
+BEGIN
+    SELECT replace(h.id::text, '-', '') INTO id FROM command_host h WHERE h.only_row;
+    IF NOT FOUND OR id <> expected_id THEN
+        RETURN;
+    END IF;
+
+    -- An admission reserves room for its outcome, so `taken - head` is the number of commands without one.
+    UPDATE command_session s SET head = s.head + 1, taken = s.taken + 2
+     WHERE s.session = of_session AND s.taken + 2 <= s.capacity
+       AND s.actor = of_actor AND s.profile = of_profile AND s.creator IS NOT DISTINCT FROM of_creator
+    RETURNING s.head, s.taken = s.head + 1, s.state INTO place, is_idle, state;
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+
+    -- That number is too high if a queued command was deleted by hand.
+    IF NOT is_idle THEN
+        is_idle := NOT EXISTS (SELECT FROM command_pending WHERE session = of_session);
+    END IF;
+    IF NOT is_idle OR worker IS NULL THEN
+        worker := NULL;
+        state := NULL;
+    END IF;
+
+    INSERT INTO command_update AS u (session, sequence, command_id, kind, name, data)
+    VALUES (of_session, place, command, 'ACCEPTED', command_name, input) ON CONFLICT DO NOTHING
+    RETURNING u.sequence, (extract(epoch FROM u.written_at) * 1000000)::bigint INTO sequence, written_at;
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+
+    INSERT INTO command_pending (session, sequence, command_id, submitter, route, due_at, owner, owned_until, attempts)
+    VALUES (of_session, place, command, principal, command_route(of_actor, command_name, of_profile),
+            CASE WHEN is_idle THEN now() ELSE 'infinity' END, worker,
+            CASE WHEN worker IS NOT NULL THEN clock_timestamp() + lease * interval '1 second' END,
+            (worker IS NOT NULL)::integer);
+END $$;
+
+-- Undoes the lease of `admit_command`, for a command whose handler was never started.
+CREATE OR REPLACE FUNCTION unlease_command(of_session text, command text, worker bytea) RETURNS void
+    LANGUAGE plpgsql SET search_path = countersign, pg_temp SET enable_seqscan = off
+AS $$
+BEGIN
+    -- Waits for an admission that is still committing.
+    PERFORM FROM command_session WHERE session = of_session FOR NO KEY UPDATE;
+    UPDATE command_pending SET owner = NULL, owned_until = NULL, attempts = 0
+     WHERE command_id = command AND owner = worker;
+END $$;
+
+-- Leases up to `most` of the longest-waiting commands that are first in their sessions, and have one of the routes that
+-- the three arrays spell. An owner that is still set has let its lease expire, so its attempt failed and may have had
+-- an effect.
+CREATE OR REPLACE FUNCTION claim_commands(actors text[], names text[], profiles text[], worker bytea,
+                                          lease double precision, most bigint)
+    RETURNS TABLE (session text, command_id text, submitter text, attempts integer, failures integer, in_doubt boolean,
+                   cancel_requested boolean, actor text, profile text, state text, name text, data text)
+    LANGUAGE plpgsql SET search_path = countersign, pg_temp SET enable_seqscan = off SET enable_bitmapscan = off
+    SET enable_hashjoin = off SET enable_mergejoin = off SET enable_memoize = off SET enable_material = off
+    SET enable_sort = off SET plan_cache_mode = force_generic_plan SET jit = off
+AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+    WITH next AS MATERIALIZED (
+        SELECT due.session, due.sequence, handler.actor, handler.name, handler.profile
+          FROM unnest(actors, names, profiles) AS handler (actor, name, profile)
+         CROSS JOIN LATERAL (
+            -- With `=` in place of `= ANY`, the order would also suit `command_due`, which has every route.
+            SELECT p.session, p.sequence, p.due_at FROM command_pending p
+             WHERE p.route = ANY (ARRAY[command_route(handler.actor, handler.name, handler.profile)])
+               AND p.due_at <= now() AND (p.owner IS NULL OR p.owned_until <= clock_timestamp())
+               AND p.sequence = (SELECT min(sequence) FROM command_pending WHERE session = p.session)
+             ORDER BY p.route, p.due_at LIMIT most FOR UPDATE OF p SKIP LOCKED) AS due
+         ORDER BY due.due_at LIMIT most
+    )
+    UPDATE command_pending p
+       SET owner = worker, owned_until = clock_timestamp() + lease * interval '1 second', attempts = attempts + 1,
+           failures = failures + (owner IS NOT NULL)::integer, in_doubt = in_doubt OR owner IS NOT NULL
+      FROM next WHERE p.session = next.session AND p.sequence = next.sequence
+    RETURNING p.session, p.command_id, p.submitter, p.attempts, p.failures, p.in_doubt, p.cancel_requested,
+              next.actor, next.profile, (SELECT s.state FROM command_session s WHERE s.session = p.session), next.name,
+              (SELECT u.data FROM command_update u WHERE u.session = p.session AND u.sequence = p.sequence);
+END $$;
+
+-- Like `settle_command`, with fewer statements. It also returns what a follower needs in order to be authorized and to
+-- send the updates, where `head` is the outcome's sequence. Changes nothing unless the result is 'SAVED'.
+CREATE OR REPLACE FUNCTION finish_command(of_session text, command text, worker bytea, cancellable boolean,
+                                          kinds text[], names text[], documents text[], new_state text,
+                                          OUT result text, OUT has_next boolean, OUT id text, OUT actor text,
+                                          OUT profile text, OUT capacity bigint, OUT creator text, OUT head bigint,
+                                          OUT written_at bigint)
+    LANGUAGE plpgsql SET search_path = countersign, pg_temp SET enable_seqscan = off
+    SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET jit = off
+AS $$
+DECLARE
+    room  integer := cardinality(kinds) - 1;
+    last  bigint;
+    free  bigint;
+    saved timestamptz;
+BEGIN
+    -- The session is locked before the command, as in a cancellation.
+    SELECT s.head, s.capacity - s.taken, s.taken > s.head + 1, s.actor, s.profile, s.capacity, s.creator,
+           (SELECT replace(h.id::text, '-', '') FROM command_host h WHERE h.only_row)
+      INTO last, free, has_next, actor, profile, capacity, creator, id
+      FROM command_session s WHERE s.session = of_session FOR NO KEY UPDATE;
+
+    DELETE FROM command_pending
+     WHERE command_id = command AND owner = worker AND NOT (cancel_requested AND cancellable) AND room <= free;
+    IF NOT FOUND THEN
+        SELECT CASE WHEN cancel_requested AND cancellable THEN 'CANCEL_REQUESTED' ELSE 'FULL' END INTO result
+          FROM command_pending WHERE command_id = command AND owner = worker;
+        result := coalesce(result, 'LOST');
+        RETURN;
+    END IF;
+
+    saved := clock_timestamp();
+    INSERT INTO command_update (session, sequence, command_id, kind, name, data, written_at)
+    SELECT of_session, last + place, command, kind, name, data, saved
+      FROM unnest(kinds, names, documents) WITH ORDINALITY AS given (kind, name, data, place);
+    UPDATE command_session s SET head = last + room + 1, taken = s.taken + room, state = coalesce(new_state, s.state)
+     WHERE s.session = of_session;
+    IF has_next THEN
+        PERFORM dequeue_command(of_session, command);
+    END IF;
+
+    result := 'SAVED';
+    head := last + room + 1;
+    written_at := extract(epoch FROM saved) * 1000000;
+END $$;

@@ -1,0 +1,147 @@
+-- Collects what `countersign status` shows about the relays, destinations and contracts.
+--
+-- Entry points, and their callers:
+-- - `report_process`: each `serve`, to save its findings.
+-- - `live_relays` and `deployment_inventory`: the status.
+-- - `change_has_ended`: reconciliation.
+--
+-- Terms:
+-- - A destination's binding is its topic, number of partitions and wire format.
+-- - An account (`outbox_account`) is the progress of one check: of a subscription, or of the destination's publication
+--   if `consumer_id` is empty. Events below its watermark, `checked_below`, have been examined. Those that may still
+--   arrive are in transit.
+-- - A verification reads a topic itself, compares it with the outbox, and produces a report.
+-- - A finding is a problem that a process has noticed, with a code such as DESTINATION_CHANGED.
+-- - A rule number, such as L7, refers to docs/internals/protocol.md.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- The destinations whose topics, according to a process's findings, are not as its profile declares.
+CREATE OR REPLACE FUNCTION changed_destinations(findings jsonb) RETURNS SETOF text LANGUAGE sql IMMUTABLE PARALLEL SAFE
+AS $$
+    SELECT finding ->> 'destination' FROM jsonb_array_elements(findings) AS finding
+     WHERE finding ->> 'code' = 'DESTINATION_CHANGED' AND finding ->> 'destination' IS NOT NULL
+$$;
+
+-- Saves a process's findings if they have changed. A relay gives up its lease while it cannot reach
+-- Kafka (rule L7 of docs/internals/protocol.md), so a blocked one's report is saved every time, as
+-- a sign of life. An unchanged report is confirmed once a minute.
+CREATE OR REPLACE FUNCTION report_process(own_token bytea, own_name text, own_version text, is_blocked boolean,
+                                          own_findings jsonb, seconds bigint[])
+    RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    INSERT INTO outbox_changed_destination SELECT changed_destinations(own_findings) ORDER BY 1 ON CONFLICT DO NOTHING;
+    UPDATE outbox_process p SET confirmed_at = clock_timestamp()
+     WHERE p.token = own_token
+       AND p.confirmed_at NOT BETWEEN clock_timestamp() - interval '1 minute' AND clock_timestamp();
+    IF NOT is_blocked AND EXISTS (SELECT FROM outbox_process p
+                                   WHERE p.token = own_token AND NOT p.blocked AND p.findings = own_findings) THEN
+        RETURN;
+    END IF;
+
+    INSERT INTO outbox_process (token, name, version, blocked, findings, ages, reported_at)
+    VALUES (own_token, own_name, own_version, is_blocked, own_findings, seconds, clock_timestamp())
+        ON CONFLICT (token) DO UPDATE
+       SET blocked = excluded.blocked, findings = excluded.findings, ages = excluded.ages,
+           reported_at = excluded.reported_at;
+
+    DELETE FROM outbox_process p
+     WHERE p.reported_at < clock_timestamp() - interval '1 minute'
+       AND NOT EXISTS (SELECT FROM outbox_worker w
+                        WHERE w.token = p.token AND w.lease_until > clock_timestamp() - interval '1 minute');
+END $$;
+
+-- The relays that hold a lease, and the blocked ones that go on reporting without one. A sign of life from the future
+-- predates a step of the clock and does not count. `version` is null for a relay that does not report its findings.
+CREATE OR REPLACE FUNCTION live_relays()
+    RETURNS TABLE (name text, version text, leased boolean, blocked boolean, cluster_id text, destinations text[],
+                   lanes bigint, findings jsonb)
+    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    WITH leased AS MATERIALIZED (
+        SELECT w.token, w.worker AS name, true AS leased, w.cluster_id, w.destinations FROM outbox_worker w
+         WHERE w.lease_until > clock_timestamp()
+           AND (w.lease_until - w.lease_duration > clock_timestamp() + interval '2 seconds') IS NOT TRUE
+    )
+    SELECT r.name, p.version, r.leased, p.blocked IS TRUE, r.cluster_id,
+           ARRAY(SELECT d.destination::text FROM outbox_destination d WHERE can_serve(r.destinations, d.destination)
+                  ORDER BY 1),
+           (SELECT count(*) FROM outbox_lane l WHERE l.owner = r.token),
+           (SELECT coalesce(jsonb_agg(f.finding || jsonb_build_object(
+                       'seconds', p.ages[f.place] + greatest(extract(epoch FROM clock_timestamp() - p.reported_at),
+                                                             0)::bigint)
+                       ORDER BY f.place), '[]')
+              FROM jsonb_array_elements(p.findings) WITH ORDINALITY AS f (finding, place))
+      FROM (TABLE leased
+             UNION ALL
+            SELECT p.token, p.name, false, w.cluster_id, coalesce(w.destinations, '{}')
+              FROM outbox_process p LEFT JOIN outbox_worker w USING (token)
+             WHERE p.blocked AND p.reported_at BETWEEN clock_timestamp() - interval '15 seconds'
+                     AND clock_timestamp() + interval '2 seconds'
+               AND p.token NOT IN (SELECT token FROM leased)) AS r
+      LEFT JOIN outbox_process p USING (token)
+     ORDER BY r.name
+$$;
+
+-- Whether a destination was reported as changed, no live relay reports that any longer, and no verification has started
+-- since.
+CREATE OR REPLACE FUNCTION change_has_ended(text) RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM outbox_changed_destination WHERE destination = $1) THEN
+        RETURN false;
+    END IF;
+    RETURN $1 NOT IN (SELECT changed_destinations(r.findings) FROM live_relays() AS r);
+END $$;
+
+-- The live relays, the destinations and the contracts, as `application_core::operator::ports::status::Inventory`.
+CREATE OR REPLACE FUNCTION deployment_inventory() RETURNS json
+    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    SELECT json_build_object(
+        'relays', (SELECT coalesce(json_agg(r), '[]') FROM live_relays() AS r),
+        'report_ages', (
+            SELECT coalesce(json_object_agg(
+                p.name, greatest(extract(epoch FROM clock_timestamp() - p.confirmed_at), 0)::bigint), '{}')
+              FROM outbox_process p JOIN outbox_worker w USING (token) WHERE w.lease_until > clock_timestamp()),
+
+        'destinations', (
+            SELECT coalesce(json_agg(d ORDER BY d.name), '[]') FROM (
+                SELECT d.destination AS name, d.topic, d.partitions,
+                       CASE WHEN t.topic = d.topic COLLATE "C"
+                            THEN greatest(extract(epoch FROM clock_timestamp() - t.last_seen_at), 0)::bigint
+                       END AS seconds_since_seen,
+
+                       -- `replaced` means that events may be lost, and that `watch_topic` will start
+                       -- a verification at its next call. The destination's own reconciliation
+                       -- account, which has no consumer id, remembers two values from its last call:
+                       -- - `incarnation`, which increases when the topic is replaced;
+                       -- - `server`, which changes with a restart or failover (the start time), with
+                       --   a restored dump (the file), and when a refusal of this database as a copy
+                       --   begins or ends.
+                       EXISTS (SELECT FROM outbox_account a
+                                WHERE (a.destination, a.consumer_id) = (d.destination, '') AND NOT is_log(d.topic)
+                                  AND (a.server IS NOT NULL AND coalesce(a.incarnation, 1) <> t.incarnation
+                                       OR a.server <> concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()),
+                                                                pg_relation_filepath('outbox_gate'),
+                                                                (SELECT 'refused' FROM refusing_group()))))
+                       OR change_has_ended(d.destination) AS replaced
+                  FROM outbox_destination d
+                  LEFT JOIN LATERAL (SELECT * FROM outbox_topic t WHERE t.destination = d.destination
+                                      ORDER BY t.incarnation DESC LIMIT 1) AS t ON true
+                 WHERE NOT is_retired(d.destination)) AS d),
+
+        'schedule_stall', schedule_stall(),
+        'retries', (
+            SELECT coalesce(json_agg(r), '[]') FROM (
+                SELECT consumer_id AS subscription, topic,
+                       greatest(extract(epoch FROM clock_timestamp() - min(stored_at)), 0)::bigint AS seconds
+                  FROM inbox_stored_record WHERE effect_generation = 0 AND is_retrying
+                 GROUP BY consumer_id, topic) AS r),
+
+        'contracts', (
+            SELECT coalesce(json_agg(c ORDER BY c.name, c.version), '[]') FROM (
+                SELECT contract_id AS name, payload_version AS version, c.destination, c.aggregate_type, ordered,
+                       sensitivity, retired_reason IS NOT NULL AS retired
+                  FROM outbox_contract c LEFT JOIN outbox_route USING (contract_id, payload_version)) AS c))
+$$;

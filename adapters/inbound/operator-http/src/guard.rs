@@ -26,8 +26,6 @@ pub(crate) const BODY_BYTES: usize = 64 * 1024;
 const BODY_TIME: Duration = Duration::from_secs(10);
 /// The time limit for a handler. An action may wait for open transactions.
 const ANSWER_TIME: Duration = Duration::from_secs(35);
-/// The default rate limit of a principal, and of a WebSocket.
-pub const REQUESTS_PER_SECOND: u32 = 50;
 /// A principal's token bucket holds the requests of this many seconds.
 const BURST_SECONDS: f64 = 4.0;
 pub(crate) const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");

@@ -16,6 +16,7 @@ mod history;
 mod identity;
 mod inbox;
 mod installation;
+mod limits;
 mod listener;
 mod operator;
 mod remote;
@@ -44,6 +45,7 @@ pub use server::{Answer, Body, LocalServer, Page, pages};
 pub use sessions::REPLY_SCHEMA;
 pub use sessions::{SESSIONS, work};
 #[doc(hidden)]
-pub use {guard::REQUESTS_PER_SECOND, routers::sessions_with_rate};
-#[doc(hidden)]
-pub use {routers::sessions_with_limits, sessions::SessionLimits};
+pub use {
+    limits::{REQUESTS_PER_SECOND, SessionLimits},
+    routers::{sessions_with_limits, sessions_with_rate},
+};

@@ -5,8 +5,8 @@
 //! one is closed when too many are waiting. Each connection serves one request, since a client that
 //! pipelines without reading would stall the next response.
 
+use crate::limits::{MAX_REQUESTS, SessionLimits};
 use crate::request_scope;
-use crate::sessions::SessionLimits;
 use axum::Router;
 use axum::extract::Request;
 use axum::http::HeaderValue;
@@ -30,8 +30,6 @@ use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio::time::timeout;
 use tower::ServiceExt as _;
 
-/// The number of request slots. Further requests wait.
-pub(crate) const MAX_REQUESTS: usize = 256;
 /// The limit for connections that are still sending headers or waiting for a slot.
 const MAX_WAITING: usize = 256;
 /// The timeout for reading request headers.

@@ -2,10 +2,10 @@
 
 use crate::api::router;
 use crate::console;
-use crate::guard::{Guard, REQUESTS_PER_SECOND, admit, assign_request_id};
+use crate::guard::{Guard, admit, assign_request_id};
 use crate::identity::Authenticator;
+use crate::limits::{REQUESTS_PER_SECOND, SessionLimits};
 use crate::operator::api::findings::Findings;
-use crate::sessions::SessionLimits;
 use application_core::operator::{Operators, Principal};
 use application_core::sessions::Host;
 use axum::middleware::{from_fn, from_fn_with_state};

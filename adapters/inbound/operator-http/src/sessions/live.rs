@@ -7,7 +7,7 @@
 //! access after a token has expired.
 
 use super::Endpoint;
-use super::limits::Place;
+use super::followers::Place;
 use super::message::{self, Operation};
 use super::polls::{POLL_INTERVAL, Polls, wait_until};
 use crate::api::{ApiError, Code};

@@ -5,7 +5,7 @@
 //! Invariant: all transports make the same calls on one host, so they behave alike. Requests are
 //! authenticated before they reach this module.
 
-mod limits;
+mod followers;
 mod live;
 mod message;
 mod polls;
@@ -13,12 +13,11 @@ mod reply;
 mod wait;
 mod worker;
 
-pub use limits::SessionLimits;
 pub(crate) use message::MESSAGE_BYTES;
 pub use worker::work;
 
 use crate::api::{ApiError, Code};
-use crate::listener::MAX_REQUESTS;
+use crate::limits::{MAX_REQUESTS, SessionLimits};
 use application_core::operator::Principal;
 use application_core::sessions::ports::SessionCommit;
 use application_core::sessions::{Admitted, Host, Refusal, Request, payload};
@@ -33,7 +32,7 @@ use axum::{Extension, Router};
 use domain_core::command::Command;
 use domain_core::identity::{ActorId, CommandId, CommandName, IdentityError, SessionId};
 use domain_core::severity::code;
-use limits::FollowerCounts;
+use followers::FollowerCounts;
 use message::{Operation, Received};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex, PoisonError};

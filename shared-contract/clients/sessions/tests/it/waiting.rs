@@ -219,8 +219,10 @@ async fn the_rust_client_calls_with_one_request_and_follows_a_view() {
 
 #[tokio::test]
 async fn limits_followers_in_total_and_for_each_principal() {
+    type Configure = fn(Builder) -> Builder;
+
     let database = SessionDatabase::create().await;
-    let cases: [(fn(Builder) -> Builder, _, _); 3] = [
+    let cases: [(Configure, _, _); 3] = [
         (|builder| builder, 64, "64 session streams was"),
         (|builder| builder.followers(300), 300, "300 session streams was"),
         (|builder| builder.followers_per_principal(2), 2, "2 session streams per principal"),

@@ -1,31 +1,10 @@
-//! The limits of the session routes, and the count of their followers.
+//! Counts the open WebSockets and event streams, and refuses those beyond the limits.
 
 use crate::api::{ApiError, Code};
-use crate::guard::REQUESTS_PER_SECOND;
+use crate::limits::SessionLimits;
 use domain_core::identity::OperatorId;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-/// The limits of one process's session routes.
-#[derive(Debug, Clone, Copy)]
-pub struct SessionLimits {
-    /// The rate limit of each principal and each WebSocket.
-    pub requests_per_second: u32,
-    /// Concurrent WebSockets and event streams. Each polls the store about once a second.
-    pub followers: u32,
-    /// How many of those one principal may have.
-    pub followers_per_principal: Option<u32>,
-}
-
-impl Default for SessionLimits {
-    fn default() -> Self {
-        Self {
-            requests_per_second: REQUESTS_PER_SECOND,
-            followers: 64,
-            followers_per_principal: None,
-        }
-    }
-}
 
 /// Each principal's number of followers. Clones share it.
 #[derive(Clone, Default)]

@@ -1,6 +1,5 @@
-//! The schema registry's part in `contracts add`, `contracts publish` and `preflight`. Publishing
-//! *pins* a contract version: it stores the registry's schema id in the database, so that the relay
-//! never calls the registry.
+//! The schema registry's part in `contracts add`, `contracts publish` and `preflight`. It reads the
+//! files and the profile for the rules in `application_core::catalog::registry`, which explains pins.
 //!
 //! Invariant: the registry is called before the publishing transaction, and only `--register` looks
 //! a pinned version up.
@@ -8,14 +7,17 @@
 use crate::config::{Profile, keys};
 use anyhow::{Context as _, Error, anyhow, bail, ensure};
 use application_core::catalog::Catalog;
-use application_core::wire::{Format, RegistrySchema, SchemaId, SchemaPin, SchemaType};
+use application_core::catalog::registry::{
+    Candidate, PinError, Rules, SubjectStrategy, Subjects, schema_id,
+};
+use application_core::wire::{Format, RegistrySchema, SchemaPin, SchemaType};
 use contracts::Contract;
 use contracts::command::withdrawal_advice;
 use inbound_cli::{AddContract, print_line, print_stderr};
 use outbound_persistence_postgres::PostgresStore;
 use outbound_schema_registry::{
-    Registry, RegistryError, RuleSet, contract_of, encoder, ignored_logical_types, is_union,
-    read_avro, read_protobuf,
+    Registry, RegistryError, contract_of, encoder, ignored_logical_types, is_union, read_avro,
+    read_protobuf,
 };
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -46,7 +48,7 @@ pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<(
         (_, Some(subject)) => {
             let latest = client(profile)?.latest_with_rules(subject).await;
             let (schema, rules) = latest.with_context(|| format!("subject {subject}"))?;
-            refuse_rules(subject, &rules)?;
+            Rules(rules.for_writing()).require_none(subject)?;
             schema
         }
         _ if !add.avro.is_empty() => {
@@ -77,18 +79,6 @@ pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<(
         print_stderr(format_args!("warning: {warning}"));
     }
     project.add_registered(add, &schema, derived)
-}
-
-/// Rejects a subject with registry rules, such as field encryption.
-/// The relay runs none, so it would send clear text.
-fn refuse_rules(subject: &str, rules: &RuleSet) -> anyhow::Result<()> {
-    match rules.for_writing() {
-        None => Ok(()),
-        Some(rules) => bail!(
-            "subject {subject} has {rules}, which the relay cannot run; \
-             use a subject without rules, or serialize the value in the application"
-        ),
-    }
 }
 
 /// The text of `--schema` for a `json-schema` destination, because importing changes its dialect.
@@ -152,34 +142,12 @@ pub(super) async fn new_pins(
             continue;
         }
 
-        let registry = client(profile)?;
-        let found = registry.id_and_rules(&registration.subject, &registration.schema, registers);
-        let advise =
-            |error: Error| match withdrawal_advice(&profile.contracts, registration.contract) {
-                Some(advice) if pin.is_none() => anyhow!("{error:#}\n{advice}"),
-                _ => error,
-            };
-        let (id, rules) = found.await.map_err(|error| match error {
-            RegistryError::Rejected(_) => advise(registration.failure(&error)),
-            _ => registration.failure(&error),
-        })?;
-
-        match pin {
-            None => refuse_rules(&registration.subject, &rules)
-                .context("nothing was published")
-                .map_err(advise)?,
-            Some(pin) => ensure!(
-                pin.id == id || pinned_rules(&registry, pin).await?.is_some(),
-                "nothing was published. {} is sent with schema id {}, but this registry has its schema as id {id}. \
-                 Import the schema under its former id, or publish a new contract version and remove the files of this one",
-                registration.contract.stem(),
-                pin.id
-            ),
-        }
+        let (subject, schema) = (&registration.subject, &registration.schema);
+        let id = schema_id(&client(profile)?, subject, schema, pin, registers).await;
+        let id = id.map_err(|error| registration.explain(profile, error, pin.is_some()))?;
 
         if registers {
             let stem = registration.contract.stem();
-            let id = pin.map_or(id, |pin| pin.id);
             print_line(format_args!(
                 "{stem} has schema id {id} under subject {}",
                 registration.subject
@@ -196,42 +164,24 @@ pub(super) async fn new_pins(
     Ok(new_pins)
 }
 
-/// The rules of a pinned schema, or `None` if its id no longer names it. A registry may have
-/// reformatted the text, and then finds it under its subject.
-pub(super) async fn pinned_rules(
-    registry: &Registry,
-    pin: &SchemaPin,
-) -> Result<Option<RuleSet>, RegistryError> {
-    let check = async {
-        let subject = pin.schema.subject.as_deref();
-        let (found, rules) = registry.by_id_with_rules(SchemaId::Number(pin.id), subject).await?;
-        let is_same = match subject {
-            _ if found.has_same_text(&pin.schema) => true,
-            Some(subject) => registry.id_of(subject, &pin.schema, false).await? == pin.id,
-            None => false,
-        };
-        Ok(is_same.then_some(rules))
-    };
-
-    match check.await {
-        Err(RegistryError::NotFound) => Ok(None),
-        result => result,
-    }
-}
-
 /// The contracts that need a schema id, each with its subject.
 pub(super) fn registrations<'c>(
     profile: &Profile,
     contracts: &'c [Contract],
 ) -> anyhow::Result<Vec<Registration<'c>>> {
     let mut all = Vec::new();
-    let mut names = BTreeMap::new();
+    let mut subjects = Subjects::default();
     for destination in &profile.destinations {
         let id = destination.id.as_str();
-        let topic = &destination.topic;
         let format = profile.destination_format(id).format;
         let Some(wanted) = format.schema_type() else {
             continue;
+        };
+
+        let strategy = match profile.find(keys::DESTINATION_SUBJECTS.of(id)) {
+            Some("record") => SubjectStrategy::Record,
+            Some("topic-record") => SubjectStrategy::TopicRecord,
+            _ => SubjectStrategy::Topic,
         };
 
         let terms = contracts::formats(&profile.contracts, contracts)?;
@@ -251,29 +201,14 @@ pub(super) fn registrations<'c>(
             };
             encoder(&schema).map_err(|error| anyhow!("{}: {error}", contract.stem()))?;
 
-            let name = match wanted {
-                SchemaType::Json => serde_json::from_str::<Value>(&schema.schema)?["title"]
-                    .as_str()
-                    .unwrap_or(contract.id.as_str())
-                    .to_owned(),
-                _ => schema.message.clone(),
-            };
-
-            let subject = schema.subject.clone().unwrap_or_else(|| {
-                match profile.find(keys::DESTINATION_SUBJECTS.of(id)) {
-                    Some("record") => name.clone(),
-                    Some("topic-record") => format!("{topic}-{name}"),
-                    _ => format!("{topic}-value"),
-                }
-            });
-
-            if !is_union(&schema) {
-                let first = names.entry(subject.clone()).or_insert_with(|| name.clone());
-                ensure!(
-                    *first == name,
-                    "the record types {first} and {name} would share subject {subject}; set destinations.{id}.subjects to \"record\" or \"topic-record\""
-                );
-            }
+            let subject = subjects.assign(Candidate {
+                destination: id,
+                topic: &destination.topic,
+                strategy,
+                contract: contract.id.as_str(),
+                schema: &schema,
+                is_union: is_union(&schema),
+            })?;
             all.push(Registration { contract, subject, schema });
         }
     }
@@ -285,6 +220,25 @@ impl Registration<'_> {
         pins.iter().find(|pin| {
             pin.contract == key(self.contract) && pin.schema.schema_type == self.schema.schema_type
         })
+    }
+
+    fn explain(&self, profile: &Profile, error: PinError<RegistryError>, is_pinned: bool) -> Error {
+        let advise = |error: Error| match withdrawal_advice(&profile.contracts, self.contract) {
+            Some(advice) if !is_pinned => anyhow!("{error:#}\n{advice}"),
+            _ => error,
+        };
+
+        match error {
+            PinError::LookUp(error @ RegistryError::Rejected(_)) => advise(self.failure(&error)),
+            PinError::LookUp(error) => self.failure(&error),
+            PinError::Check(error) => error.into(),
+            PinError::Rules(rules) => advise(Error::new(rules).context("nothing was published")),
+            PinError::Conflict { pinned, found } => anyhow!(
+                "nothing was published. {} is sent with schema id {pinned}, but this registry has its schema as id {found}. \
+                 Import the schema under its former id, or publish a new contract version and remove the files of this one",
+                self.contract.stem()
+            ),
+        }
     }
 
     fn failure(&self, error: &RegistryError) -> Error {

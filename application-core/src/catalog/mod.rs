@@ -9,6 +9,7 @@ mod compare;
 mod model;
 mod ports;
 mod publish;
+pub mod registry;
 #[cfg(test)]
 mod tests;
 

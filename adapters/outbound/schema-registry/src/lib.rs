@@ -14,6 +14,7 @@ mod import;
 mod integers;
 mod json_schema;
 mod output;
+mod port;
 mod protobuf;
 mod rules;
 #[cfg(test)]

@@ -3,8 +3,9 @@
 //! registry, so an outage only warns.
 
 use super::Findings;
-use crate::commands::registry::{pinned_rules, registrations};
+use crate::commands::registry::registrations;
 use crate::config::Profile;
+use application_core::catalog::registry::{Rules, pinned_rules};
 use application_core::wire::SchemaId;
 use contracts::Contract;
 use outbound_persistence_postgres::PostgresStore;
@@ -63,7 +64,7 @@ async fn run(
     let mut problems = Vec::new();
     for pin in &pins {
         let (name, version) = &pin.contract;
-        match pinned_rules(&registry, pin).await?.map(|rules| rules.for_writing()) {
+        match pinned_rules(&registry, pin).await? {
             None => problems.push(format!(
                 "id {} no longer names the schema of {name}.v{version}, \
                  so consumers cannot read its events; restore the schema under that id, \
@@ -71,7 +72,7 @@ async fn run(
                 pin.id
             )),
             // A failure would keep the relay from starting, and existing pins must keep sending.
-            Some(Some(rules)) => findings.warn(
+            Some(Rules(Some(rules))) => findings.warn(
                 CHECK,
                 format!(
                     "the schema of {name}.v{version} has {rules}, which the relay does not run, \
@@ -79,7 +80,7 @@ async fn run(
                      serialize them in the application instead"
                 ),
             ),
-            Some(None) => {}
+            Some(Rules(None)) => {}
         }
     }
 

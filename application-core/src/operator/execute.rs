@@ -3,6 +3,12 @@
 //! stored (admitted) as a command under its idempotency key, and the `Receipt` says whether it is
 //! new, a duplicate or a conflict.
 //!
+//! | Function | Does |
+//! |---|---|
+//! | `apply_once` | Everything, for any `Effect`. Start there. |
+//! | [`perform`] | `apply_once` for an [`OperatorAction`]. |
+//! | [`conclude`] | Only the part after the changes, for a store that has made them itself. |
+//!
 //! Invariant: an action, its audit entry and its saved outcome commit together. A rejected or
 //! repeated action leaves no trace, because the store rolls back unless [`should_commit`] is true.
 
@@ -10,6 +16,7 @@ mod bulk;
 
 pub use bulk::advance_bulk;
 
+use self::NotApplied::StoreFailed;
 use crate::operator::ports::{
     ActionContext, ActionOutcome, Applied, BulkTransaction, CommandTransaction, ControlTransaction,
     DeliveryStatus, DispositionRequest, EventTransaction, Fence, InboxTransaction, InvalidData,
@@ -32,6 +39,27 @@ impl<T: ControlTransaction + EventTransaction + InboxTransaction + BulkTransacti
     ActionTransaction for T
 {
 }
+
+/// Why an [`OperatorAction`] made no change.
+enum NotApplied<E> {
+    Refused(Refusal),
+    StoreFailed(E),
+}
+
+impl<E> From<Refusal> for NotApplied<E> {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+/// What an applied [`OperatorAction`] reports.
+enum Report {
+    /// Its own arguments.
+    Arguments,
+    Outcome(Value),
+}
+
+type Changed<T> = Result<Report, NotApplied<<T as CommandTransaction>::Error>>;
 
 /// The changes that an action makes in a transaction `T`.
 #[doc(hidden)]
@@ -60,7 +88,7 @@ impl<T: ActionTransaction> Effect<T> for OperatorAction {
         id: &CommandId,
         context: &ActionContext,
     ) -> Result<Result<Value, Refusal>, T::Error> {
-        let applied = apply(tx, id, context, self).await?;
+        let applied = to_port(make_changes(tx, id, context, self).await)?;
         Ok(applied.map(|outcome| outcome.unwrap_or_else(|| self.facts())))
     }
 }
@@ -84,10 +112,10 @@ pub async fn apply_once<T: CommandTransaction, E: Effect<T>>(
 ) -> Result<Result<ActionOutcome, E::Refusal>, T::Error> {
     let applied = match receipt {
         None | Some(Receipt::Accepted(_)) => effect.apply(tx, &command.id, context).await?,
-        // The key is in use, so `record` answers without this value.
+        // The key is in use, so `admit_and_audit` answers without this value.
         Some(_) => Ok(Value::Null),
     };
-    record(tx, command, receipt, context, subject, applied).await
+    admit_and_audit(tx, command, receipt, context, subject, applied).await
 }
 
 /// Applies and audits an [`OperatorAction`], or returns the saved outcome if `command` repeats an
@@ -120,11 +148,11 @@ pub async fn conclude<T: CommandTransaction>(
     subject: &str,
     applied: Result<Value, Refusal>,
 ) -> Result<Result<ActionOutcome, Refusal>, T::Error> {
-    record(tx, command, receipt, context, subject, applied).await
+    admit_and_audit(tx, command, receipt, context, subject, applied).await
 }
 
 /// Admits the command, audits the action and saves its outcome.
-async fn record<T: CommandTransaction, R: From<Refusal>>(
+async fn admit_and_audit<T: CommandTransaction, R: From<Refusal>>(
     tx: &mut T,
     command: &Command,
     receipt: Option<Receipt>,
@@ -169,94 +197,116 @@ pub fn should_commit(result: &Result<ActionOutcome, Refusal>) -> bool {
     result.as_ref().is_ok_and(|outcome| !outcome.again)
 }
 
-async fn apply<T: ActionTransaction>(
+async fn make_changes<T: ActionTransaction>(
     tx: &mut T,
     id: &CommandId,
     context: &ActionContext,
     action: &OperatorAction,
-) -> Result<Applied, T::Error> {
+) -> Changed<T> {
     use OperatorAction as Action;
+
     // Pausing a misspelled destination would otherwise succeed and pause nothing.
     if let Action::Rebind { destination }
     | Action::Fence { fence: Fence::Destination(destination), .. } = action
-        && !tx.is_published(destination).await?
+        && !tx.is_published(destination).await.map_err(StoreFailed)?
     {
-        return Ok(Err(Refusal::NoDestination));
+        return Err(Refusal::NoDestination.into());
     }
 
     let approved = context.approval.is_some();
-    let changed = |changed: bool| changed.then_some(None).ok_or(Refusal::Unchanged);
-
-    Ok(match action {
-        Action::Dispose(request) => dispose(tx, request, approved).await?,
-        Action::Fence { fence, raised } => changed(tx.set_paused(fence, *raised).await?),
-        Action::Admission { frozen, .. } => changed(tx.set_frozen(*frozen).await?),
-        Action::Epoch { expected, authority, .. } => {
-            switch_epoch(tx, *expected, *authority).await?
-        }
-        Action::Rebind { destination } => tx.rebind(destination).await?,
-        Action::Select(selection) => bulk::select(tx, id, selection).await?,
-        Action::Bulk { bulk, step } => bulk::step(tx, bulk, *step, context).await?,
+    match action {
+        Action::Dispose(request) => dispose(tx, request, approved).await,
+        Action::Fence { fence, raised } => require_change(tx.set_paused(fence, *raised).await),
+        Action::Admission { frozen, .. } => require_change(tx.set_frozen(*frozen).await),
+        Action::Epoch { expected, authority, .. } => switch_epoch(tx, *expected, *authority).await,
+        Action::Rebind { destination } => from_port(tx.rebind(destination).await),
+        Action::Select(selection) => from_port(bulk::select(tx, id, selection).await),
+        Action::Bulk { bulk, step } => from_port(bulk::step(tx, bulk, *step, context).await),
         Action::LegalHold { event_id, held } => {
-            let found = tx.set_legal_hold(event_id, *held).await?;
-            found.map_or(Err(Refusal::NoEvent), changed)
+            let found = tx.set_legal_hold(event_id, *held).await.transpose();
+            require_change(found.ok_or(Refusal::NoEvent)?)
         }
-        Action::Resume(request) => tx.resume(request, approved).await?,
-        Action::Replay(request) => tx.request_replay(id, request, context).await?,
-        Action::ReplayStep { replay, step } => tx.step_replay(replay, *step, context).await?,
-    })
+        Action::Resume(request) => from_port(tx.resume(request, approved).await),
+        Action::Replay(request) => from_port(tx.request_replay(id, request, context).await),
+        Action::ReplayStep { replay, step } => {
+            from_port(tx.step_replay(replay, *step, context).await)
+        }
+    }
 }
 
-async fn switch_epoch<T: ControlTransaction>(
+/// Refuses an action that found everything as it was asked to leave it.
+fn require_change<E>(has_changed: Result<bool, E>) -> Result<Report, NotApplied<E>> {
+    if has_changed.map_err(StoreFailed)? {
+        Ok(Report::Arguments)
+    } else {
+        Err(Refusal::Unchanged.into())
+    }
+}
+
+/// The ports nest a refusal inside the store's result.
+fn to_port<E>(changed: Result<Report, NotApplied<E>>) -> Result<Applied, E> {
+    match changed {
+        Ok(Report::Arguments) => Ok(Ok(None)),
+        Ok(Report::Outcome(outcome)) => Ok(Ok(Some(outcome))),
+        Err(NotApplied::Refused(refusal)) => Ok(Err(refusal)),
+        Err(StoreFailed(error)) => Err(error),
+    }
+}
+
+fn from_port<E>(applied: Result<Applied, E>) -> Result<Report, NotApplied<E>> {
+    let outcome = applied.map_err(StoreFailed)??;
+    Ok(outcome.map_or(Report::Arguments, Report::Outcome))
+}
+
+async fn switch_epoch<T: ActionTransaction>(
     tx: &mut T,
     expected: i64,
     authority: Authority,
-) -> Result<Applied, T::Error> {
-    if tx.switch_epoch(expected, authority).await? {
-        return Ok(Ok(None));
+) -> Changed<T> {
+    if tx.switch_epoch(expected, authority).await.map_err(StoreFailed)? {
+        return Ok(Report::Arguments);
     }
-    Ok(Err(match tx.epoch().await? {
-        current if current.number == expected => Refusal::NotDrained,
-        current => Refusal::Epoch(current),
-    }))
+
+    match tx.epoch().await.map_err(StoreFailed)? {
+        current if current.number == expected => Err(Refusal::NotDrained.into()),
+        current => Err(Refusal::Epoch(current).into()),
+    }
 }
 
 async fn dispose<T: ActionTransaction>(
     tx: &mut T,
     request: &DispositionRequest,
     approved: bool,
-) -> Result<Applied, T::Error> {
-    let Some(event) = tx.lock_event(&request.event_id).await? else {
-        return Ok(Err(Refusal::NoEvent));
-    };
+) -> Changed<T> {
+    let event = tx.lock_event(&request.event_id).await.map_err(StoreFailed)?;
+    let event = event.ok_or(Refusal::NoEvent)?;
 
     let before = event.details.standing;
     if request.disposition == Disposition::Requeue
         && has_invalid_payload(&event)
-        && !tx.has_editable_schemas().await?
+        && !tx.has_editable_schemas().await.map_err(StoreFailed)?
     {
-        return Ok(Err(Refusal::State(State::Hold)));
+        return Err(Refusal::State(State::Hold).into());
     }
 
-    let after = match request.judge(approved, before, event.in_flight_until, event.horizon_passed) {
-        Ok(after) => after,
-        Err(refusal) => return Ok(Err(refusal)),
-    };
+    let after = request.judge(approved, before, event.in_flight_until, event.horizon_passed)?;
     let compensating = request.compensating_event.as_ref();
     if request.disposition == Disposition::Compensate
-        && !tx.is_caused_by(compensating, &request.event_id).await?
+        && !tx.is_caused_by(compensating, &request.event_id).await.map_err(StoreFailed)?
     {
-        return Ok(Err(Refusal::NoCompensation));
+        return Err(Refusal::NoCompensation.into());
     }
 
     if !request.is_resend(before.state) {
-        tx.set_status(&event, after).await?;
-    } else if tx.epoch().await?.authority == Authority::PollingV2 {
-        tx.resend(&event, after).await?;
+        tx.set_status(&event, after).await.map_err(StoreFailed)?;
+    } else if tx.epoch().await.map_err(StoreFailed)?.authority == Authority::PollingV2 {
+        tx.resend(&event, after).await.map_err(StoreFailed)?;
     } else {
-        return Ok(Err(Refusal::State(before.state)));
+        return Err(Refusal::State(before.state).into());
     }
-    Ok(Ok(Some(disposition_outcome(tx, request, &event, after).await?)))
+
+    let outcome = disposition_outcome(tx, request, &event, after).await;
+    outcome.map(Report::Outcome).map_err(StoreFailed)
 }
 
 /// Builds the audited outcome, with enough to identify the event after retention has removed it.

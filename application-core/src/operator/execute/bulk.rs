@@ -4,7 +4,7 @@
 //! Invariant: a batch commits with its progress and one audit entry per changed item, so work
 //! resumes after a crash with the next item.
 
-use super::{ActionTransaction, dispose, disposition_outcome, has_invalid_payload};
+use super::{ActionTransaction, dispose, disposition_outcome, has_invalid_payload, to_port};
 use crate::operator::actions::Rejection;
 use crate::operator::ports::{
     ActionContext, Applied, BulkItem, BulkProgress, BulkTransaction, DeliveryStatus,
@@ -134,7 +134,7 @@ async fn apply_item<T: ActionTransaction>(
             OperatorAction::Dispose(request),
         ),
         BulkItem::Event(request) => {
-            let applied = dispose(tx, &request, approved).await?;
+            let applied = to_port(dispose(tx, &request, approved).await)?;
             let explain = |refusal| match (request.disposition, refusal) {
                 (Disposition::Requeue, Refusal::State(State::Hold)) => {
                     Rejection::NotAllowed(FUTILE_REQUEUE.to_owned())

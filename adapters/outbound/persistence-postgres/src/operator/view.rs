@@ -126,7 +126,7 @@ impl OperatorView for PostgresStore {
                    WHERE role = 'production' AND gap_detected_at IS NOT NULL AND gap_resolved_at IS NULL ORDER BY 1 DESC LIMIT 1";
         self.run(async |tx| {
             let gaps = tx.fetch_and_commit(sqlx::query(age)).await?;
-            gaps.first(|gap| gap.count("age"))
+            gaps.first(|gap| gap.time_apart("age"))
         })
         .await
     }

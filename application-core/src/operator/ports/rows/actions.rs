@@ -115,7 +115,7 @@ pub fn running_bulk<'r>(row: impl Row<'r>) -> Decoded<RunningBulk> {
         pace: Pace {
             canary: row.count("canary")?,
             rate: row.count("rate")?,
-            idle: Duration::from_micros(row.count("idle")?),
+            idle: Duration::from_micros(row.time_apart("idle")?),
         },
         done_to: row.get("done_to")?,
         audit: attribution(row)?,

@@ -177,6 +177,7 @@ fn aggregate(head: &Envelope<'_>) -> String {
 }
 
 fn delivery_status<'r>(row: impl Row<'r>) -> Decoded<DeliveryStatus> {
+    // A pending event that has never failed has no delivery row.
     let state = row.optional_variant("state", State::from_name)?;
     Ok(DeliveryStatus {
         generation: row.get("delivery_generation")?,

@@ -1,7 +1,10 @@
 //! Decodes query results into the ports' types, for SQL stores that use the same column names.
 //!
-//! Invariant: a value that cannot be decoded is [`InvalidData`], never a default.
 //! Times are microseconds since 1970.
+//!
+//! Invariant: a value that cannot be decoded is [`InvalidData`], with two exceptions that keep
+//! damage visible. A list shows an event whose envelope is damaged, with an empty aggregate. An audit
+//! row whose seal is malformed gets one that fails verification.
 
 mod actions;
 mod events;
@@ -46,8 +49,17 @@ pub trait Row<'r>:
         self.get(column)
     }
 
-    /// A count.
+    /// A count, which cannot be negative.
     fn count(self, column: &str) -> Decoded<u64> {
+        let count: i64 = self.get(column)?;
+        u64::try_from(count)
+            .map_err(|_| InvalidData(format!("column {column} has the negative count {count}")))
+    }
+
+    /// The distance of a stored time from now, in either direction, because the clock can be set
+    /// back.
+    #[doc(hidden)]
+    fn time_apart(self, column: &str) -> Decoded<u64> {
         self.get(column).map(i64::unsigned_abs)
     }
 

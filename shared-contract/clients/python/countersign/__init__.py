@@ -40,12 +40,12 @@ _ARGUMENTS = (
     "contract", "aggregate_id", "payload", "sequence", "event_index", "version", "event_id", "occurred_at",
     "correlation_id", "causation_id", "traceparent", "tracestate", "tenant_id", "schema_sha256",
 )
-# After the time, it takes those parameters except `sequence` and `event_index`.
+_SCHEDULE_ARGUMENTS = ("deliver_at", *(name for name in _ARGUMENTS if name not in ("sequence", "event_index")))
 _SCHEDULE = (
     "SELECT countersign.schedule(%s::timestamptz, %s, %s::text, %s::text, %s::integer, %s::text, %s::timestamptz,"
     " %s::text, %s::text, %s, %s, %s::text, %s)")
 _CANCEL = "SELECT countersign.cancel_scheduled(%s::text, %s::text)"
-# After the key, it takes the parameters of `_SCHEDULE` except `event_id`.
+_KEYED_ARGUMENTS = ("key", *(name for name in _SCHEDULE_ARGUMENTS if name != "event_id"))
 _SCHEDULE_BY_KEY = (
     "SELECT countersign.schedule_by_key(%s::text, %s::timestamptz, %s, %s::text, %s::text, %s::integer, %s::timestamptz,"
     " %s::text, %s::text, %s, %s, %s::text, %s)")
@@ -260,8 +260,9 @@ class Outbox:
     ) -> tuple[str, list[Any]]:
         if options.get("event_id") is not None:
             raise Refused(contract, ["event_id: not allowed for an event with a key"])
-        _, values = self._schedule_call(deliver_at, contract, aggregate_id, payload, options)
-        return _SCHEDULE_BY_KEY, [_text(key), *values[:5], *values[6:]]
+        call = self._schedule_call(deliver_at, contract, aggregate_id, payload, options)
+        arguments = {"key": _text(key), **_by_name(_SCHEDULE_ARGUMENTS, call)}
+        return _SCHEDULE_BY_KEY, [arguments[name] for name in _KEYED_ARGUMENTS]
 
     def _schedule_call(
         self, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload, options: Options,
@@ -270,8 +271,9 @@ class Outbox:
             raise Refused(contract, ["deliver_at: must be a timezone-aware datetime"])
         if options.get("event_index"):
             raise Refused(contract, ["event_index: not allowed for a scheduled event"])
-        _, values = self._call(contract, aggregate_id, None, payload, **options)
-        return _SCHEDULE, [deliver_at, *values[:3], *values[5:]]
+        call = self._call(contract, aggregate_id, None, payload, **options)
+        arguments = {"deliver_at": deliver_at, **_by_name(_ARGUMENTS, call)}
+        return _SCHEDULE, [arguments[name] for name in _SCHEDULE_ARGUMENTS]
 
     def _call_many(self, events: Iterable[NewEvent], batch: list[NewEvent]) -> tuple[str, list[Any]]:
         """The batch statement and its parameter. It reads `events` into `batch` here, where a failure aborts."""
@@ -328,6 +330,12 @@ class Outbox:
              request_id(_text(correlation_id)), request_id(_text(causation_id)),
              *trace_context(traceparent, tracestate), _text(tenant_id), schema.sha256],
         )
+
+
+def _by_name(names: tuple[str, ...], call: tuple[str, list[Any]]) -> dict[str, Any]:
+    """The parameters of a statement, by their `names`."""
+    _statement, values = call
+    return dict(zip(names, values, strict=True))
 
 
 def _require_payload(payload: Payload) -> None:

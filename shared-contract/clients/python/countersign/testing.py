@@ -14,7 +14,23 @@ from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 from uuid import uuid4
 
-from . import _REQUIRED, AsyncHandle, Handle, Id, NewEvent, Options, Outbox, Payload, _pydantic_json, _text, _to_json
+from . import (
+    _ARGUMENTS,
+    _KEYED_ARGUMENTS,
+    _REQUIRED,
+    _SCHEDULE_ARGUMENTS,
+    AsyncHandle,
+    Handle,
+    Id,
+    NewEvent,
+    Options,
+    Outbox,
+    Payload,
+    _by_name,
+    _pydantic_json,
+    _text,
+    _to_json,
+)
 from ._contracts import contracts_directory
 from ._transactions import Prepare, require_atomic_block, run, run_async, sqlstate
 
@@ -58,7 +74,7 @@ class RecordingOutbox(Outbox):
     ) -> str:
         """Records the event and returns its id. Raises `Refused`."""
         self._check_handle(connection)
-        _, (_, _, text, *_) = self._call(contract, aggregate_id, sequence, payload, **options)
+        text = _by_name(_ARGUMENTS, self._call(contract, aggregate_id, sequence, payload, **options))["payload"]
         return self._record(NewEvent(contract, aggregate_id, sequence, payload, **options), text)
 
     async def append_async(
@@ -72,7 +88,7 @@ class RecordingOutbox(Outbox):
         """Records all the events and returns their ids, or raises `Refused` and records none."""
         self._check_handle(connection)
         batch: list[NewEvent] = []
-        _, [text] = self._call_many(events, batch)
+        text = _by_name(("events",), self._call_many(events, batch))["events"]
         return [self._record(event, sent["payload"]) for event, sent in zip(batch, json.loads(text), strict=True)]
 
     async def append_many_async(self, connection: object, events: Iterable[NewEvent]) -> list[str]:
@@ -85,7 +101,8 @@ class RecordingOutbox(Outbox):
     ) -> str:
         """Records the event with its `deliver_at` and returns its id. Raises `Refused`."""
         self._check_handle(connection)
-        _, (_, _, _, text, *_) = self._schedule_call(deliver_at, contract, aggregate_id, payload, options)
+        call = self._schedule_call(deliver_at, contract, aggregate_id, payload, options)
+        text = _by_name(_SCHEDULE_ARGUMENTS, call)["payload"]
         return self._record(NewEvent(contract, aggregate_id, None, payload, **options), text, deliver_at)
 
     async def schedule_async(
@@ -110,7 +127,8 @@ class RecordingOutbox(Outbox):
     ) -> str:
         """Records the event in place of the tenant's event with this `key`, and returns its id. Raises `Refused`."""
         self._check_handle(connection)
-        _, (_, _, _, _, text, *_) = self._keyed_call(key, deliver_at, contract, aggregate_id, payload, options)
+        call = self._keyed_call(key, deliver_at, contract, aggregate_id, payload, options)
+        text = _by_name(_KEYED_ARGUMENTS, call)["payload"]
         self._remove(options.get("tenant_id"), lambda event: event.key == str(key))
         return self._record(NewEvent(contract, aggregate_id, None, payload, **options), text, deliver_at, str(key))
 

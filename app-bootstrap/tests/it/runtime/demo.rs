@@ -145,20 +145,21 @@ async fn runs_on_postgresql_and_kafka() {
 }
 
 #[test]
-fn a_failed_event_blocks_only_its_aggregate_until_it_is_requeued() {
+fn the_failure_demo_prints_the_blocked_events_and_then_the_recovery() {
     let mut demo = Command::new(env!("CARGO_BIN_EXE_countersign"));
     let output =
         demo.args(["demo", "--failure"]).env_remove("COUNTERSIGN_PROFILE").output().unwrap();
     assert!(output.status.success(), "{output:?}");
 
     let printed = String::from_utf8(output.stdout).unwrap();
+    let mut rest = printed.as_str();
     for expected in [
-        " 9 delivered",
         " 1 failed",
         " 2 parked",
+        " 9 delivered",
         "portfolio-0001 by demo-operator",
         "12 applied by the consumer",
     ] {
-        assert!(printed.contains(expected), "{expected}: {printed}");
+        (_, rest) = rest.split_once(expected).unwrap_or_else(|| panic!("{expected}: {printed}"));
     }
 }

@@ -202,23 +202,37 @@ mod tests {
     }
 
     #[test]
-    fn production_never_goes_without_tls() {
-        let mode = |url: &str, protected| {
-            parse(url, protected).map(|hosts| hosts.endpoints[0].options.get_ssl_mode() as u8)
-        };
+    fn production_needs_tls_for_every_remote_host() {
+        use PgSslMode::{Require, VerifyCa, VerifyFull};
 
-        let full = Ok(PgSslMode::VerifyFull as u8);
-        assert_eq!(mode("postgres://u:p@db/x", true), full);
-        assert_eq!(mode("postgres://u:p@db/x?sslmode=verify-full", true), full);
-        assert_eq!(mode("postgres://u:p@db/x?sslmode=require", true), Ok(PgSslMode::Require as u8));
-        assert_eq!(mode("postgres://u:p@db/x?sslmode=prefer", true), Err(UrlError::Unprotected));
-        assert_eq!(
-            mode("postgres://u:p@db/x?sslmode=disable", false),
-            Ok(PgSslMode::Disable as u8)
-        );
+        for hosts in ["db", "db:5433,standby", "192.0.2.1", "localhost,db", "db,localhost"] {
+            let modes = |query: &str| -> Result<Vec<u8>, UrlError> {
+                let parsed = parse(&format!("postgres://u:p@{hosts}/x{query}"), true)?;
+                Ok(parsed.endpoints.iter().map(|host| host.options.get_ssl_mode() as u8).collect())
+            };
 
+            for (query, mode) in [
+                ("", VerifyFull),
+                ("?sslmode=verify-full", VerifyFull),
+                ("?sslmode=verify-ca", VerifyCa),
+                ("?sslmode=require", Require),
+            ] {
+                let expected = vec![mode as u8; hosts.split(',').count()];
+                assert_eq!(modes(query), Ok(expected), "{hosts}{query}");
+            }
+
+            for optional in ["disable", "allow", "prefer"] {
+                let query = format!("?sslmode={optional}");
+                assert_eq!(modes(&query), Err(UrlError::Unprotected), "{hosts}{query}");
+                assert!(parse(&format!("postgres://u:p@{hosts}/x{query}"), false).is_ok());
+            }
+        }
+    }
+
+    #[test]
+    fn rejects_a_malformed_url() {
         for bad in ["", "db", "mysql://u:hunter2@db/x", "postgres://u:hunter2@db:port/x"] {
-            assert_eq!(mode(bad, false), Err(UrlError::Malformed), "{bad}");
+            assert_eq!(parse(bad, false).err(), Some(UrlError::Malformed), "{bad}");
         }
     }
 }

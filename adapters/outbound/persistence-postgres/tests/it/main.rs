@@ -19,6 +19,7 @@ mod interactions;
 mod limits;
 mod locks;
 mod migrate_outages;
+mod mirrored;
 mod network;
 mod packaged;
 mod polled_import;

@@ -115,14 +115,18 @@ fn plain_backslash(sql: &str) -> Option<&str> {
 }
 
 fn assert_no_plain_backslash(path: &Path) {
-    let name = path.file_name().unwrap().to_str().unwrap();
+    let name = path
+        .file_name()
+        .expect("the source files are readable")
+        .to_str()
+        .expect("the source files are readable");
     if path.is_dir() {
-        for entry in path.read_dir().unwrap() {
-            assert_no_plain_backslash(&entry.unwrap().path());
+        for entry in path.read_dir().expect("the source files are readable") {
+            assert_no_plain_backslash(&entry.expect("the source files are readable").path());
         }
     // A numbered migration runs only with the setting on.
     } else if name.ends_with(".sql") && !name.starts_with(|first: char| first.is_ascii_digit()) {
-        let sql = std::fs::read_to_string(path).unwrap();
+        let sql = std::fs::read_to_string(path).expect("the source files are readable");
         assert_eq!(plain_backslash(&sql), None, "{name}: write it as E'...'");
     }
 }

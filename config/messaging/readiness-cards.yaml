@@ -135,6 +135,7 @@ cards:
       - "more throughput for one subscription from more processes"
     requiredScenarios:
       - "application-core/conformance/tests/it/simulation.rs::a_log_keeps_every_event_in_order_through_failovers"
+      - "adapters/outbound/persistence-postgres/tests/it/log.rs::offsets_follow_commit_order_without_gaps"
       - "app-bootstrap/tests/it/inbox/log/availability.rs::delivers_in_order_while_processes_freeze_and_die"
       - "app-bootstrap/tests/it/inbox/log/retention.rs::retention_keeps_unread_events"
       - "app-bootstrap/tests/it/inbox/log/retention.rs::an_erasure_names_each_subscription_that_loses_an_event"

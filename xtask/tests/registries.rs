@@ -14,7 +14,8 @@ fn has_test(file: &Path, name: &str) -> bool {
 
     let lines: Vec<_> = text.lines().map(str::trim_start).collect();
     let function = lines.iter().position(|line| {
-        let line = line.trim_start_matches("pub ").trim_start_matches("async ");
+        let line = line.trim_start_matches("pub(crate) ").trim_start_matches("pub ");
+        let line = line.trim_start_matches("async ");
         line.strip_prefix("fn ")
             .and_then(|rest| rest.strip_prefix(name))
             .is_some_and(|rest| rest.starts_with('('))

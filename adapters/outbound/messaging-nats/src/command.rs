@@ -1,7 +1,7 @@
 //! Runs `countersign bundle provision`: compares a bundle's streams and consumers with NATS, and
 //! creates missing ones.
 
-use crate::{Connection, Error, Provisioner, Settings, State, Wanted, connection};
+use crate::{Connection, Error, Provisioner, Settings, State, Wanted};
 use clap::Args;
 use secrecy::{ExposeSecret as _, SecretString};
 use std::io;
@@ -121,7 +121,7 @@ impl ProvisionArgs {
         let password = self
             .password_file
             .as_deref()
-            .map(|file| connection::read(file, library_input::SECRET))
+            .map(|file| crate::files::read(file, library_input::SECRET))
             .transpose()
             .map_err(Error::Credentials)?;
 

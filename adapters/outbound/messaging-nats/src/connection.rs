@@ -6,15 +6,16 @@
 use crate::Error;
 use crate::credentials::{SeedFile, Signer};
 use crate::diagnosis::{diagnose, diagnose_pool, diagnosed};
+use crate::files::{invalid, read, unreadable};
 use crate::permissions::ServerErrors;
 use crate::publish::{Failure, TIMEOUT};
 use async_nats::connection::State;
 use async_nats::{ClientError, ConnectErrorKind, ConnectOptions, Event, ServerAddr};
 use domain_core::diagnosis::Diagnosis;
-use library_input::{CERTIFICATES, Limit};
+use library_input::CERTIFICATES;
 use percent_encoding::percent_decode_str;
 use secrecy::{ExposeSecret as _, SecretString};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -309,18 +310,6 @@ fn split(url: &str) -> io::Result<(ServerAddr, Option<Login>)> {
 /// The URL without its credentials.
 pub(crate) fn redacted(url: &str) -> &str {
     url.rsplit_once('@').map_or(url, |(_, address)| address)
-}
-
-pub(crate) fn read(file: &Path, limit: Limit) -> io::Result<String> {
-    limit.read_to_string(file).map_err(|error| unreadable(file, &error))
-}
-
-fn unreadable(file: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("cannot read {}: {error}", file.display()))
-}
-
-pub(crate) fn invalid(reason: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, reason.into())
 }
 
 impl fmt::Debug for Settings {

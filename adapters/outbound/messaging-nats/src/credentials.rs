@@ -3,7 +3,7 @@
 //! Invariant: a reconnection first offers the credentials that a server last accepted. The file's
 //! current ones are offered only after that has failed, so a bad renewal cannot cause an outage.
 
-use crate::connection::{invalid, read};
+use crate::files::{invalid, read};
 use async_nats::{Auth, AuthError, ConnectOptions};
 use library_input::CREDENTIALS;
 use nkeys::KeyPair;

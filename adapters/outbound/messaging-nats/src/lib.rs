@@ -11,6 +11,7 @@ mod compare;
 mod connection;
 mod credentials;
 mod diagnosis;
+mod files;
 #[doc(hidden)]
 pub mod jetstream;
 mod permissions;

@@ -18,6 +18,7 @@ mod inbox;
 mod interactions;
 mod limits;
 mod locks;
+mod log;
 mod migrate_outages;
 mod mirrored;
 mod network;

@@ -140,7 +140,7 @@ pub(crate) async fn the_alert_for_a_dropped_connection_ends_with_its_record() {
     append(&app, "order", 1, 1).await;
     let _serving = app.serve_fast();
     await_subscription(&app, json!({"state": "STALLED", "retrying": 1})).await;
-    await_status_text(&app, "without a response").await;
+    await_status_text(&app, "the protocol exchange with the receiver failed").await;
     let record = first_retrying(&app);
     run_audited(&app, &format!("inbox hold {record}"));
     run_audited(&app, &format!("inbox skip {record} --approval CHG-1"));

@@ -176,12 +176,23 @@ impl Session {
             // The answer is only a signal, because it lacks the last applied update. The shortest
             // pause remains, so that a busy session does not use up the rate limit.
             let started = Instant::now();
-            if can_wait && head == applied && self.read_page(applied, applied, 1).await?.can_wait {
+            if can_wait && head == applied && self.await_update(applied).await? {
                 pause = POLL_INTERVAL.saturating_sub(started.elapsed());
             }
 
             TokioTimer.sleep(pause).await;
             pause = (2 * pause).clamp(POLL_INTERVAL, IDLE_POLL_INTERVAL);
+        }
+    }
+
+    /// Lets the host wait for an update after `applied`. Returns `false` if it answered at once
+    /// instead.
+    async fn await_update(&mut self, applied: u64) -> Result<bool, ClientError> {
+        match self.request(Exchange::NEXT_UPDATE, json!({ "after": applied, "limit": 1 })).await {
+            Ok(answer) => Ok(answer.can_wait),
+            // The next read reports the lost history.
+            Err(ClientError::Rejected(error)) if error.code == "invalid_cursor" => Ok(true),
+            Err(error) => Err(error),
         }
     }
 

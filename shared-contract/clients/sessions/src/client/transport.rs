@@ -15,7 +15,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest `Retry-After` that is honoured.
 const MAX_RETRY_AFTER: Duration = Duration::from_hours(1);
 /// Below the host's limit of 25 seconds, and the 30 of many proxies.
-const WAIT_PREFERENCE: &str = "wait=20";
+const WAIT: &str = "wait=20";
+/// Only finds out whether the host is able to wait.
+const NO_WAIT: &str = "wait=0";
 const EVENT_OR_BATCH: &str = "application/cloudevents+json, application/cloudevents-batch+json";
 /// Twice the protocol's limit for a message.
 const REPLY_BYTES: usize = 2 << 20;
@@ -36,24 +38,25 @@ pub struct Client {
 pub(super) struct Exchange {
     request: &'static str,
     reply: &'static str,
-    /// Whether to ask the host to wait for an outcome or an update.
-    prefers_wait: bool,
+    /// The value of the header `Prefer`.
+    preference: Option<&'static str>,
 }
 
 impl Exchange {
     pub(super) const OPEN: Self = Self::new("session.open", "session.opened");
     pub(super) const SUBMIT: Self = Self::new("command", "receipt");
-    pub(super) const CALL: Self = Self::SUBMIT.waiting();
+    pub(super) const CALL: Self = Self::SUBMIT.preferring(WAIT);
     pub(super) const VIEW: Self = Self::new("view.read", "view");
-    pub(super) const UPDATES: Self = Self::new("updates.read", "updates").waiting();
-    pub(super) const OUTCOME: Self = Self::new("outcome.read", "outcome").waiting();
+    pub(super) const UPDATES: Self = Self::new("updates.read", "updates").preferring(NO_WAIT);
+    pub(super) const NEXT_UPDATE: Self = Self::UPDATES.preferring(WAIT);
+    pub(super) const OUTCOME: Self = Self::new("outcome.read", "outcome").preferring(WAIT);
 
     const fn new(request: &'static str, reply: &'static str) -> Self {
-        Self { request, reply, prefers_wait: false }
+        Self { request, reply, preference: None }
     }
 
-    const fn waiting(self) -> Self {
-        Self { prefers_wait: true, ..self }
+    const fn preferring(self, preference: &'static str) -> Self {
+        Self { preference: Some(preference), ..self }
     }
 }
 
@@ -137,10 +140,10 @@ impl Client {
             "type": format!("dasp.v1.{}", exchange.request), "datacontenttype": "application/json",
             "data": data, "expectedsource": self.source,
         });
-        let response = self.post(&request, exchange.prefers_wait).await?;
+        let response = self.post(&request, exchange.preference).await?;
 
         let mut replies = match self.parse(response.body())? {
-            Value::Array(batch) if exchange.prefers_wait => batch.into_iter(),
+            Value::Array(batch) if exchange.preference.is_some() => batch.into_iter(),
             reply => vec![reply].into_iter(),
         };
         let data = self.check(&request, replies.next().unwrap_or_default(), exchange.reply)?;
@@ -204,15 +207,14 @@ impl Client {
     async fn post(
         &self,
         message: &Value,
-        prefers_wait: bool,
+        preference: Option<&str>,
     ) -> Result<Response<Bytes>, RequestError> {
         let mut request = Request::post(&self.url)
             .header(header::AUTHORIZATION, format!("Bearer {}", (self.token)()))
             .header(header::CONTENT_TYPE, "application/cloudevents+json")
             .extension(library_http::Idempotent);
-        if prefers_wait {
-            request =
-                request.header("prefer", WAIT_PREFERENCE).header(header::ACCEPT, EVENT_OR_BATCH);
+        if let Some(preference) = preference {
+            request = request.header("prefer", preference).header(header::ACCEPT, EVENT_OR_BATCH);
         }
         let request = request.body(message.to_string()).map_err(misconfigured)?;
 

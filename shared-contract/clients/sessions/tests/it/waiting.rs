@@ -10,14 +10,18 @@ use countersign_sessions::{Builder, PATH, Server, Service};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use serde_json::{Value, json};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::TcpStream;
 
 const WAIT: (&str, &str) = ("prefer", "wait=60");
 const BATCH: (&str, &str) = ("accept", "application/cloudevents-batch+json");
+
+/// Shared, because creating one reads the system's CAs and would stall the host in this process.
+static HTTP: LazyLock<library_http::Client> =
+    LazyLock::new(|| library_http::Client::from_environment().unwrap());
 
 pub(crate) fn message(kind: &str, data: &Value) -> Value {
     json!({
@@ -49,9 +53,8 @@ pub(crate) async fn post(
         request = request.header(*name, *value);
     }
 
-    let http = library_http::Client::from_environment().unwrap();
     let request = request.body(message.to_string()).unwrap();
-    let response = http.fetch(request, 1 << 20, DEADLINE).await.unwrap();
+    let response = HTTP.fetch(request, 1 << 20, DEADLINE).await.unwrap();
     let applied = response.headers().get("preference-applied");
     let applied = applied.map(|value| value.to_str().unwrap().to_owned());
     (serde_json::from_slice(response.body()).unwrap(), applied)
@@ -159,7 +162,7 @@ async fn requests_beyond_half_of_the_slots_do_not_wait() {
     let service = shop.service.clone();
     let worker = tokio::spawn(async move { service.run(std::future::pending()).await });
     while let Some((reply, _)) = requests.next().await {
-        assert_eq!(reply["data"]["state"], "settled");
+        assert_eq!(reply["data"]["state"], "settled", "{reply}");
     }
     worker.abort();
     database.remove().await;

@@ -5,22 +5,29 @@
 --   inserts the row that `build_event` computes.
 -- - `refuse`: a client library that has rejected an event itself.
 -- - `build_event`, `build_event_row` and `store_events`: the files for batches, scheduling and adopted tables.
--- - `partition_of_event`: whatever moves a stored event to another lane.
+-- - `partition_of_event`: the functions that move a stored event to another lane.
 --
 -- Terms:
--- - An envelope is the JSON document that holds an event's payload. Its header is everything but the payload.
--- - A contract is a versioned event type with a schema, and belongs to a destination.
--- - A route (`outbox_route`) is the one row in which an append finds all the rules for a contract version.
+-- - An envelope is the JSON document that holds an event's payload and metadata.
+-- - A contract is a versioned event type with a schema. It belongs to a destination, which names a topic.
+-- - An aggregate is the entity that an event is about. `sequence` and `event_index` order its events.
+-- - A route (`outbox_route`) is the one row in which an append finds all the rules for a contract version. It is not
+--   `open` while appends are frozen, or once an operator has retired the version.
 -- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
 -- - A lane is the queue of one topic partition. One relay worker owns it at a time.
--- - The gate (`outbox_gate`) is the one row that says whether appends are frozen, and which system publishes: the
---   authority. Each change of authority starts an epoch.
+-- - The gate (`outbox_gate`) is the one row that says whether appends are frozen (rejected), and which system
+--   publishes: the authority. Each change of authority starts an epoch.
+-- - The sequence lock is the lock that `nextval('outbox_position')` holds until the transaction ends. A change to the
+--   gate or to a destination waits for it.
+-- - An event has a null lane if the authority is not the relay. It is then unverified (there is no evidence of its
+--   delivery) unless a CDC connector that Countersign manages publishes it.
+-- - An event is `vouched` if the caller has validated its payload. The relay validates the others.
 -- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
--- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
+-- - Our SQLSTATEs are CS001 (the event is rejected, with the reasons in DETAIL) and CS002 (appends are frozen).
 -- - A rule number, such as L1, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Kafka's `positive(murmur2(key))` for a key of any length.
+-- Computes Kafka's `positive(murmur2(key))` for a key of any length. The padding completes the last four-byte word.
 CREATE OR REPLACE FUNCTION murmur2(key bytea) RETURNS integer LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE
 AS $$
 DECLARE
@@ -45,12 +52,13 @@ BEGIN
     RETURN (hash # (hash >> 15)) & 2147483647;
 END $$;
 
--- Kafka's default partitioner, for a key of hexadecimal digits (rule L1).
+-- Returns the partition that Kafka's default partitioner chooses for a key of hexadecimal digits (rule L1).
 CREATE OR REPLACE FUNCTION partition_of(key text, partitions integer) RETURNS integer
     LANGUAGE sql IMMUTABLE STRICT PARALLEL SAFE
     RETURN murmur2(key::bytea) % partitions;
 
--- The `key_hash` of a key under the partitioner `crc32` or `fnv1a`: an unsigned number, stored in a signed integer.
+-- Hashes a record key with the partitioner `crc32` or `fnv1a`, for `outbox_event.key_hash`. The result is an unsigned
+-- number, stored in a signed integer. It is null for a null partitioner, which stands for murmur2.
 CREATE OR REPLACE FUNCTION partitioner_hash(partitioner text, key bytea) RETURNS integer
     LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE
 AS $$
@@ -81,12 +89,14 @@ BEGIN
     RETURN least(hash, 4294967296 - hash)::bit(32)::integer;
 END $$;
 
--- The partition of a stored event, from its `partition_key_text` and `key_hash`.
+-- Returns the partition of a stored event: from its `key_hash`, read as unsigned, or from its `partition_key_text`
+-- if the hash is null.
 CREATE OR REPLACE FUNCTION partition_of_event(key text, key_hash integer, partitions integer) RETURNS integer
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN coalesce(((key_hash::bigint & 4294967295) % partitions)::integer, partition_of(key, partitions));
 
--- The text that places and orders an event of the `record` format: its key, or its aggregate id if the key is null.
+-- Returns the text that places and orders an event of the `record` format, whose payload describes a whole Kafka
+-- record: its key, or its aggregate id if the key is null.
 CREATE OR REPLACE FUNCTION record_key(payload text, aggregate_id text) RETURNS text
     LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE
 AS $$
@@ -129,8 +139,8 @@ CREATE OR REPLACE FUNCTION is_visible(value text) RETURNS boolean
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN octet_length(value) <= 256 AND value ~ '^[!-~]+( [!-~]+)*$' COLLATE "C" OR is_visible_text(value);
 
--- Why a payload is not acceptable JSON, or null. PostgreSQL's parser is recursive, and raises an error when its stack
--- ends.
+-- Returns why a payload is not acceptable JSON, or null if it is. PostgreSQL's parser is recursive, and raises an error
+-- when its stack ends.
 CREATE OR REPLACE FUNCTION payload_finding(payload text) RETURNS text LANGUAGE plpgsql STABLE
 AS $$
 BEGIN
@@ -151,14 +161,17 @@ CREATE OR REPLACE FUNCTION findings(
 ) RETURNS text[] LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
     SELECT array_agg(finding)
+    -- One row to join to, so that an unknown contract has findings too.
     FROM (SELECT) AS one
     LEFT JOIN outbox_contract c ON c.contract_id = contract AND c.payload_version = version
     LEFT JOIN outbox_destination d ON d.destination = c.destination
     LEFT JOIN outbox_route r ON r.contract_id = contract AND r.payload_version = version
-    -- An oversized payload is not parsed. An unknown contract has no limit, so 1 MiB stands in.
+    -- An oversized payload is not parsed. An unknown contract has no limit, so 1 MiB stands in. `OFFSET 0` keeps the
+    -- subquery apart, so that the payload is parsed once, and only after the size test.
     LEFT JOIN LATERAL (SELECT payload_finding(payload) AS malformed
                         WHERE (octet_length(payload) > coalesce(d.maximum_payload_bytes, 1048576)) IS NOT TRUE
                        OFFSET 0) AS parsed ON true
+    -- Each row is a condition and its message. A null condition, as for an absent argument, is no finding.
     CROSS JOIN LATERAL (VALUES
         (c.contract_id IS NULL AND NOT EXISTS (SELECT FROM outbox_contract WHERE contract_id = contract),
             'contract: not published in this database'),
@@ -171,12 +184,13 @@ AS $$
         (malformed IS NOT NULL, malformed),
         (octet_length(payload) > d.maximum_payload_bytes,
             format('payload: must be at most %s bytes for this destination', d.maximum_payload_bytes)),
+        -- The limit is 2^53 - 1, up to which a JSON reader with doubles keeps integers exact.
         (sequence NOT BETWEEN 0 AND 9007199254740991, 'sequence: must be between 0 and 9007199254740991'),
         (sequence IS NULL AND r.requires_sequence,
-         'sequence: missing; this contract requires the aggregate''s version'),
+            'sequence: missing; this contract requires the aggregate''s version'),
         (event_index >= 0 IS NOT TRUE, 'event_index: must be 0 or more'),
         (NOT is_token(event_id, 96),
-         'event_id: must be 1 to 96 characters of A-Z a-z 0-9 . _ : -, starting with a letter or digit'),
+            'event_id: must be 1 to 96 characters of A-Z a-z 0-9 . _ : -, starting with a letter or digit'),
         -- Without a route, it is unknown whether these two ids would be normalized.
         (NOT is_token(correlation_id, 128) AND NOT r.normalizes_request_ids,
             'correlation_id: must be 1 to 128 characters of A-Z a-z 0-9 . _ : -, starting with a letter or digit'),
@@ -186,10 +200,10 @@ AS $$
             'tenant_id: must be 1 to 96 characters of A-Z a-z 0-9 . _ : -, starting with a letter or digit, '
             'and not "system"'),
         (tenant_id IS NULL AND d.tenants = 'required',
-         'tenant_id: missing; this outbox requires a tenant on every event'),
+            'tenant_id: missing; this outbox requires a tenant on every event'),
         (tenant_id IS NOT NULL AND d.tenants = 'forbidden', 'tenant_id: not allowed; this outbox forbids tenants'),
         (occurred_at < '0001-01-01Z' OR occurred_at >= '10000-01-01Z',
-         'occurred_at: the year must be between 1 and 9999'),
+            'occurred_at: the year must be between 1 and 9999'),
         (findings.schema_sha256 IS NULL AND r.requires_validation,
             'schema_sha256: missing; this destination accepts only validated payloads, '
             'so append through a client library'),
@@ -211,7 +225,7 @@ AS $$
                 WHEN value <> schema_sha256 AND value IS DISTINCT FROM schema_json_sha256
                     THEN 'does not match the published schema; revert the file and put the change in a new version'
                 WHEN retired_reason IS NOT NULL
-                                  AND payload_version = max(payload_version) OVER (PARTITION BY contract_id)
+                     AND payload_version = max(payload_version) OVER (PARTITION BY contract_id)
                     THEN 'retired by an operator; remove it from the application, '
                          'or run `countersign contracts unretire`'
                 END AS finding
@@ -222,6 +236,11 @@ $$;
 -- Validates an event, draws its position and computes its row, for `append` and `append_many` to insert. It runs with
 -- their privileges and search path. `known` is null, or the route as read under the sequence lock. An event without a
 -- lane is also marked as unverified. Changing the results needs a numbered migration that drops the function.
+-- - `place` is the position, and `now` the time of the append.
+-- - `key` is the ordering key: the events that share it are delivered in order.
+-- - `key_hash` is the hash of the Kafka record's key, or null if that key is the ordering key.
+-- - `wire_format` is the format in which the relay sends the event, or null for a plain envelope.
+-- - `sequence` and `event_id` get their defaults, and the two trace headers are normalized.
 CREATE OR REPLACE FUNCTION build_event(
     contract text, aggregate_id text, payload text, INOUT sequence bigint, event_index integer, version integer,
     INOUT event_id text, occurred_at timestamptz, correlation_id text, causation_id text,
@@ -232,8 +251,8 @@ CREATE OR REPLACE FUNCTION build_event(
 AS $$
 DECLARE
     invalid  boolean;
-    scope    bytea;
-    members  text;
+    scope    bytea; -- the start of the ordering key's input, or null without a tenant
+    members  text;  -- the envelope's optional members
     sent_key bytea;
     reasons  text;
 BEGIN
@@ -282,8 +301,7 @@ BEGIN
         END IF;
     END IF;
 
-    -- One condition accepts a valid event. Only a rejected one pays for `findings`, which lists the
-    -- reasons.
+    -- One condition accepts a valid event. Only a rejected one pays for `findings`, which lists the reasons.
     IF (known.open AND invalid IS NOT TRUE AND countersign.is_visible(aggregate_id)
         AND known.tenants <> CASE WHEN tenant_id IS NULL THEN 'required' ELSE 'forbidden' END
         -- The size comes first. A short payload cannot exhaust the parser's stack, and saves the exception block.
@@ -324,7 +342,7 @@ BEGIN
         event_id := format('%s-7%s',
             overlay(lpad(to_hex((date_part('epoch', now) * 1000)::bigint), 12, '0') PLACING '-' FROM 9 FOR 0),
             substr(gen_random_uuid()::text, 16));
-    -- This index is reserved for scheduled events, whose own table has a unique id.
+    -- The event index 2^30 is reserved for scheduled events, whose own table has a unique id.
     ELSIF event_index <> 1 << 30 THEN
         IF countersign.is_scheduled(event_id) THEN
             RAISE EXCEPTION 'an event with this id is scheduled'
@@ -333,8 +351,8 @@ BEGIN
         END IF;
     END IF;
 
-    -- The ordering key: a hash of the tenant, destination, aggregate type and aggregate id, each
-    -- preceded by its length.
+    -- The ordering key is a hash of the tenant ('system' without one), destination, aggregate type and aggregate id,
+    -- each preceded by its length. `key_part` holds the middle two. Changing the prefix would change every key.
     key := encode(sha256(coalesce(scope, E'ca-skeleton.messaging.partition-key.v1\\000\\000\\000\\000\\006system')
         || known.key_part || int4send(octet_length(aggregate_id)) || convert_to(aggregate_id, 'UTF8')), 'hex');
 
@@ -372,14 +390,15 @@ BEGIN
         END IF;
 
         IF known.key_source IS NOT NULL THEN
+            -- The record has a key of its own, which replaces the aggregate in both the lane and the ordering key.
             sent_key := convert_to(CASE known.key_source
                                         WHEN 'record' THEN countersign.record_key(payload, aggregate_id)
-                                                         ELSE aggregate_id END, 'UTF8');
+                                        ELSE aggregate_id END, 'UTF8');
             key_hash := coalesce(countersign.partitioner_hash(known.partitioner, sent_key),
                                  countersign.murmur2(sent_key));
             -- Aggregates that share a record key share an ordering key, but not their sequences. Mixing the aggregate's
-            -- hash into the stored sequence keeps `outbox_event_order` unique per aggregate. The envelope has the real
-            -- one.
+            -- hash into the stored sequence keeps the constraint `outbox_event_order` unique per aggregate. The
+            -- envelope has the real sequence.
             sequence := sequence # ('x' || left(key, 16))::bit(64)::bigint;
             key := encode(sha256(E'ca-skeleton.messaging.partition-key.v1\\000'::bytea || int4send(0)
                 || int4send(octet_length(known.destination)) || convert_to(known.destination, 'UTF8') || int4send(0)
@@ -394,7 +413,8 @@ BEGIN
                               || envelope);
 END $$;
 
--- `build_event` as a row for `store_events`, for an event without optional envelope members other than its tenant.
+-- Calls `build_event` and returns the result as a row for `store_events`. The event has no optional envelope members
+-- other than its tenant.
 CREATE OR REPLACE FUNCTION build_event_row(
     contract text, aggregate_id text, payload text, event_id text, known countersign.outbox_route,
     version integer DEFAULT 1, sequence bigint DEFAULT NULL, event_index integer DEFAULT 0, tenant_id text DEFAULT NULL,
@@ -430,16 +450,15 @@ AS $$
 BEGIN
     WITH stored AS (
         INSERT INTO countersign.outbox_event (position, aggregate_sequence, created_at, aggregate_event_index, lane,
-                                              payload_version, vouched,
-            contract_id, event_id, partition_key_text, traceparent, tracestate, envelope_sha256, envelope_bytes,
-                                              created_by, wire_format, key_hash)
+            payload_version, vouched, contract_id, event_id, partition_key_text, traceparent, tracestate,
+            envelope_sha256, envelope_bytes, created_by, wire_format, key_hash)
         SELECT position, aggregate_sequence, created_at, aggregate_event_index, lane, payload_version, vouched,
-            contract_id, event_id, partition_key_text, traceparent, tracestate, envelope_sha256, envelope_bytes,
+               contract_id, event_id, partition_key_text, traceparent, tracestate, envelope_sha256, envelope_bytes,
                created_by, wire_format, key_hash
           FROM unnest(events)
         RETURNING position, lane, octet_length(envelope_bytes) AS bytes
     )
-    INSERT INTO countersign.outbox_waiting
+    INSERT INTO countersign.outbox_waiting -- (part, lane, bytes, position)
     SELECT position >> 16 & 7, lane, bytes, position FROM stored WHERE lane IS NOT NULL;
 END $$;
 
@@ -464,16 +483,15 @@ DECLARE
 BEGIN
     -- Not `store_events`, which would slow down a single append. The test `routes` compares the rows of all copies.
     IF built.lane IS NOT NULL THEN
-        INSERT INTO countersign.outbox_waiting
+        INSERT INTO countersign.outbox_waiting -- (part, lane, bytes, position)
         VALUES (built.place >> 16 & 7, built.lane, octet_length(built.envelope), built.place);
     END IF;
     INSERT INTO countersign.outbox_event (position, aggregate_sequence, created_at, aggregate_event_index, lane,
         payload_version, vouched, contract_id, event_id, partition_key_text, traceparent, tracestate, envelope_sha256,
         envelope_bytes, wire_format, key_hash)
-    VALUES (built.place, built.sequence, built.now, event_index, built.lane, version,
-            schema_sha256 IS NOT NULL, contract,
-        built.event_id, built.key, built.traceparent, built.tracestate, built.envelope_sha256, built.envelope,
-        built.wire_format, built.key_hash);
+    VALUES (built.place, built.sequence, built.now, event_index, built.lane, version, schema_sha256 IS NOT NULL,
+            contract, built.event_id, built.key, built.traceparent, built.tracestate, built.envelope_sha256,
+            built.envelope, built.wire_format, built.key_hash);
     RETURN built.event_id;
 END $$;
 
@@ -493,17 +511,18 @@ AS $$
                               schema_sha256)
 $$;
 
--- Gives an event without a lane a delivery row, so that operators can count, list and resolve it. An event that
--- `cdc_stamp` will hand to a managed connector needs none.
-CREATE OR REPLACE FUNCTION mark_unverified(place bigint, at timestamptz, contract text, destination text, tenant text,
-                                           aggregate text)
-    RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
+-- Records an event without a lane as unverified, in `outbox_delivery`, so that operators can count, list and resolve
+-- it. It skips an event that the trigger `cdc_production` will hand to the current epoch's managed connector.
+CREATE OR REPLACE FUNCTION mark_unverified(
+    place bigint, at timestamptz, contract text, destination text, tenant text, aggregate text
+) RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN
-    IF NOT (EXISTS (SELECT FROM outbox_cdc_connector JOIN outbox_gate USING (epoch)) AND EXISTS (
-        SELECT FROM pg_trigger
-         WHERE tgrelid = 'outbox_event'::regclass AND tgname = 'cdc_production' AND tgenabled IN ('O', 'A')
-    )) THEN
+    -- `tgenabled` is O or A for a trigger that fires in ordinary sessions.
+    IF NOT (EXISTS (SELECT FROM outbox_cdc_connector JOIN outbox_gate USING (epoch))
+            AND EXISTS (SELECT FROM pg_trigger
+                         WHERE tgrelid = 'outbox_event'::regclass AND tgname = 'cdc_production'
+                           AND tgenabled IN ('O', 'A'))) THEN
         INSERT INTO outbox_delivery (position, row_version, state, contract_id, destination, tenant_scope, aggregate_id,
                                      written_at)
         VALUES (place, 0, 'LEGACY_RECORDED_UNVERIFIED', contract, destination, coalesce(tenant, 'system'),
@@ -511,7 +530,8 @@ BEGIN
     END IF;
 END $$;
 
--- The trigger of a database that was migrated under another authority.
+-- Does the work of `mark_unverified` as an insert trigger, as earlier releases did. The trigger remains only in a
+-- database that was upgraded under another authority. `head` returns the envelope without its payload.
 CREATE OR REPLACE FUNCTION record_unverified() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN

@@ -8,17 +8,24 @@
 -- - A lane is the queue of one topic partition. One relay worker owns it at a time.
 -- - A route (`outbox_route`) is the one row in which an append finds all the rules for a contract version.
 -- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
+-- - `build_event` (R__01_append.sql) validates one event and computes its row. The lane is null if the relay is not the
+--   publisher. An event is `vouched` if the caller has validated its payload.
+-- - The sequence lock, which `nextval` holds until the transaction ends, makes a change to the routes wait.
+-- - CS001 is the SQLSTATE of a rejected event. `refuse` raises it, with the reason in DETAIL.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Stores the events of `append_many` with one statement, because starting an INSERT costs more than building an event.
--- Each row is inserted before the next is built, so the first error is the one that single appends would raise.
+-- Stores the events of `append_many` and returns their ids. It uses one statement, because starting an INSERT costs
+-- more than building an event. Each row is inserted before the next is built, so the first error is the one that single
+-- appends would raise.
 CREATE OR REPLACE FUNCTION insert_events(events json) RETURNS text[] LANGUAGE plpgsql
 AS $$
 DECLARE
-    ids       text[];
-    malformed text;
+    ids            text[];
+    malformed      text;
     first_contract text;
 BEGIN
+    -- Reject unknown members, which `json_to_recordset` would ignore. An element that is not an object gets one member
+    -- with an empty name, so that it is reported too.
     SELECT string_agg(CASE WHEN is_object THEN name || ': no such argument'
                            ELSE 'event: must be a JSON object' END, E'\n')
       INTO malformed
@@ -33,8 +40,8 @@ BEGIN
     END IF;
 
     first_contract := events -> 0 ->> 'contract';
-    -- Takes the sequence lock before the next statement reads the routes, as `build_event` does. The position stays
-    -- unused.
+    -- Take the sequence lock before the next statement reads the routes, as `build_event` does. The position that this
+    -- draws stays unused.
     PERFORM nextval('countersign.outbox_position');
 
     WITH route AS MATERIALIZED (
@@ -42,10 +49,10 @@ BEGIN
         SELECT contract_id, payload_version, known FROM countersign.outbox_route AS known
          WHERE current_setting('transaction_isolation') = 'read committed' AND contract_id = first_contract
     ), stored AS (
+        -- Build and insert the events, in the array's order.
         INSERT INTO countersign.outbox_event (position, aggregate_sequence, created_at, aggregate_event_index, lane,
             payload_version, vouched, contract_id, event_id, partition_key_text, traceparent, tracestate,
-                                              envelope_sha256,
-            envelope_bytes, wire_format, key_hash)
+            envelope_sha256, envelope_bytes, wire_format, key_hash)
         SELECT (built).place, (built).sequence, (built).now, event_index, (built).lane, version, vouched, contract,
                (built).event_id, (built).key, (built).traceparent, (built).tracestate, (built).envelope_sha256,
                (built).envelope, (built).wire_format, (built).key_hash
@@ -64,6 +71,7 @@ BEGIN
                ) AS event (contract, event_index, version, vouched, built)
         RETURNING position, event_id, lane, octet_length(envelope_bytes) AS bytes
     ), queued AS (
+        -- Queue them for the relay. The columns are (part, lane, bytes, position).
         INSERT INTO countersign.outbox_waiting
         SELECT position >> 16 & 7, lane, bytes, position FROM stored WHERE lane IS NOT NULL
     )
@@ -97,6 +105,7 @@ BEGIN
         END LOOP;
     EXCEPTION WHEN SQLSTATE 'CS001' THEN
         GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL, advice = PG_EXCEPTION_HINT;
+        -- The index is the number of events that succeeded. RAISE cannot omit an empty HINT, so there are two.
         IF advice <> '' THEN
             RAISE EXCEPTION 'the event at index % was rejected', cardinality(ids)
                 USING ERRCODE = 'CS001', DETAIL = detail, HINT = advice;

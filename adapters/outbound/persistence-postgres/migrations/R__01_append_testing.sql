@@ -6,6 +6,7 @@
 -- Terms:
 -- - A contract is a versioned event type with a schema, and belongs to a destination.
 -- - A receipt (`inbox_receipt`) records that a consumer has applied an event id.
+-- - CS001 is the SQLSTATE of a rejected request.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Deletes all events and receipts, and publishes the contracts that are missing, with default destinations. `files`
@@ -19,6 +20,7 @@ DECLARE
     settings  jsonb;
     published integer := 0;
 BEGIN
+    -- A relay leaves rows for its workers and for the batches that it has sent.
     IF EXISTS (TABLE outbox_worker) OR EXISTS (TABLE outbox_window) THEN
         RAISE EXCEPTION 'a relay has run on this database, so it is not treated as a test database; '
                         'use one for tests only'
@@ -32,6 +34,7 @@ BEGIN
     DELETE FROM inbox_receipt;
     DELETE FROM inbox_receipt_horizon;
 
+    -- Each file CONTRACT.vVERSION.schema.json has its settings in CONTRACT.vVERSION.toml. U+FEFF is a byte order mark.
     FOR file IN
         SELECT name[1] || '.toml' AS toml, name[2] AS contract, name[3]::integer AS version,
                ltrim(value, E'\uFEFF') AS schema
@@ -43,18 +46,21 @@ BEGIN
     LOOP
         -- A contract's TOML file is flat, and these settings are strings.
         SELECT jsonb_object_agg(pair[1], pair[2]) INTO settings
-          FROM regexp_matches(ltrim(files ->> file.toml, E'\uFEFF'), E'^\\s*([\\w-]+)\\s*=\\s*["'']([^"'']*)',
-                              'gn') AS pair;
+          FROM regexp_matches(ltrim(files ->> file.toml, E'\uFEFF'),
+                              E'^\\s*([\\w-]+)\\s*=\\s*["'']([^"'']*)', 'gn') AS pair;
         IF (settings ?& '{destination,aggregate}') IS NOT TRUE THEN
             RAISE EXCEPTION '% is missing, or does not set destination and aggregate', file.toml
                 USING ERRCODE = 'CS001';
         END IF;
 
         IF NOT EXISTS (SELECT FROM outbox_destination WHERE destination = settings ->> 'destination') THEN
+            -- A topic of the same name, one partition, payloads of up to 1,000,000 bytes, and optional tenants.
             PERFORM publish_binding(settings ->> 'destination', settings ->> 'destination', 1, 1000000, 'optional',
                                     NULL, NULL, '{"normalizesRequestIds": true}');
         END IF;
 
+        -- The contract is ordered unless it says otherwise, can be requeued for 7 days, and has the
+        -- sensitivity 'internal'.
         PERFORM publish_contract(file.contract, file.version, settings ->> 'destination', settings ->> 'aggregate',
                                  settings ->> 'ordering' IS DISTINCT FROM 'none', '7 days', 'internal', file.schema);
         PERFORM require_sequence(file.contract, file.version, settings ->> 'sequence' IS NOT DISTINCT FROM 'required');

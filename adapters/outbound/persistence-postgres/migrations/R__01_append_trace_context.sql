@@ -5,8 +5,9 @@
 -- - `normalize_traceparent` and `normalize_tracestate`: `build_event`, for every append.
 --
 -- Terms:
--- - `traceparent` has a version, a trace id, a span id and flags. `tracestate` is a list of vendors' `key=value`
---   members.
+-- - `traceparent` has 55 characters: a version (2 hexadecimal digits), a trace id (32), a span id (16) and flags (2),
+--   separated by hyphens. A version after 00 may add more fields. The version ff and ids of all zeros are invalid.
+-- - `tracestate` is a list of up to 32 `key=value` members of vendors, separated by commas.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Validates the shape of a `traceparent` header.
@@ -15,26 +16,31 @@ CREATE OR REPLACE FUNCTION is_traceparent(value text) RETURNS boolean
     RETURN value LIKE '__-________________________________-________________-__'
         AND value ~ '^[0-9a-f]+-[0-9a-f]+-[0-9a-f]+-[0-9a-f]+$' COLLATE "C";
 
--- Whether a header is worth parsing. The longest valid `tracestate` has 16,447 characters plus white space.
+-- Returns whether a header is worth parsing: it has only printable ASCII and tabs, and is not too long. The longest
+-- valid `tracestate` has 16,447 characters plus white space.
 CREATE OR REPLACE FUNCTION is_trace_header(value text) RETURNS boolean
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN octet_length(value) <= 32768 AND value !~ E'[^\\t -~]' COLLATE "C";
 
--- A later version is downgraded to version 00, which keeps its ids and its sampled flag.
+-- Returns a `traceparent` of version 00, or null if the header is invalid. A later version is downgraded, which keeps
+-- its ids and its sampled flag.
 CREATE OR REPLACE FUNCTION normalize_traceparent(header text) RETURNS text
     LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE
 AS $$
 BEGIN
+    -- A well-formed header of version 00, the usual case, skips this block.
     IF NOT (header LIKE '00%' AND countersign.is_traceparent(header)) THEN
         IF NOT countersign.is_trace_header(header) THEN
             RETURN NULL;
         END IF;
         header := btrim(header, E' \t');
-        IF NOT countersign.is_traceparent(left(header, 55)) OR header LIKE 'ff%'
+        IF NOT countersign.is_traceparent(left(header, 55))
+           OR header LIKE 'ff%'
            OR substr(header, 56, 1) NOT IN ('', '-')
            OR header LIKE '00%' AND length(header) > 55 THEN
             RETURN NULL;
         ELSIF header NOT LIKE '00%' THEN
+            -- Characters 3 to 53 are the ids with their hyphens. The sampled flag is the lowest bit of the last digit.
             header := '00' || substr(header, 3, 51) || '0'
                 || (('x' || substr(header, 55, 1))::bit(4)::integer & 1)::text;
         END IF;
@@ -44,8 +50,9 @@ BEGIN
                 THEN header END;
 END $$;
 
--- Up to 512 printable characters are kept as they are. Otherwise white space is removed, and then whole members until
--- the rest fits: those over 128 characters first, and always from the end.
+-- Returns a `tracestate` of at most 512 characters, or null if nothing usable remains. Up to 512 printable characters
+-- are kept as they are. Otherwise white space is removed, and then whole members until the rest fits: those over 128
+-- characters first, and always from the end. W3C Trace Context recommends both limits.
 CREATE OR REPLACE FUNCTION normalize_tracestate(header text) RETURNS text
     LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE
 AS $$

@@ -1,27 +1,35 @@
 -- Publishes destinations and contracts. To publish them is to store them in the database, so that appends can use them.
 --
 -- Entry points, and their callers:
--- - `publish_binding`, `publish_contract_as`, `require_sequence` and `require_validation`: `countersign contracts
---   publish`.
+-- - `publish_binding`, `publish_contract_as`, `require_sequence` and `require_validation`: the command
+--   `countersign contracts publish`.
 -- - `publish_destination` and `publish_contract`: their shorter forms, for users' own SQL.
--- - `hold_appends`: whatever must not run beside an append, such as a freeze.
+-- - `hold_appends`: every change that must not run beside an append, such as a freeze.
 -- - `route`: a trigger on the gate, the destinations and the contracts.
 --
 -- Terms:
 -- - A contract is a versioned event type with a schema, and belongs to a destination.
--- - A destination's binding is its topic, number of partitions and wire format.
+-- - A destination's binding is its topic, number of partitions, wire format and record key. `bound` is a destination's
+--   stored row, and `wanted` the row that it is to become.
 -- - A route (`outbox_route`) is the one row in which an append finds all the rules for a contract version.
--- - The gate (`outbox_gate`) is the one row that says whether appends are frozen, and which system publishes: the
---   authority. Each change of authority starts an epoch.
--- - A lane is the queue of one topic partition. One relay worker owns it at a time.
--- - A capability level says which wire options a release can render.
--- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
+-- - The gate (`outbox_gate`) is the one row that says whether appends are frozen (rejected), and which system
+--   publishes: the authority. POLLING_V2 is the relay.
+-- - A lane is the queue of one topic partition. Pending events wait there (`outbox_waiting`). A parked event waits
+--   outside it (`outbox_parked`), because it has failed or its key is blocked.
+-- - An envelope is the JSON document that holds an event's payload and metadata, and is the default wire format. The
+--   events of a tombstone contract are sent with a null value.
+-- - A capability level says which wire options a release can render: 1 adds declared headers, and 2 the formats of a
+--   schema registry. A destination's level never falls.
+-- - A relay is running while its lease (`outbox_worker.lease_until`) has not expired.
+-- - Our SQLSTATEs are CS001 (the request is rejected, with the reason in DETAIL) and CS003 (`hold_appends` timed out).
 -- - A rule number, such as A6, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Waits up to `lock_timeout` for every transaction that has appended, then blocks appends until the caller's
--- transaction ends (rule A6). ALTER SEQUENCE conflicts with the lock that `nextval` holds. A queued lock request blocks
--- new appends, so it is made in short, growing attempts.
+-- Waits for every transaction that has appended, then blocks appends until the caller's transaction ends (rule A6).
+-- The ALTER SEQUENCE changes nothing, but conflicts with the lock that an append's `nextval` holds. A queued lock
+-- request blocks new appends, so it is made in short attempts, which grow from 250 ms to 2 s and let appends through
+-- for 0.1 s in between. Raises CS003 if the next attempt would pass 90% of `lock_timeout`, so with a `lock_timeout` of
+-- 0 it makes only one.
 CREATE OR REPLACE FUNCTION hold_appends() RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
@@ -49,7 +57,8 @@ BEGIN
     END LOOP;
 END $$;
 
--- A hash that is equal for equal JSON; shared-contract/golden/README.md specifies it.
+-- Returns a hash that is equal for equal JSON, whatever its formatting and order of members. Each value is hashed with
+-- a letter for its type. The client libraries compute it too; shared-contract/golden/README.md specifies it.
 CREATE OR REPLACE FUNCTION json_sha256(value jsonb) RETURNS text
     LANGUAGE plpgsql IMMUTABLE STRICT SET search_path FROM CURRENT
 AS $$
@@ -71,7 +80,7 @@ BEGIN
     RETURN encode(sha256(tagged), 'hex');
 END $$;
 
--- `json_sha256` of a schema's text; null if it has none, as when it is not JSON.
+-- Returns `json_sha256` of a schema's text, or null if it has none, as when it is not JSON.
 CREATE OR REPLACE FUNCTION schema_identity(schema text) RETURNS text
     LANGUAGE plpgsql IMMUTABLE SET search_path FROM CURRENT
 AS $$
@@ -81,6 +90,7 @@ EXCEPTION WHEN data_exception THEN
     RETURN NULL;
 END $$;
 
+-- Fill in that hash for the routes that predate the column.
 UPDATE outbox_route r SET schema_json_sha256 = schema_identity(c.schema) FROM outbox_contract c
  WHERE (c.contract_id, c.payload_version) = (r.contract_id, r.payload_version) AND r.schema_json_sha256 IS NULL;
 
@@ -90,6 +100,8 @@ CREATE OR REPLACE FUNCTION route() RETURNS trigger LANGUAGE plpgsql SECURITY DEF
 AS $$
 BEGIN
     LOCK TABLE outbox_route IN SHARE ROW EXCLUSIVE MODE;
+    -- `first_lane` is null unless the relay publishes. `key_part` is the contract's part of the ordering key.
+    -- `wire_format` (FORMAT or FORMAT@HEADERS), `key_source` and `partitioner` are null for the defaults.
     MERGE INTO outbox_route r USING (
         SELECT c.contract_id, c.payload_version, g.admission = 'OPEN' AND stored.retired_reason IS NULL AS open,
                CASE WHEN g.authority = 'POLLING_V2' THEN d.first_lane END AS first_lane,
@@ -97,26 +109,31 @@ BEGIN
                int4send(octet_length(c.destination)) || convert_to(c.destination, 'UTF8')
                    || int4send(octet_length(c.aggregate_type)) || convert_to(c.aggregate_type, 'UTF8') AS key_part,
                CASE WHEN d.header_revision IS NOT NULL THEN d.format || '@' || d.header_revision
-                    WHEN (d.format, d.key_source, c.tombstone) <> ('envelope', 'hash', false)
-                    THEN d.format END AS wire_format,
+                    WHEN (d.format, d.key_source, c.tombstone) <> ('envelope', 'hash', false) THEN d.format
+               END AS wire_format,
                nullif(d.key_source, 'hash') AS key_source, d.requires_validation,
                nullif(d.partitioner, 'murmur2') AS partitioner, d.normalizes_request_ids
           FROM outbox_contract c JOIN outbox_destination d USING (destination) CROSS JOIN outbox_gate g
           LEFT JOIN outbox_route stored USING (contract_id, payload_version)
     ) AS now ON r.contract_id = now.contract_id AND r.payload_version = now.payload_version
-    WHEN NOT MATCHED THEN INSERT (contract_id, payload_version, open, first_lane, partitions, maximum_payload_bytes,
-        tenants, destination, aggregate_type, schema_sha256, key_part, wire_format, key_source, requires_validation,
-        partitioner, normalizes_request_ids) VALUES (now.*)
+    WHEN NOT MATCHED THEN
+        INSERT (contract_id, payload_version, open, first_lane, partitions, maximum_payload_bytes, tenants,
+                destination, aggregate_type, schema_sha256, key_part, wire_format, key_source, requires_validation,
+                partitioner, normalizes_request_ids)
+        VALUES (now.*)
+    -- Only changed rows are written, because an update fails the appends that have an older snapshot.
     WHEN MATCHED AND (r.open, r.first_lane, r.partitions, r.maximum_payload_bytes, r.tenants, r.wire_format,
                       r.key_source, r.requires_validation, r.partitioner, r.normalizes_request_ids)
-       IS DISTINCT FROM (now.open, now.first_lane, now.partitions, now.maximum_payload_bytes, now.tenants,
-                         now.wire_format, now.key_source, now.requires_validation, now.partitioner,
-                         now.normalizes_request_ids) THEN UPDATE
-     SET open = now.open, first_lane = now.first_lane, partitions = now.partitions,
-         maximum_payload_bytes = now.maximum_payload_bytes, tenants = now.tenants,
-         wire_format = now.wire_format, key_source = now.key_source, requires_validation = now.requires_validation,
-         partitioner = now.partitioner, normalizes_request_ids = now.normalizes_request_ids;
+                     IS DISTINCT FROM
+                     (now.open, now.first_lane, now.partitions, now.maximum_payload_bytes, now.tenants, now.wire_format,
+                      now.key_source, now.requires_validation, now.partitioner, now.normalizes_request_ids) THEN
+        UPDATE SET open = now.open, first_lane = now.first_lane, partitions = now.partitions,
+                   maximum_payload_bytes = now.maximum_payload_bytes, tenants = now.tenants,
+                   wire_format = now.wire_format, key_source = now.key_source,
+                   requires_validation = now.requires_validation, partitioner = now.partitioner,
+                   normalizes_request_ids = now.normalizes_request_ids;
 
+    -- A new contract's route also gets the hash of its schema.
     UPDATE outbox_route r SET schema_json_sha256 = schema_identity(c.schema) FROM outbox_contract c
      WHERE TG_OP = 'INSERT' AND r.schema_json_sha256 IS NULL
        AND (c.contract_id, c.payload_version) = (r.contract_id, r.payload_version);
@@ -135,7 +152,8 @@ BEGIN
     END IF;
 END $$;
 
--- Whether a relay has opened a batch of a destination, under this binding revision or a later one.
+-- Returns whether a relay has begun to send a batch of a destination, under this binding revision or a later one.
+-- `OFFSET 0` keeps the subquery apart, which forces an index lookup for each lane.
 CREATE OR REPLACE FUNCTION has_batches(name text, revision integer) RETURNS boolean
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -143,7 +161,8 @@ AS $$
                       AND EXISTS (SELECT FROM outbox_window w WHERE w.lane = l.lane OFFSET 0))
 $$;
 
--- A destination's row with the arguments of `publish_binding` applied. `bound` is all nulls for a new destination.
+-- Returns a destination's row with the arguments of `publish_binding` applied. `bound` is all nulls for a new
+-- destination. `header_revision` is the start of the declared headers' hash, or null if none are declared.
 CREATE OR REPLACE FUNCTION wanted_binding(
     INOUT bound outbox_destination, topic text, partitions integer, maximum_payload_bytes integer, tenants text,
     format text, key text, options jsonb
@@ -156,7 +175,7 @@ BEGIN
     bound.tenants := tenants;
     bound.format := coalesce(format, bound.format, 'envelope');
     bound.key_source := CASE bound.format WHEN 'record' THEN 'record'
-                             ELSE coalesce(key, nullif(bound.key_source, 'record'), 'hash') END;
+                                         ELSE coalesce(key, nullif(bound.key_source, 'record'), 'hash') END;
     bound.partitioner := coalesce(options ->> 'partitioner', bound.partitioner, 'murmur2');
     bound.normalizes_request_ids := coalesce((options -> 'normalizesRequestIds')::boolean,
                                              bound.normalizes_request_ids, false);
@@ -169,15 +188,15 @@ BEGIN
                                             WHEN bound.header_revision IS NOT NULL THEN 1 ELSE 0 END);
 END $$;
 
--- Why a caller with capability `level` cannot change a destination from `bound` to `wanted`, or null.
+-- Returns why a caller with capability `level` cannot change a destination from `bound` to `wanted`, or null if it can.
 CREATE OR REPLACE FUNCTION binding_obstacle(bound outbox_destination, wanted outbox_destination, level integer)
-    RETURNS text
-    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+    RETURNS text LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
     lanes integer[] := ARRAY(SELECT lane FROM outbox_lane WHERE destination = bound.destination);
 BEGIN
-    -- Comparisons with a new destination's nulls would not cut the conditions short.
+    -- A new destination is compared with itself, so that the conditions about a change are false. With nulls they would
+    -- be unknown, and their subqueries would still run.
     IF bound.destination IS NULL THEN
         bound := wanted;
         bound.capability_level := 0;
@@ -192,7 +211,7 @@ BEGIN
         'format must be envelope, payload, cloudevents, cloudevents-structured, record, avro, protobuf or json-schema, '
         'and key must be hash or aggregate-id'
     WHEN wanted.partitioner <> 'murmur2'
-                     AND (wanted.partitioner NOT IN ('crc32', 'fnv1a') OR wanted.key_source = 'hash') THEN
+     AND (wanted.partitioner NOT IN ('crc32', 'fnv1a') OR wanted.key_source = 'hash') THEN
         'partitioner must be murmur2, or else crc32 or fnv1a with the aggregate-id key or the record format'
     WHEN wanted.header_revision IS NOT NULL AND wanted.format = 'record' THEN
         'the record format takes its headers from the payload; remove the declared headers'
@@ -204,15 +223,14 @@ BEGIN
     WHEN bound.key_source <> wanted.key_source AND bound.topic = wanted.topic THEN
         format('changing the record key from %s to %s needs a new topic, because events in %s would lose their order',
                bound.key_source, wanted.key_source, bound.topic)
-    -- Requeue, resend and rebind reuse an event's `key_hash`. The first conditions save a scan of the events while
-    -- appends wait.
+    -- Events keep their `key_hash` when they are sent again or moved. The middle condition is a cheap test of whether
+    -- there can be any, which saves a scan of the events while appends wait.
     WHEN bound.partitioner <> wanted.partitioner AND bound.key_source <> 'hash'
      AND (has_batches(bound.destination, 1) OR EXISTS (SELECT FROM outbox_waiting WHERE lane = ANY (lanes))
           OR EXISTS (TABLE outbox_parked) OR EXISTS (TABLE outbox_legal_hold))
      AND EXISTS (SELECT FROM outbox_event WHERE lane = ANY (lanes) AND key_hash IS NOT NULL) THEN
         format('the partitioner cannot change from %s to %s while the destination has stored events, '
-               'which would keep their '
-               'partitions; use a new destination', bound.partitioner, wanted.partitioner)
+               'which would keep their partitions; use a new destination', bound.partitioner, wanted.partitioner)
     -- A failed event is parked too.
     WHEN (bound.format, bound.key_source) <> (wanted.format, wanted.key_source)
      AND (EXISTS (SELECT FROM outbox_waiting WHERE lane = ANY (lanes))
@@ -230,15 +248,18 @@ BEGIN
      AND EXISTS (SELECT FROM outbox_worker
                   WHERE lease_until > clock_timestamp() AND can_serve(destinations, bound.destination)) THEN
         format('relays are running that send to topic %s; stop them first', bound.topic)
+    -- Last come the rules for a destination whose broker is PostgreSQL, and for scheduled events.
     ELSE coalesce(broker_obstacle(bound, wanted), schedule_obstacle(bound, wanted))
     END;
 END $$;
 
+-- The signature of earlier releases, which would make calls ambiguous.
+DROP FUNCTION IF EXISTS publish_binding(text, text, integer, integer, text, text, text);
+
 -- Binds a destination to a topic and a wire format, and returns the binding revision. `options` may have `partitioner`,
 -- `headers` and `normalizesRequestIds`. An absent option, or a null `format` or `key`, keeps the published one. `level`
--- is the caller's capability level. A new topic, partition count or format creates new lanes, which start when the old
--- ones are drained. Any change waits for open appends (rule A6).
-DROP FUNCTION IF EXISTS publish_binding(text, text, integer, integer, text, text, text);
+-- is the caller's capability level. A new topic, partition count, format or key creates new lanes, which start when the
+-- old ones are drained. Any change waits for open appends (rule A6).
 CREATE OR REPLACE FUNCTION publish_binding(
     destination text, topic text, partitions integer, maximum_payload_bytes integer, tenants text,
     format text, key text, options jsonb DEFAULT '{}', level integer DEFAULT 0
@@ -252,13 +273,15 @@ DECLARE
     details  json := json_build_object('topic', topic, 'partitions', partitions,
                                        'maximumPayloadBytes', maximum_payload_bytes, 'tenants', tenants);
 BEGIN
+    -- An unchanged destination does not hold up appends.
     SELECT * INTO bound FROM outbox_destination d WHERE d.destination = destination;
-    IF bound IS NOT DISTINCT FROM wanted_binding(bound, topic, partitions, maximum_payload_bytes, tenants, format, key,
-                                                 options) THEN
+    IF bound IS NOT DISTINCT FROM
+       wanted_binding(bound, topic, partitions, maximum_payload_bytes, tenants, format, key, options) THEN
         RETURN bound.binding_revision;
     END IF;
 
     PERFORM hold_appends();
+    -- If the clock was set back, the leases of stopped relays would still look current to the checks below.
     PERFORM correct_clock_step();
 
     -- Read again: a concurrent call may have changed the binding.
@@ -270,8 +293,10 @@ BEGIN
             USING ERRCODE = 'CS001', DETAIL = destination || ': ' || obstacle;
     END IF;
 
-    IF (wanted.format, wanted.key_source) <> (coalesce(bound.format, 'envelope'),
-                                              coalesce(bound.key_source, 'hash')) THEN
+    -- Add the changed options to the audit details, and store the declared headers. Only a change of an existing
+    -- destination is audited.
+    IF (wanted.format, wanted.key_source)
+       <> (coalesce(bound.format, 'envelope'), coalesce(bound.key_source, 'hash')) THEN
         details := details::jsonb || jsonb_build_object('format', wanted.format, 'key', wanted.key_source);
         PERFORM require_format_support(destination);
     END IF;
@@ -290,8 +315,9 @@ BEGIN
         VALUES ('local:' || session_user, 'bind_destination', destination, details);
     END IF;
 
-    IF (bound.topic, bound.partitions, bound.format,
-        bound.key_source) IS DISTINCT FROM (topic, partitions, wanted.format, wanted.key_source) THEN
+    -- A new binding gets the next revision, and lanes after all existing ones.
+    IF (bound.topic, bound.partitions, bound.format, bound.key_source)
+       IS DISTINCT FROM (topic, partitions, wanted.format, wanted.key_source) THEN
         wanted.binding_revision := coalesce(bound.binding_revision, 0) + 1;
         wanted.first_lane := coalesce((SELECT max(lane) + 1 FROM outbox_lane), 0);
     END IF;
@@ -314,6 +340,7 @@ BEGIN
       FROM generate_series(0, partitions - 1) AS number
      WHERE wanted.binding_revision IS DISTINCT FROM bound.binding_revision;
 
+    -- If the broker was PostgreSQL, its subscriptions move to the topic that the destination has now.
     IF is_log(bound.topic) THEN
         PERFORM leave_log(destination);
     END IF;
@@ -326,7 +353,9 @@ CREATE OR REPLACE FUNCTION publish_destination(
 ) RETURNS integer LANGUAGE sql SET search_path FROM CURRENT
 AS $$ SELECT publish_binding(destination, topic, partitions, maximum_payload_bytes, tenants, NULL, NULL) $$;
 
--- Publishes a contract version and returns the hash of its schema text. Idempotent; a published version cannot change.
+-- Publishes a contract version and returns the hash of its schema text. Idempotent; a published version cannot
+-- change. `requeue_horizon` is how long after its append an event may be sent again, and `event_type` is the name
+-- that consumers see.
 CREATE OR REPLACE FUNCTION publish_contract_as(
     contract text, version integer, destination text, aggregate_type text, ordered boolean,
     requeue_horizon interval, sensitivity text, schema text, event_type text, tombstone boolean
@@ -350,6 +379,7 @@ BEGIN
         PERFORM require_format_support(contract);
     END IF;
 
+    -- Whether it was inserted now or earlier, the stored version must equal the arguments.
     IF NOT EXISTS (
         SELECT FROM outbox_contract c
          WHERE (c.contract_id, c.payload_version) = (contract, version)
@@ -389,7 +419,8 @@ BEGIN
     END IF;
 END $$;
 
--- Sets whether appends to a destination need `schema_sha256` (rule A10). A change is audited.
+-- Sets whether appends to a destination need `schema_sha256`, which says that the writer has validated the payload
+-- (rule A10). A change is audited.
 CREATE OR REPLACE FUNCTION require_validation(name text, required boolean) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$

@@ -1,6 +1,6 @@
--- The statements of a relay's cycle: it fetches pending events, records a batch, sends it, and records the result. As
--- functions they keep their plans, although the relay calls them without preparing a statement, in one message with
--- BEGIN or COMMIT. They run with the caller's privileges and planner settings.
+-- Implements the statements of a relay's cycle: it fetches pending events, records a batch, sends it, and records the
+-- result. As functions they keep their plans, although the relay calls them without preparing a statement, in one
+-- message with BEGIN or COMMIT. They run with the caller's privileges and planner settings.
 --
 -- Entry points, and their callers:
 -- - `any_pending`: an idle relay's poll.
@@ -11,13 +11,18 @@
 -- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
 -- - A lane is the queue of one topic partition. One relay worker owns it at a time.
 -- - A lane's revision changes whenever a worker must discard the events that it has fetched.
+-- - A lane is open (`outbox_open_lane`) if it may send now. `revision_here` makes its revision differ after a failover.
+-- - An ordering key (`partition_key_text`) is shared by an aggregate's events, which are sent in order. A parked event
+--   waits in `outbox_parked`: it has failed, or an earlier event of its key has.
 -- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
---   when it was SETTLED with the broker's answer.
+--   when it was SETTLED with the broker's answer. A LATE row is an answer that changes no state.
+-- - A digest is the first eight bytes of an event's hash, as a bigint. After a failover or restore, a position may
+--   belong to another event, which the digest reveals.
 -- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Whether any event is pending. It forces an index scan, because a partition that is vacuumed but
--- never truncated keeps its empty pages.
+-- Returns whether any event is pending. It forces an index scan, because a partition that is vacuumed but never
+-- truncated keeps its empty pages.
 CREATE OR REPLACE FUNCTION any_pending() RETURNS boolean
     LANGUAGE plpgsql STABLE SET enable_seqscan = off SET enable_bitmapscan = off
 AS $$
@@ -25,15 +30,18 @@ BEGIN
     RETURN EXISTS (SELECT FROM countersign.outbox_waiting);
 END $$;
 
--- Returns each lane's first pending events, up to its limit, and the first eight bytes of the last one's hash. Omits a
--- lane whose last fetched event (`seen`, or 0, with its digest) was lost in a failover or restore. STABLE gives all its
--- statements one snapshot.
+-- Returns the first pending events of each open lane that has any. The arguments are parallel arrays: a lane, its
+-- limit, and the position (`seen`, or 0) and digest of its last fetched event. A lane is omitted if that event was lost
+-- in a failover or restore. STABLE gives all its statements one snapshot.
+-- `bytes` has the envelopes' sizes, and `since_micros` the times at which events were queued again, or nulls.
+-- `last_position` and `last_digest` identify the last event, for the next call.
 CREATE OR REPLACE FUNCTION read_lanes(lanes integer[], limits integer[], seen bigint[], digests bigint[])
     RETURNS TABLE (lane integer, revision bigint, positions bigint[], bytes integer[], since_micros bigint[],
                    last_position bigint, last_digest bigint)
     LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
+    -- A queue is short below eight rows per lane, or 1,000 rows if that is more.
     short   integer := greatest(8 * cardinality(lanes), 1000);
     pending countersign.outbox_waiting[];
 BEGIN
@@ -47,6 +55,7 @@ BEGIN
                  ORDER BY w.position LIMIT request.most) AS head);
     END IF;
 
+    -- `i` is the lane's index in the arguments. It is null for a lane that was not requested, which the join drops.
     RETURN QUERY
     SELECT l.lane, countersign.revision_here(l.revision), head.positions[:limits[i]], head.bytes[:limits[i]],
            head.since[:limits[i]], last.position, ('x' || encode(last.envelope_sha256, 'hex'))::bit(64)::bigint
@@ -67,9 +76,14 @@ BEGIN
                     WHERE e.position = seen[i] AND substring(e.envelope_sha256 FOR 8) = int8send(digests[i]) OFFSET 0);
 END $$;
 
--- Every event, as the relay loads it. A function would not be inlined once someone pins its
--- `search_path`, and each fetch would then read the whole outbox. The view uses its reader's
--- privileges, so granting it discloses no payload.
+-- Every event, as the relay loads it. A function would not be inlined once someone pins its `search_path`, and each
+-- fetch would then read the whole outbox. The view uses its reader's privileges, so granting it discloses no payload.
+-- - `prevalidated`: the writer has validated the payload, so the relay need not.
+-- - `blocked`: the event must be parked, because its key is paused or has an earlier parked event.
+-- - `wire_format`: FORMAT[@HEADERS][#SCHEMA], with the hashes of the declared headers and of the registry schema; null
+--   for a plain envelope.
+-- - `has_own_key`: the Kafka record's key is not the ordering key.
+-- - `event_type` is the name that consumers see, and a `tombstone` is sent with a null value.
 CREATE OR REPLACE VIEW outbox_relay_event WITH (security_invoker) AS
     SELECT e.position, e.event_id, e.partition_key_text AS ordering_key, e.envelope_bytes, e.envelope_sha256,
            e.traceparent, e.tracestate, e.vouched AS prevalidated,
@@ -78,27 +92,35 @@ CREATE OR REPLACE VIEW outbox_relay_event WITH (security_invoker) AS
            -- once, and is usually false. BETWEEN with ORDER BY forces the primary key: a plan that was cached while the
            -- table was empty could otherwise scan the rows of every key.
            (SELECT EXISTS (SELECT FROM countersign.outbox_parked))
-           AND EXISTS (SELECT FROM (
-                    SELECT p.position FROM countersign.outbox_parked p
-                     WHERE p.partition_key_text BETWEEN e.partition_key_text AND e.partition_key_text AND p.blocks
-                     ORDER BY p.partition_key_text, p.position LIMIT 1) AS first
-                 WHERE first.position < e.position
-                   AND (first.position = 0 OR coalesce((SELECT c.ordered FROM countersign.outbox_contract c
-                         WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version), true)))
-             AS blocked,
-           CASE WHEN e.wire_format IS NOT NULL
-                THEN concat(e.wire_format, (SELECT '#' || p.digest FROM countersign.outbox_schema_pin p
-                 WHERE (SELECT EXISTS (TABLE countersign.outbox_schema_pin))
-                   AND (p.contract_id, p.payload_version,
-                        p.format) = (e.contract_id, e.payload_version, split_part(e.wire_format, '@', 1))))
-            END AS wire_format, e.key_hash IS NOT NULL AS has_own_key,
-           CASE WHEN e.wire_format IS NOT NULL THEN (SELECT c.event_type FROM countersign.outbox_contract c
-                 WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version) END AS event_type,
-           e.wire_format IS NOT NULL AND coalesce((SELECT c.tombstone FROM countersign.outbox_contract c
-                 WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version), false) AS tombstone
+           AND EXISTS (
+               SELECT FROM (SELECT p.position FROM countersign.outbox_parked p
+                             WHERE p.partition_key_text BETWEEN e.partition_key_text AND e.partition_key_text
+                               AND p.blocks
+                             ORDER BY p.partition_key_text, p.position LIMIT 1) AS first
+                WHERE first.position < e.position
+                  AND (first.position = 0 OR coalesce(
+                       (SELECT c.ordered FROM countersign.outbox_contract c
+                         WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version), true))
+           ) AS blocked,
+           -- This EXISTS runs once too, and saves the lookups if no registry schema is stored.
+           CASE WHEN e.wire_format IS NOT NULL THEN concat(
+                e.wire_format,
+                (SELECT '#' || p.digest FROM countersign.outbox_schema_pin p
+                  WHERE (SELECT EXISTS (TABLE countersign.outbox_schema_pin))
+                    AND (p.contract_id, p.payload_version, p.format)
+                        = (e.contract_id, e.payload_version, split_part(e.wire_format, '@', 1))))
+           END AS wire_format,
+           e.key_hash IS NOT NULL AS has_own_key,
+           CASE WHEN e.wire_format IS NOT NULL THEN
+                (SELECT c.event_type FROM countersign.outbox_contract c
+                  WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version)
+           END AS event_type,
+           e.wire_format IS NOT NULL AND coalesce(
+                (SELECT c.tombstone FROM countersign.outbox_contract c
+                  WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version), false) AS tombstone
       FROM countersign.outbox_event e;
 
--- Relays of 0.1.7 read the view through this function.
+-- Returns the view's rows, for relays of 0.1.7, which read it through this function.
 CREATE OR REPLACE FUNCTION relay_events()
     RETURNS TABLE ("position" bigint, event_id text, ordering_key text, envelope_bytes bytea, envelope_sha256 bytea,
                    traceparent text, tracestate text, prevalidated boolean, created_micros bigint, blocked boolean,
@@ -108,10 +130,12 @@ AS $$
     SELECT * FROM countersign.outbox_relay_event
 $$;
 
--- Returns the events that `read_lanes` finds, except those in flight. If they exceed either limit, none `is_loaded`.
+-- Finds and loads pending events in one call. It returns a row for each event that `read_lanes` finds, except those in
+-- flight, which are given as pairs of a lane and a position. If they exceed `max_events` or `max_bytes`, no event is
+-- loaded: `is_loaded` is false and the view's columns are null. `now_micros` is the database's clock.
 CREATE OR REPLACE FUNCTION fetch_short_queue(lanes integer[], limits integer[], seen bigint[], digests bigint[],
-                                             in_flight_lanes integer[], in_flight bigint[], max_events integer,
-                                             max_bytes integer)
+                                             in_flight_lanes integer[], in_flight bigint[],
+                                             max_events integer, max_bytes integer)
     RETURNS TABLE (lane integer, revision bigint, last_position bigint, last_digest bigint, since_micros bigint,
                    is_loaded boolean, now_micros bigint,
                    "position" bigint, event_id text, ordering_key text, envelope_bytes bytea, envelope_sha256 bytea,
@@ -126,6 +150,7 @@ BEGIN
           FROM countersign.read_lanes(lanes, limits, seen, digests) AS head,
                unnest(head.positions, head.bytes, head.since_micros) AS q (position, bytes, since_micros)
          WHERE (head.lane, q.position) NOT IN (SELECT * FROM unnest(in_flight_lanes, in_flight))
+         -- One row more than the limit shows that it is exceeded.
          LIMIT max_events + 1
     )
     SELECT q.lane, q.revision, q.last_position, q.last_digest, q.since_micros, e.position IS NOT NULL,
@@ -136,11 +161,13 @@ BEGIN
             OFFSET 0) AS e ON true;
 END $$;
 
--- Locks the lanes in ascending order, which prevents deadlocks, and only then checks the lease. `forgot` is true if the
--- last event of one of the lane's fetches is gone or has changed, as after a failover or restore.
-CREATE OR REPLACE FUNCTION lock_lanes(worker_token bytea, lanes integer[], seen_lanes integer[], seen bigint[],
-                                      digests bigint[])
-    RETURNS TABLE (lane integer, revision bigint, held boolean, forgot boolean) LANGUAGE plpgsql
+-- Locks the lanes in ascending order, which prevents deadlocks, and only then checks the lease. `held` is true if
+-- this worker owns the lane and its lease has not expired. The last three arguments are parallel arrays that
+-- identify the last event of each fetch. `forgot` is true if one of the lane's is gone or has changed, as after a
+-- failover or restore.
+CREATE OR REPLACE FUNCTION lock_lanes(
+    worker_token bytea, lanes integer[], seen_lanes integer[], seen bigint[], digests bigint[]
+) RETURNS TABLE (lane integer, revision bigint, held boolean, forgot boolean) LANGUAGE plpgsql
 AS $$
 BEGIN
     RETURN QUERY
@@ -156,11 +183,11 @@ BEGIN
              WHERE l.lane = ANY (lanes) ORDER BY l.lane FOR NO KEY UPDATE) AS locked;
 END $$;
 
--- Inserts batch rows, ignoring duplicates, and dequeues the acknowledged events of settled batches. A batch without an
--- OPENED row was opened before a failover or restore; its positions may belong to other events by now, so it is stored
--- as LATE and dequeues nothing. If PostgreSQL is the broker, settling a batch is what publishes it, so a LATE one lists
--- no event. The double negation forces a hashed subplan. OFFSET 0 prevents one: a plan that was cached while there were
--- few batches would read all of them on every call.
+-- Inserts batch rows, ignoring duplicates, and dequeues the acknowledged events of settled batches. `batches` is a JSON
+-- array of rows, and `settled` has the acknowledged positions.
+-- A batch without an OPENED row was opened before a failover or restore. Its positions may belong to other events by
+-- now, so it is stored as LATE and dequeues nothing. If PostgreSQL is the broker, settling a batch is what publishes
+-- it: `log_batch` assigns the offsets, and a LATE batch lists no event.
 CREATE OR REPLACE FUNCTION write_batches(worker_token bytea, batches json, settled bigint[]) RETURNS void
     LANGUAGE plpgsql
 AS $$
@@ -173,11 +200,13 @@ BEGIN
             window_id bytea, phase text, lane integer, first bigint, last bigint, positions bytea, offsets bytea,
             producer text, certainty text, class text, reason text, events bigint)
     ), judged AS MATERIALIZED (
+        -- A batch `settles` if its OPENED row is stored or is in this call. OFFSET 0 prevents a hashed subplan: one
+        -- that was cached while there were few batches would read all of them on every call.
         SELECT *, phase = 'SETTLED' AND (
                       EXISTS (SELECT FROM countersign.outbox_window o
                                WHERE o.window_id = given.window_id AND o.phase = 'OPENED' OFFSET 0)
-                      OR EXISTS (SELECT FROM given o WHERE o.window_id = given.window_id AND o.phase = 'OPENED'))
-                 AS settles,
+                      OR EXISTS (SELECT FROM given o WHERE o.window_id = given.window_id AND o.phase = 'OPENED')
+                  ) AS settles,
                (producer = 'postgresql' AND events > 0) IS TRUE AS is_for_log
           FROM given
     ), worker AS MATERIALIZED (
@@ -208,5 +237,6 @@ BEGIN
        -- A generic plan prunes partitions only for an array whose elements are spelled out.
        AND w.part = ANY (ARRAY[parts[1], parts[2], parts[3], parts[4], parts[5], parts[6], parts[7], parts[8]])
        AND w.position BETWEEN written.first_position AND written.last_position
+       -- The double negation forces a hashed subplan. The planner would turn a plain IN into a join.
        AND NOT w.position NOT IN (SELECT unnest(settled));
 END $$;

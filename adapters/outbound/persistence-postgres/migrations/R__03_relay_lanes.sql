@@ -12,9 +12,14 @@
 -- - A lane is the queue of one topic partition. One relay worker owns it at a time.
 -- - A lane's revision changes whenever a worker must discard the events that it has fetched.
 -- - An ordering key (`partition_key_text`, or "scope") is shared by an aggregate's events, which are sent in order.
--- - A parked event waits in `outbox_parked`: it has failed, or an earlier event of its key has.
+-- - A parked event waits in `outbox_parked`: it has failed (EXHAUSTED or HOLD), or an earlier event of its key has. It
+--   `blocks` later ones if its contract is ordered. A row at position 0 is no event, but marks its key as paused.
 -- - An event's delivery generation rises each time that an operator has it sent again.
--- - A destination's binding is its topic, number of partitions and wire format.
+-- - A contract's requeue horizon is how long after its append an event may be sent again.
+-- - A republish sends delivered events again, key by key. Its barrier is a resent event that stays parked, so that live
+--   events queue behind it.
+-- - A destination's binding is its topic, number of partitions and wire format. A new binding has new lanes, and the
+--   destination is draining (`outbox_draining`) while the old ones have pending events.
 -- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
 -- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
 -- - A rule number, such as L6, refers to docs/internals/protocol.md.
@@ -27,8 +32,8 @@ BEGIN
     RETURN NEW;
 END $$;
 
--- The lane revision given to workers (rule L8). It includes the server's start time and the table's OID, because the
--- stored counter can repeat after a failover or restore.
+-- Returns the lane revision that is given to workers (rule L8). It includes the server's start time and the table's
+-- OID, because the stored counter can repeat after a failover or restore.
 CREATE OR REPLACE FUNCTION revision_here(revision bigint) RETURNS bigint LANGUAGE sql STABLE
     RETURN revision + (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint
          + ('outbox_lane'::regclass::oid::bigint << 24);
@@ -49,14 +54,14 @@ DECLARE
     seen_to bigint;
     free    bigint[];
 BEGIN
-    -- Find the key's destination and current lane. Earlier calls have examined the events up to
-    -- `done_to`.
+    -- Find the key's destination and current lane. Earlier calls have examined the events up to `done_to`.
     SELECT d.destination, d.first_lane + partition_of_event(key, e.key_hash, d.partitions) INTO name, target
       FROM outbox_parked p JOIN outbox_event e ON e.position = p.position
       JOIN outbox_contract c ON c.contract_id = e.contract_id AND c.payload_version = e.payload_version
       JOIN outbox_destination d ON d.destination = c.destination
      WHERE p.partition_key_text = key AND p.position > done_to ORDER BY p.position LIMIT 1;
 
+    -- A row in `outbox_release` makes `maintain` try again later.
     IF name IN (SELECT destination FROM outbox_draining) THEN
         INSERT INTO outbox_release VALUES (key, name, done_to)
             ON CONFLICT (partition_key_text) DO UPDATE SET done_to = excluded.done_to;
@@ -77,11 +82,12 @@ BEGIN
           FROM outbox_parked p LEFT JOIN outbox_delivery d ON d.position = p.position
          WHERE p.partition_key_text = key AND p.position > done_to ORDER BY p.position LIMIT most
     ), trouble AS MATERIALIZED (
+        -- The first event of this page that stays and blocks.
         SELECT min(position) AS first FROM parked WHERE stays AND blocks
     )
     SELECT count(*), max(position),
-           array_agg(position) FILTER (WHERE NOT stays
-                                       AND (NOT blocks OR NOT behind AND position < coalesce(first, position + 1)))
+           array_agg(position) FILTER (
+               WHERE NOT stays AND (NOT blocks OR NOT behind AND position < coalesce(first, position + 1)))
       INTO seen, seen_to, free
       FROM parked CROSS JOIN trouble;
 
@@ -94,8 +100,10 @@ BEGIN
         SELECT e.position, target FROM outbox_event_lane e WHERE e.position = ANY (free) AND e.lane <> target
             ON CONFLICT (position) DO UPDATE SET lane = excluded.lane, placed_at = excluded.placed_at;
 
-        -- The delivery deadline restarts. For a requeued event it still ends with the requeue horizon, unless the
-        -- requeue was approved after the horizon had passed, or `resend` queued it.
+        -- The relay fails an event three quarters of the requeue horizon after `since`, which restarts now. For a
+        -- requeued event, `since` is at most a quarter of the horizon after its append, so that the deadline is not
+        -- beyond the horizon. That does not apply if the requeue was approved after the horizon had passed, or if
+        -- `resend` queued the event.
         INSERT INTO outbox_waiting (part, lane, bytes, position, since)
         SELECT e.position >> 16 & 7, target, octet_length(e.envelope_bytes), e.position,
                least(clock_timestamp(),
@@ -118,7 +126,8 @@ BEGIN
     RETURN seen;
 END $$;
 
--- Whether an event in this state was, or may have been, published. Skipped and compensated events are never sent.
+-- Returns whether an event in this state was, or may have been, published: the LEGACY states belong to events that
+-- another system published, without evidence of delivery. Skipped and compensated events are never sent.
 CREATE OR REPLACE FUNCTION is_resendable(state text) RETURNS boolean LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN state IN ('DELIVERY_RECORDED', 'LEGACY_RECORDED_UNVERIFIED', 'LEGACY_ACCEPTED_UNVERIFIED');
 
@@ -133,7 +142,8 @@ DECLARE
     queued      bigint;
     keys        text[];
 BEGIN
-    -- An epoch switch takes the same locks, so the authority cannot change before this transaction ends.
+    -- A change of the publishing system takes the same locks, so the relay (POLLING_V2) stays the publisher until this
+    -- transaction ends. CS001 is our SQLSTATE for a rejected request.
     PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
     IF (SELECT authority FROM outbox_gate) <> 'POLLING_V2' THEN
         RAISE EXCEPTION 'events can be resent only while the publication authority is POLLING_V2'
@@ -142,6 +152,7 @@ BEGIN
 
     resent_time := clock_timestamp();
     WITH event AS MATERIALIZED (
+        -- The events to resend, each with its lane under the current binding.
         SELECT s.position, s.partition_key_text, s.contract_id, s.delivery_generation, s.row_version,
                s.head::jsonb AS header, c.ordered, d.destination,
                d.first_lane + partition_of_event(s.partition_key_text, e.key_hash, d.partitions) AS lane,
@@ -160,6 +171,7 @@ BEGIN
         INSERT INTO outbox_placement (position, lane) SELECT position, lane FROM event
             ON CONFLICT (position) DO UPDATE SET lane = excluded.lane, placed_at = excluded.placed_at
     ), requeued AS (
+        -- Start the next delivery generation.
         INSERT INTO outbox_delivery (position, delivery_generation, row_version, state,
                                      contract_id, destination, tenant_scope, aggregate_id, written_at, resent_at)
         SELECT position, delivery_generation + 1, row_version + 1, 'READY', contract_id, destination,
@@ -169,41 +181,47 @@ BEGIN
            SET delivery_generation = excluded.delivery_generation, row_version = excluded.row_version,
                state = excluded.state, written_at = excluded.written_at, resent_at = excluded.resent_at
     ), parked AS (
+        -- Each event is either parked, for `release_scope` to queue in order below, or queued directly.
         INSERT INTO outbox_parked (partition_key_text, position, blocks)
         SELECT partition_key_text, position, ordered FROM event WHERE park
     ), waiting AS (
         INSERT INTO outbox_waiting (part, lane, bytes, position, since)
         SELECT position >> 16 & 7, lane, bytes, position, resent_time FROM event WHERE NOT park
     ), invalidated AS (
-        -- Later events that a worker has fetched must not be sent first (rule L6). They may be in a lane of an old
-        -- binding.
+        -- Later events that a worker has fetched must not be sent first (rule L6). They may be in a
+        -- lane of an old binding.
         UPDATE outbox_lane l SET revision = revision + 1
          WHERE l.lane = ANY (ARRAY(SELECT DISTINCT lane FROM event))
             OR l.destination = ANY (ARRAY(SELECT DISTINCT destination FROM event WHERE park))
     )
     SELECT count(*), array_agg(partition_key_text) FILTER (WHERE park) INTO queued, keys FROM event;
 
+    -- Examine each key's resent events, and as many others as `release_scope` does by default.
     PERFORM release_scope(key, count(*) + 200) FROM unnest(keys) AS key GROUP BY key;
     RETURN queued;
 END $$;
 
--- The position from which retention must keep events, because a republish may still send them. A preview that nobody
--- starts counts for one day.
+-- Returns the position from which retention must keep events, because a republish may still send them, or the largest
+-- bigint if there is none. A preview that nobody starts counts for one day.
 CREATE OR REPLACE FUNCTION republish_floor() RETURNS bigint LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
-    SELECT coalesce(min(r.first_position), 9223372036854775807) FROM outbox_republish r
-      JOIN outbox_bulk b USING (bulk_id)
+    SELECT coalesce(min(r.first_position), 9223372036854775807)
+      FROM outbox_republish r JOIN outbox_bulk b USING (bulk_id)
      WHERE NOT r.finished
-       AND (b.state IN ('RUNNING', 'PAUSED') OR b.state = 'PREVIEWED' AND b.selected_at > now() - interval '1 day'
-           OR EXISTS (SELECT FROM outbox_republish_key k WHERE k.bulk_id = b.bulk_id AND k.first_position <= b.done_to))
+       AND (b.state IN ('RUNNING', 'PAUSED')
+            OR b.state = 'PREVIEWED' AND b.selected_at > now() - interval '1 day'
+            -- In any state, a republish finishes the keys that it has started.
+            OR EXISTS (SELECT FROM outbox_republish_key k
+                        WHERE k.bulk_id = b.bulk_id AND k.first_position <= b.done_to))
 $$;
 
--- Moves pending events from a destination's old lanes to its current ones and returns their number. The newest move
--- first, which keeps order because new lanes start only when the old ones are empty.
+-- Moves up to `most` pending events from a destination's old lanes to its current ones, and returns their number. The
+-- newest move first, which keeps order because new lanes start only when the old ones are empty.
 CREATE OR REPLACE FUNCTION rebind(name text, most bigint) RETURNS bigint
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     WITH old AS MATERIALIZED (
+        -- The newest events of all old lanes, each with its old lane (`before`) and its new one.
         SELECT w.lane AS before, w.position, w.bytes, w.since,
                d.first_lane + partition_of_event(e.partition_key_text, e.key_hash, d.partitions) AS lane
           FROM outbox_destination d
@@ -216,8 +234,8 @@ AS $$
           JOIN outbox_event e ON e.position = w.position
          WHERE d.destination = name
     ), gone AS (
-        -- The same rows as `old`. With the statistics of an empty queue, a join would scan the queue once for each of
-        -- them.
+        -- Deletes the same rows as `old` has, by range. With the statistics of an empty queue, a join would scan the
+        -- queue once for each of them.
         DELETE FROM outbox_waiting w
          WHERE w.lane = ANY (ARRAY(SELECT DISTINCT before FROM old)) AND w.position >= (SELECT min(position) FROM old)
            AND EXISTS (SELECT FROM outbox_event e WHERE e.position = w.position OFFSET 0)

@@ -7,34 +7,41 @@
 --
 -- Terms:
 -- - A lane is the queue of one topic partition. One relay worker owns it at a time.
--- - A worker is the relay of one process. Its one lease (`outbox_worker`) covers all its lanes.
--- - A destination's active cluster (`outbox_cluster`) is the only Kafka cluster that may receive its events.
--- - A capability level says which wire options a release can render.
+-- - A worker is the relay of one process. Its one lease (`outbox_worker`) covers all its lanes, and its token
+--   identifies it. `lease_until - lease_duration` is when it last renewed. A worker that is `leaving` takes no lanes.
+-- - A worker of an earlier release leaves `lease_duration`, `destinations` and `cluster_id` null. The last two then
+--   mean every destination, on its active cluster.
+-- - A destination is a name for a topic. Its active cluster (`outbox_cluster`) is the only Kafka cluster that may
+--   receive its events. `previous_cluster_id` and `changed_at` describe a move that no operator has accepted yet.
+-- - A capability level says which wire options a release can render, or a destination needs.
 -- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
 -- - A rule number, such as L10, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Whether a worker with these destinations shares in the lanes of `destination` (rule L10).
+-- Returns whether a worker with these destinations shares in the lanes of `destination` (rule L10).
 CREATE OR REPLACE FUNCTION can_serve(destinations text[], destination text) RETURNS boolean LANGUAGE sql IMMUTABLE
     RETURN destinations IS NULL OR destination = ANY (destinations);
 
--- Whether `cluster` is the one that a destination is served on, as far as both are known.
+-- Returns whether `cluster` is a destination's active one. It is also true if either is unknown.
 CREATE OR REPLACE FUNCTION is_active_cluster(name text, cluster text) RETURNS boolean LANGUAGE sql STABLE
     RETURN NOT EXISTS (SELECT FROM outbox_cluster c WHERE c.destination = name AND c.cluster_id <> cluster);
 
--- Refuses a cluster for a destination that a live worker serves on another one, until an operator accepts it.
+-- Refuses a cluster for a destination that a live worker serves on another one, until an operator accepts it. It audits
+-- the refusal, and does nothing if the cluster is the active one or is refused already.
 CREATE OR REPLACE FUNCTION refuse_cluster(name text, cluster text, own_name text) RETURNS void
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     WITH refused AS (
         UPDATE outbox_cluster SET refused_cluster_ids = refused_cluster_ids || cluster
-         WHERE destination = name AND cluster <> ALL (refused_cluster_ids || cluster_id) RETURNING cluster_id)
+         WHERE destination = name AND cluster <> ALL (refused_cluster_ids || cluster_id) RETURNING cluster_id
+    )
     INSERT INTO outbox_audit (operator, act, subject, details)
     SELECT 'local:' || session_user, 'refuse_cluster', name,
-           json_build_object('recordedClusterId', cluster_id, 'clusterId', cluster, 'worker', own_name) FROM refused
+           json_build_object('recordedClusterId', cluster_id, 'clusterId', cluster, 'worker', own_name)
+      FROM refused
 $$;
 
--- Whether a worker that has been connected to `cluster` from `since` may serve a destination (rule L11). The
+-- Returns whether a worker that has been connected to `cluster` from `since` may serve a destination (rule L11). The
 -- destination moves to that cluster if no other worker serves it and the cluster was never refused.
 CREATE OR REPLACE FUNCTION admit_cluster(name text, cluster text, since timestamptz, own_token bytea, own_name text)
     RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT
@@ -52,6 +59,7 @@ BEGIN
         RETURN false;
     END IF;
 
+    -- A destination's first cluster becomes its active one. Check again under the row's lock.
     INSERT INTO outbox_cluster (destination, cluster_id) VALUES (name, cluster) ON CONFLICT DO NOTHING;
     SELECT * INTO active FROM outbox_cluster WHERE destination = name FOR UPDATE;
     IF active.cluster_id = cluster OR cluster = ANY (active.refused_cluster_ids) THEN
@@ -59,15 +67,18 @@ BEGIN
     END IF;
 
     -- An unexpired lease may belong to a worker that was killed, or come from a backup. Only a renewal proves that the
-    -- worker is alive. The lease of an earlier release does not show when it was renewed.
+    -- worker is alive. The lease of an earlier release does not show when it was renewed, and counts as renewed.
+    -- - Null: no worker has a lease on the active cluster, so the destination moves.
+    -- - True: one has renewed since this worker arrived, so this cluster is refused.
+    -- - False: it is too early to tell, and the next call decides.
     SELECT bool_or(coalesce(w.lease_until - w.lease_duration > since, true)) INTO renewed FROM outbox_worker w
      WHERE w.token <> own_token AND w.lease_until > clock_timestamp() AND can_serve(w.destinations, name)
        AND coalesce(w.cluster_id = active.cluster_id, true);
 
     details := json_build_object('recordedClusterId', active.cluster_id, 'clusterId', cluster, 'worker', own_name);
     IF renewed IS NULL THEN
-        UPDATE outbox_cluster SET cluster_id = cluster, previous_cluster_id = active.cluster_id,
-               changed_at = clock_timestamp()
+        UPDATE outbox_cluster
+           SET cluster_id = cluster, previous_cluster_id = active.cluster_id, changed_at = clock_timestamp()
          WHERE destination = name;
         INSERT INTO outbox_audit (operator, act, subject, details)
         VALUES ('local:' || session_user, 'change_cluster', name, details);
@@ -105,8 +116,9 @@ BEGIN
     RETURN active;
 END $$;
 
--- Expires the worker leases that were renewed in the future, which shows that the clock has been set back (rule L12).
--- Other stored deadlines move back by the same step. They keep a margin, because some may have been set after the step.
+-- Expires the worker leases that were renewed over two seconds in the future, which shows that the clock has been set
+-- back (rule L12). Other stored deadlines move back by the same step, but not below now plus a margin, because some may
+-- have been set after the step.
 CREATE OR REPLACE FUNCTION correct_clock_step() RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -118,8 +130,8 @@ BEGIN
         SELECT token, lease_until - lease_duration AS renewed_at FROM outbox_worker
          WHERE lease_until - lease_duration > clock_timestamp() + interval '2 seconds' ORDER BY token FOR UPDATE
     ), expired AS (
-        UPDATE outbox_worker w SET lease_until = clock_timestamp(), lease_duration = '0',
-               cluster_since = clock_timestamp()
+        UPDATE outbox_worker w
+           SET lease_until = clock_timestamp(), lease_duration = '0', cluster_since = clock_timestamp()
           FROM future WHERE w.token = future.token
     )
     SELECT max(renewed_at) - clock_timestamp() INTO step FROM future;
@@ -140,16 +152,23 @@ BEGIN
         -- Skips locked rows and has a limit, because the caller's lease depends on this transaction.
         EXECUTE format('UPDATE %1$I SET %2$I = greatest(%2$I - $1, $2)
                          WHERE ctid = ANY (ARRAY(SELECT ctid FROM %1$I WHERE %2$I > $2 AND isfinite(%2$I)
-                                                  LIMIT 20000 FOR NO KEY UPDATE SKIP LOCKED))', deadline.relation,
-                       deadline.field)
+                                                  LIMIT 20000 FOR NO KEY UPDATE SKIP LOCKED))',
+                       deadline.relation, deadline.field)
           USING step, clock_timestamp() + deadline.margin;
     END LOOP;
 END $$;
 
--- Renews a worker's lease for those of its `configured` destinations that it may serve on `cluster`, and returns what
--- the worker should report. A null `configured` stands for all destinations, and a null `cluster` is not checked.
--- Destinations above the worker's capability `level` are left out, because it could not render their events.
+-- The signature of earlier releases, which would make calls ambiguous.
 DROP FUNCTION IF EXISTS renew_worker(bytea, text, smallint, interval, boolean, text[], text);
+
+-- Renews a worker's lease for those of its `configured` destinations that it may serve on `cluster`. A null
+-- `configured` stands for all destinations, and a null `cluster` is not checked. Destinations above the worker's
+-- capability `level` are left out, because it could not render their events.
+-- Returns a row for each problem that the worker should report, by `kind`:
+-- - REFUSED: the worker may not serve the destination, because its own cluster (the other one) is not the active one.
+-- - CHANGED: the destination moved from the other cluster in the last hour, and no operator has accepted that.
+-- - SPLIT: a relay of an earlier release is running, and the topic was seen on the other cluster in the last minute.
+-- - UNSERVED: the destination has pending events, and no worker has had a lease for it in the last minute.
 CREATE OR REPLACE FUNCTION renew_worker(
     own_token bytea, own_name text, worker_count smallint, duration interval, is_leaving boolean, configured text[],
     cluster text, level integer DEFAULT 0
@@ -169,6 +188,7 @@ BEGIN
                              WHERE capability_level <= level AND can_serve(configured, destination));
     END IF;
 
+    -- Decide which destinations are `admitted`; null means all. A leaving worker keeps those that it had.
     SELECT * INTO own FROM outbox_worker WHERE token = own_token;
     since := coalesce(CASE WHEN own.cluster_id = cluster THEN own.cluster_since END, clock_timestamp());
     IF configured IS NOT NULL AND is_leaving THEN
@@ -182,13 +202,12 @@ BEGIN
         END LOOP;
     END IF;
 
-    -- A worker without destinations is marked as leaving, so that a relay of an earlier release reserves no lanes for
-    -- it.
+    -- Save the lease. A worker without destinations is marked as leaving, so that a relay of an earlier release
+    -- reserves no lanes for it.
     INSERT INTO outbox_worker (token, worker, workers, lease_until, leaving, knows_formats,
                                lease_duration, destinations, cluster_id, cluster_since, capability_level)
-    VALUES (own_token, own_name, worker_count, clock_timestamp() + duration, is_leaving
-            OR (admitted = '{}') IS TRUE, true,
-            duration, admitted, cluster, since, level)
+    VALUES (own_token, own_name, worker_count, clock_timestamp() + duration,
+            is_leaving OR (admitted = '{}') IS TRUE, true, duration, admitted, cluster, since, level)
     ON CONFLICT (token) DO UPDATE
        SET lease_until = excluded.lease_until, leaving = excluded.leaving, lease_duration = excluded.lease_duration,
            destinations = excluded.destinations, cluster_id = excluded.cluster_id,
@@ -226,7 +245,8 @@ BEGIN
      ORDER BY 2, 1;
 END $$;
 
--- Relays of 0.1.0 and 0.1.1 write their leases themselves and serve every destination, so they can only be refused.
+-- Rejects the lease of a worker that serves every destination, if it cannot render one of them (SQLSTATE CS001). Relays
+-- of 0.1.0 and 0.1.1 write their leases themselves and cannot leave a destination out, so they can only be refused.
 CREATE OR REPLACE FUNCTION refuse_outdated_worker() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE

@@ -1,11 +1,11 @@
--- The logs of destinations whose broker is PostgreSQL. `countersign dev` gives every destination one.
+-- Keeps the logs of destinations whose broker is PostgreSQL. `countersign dev` gives every destination one.
 --
 -- A log is a table of pointers to outbox events. Subscriptions see it as the topic `@DESTINATION`, which has one
 -- partition. Its offsets follow commit order and are never used twice. Retention and erasure leave gaps.
 --
 -- Entry points, and their callers:
 -- - `log_batch`: `write_batches`.
--- - `lease_log`, `log_end` and `read_log`: the process that runs a subscription.
+-- - `lease_log`, `release_log`, `log_end`, `log_offset_at` and `read_log`: the process that runs a subscription.
 -- - `first_needed_offsets`: retention. `trim_log`: every deletion of events.
 --
 -- Terms:
@@ -13,13 +13,16 @@
 -- - A lane is the queue of one topic partition. One relay worker owns it at a time.
 -- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
 --   when it was SETTLED with the broker's answer.
--- - A reader is a subscription of a log.
+-- - A reader is a subscription of a log. A replay reads a range of it again. Each is a group, which one process at a
+--   time reads under a lease (`inbox_lease`).
+-- - An entry with a null `position` has lost its event. Only a log's last entry is kept that way, to preserve its end.
 SET LOCAL search_path = countersign, pg_temp;
 
+-- Returns whether a topic's name denotes a log.
 CREATE OR REPLACE FUNCTION is_log(topic text) RETURNS boolean LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN topic LIKE '@%';
 
--- The offset that the log's next event gets.
+-- Returns the offset that the log's next event gets.
 CREATE OR REPLACE FUNCTION log_end(name text) RETURNS bigint
     LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
 AS $$
@@ -28,8 +31,8 @@ BEGIN
                       ORDER BY record_offset DESC LIMIT 1), 0);
 END $$;
 
--- Encodes consecutive offsets in the form that `numbers` decodes: each difference is doubled, and
--- written in groups of seven bits.
+-- Encodes `count` consecutive offsets in the form that `numbers` decodes: each difference is doubled, and written in
+-- groups of seven bits. Every offset after the first is therefore the byte 02.
 CREATE OR REPLACE FUNCTION encode_offsets(first bigint, count integer) RETURNS bytea LANGUAGE plpgsql IMMUTABLE
 AS $$
 DECLARE
@@ -43,8 +46,8 @@ BEGIN
     RETURN bytes || set_byte(E'\\x00', 0, rest::integer) || decode(repeat('02', count - 1), 'hex');
 END $$;
 
--- Adds the events of a batch that is being settled to its destination's log, and returns their
--- encoded offsets.
+-- Adds the events of a batch that is being settled to its destination's log, and returns their encoded offsets. Returns
+-- null if the batch is settled already.
 --
 -- The lock lasts until the commit, so that offsets follow commit order. Only `dev` can contend for
 -- it. Elsewhere a destination has one lane, which the caller has locked.
@@ -71,8 +74,8 @@ BEGIN
     RETURN encode_offsets(first, cardinality(positions));
 END $$;
 
--- Up to `most` entries from the offset `first` on, and none after the one that reaches `bytes`. An
--- entry whose event is gone has only its offset.
+-- Returns up to `most` entries from the offset `first` on, and none after the one that reaches `bytes`. An entry whose
+-- event is gone has only its offset and time.
 --
 -- The key is the one that the event has in Kafka, so that stored records still block their
 -- successors when a development database changes between `dev` and `serve`.
@@ -96,6 +99,7 @@ BEGIN
          ORDER BY l.record_offset LIMIT most
     LOOP
         IF is_keyed_by_id THEN
+            -- `head` returns the envelope without its payload.
             key := head(envelope)::json #>> '{aggregate,id}';
         END IF;
         RETURN NEXT;
@@ -105,8 +109,8 @@ BEGIN
     END LOOP;
 END $$;
 
--- The offset of the first retained event that was logged at or after `moment`, or else the log's
--- end. It is a binary search, because the times increase with the offsets.
+-- Returns the offset of the first retained event that was logged at or after `moment`, or else the log's end. It is a
+-- binary search, because the times increase with the offsets.
 CREATE OR REPLACE FUNCTION log_offset_at(name text, moment timestamptz) RETURNS bigint
     LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
 AS $$
@@ -130,15 +134,15 @@ BEGIN
                       ORDER BY record_offset LIMIT 1), log_end(name));
 END $$;
 
--- Takes or renews a group's lease, and returns false if another token holds it. A lease that ends
--- much later than a new one would is from before the clock was set back, and is free.
+-- Takes or renews a group's lease, and returns false if another token holds it. A lease that ends over two seconds
+-- later than a new one would is from before the clock was set back, and is free.
 CREATE OR REPLACE FUNCTION lease_log(name text, own_token bytea, duration interval) RETURNS boolean
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
     longest interval := duration + interval '2 seconds';
 BEGIN
-    -- A process that stands by only reads.
+    -- A process that stands by only reads, and so takes no row lock.
     IF EXISTS (SELECT FROM inbox_lease WHERE group_id = name AND token <> own_token
                   AND lease_until BETWEEN clock_timestamp() AND clock_timestamp() + longest) THEN
         RETURN false;
@@ -150,7 +154,7 @@ BEGIN
     RETURN FOUND;
 END $$;
 
--- Gives a lease up. It also deletes those that crashed processes have left for finished replays.
+-- Gives a lease up. It also deletes those that expired over a day ago, which crashed processes leave for replays.
 CREATE OR REPLACE FUNCTION release_log(name text, own_token bytea) RETURNS void
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -158,14 +162,15 @@ AS $$
      WHERE (group_id, token) = (name, own_token) OR lease_until < clock_timestamp() - interval '1 day'
 $$;
 
--- The subscriptions of each log, with the first offset that they have not finished.
+-- The subscriptions of each log, with the first offset that they have not finished. One with `moved_to` has left the
+-- log for a Kafka topic.
 CREATE OR REPLACE VIEW outbox_log_reader AS
 SELECT substr(s.topic, 2) AS destination, s.consumer_id, coalesce(p.next_offset, 0) AS next_offset
   FROM inbox_subscription s LEFT JOIN inbox_partition p USING (consumer_id, topic)
  WHERE s.topic LIKE '@%' AND s.moved_to IS NULL;
 
--- By destination, the first offset that a subscription or a started replay has yet to read. Null if
--- no log has a reader.
+-- Returns a JSON object that maps each destination to the first offset that a subscription or a started replay has yet
+-- to read, or null if no log has a reader.
 CREATE OR REPLACE FUNCTION first_needed_offsets() RETURNS jsonb LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
     WITH needed (destination, record_offset) AS (
@@ -179,8 +184,8 @@ AS $$
       FROM (SELECT destination, min(record_offset) AS first FROM needed GROUP BY destination) AS logs
 $$;
 
--- How long a log may keep an event: the longest retention period, plus the age of the oldest event
--- that is kept because it is unread.
+-- Returns how long a log may keep an event: the longest retention period, plus the age of the oldest event that is kept
+-- because it is unread.
 CREATE OR REPLACE FUNCTION log_retention(name text, default_period interval) RETURNS interval
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$

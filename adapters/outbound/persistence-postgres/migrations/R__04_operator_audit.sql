@@ -1,4 +1,5 @@
--- Keeps the audit log append-only and hash-chained, and lets operators read events without their payloads.
+-- Keeps the audit log append-only and hash-chained, and lets operators read events without their payloads. It also has
+-- `numbers`, which decodes the packed lists of positions and offsets in the batch history.
 --
 -- Entry points, and their callers:
 -- - `refuse_change` and `seal_audit`: triggers.
@@ -11,10 +12,11 @@
 -- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
 -- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
 --   when it was SETTLED with the broker's answer.
+-- - A profile, in the action `use_profile` and the subject 'profile', is the configuration that a process runs with.
 -- - A rule number, such as C7, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Makes a table append-only.
+-- Rejects the statement that fired it. As a trigger on UPDATE, DELETE and TRUNCATE, it makes a table append-only.
 CREATE OR REPLACE FUNCTION refuse_change() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     RAISE EXCEPTION '% is not allowed on the append-only table %', TG_OP, TG_TABLE_NAME
@@ -27,11 +29,14 @@ AS $$
 DECLARE
     before record;
 BEGIN
+    -- This empty table exists only for its lock.
     LOCK TABLE outbox_audit_turn IN EXCLUSIVE MODE;
     SELECT number, seal INTO before FROM outbox_audit ORDER BY number DESC LIMIT 1;
     new.number := coalesce(before.number, 0) + 1;
     new.acted_at := clock_timestamp();
 
+    -- The seal hashes a version tag, the previous seal and this row's fields. The seal and each field are preceded by
+    -- their length, a null counts as empty, and the time is in microseconds.
     new.seal := sha256(E'countersign.audit.v1\\000'::bytea
         || int4send(coalesce(octet_length(before.seal), 0)) || coalesce(before.seal, '')
         || (SELECT string_agg(int4send(octet_length(bytes)) || bytes, '' ORDER BY place)
@@ -43,8 +48,9 @@ BEGIN
     RETURN new;
 END $$;
 
--- Lets a process audit its own settings and reloads, and nothing else: a relay must not be able to
--- forge an approval. Settings are audited only if their digest differs from the last one.
+-- Writes an audit row for a process: `renew_secrets` if it has reloaded its secrets, or `use_profile` with the digest
+-- of its configuration in `settings`, unless the last such row has the same digest. Other actions are rejected, because
+-- a relay must not be able to forge an approval.
 CREATE OR REPLACE FUNCTION audit_process(worker text, action text, settings text) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -67,10 +73,14 @@ END $$;
 
 -- Returns an envelope with an empty payload. A corrupt envelope yields a placeholder, so that its event can still be
 -- held, listed and resolved.
+--
+-- It cuts the bytes instead of parsing the payload, so it depends on the layout that `build_event` (R__01_append.sql)
+-- writes: no whitespace between the header's members, and `contentType` and `payload` last, in that order.
 CREATE OR REPLACE FUNCTION head(envelope bytea) RETURNS text LANGUAGE plpgsql IMMUTABLE STRICT AS $$
 DECLARE
     head text;
 BEGIN
+    -- The header ends at `contentType`. A missing marker or invalid UTF-8 leaves `head` null.
     BEGIN
         head := convert_from(substring(envelope FOR position(',"contentType":'::bytea IN envelope) - 1), 'UTF8')
              || ',"contentType":"application/json","payload":{}}';
@@ -84,7 +94,9 @@ BEGIN
                   || '"correlationId":"unreadable","contentType":"application/json","payload":{}}' END;
 END $$;
 
--- Decodes a batch's list of positions or offsets: deltas, zigzag-encoded, as LEB128.
+-- Decodes a batch's list of positions or offsets. Each number is stored as its difference from the previous one,
+-- zigzag-encoded (the sign is the lowest bit), in LEB128: seven bits per byte, lowest first, with the top bit set on
+-- all bytes but the last.
 CREATE OR REPLACE FUNCTION numbers(list bytea) RETURNS bigint[] LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE AS $$
 DECLARE
     result bigint[] := '{}';
@@ -107,7 +119,8 @@ BEGIN
     RETURN result;
 END $$;
 
--- Returns an event's envelope with its payload, provided that this transaction has audited the access.
+-- Returns an event's envelope with its payload, or null unless this transaction has audited the access. The test of
+-- `xmin` accepts only an audit row that this transaction wrote, outside any savepoint.
 CREATE OR REPLACE FUNCTION document(event text) RETURNS bytea
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$

@@ -15,6 +15,10 @@
 -- - A lane's revision changes whenever a worker must discard the events that it has fetched.
 -- - An ordering key (`partition_key_text`, or "scope") is shared by an aggregate's events, which are sent in order.
 -- - A parked event waits in `outbox_parked`: it has failed, or an earlier event of its key has.
+-- - `outbox_delivery` has a row only for an event that has failed or been acted on. Its state is EXHAUSTED (the relay
+--   gave up), HOLD (it must not be sent), READY (queued again) or COMPENSATED, among others. No row counts as
+--   generation 1 and row version 0. `resent_at` is set once a published event was queued again.
+-- - An event is `vouched` if its writer has validated the payload. A null lane means that another system publishes it.
 -- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
 --   when it was SETTLED with the broker's answer.
 -- - A contract's requeue horizon is how long after its append an event may still be sent.
@@ -22,9 +26,10 @@
 -- - A rule number, such as L6, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
--- The contracts of which a large share of events has failed. The sample is a contract's last 100 events up to its
--- latest failed one, so the result stands until operators resolve them. A row has the longest tail of the sample in
--- which at least ten events, and a quarter, have failed. Events that an operator held do not count.
+-- Lists the contracts of which a large share of events has failed. The sample is a contract's last 100 events up to its
+-- latest failed one, so the result stands until operators resolve them. A row describes the longest tail of the sample
+-- in which at least ten events, and a quarter, have failed: `failed` of its `events`, the oldest of them with
+-- `failure_class`. Events that an operator held have no class, and do not count.
 CREATE OR REPLACE FUNCTION failing_contracts()
     RETURNS TABLE (destination text, contract_id text, failure_class text, failed bigint, events bigint)
     LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT
@@ -33,17 +38,20 @@ AS $$
 BEGIN
     RETURN QUERY
     WITH suspect AS MATERIALIZED (
+        -- The ten contracts with the most failures, among the latest 10,000 of each state.
         SELECT d.contract_id, min(d.destination) AS destination, max(d.position) AS latest
           FROM unnest(ARRAY['EXHAUSTED', 'HOLD']) AS wanted (state)
-         -- With an equality, the primary key would give this order too, and be read whole.
+         -- BETWEEN selects the index by state. With an equality, the primary key would give this order
+         -- too, and be read whole.
          CROSS JOIN LATERAL (SELECT * FROM outbox_delivery d WHERE d.state BETWEEN wanted.state AND wanted.state
                               ORDER BY d.state DESC, d.position DESC LIMIT 10000) AS d
          WHERE d.failure_class IS NOT NULL
          GROUP BY d.contract_id HAVING count(*) >= 10 ORDER BY count(*) DESC LIMIT 10
     )
-    SELECT s.destination COLLATE "default", s.contract_id COLLATE "default", tail.failure_class, tail.failed,
-           tail.events
+    SELECT s.destination COLLATE "default", s.contract_id COLLATE "default",
+           tail.failure_class, tail.failed, tail.events
       FROM suspect s
+     -- The sample, newest first. The search gives up after 300 ms.
      CROSS JOIN LATERAL search_events(jsonb_build_object('contract', s.contract_id), s.latest + 1, true, 100,
                                       '300 ms') AS sample
      CROSS JOIN LATERAL (
@@ -57,8 +65,9 @@ BEGIN
      ORDER BY 1, 2;
 END $$;
 
--- A contract's events below `version` that have failed validation, up to `most`, and then those that may fail it once
--- the relay checks them. `maybe_sent` marks an event that consumers may already have.
+-- Lists a contract's events below `version` that have `failed` validation, and then those that may fail it once the
+-- relay checks them: the parked and pending ones that are not vouched. It reads up to `most` rows of each of the three
+-- tables. `maybe_sent` marks an event that consumers may already have.
 CREATE OR REPLACE FUNCTION compensation_candidates(contract text, version integer, most integer) RETURNS TABLE (
     event_position bigint, failed boolean, maybe_sent boolean, bytes integer, delivery_generation bigint,
     row_version bigint
@@ -79,8 +88,9 @@ AS $$
      ORDER BY c.failed DESC, e.position
 $$;
 
--- Whether batch history proves that no relay began to send an event. A batch is recorded before it is sent, and kept as
--- long as its events. An event that has moved may have been in any lane of its destination.
+-- Returns whether batch history proves that no relay began to send the event at `place`. A batch is recorded before it
+-- is sent, and kept as long as its events. An event that has moved may have been in any lane of its destination. Events
+-- from before reconciliation's `start_position` never qualify.
 CREATE OR REPLACE FUNCTION was_never_sent(place bigint) RETURNS boolean
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
@@ -91,15 +101,16 @@ BEGIN
         lanes := ARRAY(SELECT l.lane FROM outbox_lane own JOIN outbox_lane l USING (destination)
                         WHERE own.lane = lanes[1]);
     END IF;
-    RETURN lanes <> '{}' AND NOT EXISTS (SELECT FROM outbox_reconciliation WHERE start_position > place)
+    RETURN lanes <> '{}'
+       AND NOT EXISTS (SELECT FROM outbox_reconciliation WHERE start_position > place)
        AND NOT EXISTS (SELECT FROM outbox_delivery WHERE position = place AND resent_at IS NOT NULL)
        AND NOT EXISTS (SELECT FROM unnest(lanes) AS one, batches_between(one, place, place) AS b
                         WHERE b.phase = 'OPENED' AND place = ANY (numbers(b.positions)));
 END $$;
 
--- An ordering key's parked events after a position that have failed as too old, or are pending at the age at which a
--- relay fails them: three quarters of the requeue horizon, which is `GIVE_UP_AFTER` in the Rust code. It has no
--- settings, so that it is inlined.
+-- Lists an ordering key's parked events after a position that have expired: they have failed as too old, or are pending
+-- at the age at which a relay fails them. That is three quarters of the requeue horizon, which is `GIVE_UP_AFTER` in
+-- the Rust code. It has no settings, so that it is inlined.
 CREATE OR REPLACE FUNCTION expired_successors(key text, after bigint) RETURNS TABLE ("position" bigint)
     LANGUAGE sql STABLE
 AS $$
@@ -113,11 +124,11 @@ AS $$
 $$;
 
 -- Gives a new bulk compensation its items: up to `most` events of a contract that failed as too old, and as many
--- expired successors of any contract. Leaves out and counts those that may have been sent. `more` means that a limit
--- was reached.
-CREATE OR REPLACE FUNCTION select_expired(bulk text, contract text, most integer, OUT left_out bigint,
-                                          OUT examples text[], OUT more boolean)
-    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT SET jit = off
+-- expired successors of any contract. `left_out` counts those that it omits because they may have been sent, and
+-- `examples` has the first 20 of their ids. `more` means that a limit was reached.
+CREATE OR REPLACE FUNCTION select_expired(
+    bulk text, contract text, most integer, OUT left_out bigint, OUT examples text[], OUT more boolean
+) LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT SET jit = off
 AS $$
     WITH failed AS MATERIALIZED (
         SELECT position FROM outbox_delivery
@@ -140,8 +151,8 @@ AS $$
            most IN ((SELECT count(*) FROM failed), (SELECT count(*) FROM successors))
 $$;
 
--- Returns envelopes for validation, provided that this transaction has just audited a compensation. `envelope` is null
--- if it does not match its hash.
+-- Returns envelopes for validation, provided that the latest audit row is a compensation's, and that this transaction
+-- wrote it (`xmin`). `envelope` is null if it does not match its hash.
 CREATE OR REPLACE FUNCTION envelopes_to_validate(positions bigint[])
     RETURNS TABLE (event_position bigint, payload_version integer, prevalidated boolean, envelope bytea)
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
@@ -156,21 +167,23 @@ AS $$
               FROM outbox_audit a ORDER BY a.number DESC LIMIT 1)
 $$;
 
--- Takes the lock of an append, which comes before the lanes' locks. See `hold_appends`.
+-- Takes the lock that every append holds, by drawing a position that stays unused. It must come before the lanes'
+-- locks, because a change that blocks appends (`hold_appends`) takes them in that order.
 CREATE OR REPLACE FUNCTION join_writers() RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$ SELECT nextval('outbox_position') $$;
 
--- Whether a production connector forbids updates of events. After a cutover to polling it does until it is removed.
+-- Returns whether a CDC connector's trigger forbids updates of events, which `replace_event` needs. After a cutover to
+-- polling it does until the connector is removed.
 CREATE OR REPLACE FUNCTION has_cdc_guard() RETURNS boolean LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$ SELECT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'outbox_event'::regclass AND tgname = 'cdc_production_guard'
                         AND tgenabled <> 'D') $$;
 
--- The hash that `append` stores with an envelope.
+-- Returns the hash that `append` stores with an envelope.
 CREATE OR REPLACE FUNCTION envelope_hash(envelope bytea) RETURNS bytea LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN sha256(E'ca-skeleton.messaging.envelope.v1\\000'::bytea || int4send(octet_length(envelope)) || envelope);
 
--- A UUID of version 8 that depends only on the failed event. After a restore, a repeated compensation therefore
--- produces the same event, and inboxes ignore it.
+-- Returns the replacement's id, a UUID of version 8 that depends only on the failed event. After a restore, a repeated
+-- compensation therefore produces the same event, and inboxes ignore it.
 CREATE OR REPLACE FUNCTION replacement_id(failed_sha256 bytea) RETURNS text LANGUAGE plpgsql IMMUTABLE
 AS $$
 DECLARE
@@ -180,7 +193,8 @@ BEGIN
     RETURN overlay(overlay(digits PLACING '8' FROM 13) PLACING '8' FROM 17)::uuid;
 END $$;
 
--- The first event index after a failed event's own that its aggregate has not used with the same sequence.
+-- Returns the first event index after a failed event's own that its aggregate has not used with the same sequence. The
+-- sequence, ordering key and index are unique together, so the replacement cannot reuse the failed event's.
 CREATE OR REPLACE FUNCTION free_event_index(failed outbox_event) RETURNS bigint
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -194,7 +208,8 @@ BEGIN
              ORDER BY e.aggregate_event_index LIMIT 1);
 END $$;
 
--- Why a failed event cannot be replaced by one of the version `target`, with this id and event index; or null.
+-- Returns why a failed event cannot be replaced by one of the version `target` with this id and event
+-- index, or null if it can.
 CREATE OR REPLACE FUNCTION replacement_obstacle(
     failed outbox_event, delivery outbox_delivery, target outbox_contract, its_lane integer, header json,
     replacement text, index bigint
@@ -205,7 +220,10 @@ DECLARE
     expired boolean := target.payload_version = failed.payload_version;
 BEGIN
     RETURN CASE
-        WHEN failed.lane IS NULL OR delivery.resent_at IS NOT NULL OR expired AND NOT was_never_sent(place)
+        -- Another system published it, it was published before, it may have been sent, or it is no longer queued.
+        WHEN failed.lane IS NULL
+          OR delivery.resent_at IS NOT NULL
+          OR expired AND NOT was_never_sent(place)
           OR NOT EXISTS (SELECT FROM outbox_parked WHERE position = place
                           UNION ALL SELECT FROM outbox_waiting WHERE lane = its_lane AND position = place)
             THEN 'consumers may already have the event; skip it, or compensate it with an event of your own'
@@ -220,13 +238,14 @@ BEGIN
             THEN 'the replacement''s contract version is retired; preview the compensation again with another version'
         WHEN has_cdc_guard()
             THEN 'a CDC connector guards the outbox; run `countersign cdc remove`, then preview the compensation again'
+        -- The index must fit an integer column.
         WHEN index > 2147483647 OR EXISTS (SELECT FROM outbox_event WHERE event_id = replacement)
             THEN 'the replacement''s id or event index is not available; '
                  'compensate the event with an event of your own' END;
 END $$;
 
--- A failed envelope with a new id, version and event index, and with the failed event as its cause. It has the layout
--- of `append`. The members of `header`, which is the failed envelope's, keep their original JSON text.
+-- Returns a failed envelope with a new id, version and event index, and with the failed event as its cause. It has the
+-- layout of `append`. The members of `header`, which is the failed envelope's, keep their original JSON text.
 CREATE OR REPLACE FUNCTION replacement_envelope(failed bytea, header json, id text, version integer, index bigint)
     RETURNS bytea LANGUAGE plpgsql STABLE
 AS $$
@@ -263,8 +282,8 @@ BEGIN
 END $$;
 
 -- Replaces the unsent event at `place`, an item of a running bulk compensation, with its payload under the new version,
--- or under the same version if the event has expired. Returns the replacement's id, or why nothing was changed. The
--- caller has locked the lanes and writes the audit row.
+-- or under the same version if the event has expired. Returns the id in `replacement`, or a `refusal` that says why
+-- nothing was changed. The caller has locked the lanes and writes the audit row.
 --
 -- Relays of every release, republishing and reconciliation order an aggregate's events by position. The replacement
 -- therefore takes over the position, and the failed event moves to a new one. `created_at` stays with the position,
@@ -306,7 +325,8 @@ BEGIN
         RETURN;
     END IF;
 
-    -- The replacement takes over the position, with its place in the queue.
+    -- The replacement takes over the position, with its place in the queue. It stays vouched only under the same
+    -- version, and its delivery deadline (`since`) restarts.
     envelope := replacement_envelope(failed.envelope_bytes, header, replacement, target.payload_version, index);
     UPDATE outbox_event
        SET event_id = replacement, payload_version = target.payload_version, aggregate_event_index = index,
@@ -324,6 +344,8 @@ BEGIN
     failed.created_at := clock_timestamp();
     INSERT INTO outbox_event VALUES (failed.*);
 
+    -- The first row keeps the failed event's history at its new position. The second is the replacement's. Each has its
+    -- event's real append time: `failed.created_at` is the present by now.
     INSERT INTO outbox_delivery (position, delivery_generation, row_version, state, certainty, failure_class, reason,
                                  contract_id, destination, tenant_scope, aggregate_id, appended_at, failures)
     VALUES (failed.position, coalesce(delivery.delivery_generation, 1), coalesce(delivery.row_version, 0) + 1,
@@ -347,11 +369,12 @@ BEGIN
             SELECT b.bulk_id FROM outbox_bulk b
              WHERE b.bulk_id <> bulk AND b.state IN ('PREVIEWED', 'RUNNING', 'PAUSED') AND b.done_to < place));
 
-    -- A shadow connector captures only inserts, so it cannot prove a replacement.
+    -- A shadow connector, which publishes as a trial, captures only inserts, so it cannot prove a replacement.
     DELETE FROM outbox_cdc_pending
      WHERE connector = ANY (ARRAY(SELECT id FROM outbox_cdc_connector)) AND position IN (place, failed.position);
 
     -- Stops a worker from failing the replacement on the basis of an earlier fetch (rule L6).
     UPDATE outbox_lane SET revision = revision + 1 WHERE lane = its_lane;
+    -- Return the replacement, and the events parked behind it, to the queue.
     PERFORM release_scope(failed.partition_key_text);
 END $$;

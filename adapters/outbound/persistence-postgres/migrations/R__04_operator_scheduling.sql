@@ -4,11 +4,15 @@
 -- - `scheduled_document` and `send_scheduled_now`: the operator API.
 --
 -- Terms:
--- - An envelope is the JSON document that holds an event's payload. Its header is everything but the payload.
--- - A suspended event is one that a detached copy of the database must not send.
+-- - An envelope is the JSON document that holds an event's payload and metadata.
+-- - A scheduled event waits in `outbox_scheduled` until `due_at`. `attempt_at` is when the relay next tries to move
+--   it to the outbox.
+-- - A suspended event has a null `attempt_at`. `countersign outbox detach` sets that in a copy of a database, which
+--   must not send the original's events.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Returns a scheduled event's envelope with its payload, provided that this transaction has audited the access.
+-- Returns a scheduled event's envelope with its payload, or null unless this transaction has audited the access. The
+-- test of `xmin` accepts only an audit row that this transaction wrote, outside any savepoint.
 CREATE OR REPLACE FUNCTION scheduled_document(event text) RETURNS bytea
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -18,8 +22,9 @@ AS $$
                       AND a.xmin = pg_current_xact_id()::xid)
 $$;
 
--- Makes an event due now, unless it is suspended or due already, and returns what it was before; no row if it is not
--- scheduled. The envelope stays as it is, so that its id never has two contents. The caller writes the audit row.
+-- Makes an event due now, unless it is suspended or due already. The envelope stays as it is, so that its id never has
+-- two contents. Returns no row if the event is not scheduled. `suspended` and `due` describe it before the call, so it
+-- was changed if both are false. `details` is for the audit row, which the caller writes.
 CREATE OR REPLACE FUNCTION send_scheduled_now(event text) RETURNS TABLE (suspended boolean, due boolean, details json)
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
 AS $$
@@ -32,5 +37,6 @@ AS $$
           FROM before b WHERE s.event_id = b.event_id AND NOT b.suspended AND NOT b.due
     )
     SELECT suspended, due,
-           json_build_object('contract', contract_id || '.v' || payload_version, 'previousDueAt', due_at) FROM before
+           json_build_object('contract', contract_id || '.v' || payload_version, 'previousDueAt', due_at)
+      FROM before
 $$;

@@ -2,23 +2,51 @@
 --
 -- Entry points, and their callers:
 -- - `set_subscription_pause` and `hold_record`: operator actions.
--- - The other functions: triggers on `inbox_hold`.
+-- - `keep_operator_hold`, `schedule_reopened_record` and `discard_skipped_record`: triggers on `inbox_hold`. The rules
+--   are triggers so that they also bind consumers of older versions, which write that table too.
+--
+-- The states of a stored record (`inbox_stored_record.state`), of which the first match counts:
+-- - RELEASED: `released`. An operator has asked to retry a held record. It keeps its `trouble`.
+-- - HELD: `trouble` has the failure's code. The record waits for an operator.
+-- - RETRYING: `retry_at` is the time of the next attempt. `attempts` counts the failures charged to it.
+-- - QUEUED: none of these. The record is delivered after the earlier ones of its key.
+--
+-- Their transitions:
+-- - A member stores a failed record as RETRYING, or as HELD if it gives up. Later records of the key are QUEUED.
+-- - An operator's retry makes a HELD record RELEASED. If it fails again, it stays RELEASED with a
+--   `retry_at`, or is HELD again.
+-- - `hold_record` makes a RETRYING or RELEASED record HELD, and sets `held_by_operator`.
+-- - The circuit breaker returns a HELD record to RETRYING, if its `trouble` is a recent HANDLER_FAILED.
+-- - A transfer makes any record QUEUED.
+-- - The row is deleted when the record is applied, or when an operator skips it.
 --
 -- Terms:
 -- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
--- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
+-- - A stored record is a row of `inbox_hold`: a Kafka record that a subscription has read but not finished. `failures`
+--   lists its failed attempts, and `row_version` rises when it is held, released or transferred.
 -- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
--- - A released record is a held one that an operator has asked to retry.
+-- - A request is a member's attempt to deliver a record, such as a webhook call. An operator can act on the record
+--   while a request is in flight, and the member writes the request's result afterwards.
+-- - The circuit breaker is a member's detection that the receiver as a whole is down. It ends the holds that the
+--   outage has caused.
+-- - A transfer gives a retired subscription's stored records to its successor, and so changes their `consumer_id`.
+-- - A handover (`outbox_handover`) delays sending to a destination's new topic or partitions until the listed consumer
+--   groups have finished the old ones.
+-- - Twins are two different records of another producer that have the same id and value, but another key or event type.
+--   `are_twins` compares their `twin_hash`.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Pauses or unpauses a subscription, and returns the audit details, or null if nothing changed. The row locks order it
--- with the members' reports.
+-- Pauses or resumes a subscription. It is paused while its row in `inbox_pause` has a null `resumed_at`. Returns null
+-- if it was in that state already, and otherwise the details for the caller's audit row:
+-- - `handovers`, for a pause: the destinations whose handover waits for this subscription's group.
+-- - `records`, for a resume: the number of records whose retry is now due.
 CREATE OR REPLACE FUNCTION set_subscription_pause(consumer text, paused boolean) RETURNS json
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
     due bigint;
 BEGIN
+    -- Members take this lock to report their status, so each report comes wholly before or after the change.
     PERFORM FROM inbox_subscription WHERE consumer_id = consumer FOR NO KEY UPDATE;
     IF paused THEN
         INSERT INTO inbox_pause AS p (consumer_id) VALUES (consumer)
@@ -27,7 +55,7 @@ BEGIN
         IF NOT FOUND THEN
             RETURN NULL;
         END IF;
-        -- A confirmation of an earlier pause does not count.
+        -- A member confirms a pause by reporting this reason. A confirmation of an earlier pause must not count.
         UPDATE inbox_partition SET reason = NULL WHERE consumer_id = consumer AND reason = 'paused by an operator';
         RETURN json_build_object('handovers', ARRAY(
             SELECT DISTINCT h.destination FROM outbox_handover h
@@ -40,7 +68,8 @@ BEGIN
         RETURN NULL;
     END IF;
 
-    -- As for `subscriptions retry`, the schedules start again.
+    -- As after `countersign subscriptions retry`, every record in backoff (`is_scheduled`) is due now and starts its
+    -- retry schedule again. Rows that another transaction has locked are left alone.
     UPDATE inbox_hold SET retry_at = least(retry_at, clock_timestamp()), attempts = 0
      WHERE (consumer_id, effect_generation, topic, partition, record_offset) IN (
             SELECT consumer_id, effect_generation, topic, partition, record_offset FROM inbox_stored_record
@@ -49,7 +78,9 @@ BEGIN
     RETURN json_build_object('records', due);
 END $$;
 
--- Holds a record that is in backoff or was released, and returns the audit details, or null if there is none.
+-- Stops the retries of the RETRYING or RELEASED record at offset `at`, by making it HELD. Returns the details for the
+-- caller's audit row, or null if there is no such record. `record` is its name for operators:
+-- `CONSUMER[@GENERATION]:TOPIC:PARTITION:OFFSET`.
 CREATE OR REPLACE FUNCTION hold_record(consumer text, generation bigint, topic_name text, part integer, at bigint)
     RETURNS json
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
@@ -59,16 +90,18 @@ AS $$
            reason = coalesce('held by an operator: ' || (failures -> -1 ->> 'reason'), reason, 'held by an operator'),
            held_by_operator = true, retry_at = NULL, attempts = 0, row_version = row_version + 1,
            stored_at = clock_timestamp()
-     WHERE (consumer_id, effect_generation, topic, partition,
-            record_offset) = (consumer, generation, topic_name, part, at)
-       AND (retry_at IS NOT NULL AND trouble IS NULL OR released)
+     WHERE (consumer_id, effect_generation, topic, partition, record_offset)
+         = (consumer, generation, topic_name, part, at)
+       AND (retry_at IS NOT NULL AND trouble IS NULL
+            OR released)
     RETURNING json_build_object(
         'record', concat_ws(':', concat_ws('@', consumer, nullif(generation, 0)), topic_name, part, at),
         'eventId', event_id, 'rowVersion', row_version)
 $$;
 
--- Only a retry or a transfer ends an operator's hold. A request that was in flight does not, and neither does the
--- circuit breaker. A trigger also covers the consumers of earlier releases.
+-- Keeps a record that an operator has held in the state HELD. Only an operator's retry or a transfer ends that hold.
+-- Any other update, such as the result of a request that was in flight or the circuit breaker's, is applied without its
+-- changes to the state.
 CREATE OR REPLACE FUNCTION keep_operator_hold() RETURNS trigger LANGUAGE plpgsql
 AS $$
 BEGIN
@@ -83,9 +116,9 @@ END $$;
 CREATE OR REPLACE TRIGGER keep_operator_hold BEFORE UPDATE ON inbox_hold
    FOR EACH ROW WHEN (old.held_by_operator) EXECUTE FUNCTION keep_operator_hold();
 
--- A record whose hold the circuit breaker ends is retrying. A trigger also covers the consumers of earlier releases.
--- Triggers fire in name order, so this one sees an operator's hold restored. A transferred record has no failures, and
--- is queued.
+-- Makes a record due at once when the circuit breaker ends its hold. That update only clears `trouble`, which would
+-- leave the record QUEUED instead of RETRYING. A transfer clears `failures` too, so it does not fire this trigger. Nor
+-- does an operator's hold: triggers fire in name order, so `keep_operator_hold` has restored `trouble` by then.
 CREATE OR REPLACE FUNCTION schedule_reopened_record() RETURNS trigger LANGUAGE plpgsql
 AS $$
 BEGIN
@@ -93,11 +126,14 @@ BEGIN
     RETURN new;
 END $$;
 CREATE OR REPLACE TRIGGER schedule_reopened_record BEFORE UPDATE ON inbox_hold
-   FOR EACH ROW WHEN (old.trouble IS NOT NULL AND new.trouble IS NULL AND new.retry_at IS NULL AND new.failures <> '[]')
+   FOR EACH ROW WHEN (old.trouble IS NOT NULL AND new.trouble IS NULL AND new.retry_at IS NULL
+                      AND new.failures <> '[]')
    EXECUTE FUNCTION schedule_reopened_record();
 
--- A request that fails after its record was skipped would store the record again. The record is inserted and then
--- deleted, because a consumer takes a rejected insert for a full inbox.
+-- Deletes a newly stored record if an operator has already skipped it, which `inbox_consumption` remembers. A request
+-- that fails after the skip would otherwise store it again. A record with the same id but other content, or a twin, is
+-- kept. The trigger deletes the row instead of suppressing the insert, because a member takes an insert that stores
+-- nothing for a sign that its storage limit is reached.
 CREATE OR REPLACE FUNCTION discard_skipped_record() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
 AS $$

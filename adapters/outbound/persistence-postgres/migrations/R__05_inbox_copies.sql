@@ -1,10 +1,17 @@
 -- Tells a database from its copies, so that a staging copy takes no records from production.
 --
--- A copy has its original's rows, store id and system identifier, so the consumer group is the witness. A database
--- takes a rank when it first joins a group: the time in microseconds, or its negative after `outbox claim`. A database
--- that sees a member with a lower rank than its own, or that has no rank, is refused. A rank does not survive a change
--- of `database_instance()`, unless a running member brings it along, as it does after a restart or failover of the
--- server.
+-- A copy has its original's rows, store id and system identifier, so only the Kafka consumer groups that both use can
+-- show that there are two. A database takes a rank when it first joins a group: the time in microseconds, or its
+-- negative after `countersign outbox claim`. Its members carry the rank in their client ids, and the lowest rank has
+-- precedence. A database that sees a rival is refused: it neither publishes nor consumes. A rank does not survive a
+-- change of `database_instance()`, unless a running member brings it along, as it does after a restart or failover.
+--
+-- `inbox_group` has this database's state in each group:
+-- - Ranked: `rank` is set. It counts only while `instance` is the current one, because a copy inherits the row.
+-- - Refused: `refused_since` is set and `rank` is null. The `rival_` columns describe the rival that was seen last.
+-- - Unjoined: neither is set.
+-- `highest_rank` is the highest rank so far, of this database or a rival. `joined_objects` identifies the database that
+-- last joined, for the choice of default groups (R__05_inbox_groups.sql).
 --
 -- Entry points, and their callers:
 -- - `unchecked_groups`, `check_group`, `own_group` and `mark_served`: `serve` and Rust consumers, before they publish
@@ -14,34 +21,42 @@
 --
 -- Terms:
 -- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
--- - A group is a Kafka consumer group. The store id identifies an outbox, and changes when a copy is detached.
--- - A lane is the queue of one topic partition. One relay worker owns it at a time.
--- - A lane's revision changes whenever a worker must discard the events that it has fetched.
--- - An instance is one run of one database. A rival is a member of a group that belongs to a database with precedence.
--- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
+-- - The store id identifies an outbox. A detach makes a copy independent, by giving it a new store id and new groups.
+-- - An instance is one database during one run of its server.
+-- - A rival is a member of a group that belongs to another database with precedence.
+-- - A log is a topic that is kept in PostgreSQL instead of Kafka. Its name is `@` and the destination's (`is_log`).
+-- - A lane is the queue of one topic partition. Its revision changes whenever its relay worker must discard the events
+--   that it has fetched.
+-- - A pending event is queued in `outbox_waiting`, or parked in `outbox_parked`. A parked event that `blocks` keeps the
+--   later events of its key waiting.
+-- - A handover (`outbox_handover`) delays sending to a destination's new topic or partitions until the listed consumer
+--   groups have finished the old ones.
+-- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
+--   for each outer row.
 -- - A rule number, such as L6, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Differs between a database and every copy of it: a physical copy has another server process, a copy of a template has
--- another database OID, and a restored dump has other table OIDs.
+-- Returns a value that differs between a database and every copy of it: a physical copy has another server start time,
+-- a copy of a template has another database OID, and a restored dump has other table OIDs.
 CREATE OR REPLACE FUNCTION database_instance() RETURNS text LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
     SELECT concat_ws('/', extract(epoch FROM pg_postmaster_start_time()), oid, 'inbox_group'::regclass::oid)
       FROM pg_database WHERE datname = current_database()
 $$;
 
--- The rule: whether a member of a group belongs to another database that has precedence. A member without a rank does
--- not.
+-- Returns whether a member of a group is a rival: it has a rank, and this database has a higher one or none.
 CREATE OR REPLACE FUNCTION is_rival(member_rank bigint, own_rank bigint) RETURNS boolean LANGUAGE sql IMMUTABLE
     RETURN member_rank IS NOT NULL AND (own_rank IS NULL OR member_rank < own_rank);
 
--- How long a group must be without its rival before a refused database takes it, so that a copy does not slip in while
--- the original restarts. A member that left within its 10 s session may have been a crashed one of this database, so
--- the wait is shorter. It still outlasts a live member's leaving and rejoining.
+-- Returns how long a group must be without its rival before a refused database takes it, so that a copy does not slip
+-- in while the original restarts. `observed_for` is how long the rival was seen. A member that left within its 10 s
+-- session may have been a crashed one of this database, so the wait is only 10 s, which still outlasts a live member's
+-- leaving and rejoining. It grows to 30 s as `observed_for` goes from 12 to 14 s.
 CREATE OR REPLACE FUNCTION takeover_delay(observed_for interval) RETURNS interval LANGUAGE sql IMMUTABLE
     RETURN least(interval '30 s', greatest(interval '10 s', (observed_for - interval '11 s') * 10));
 
--- The group that a consumer of this database joins. After a detach it ends with the store id, in place of a former one.
+-- Returns the name of the group that this database uses for the `configured` one. They are the same until a detach.
+-- After it, the name ends with a dot and the first eight characters of the store id, in place of any former id.
 CREATE OR REPLACE FUNCTION own_group(configured text) RETURNS text
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -51,19 +66,19 @@ AS $$
            (SELECT string_agg(left(store_id::text, 8), '|') FROM outbox_former_store) AS earlier (former)
 $$;
 
--- The groups that an earlier instance or a rival has used, and that this instance has inspected but not joined. A
--- renamed copy has other groups than its original, so only these show the original's return.
+-- Returns the groups that an earlier instance or a rival has used, and that this instance has inspected but not joined.
+-- A renamed copy has other groups than its original, so only these show the original's return.
 CREATE OR REPLACE FUNCTION unjoined_groups() RETURNS SETOF text
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$ SELECT group_id FROM inbox_group WHERE rank IS NULL AND highest_rank IS NOT NULL $$;
 
--- Whether a subscription's group is one in Kafka. A subscription that has moved from a log has none until it runs
--- again.
+-- Returns whether a subscription's group exists in Kafka. A log's subscription has none there. One that has moved from
+-- a log has an empty `group_id` until it runs again.
 CREATE OR REPLACE FUNCTION is_kafka_group(topic text, group_id text) RETURNS boolean LANGUAGE sql IMMUTABLE
     RETURN NOT is_log(topic) AND group_id <> '';
 
--- The groups to inspect before anything is published or a rank is taken: those with a rival, the unjoined ones, and the
--- configured and recorded ones that this instance has not inspected yet.
+-- Returns the groups whose members the caller must list before it publishes or takes a rank: the configured and
+-- recorded ones that this instance has not inspected yet, those with a rival, and the unjoined ones.
 CREATE OR REPLACE FUNCTION unchecked_groups(configured text[]) RETURNS SETOF text
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -78,9 +93,10 @@ AS $$
     SELECT unjoined_groups()
 $$;
 
--- Records a group's members and returns this database's rank in it, or null if it has none. `ranks` is null if the
--- group was not inspected. `held` is the rank of a caller that is a member already. With `joining`, a rank is taken if
--- no group has a rival.
+-- Updates this database's state in a group from the group's members, and returns its rank, or null if it has none.
+-- - `ranks` and `hosts`: those of the members. `ranks` is null if the caller has not listed them.
+-- - `held`: the caller's rank, if it is a member already.
+-- - `joining`: the caller wants to join. It gets a new rank if it needs one, unless any group has a rival.
 CREATE OR REPLACE FUNCTION check_group(name text, cluster text, ranks bigint[], hosts text[], held bigint,
                                        joining boolean)
     RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
@@ -88,7 +104,7 @@ AS $$
 DECLARE
     here   text := database_instance();
     stored inbox_group;
-    g      inbox_group;
+    g      inbox_group;  -- The row's new value.
     rival  record;
 BEGIN
     -- Waits for a detach, after which the caller has to ask for its group's name again.
@@ -100,7 +116,11 @@ BEGIN
     INSERT INTO inbox_group (group_id, cluster_id, instance) VALUES (name, cluster, '') ON CONFLICT DO NOTHING;
     SELECT * INTO STRICT stored FROM inbox_group WHERE group_id = name AND cluster_id = cluster FOR NO KEY UPDATE;
     g := stored;
+    -- The stored rank counts only if this instance took it.
     g.rank := least(CASE WHEN g.instance = here THEN g.rank END, held);
+
+    -- A rival refuses this database. The refusal ends once the last rival no longer has precedence, or has been absent
+    -- for the takeover delay.
     SELECT * INTO rival FROM unnest(ranks, hosts) AS member (rank, host) WHERE is_rival(member.rank, g.rank)
      ORDER BY 1, 2 LIMIT 1;
     IF FOUND THEN
@@ -109,12 +129,13 @@ BEGIN
         g.rival_seen_at := clock_timestamp();
         g.refused_since := coalesce(g.refused_since, g.rival_seen_at);
     ELSIF NOT is_rival(g.rival_rank, g.rank)
-       -- `greatest` ends the delay if the clock was set back.
+       -- `greatest` takes the absolute value, which ends the delay if the clock was set back.
        OR ranks IS NOT NULL AND greatest(clock_timestamp() - g.rival_seen_at, g.rival_seen_at - clock_timestamp())
                                 >= takeover_delay(g.rival_seen_at - g.refused_since) THEN
         SELECT NULL, NULL, NULL, NULL INTO g.rival_rank, g.rival_host, g.rival_seen_at, g.refused_since;
     END IF;
 
+    -- Give up the rank or take one. A new rank exceeds all earlier ones, whatever the clocks say.
     IF g.refused_since IS NOT NULL THEN
         g.rank := NULL;
     ELSIF g.rank IS NULL AND joining
@@ -123,11 +144,12 @@ BEGIN
         g.rank := greatest((extract(epoch FROM clock_timestamp()) * 1000000)::bigint, g.highest_rank + 1);
     END IF;
 
+    -- Mark the group as inspected by this instance.
     IF ranks IS NOT NULL OR g.rank IS NOT NULL THEN
         g.instance := here;
     END IF;
 
-    -- A claim gives a rank also in groups that this database has never joined.
+    -- A claim gives a rank also in groups that this database has never joined, so a rank alone is not enough.
     IF g.rank IS NOT NULL AND (joining OR held IS NOT NULL) THEN
         g.joined_objects := database_objects();
     END IF;
@@ -143,14 +165,14 @@ BEGIN
     RETURN g.rank;
 END $$;
 
--- A group that another database owns, with the host of one of its members. No row if this database is not refused.
+-- Returns a group in which this database is refused, with the host of the rival. It returns no row if there is none.
 CREATE OR REPLACE FUNCTION refusing_group() RETURNS TABLE (group_id text, host text)
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     SELECT group_id, ltrim(rival_host, '/') FROM inbox_group WHERE refused_since IS NOT NULL ORDER BY 1 LIMIT 1
 $$;
 
--- Notes that `serve` runs on this instance without being refused.
+-- Records that `serve` runs on this instance without being refused. It writes nothing if that is known already.
 CREATE OR REPLACE FUNCTION mark_served() RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     INSERT INTO outbox_served_instance (instance)
@@ -159,7 +181,7 @@ AS $$
         ON CONFLICT (only_row) DO UPDATE SET instance = excluded.instance
 $$;
 
--- Whether this database behaves like an original: this instance has published or consumed, and is not refused.
+-- Returns whether this database behaves like an original: this instance has published or consumed, and is not refused.
 CREATE OR REPLACE FUNCTION is_in_service() RETURNS boolean
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -168,7 +190,8 @@ AS $$
             OR EXISTS (SELECT FROM inbox_group WHERE instance = database_instance() AND rank IS NOT NULL))
 $$;
 
--- Gives this database precedence in all its groups. Returns the audit details, or null if it has no group.
+-- Gives this database precedence in all its groups, with a negative rank below its own and its rival's. Returns the
+-- details for the caller's audit row, or null if it has no group. `refusedBy` has the hosts of the former rivals.
 CREATE OR REPLACE FUNCTION claim_groups() RETURNS json LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
@@ -186,8 +209,11 @@ BEGIN
     RETURN details;
 END $$;
 
--- Makes this database an independent outbox, and returns the audit details. Its pending events are the original's to
--- send, so they are put on HOLD. No inherited event blocks later events of its aggregate.
+-- Makes this database an independent outbox. Its pending events are the original's to send, so they are put on HOLD,
+-- where they wait for an operator. No inherited event blocks later events of its aggregate.
+--
+-- Returns the details for the caller's audit row: both store ids, the numbers of events that it has put on HOLD and of
+-- scheduled events that it has suspended, and the ids of the bulk operator actions that it has paused.
 CREATE OR REPLACE FUNCTION detach_outbox() RETURNS json LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
@@ -196,9 +222,12 @@ DECLARE
     bulks  text[];
     future bigint;
 BEGIN
-    -- First, so that an event which is being moved is pending by the time those are held.
+    -- Suspend the scheduled events. This comes first, so that one which is just entering the outbox is pending by the
+    -- time the pending events are held.
     UPDATE outbox_scheduled SET attempt_at = NULL WHERE attempt_at IS NOT NULL;
     GET DIAGNOSTICS future = ROW_COUNT;
+
+    -- Take a new store id, and remember the old one.
     UPDATE outbox_gate g SET store_id = DEFAULT FROM (SELECT store_id FROM outbox_gate FOR UPDATE) AS before
     RETURNING before.store_id INTO STRICT former;
     INSERT INTO outbox_former_store (store_id) VALUES (former);
@@ -220,24 +249,28 @@ BEGIN
     -- Stops a worker from sending an event that it has already fetched (rule L6).
     PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
     UPDATE outbox_lane SET revision = revision + 1;
+
+    -- Empty the queue into `outbox_parked`, and stop returning parked events to it (`outbox_release`).
     WITH dequeued AS (DELETE FROM outbox_waiting RETURNING position)
     INSERT INTO outbox_parked (partition_key_text, position, blocks)
     SELECT e.partition_key_text, e.position, false FROM dequeued JOIN outbox_event e USING (position);
     UPDATE outbox_parked SET blocks = false WHERE blocks AND position > 0;
     DELETE FROM outbox_release;
 
+    -- Put the parked events on HOLD. One that has failed already keeps its state.
     INSERT INTO outbox_delivery AS d (position, state, reason, contract_id, destination, tenant_scope, aggregate_id)
     SELECT e.position, 'HOLD', 'inherited from the original database and set aside by `outbox detach`', e.contract_id,
            header ->> 'logicalDestination', coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}'
       FROM outbox_parked p
-      JOIN outbox_event e USING (position), LATERAL (SELECT head(e.envelope_bytes)::json OFFSET 0) AS parsed (header)
+      JOIN outbox_event e USING (position),
+           LATERAL (SELECT head(e.envelope_bytes)::json OFFSET 0) AS parsed (header)
         ON CONFLICT (position) DO UPDATE
        SET state = excluded.state, reason = excluded.reason, row_version = d.row_version + 1,
            written_at = excluded.written_at
      WHERE d.state = 'READY';
     GET DIAGNOSTICS held = ROW_COUNT;
 
-    -- The new groups have no commits, so they start at the inherited checkpoints.
+    -- Rename the groups. The new ones have no commits, so they start at the inherited checkpoints.
     LOCK TABLE inbox_group IN EXCLUSIVE MODE;
     DELETE FROM inbox_group;
     UPDATE outbox_handover

@@ -1,23 +1,30 @@
 -- Remembers which records were dead-lettered or skipped, so that they are not delivered again.
 --
--- A busy key holds a partition's committed offset back, so its next owner fetches finished records again.
--- `inbox_consumption` recognizes applied events. `inbox_decision` recognizes the records that were given up. Deleting
--- one of its rows is always safe: the record is delivered again.
+-- A key that is still being delivered holds back its partition's committed offset, so the partition's next owner
+-- fetches finished records again. `inbox_consumption` recognizes the applied events among them. `inbox_decision`
+-- recognizes the records that were given up. Deleting one of its rows is always safe: the record is delivered again.
 --
 -- Entry points, and their callers:
 -- - `remember_decision`: a member that has written a dead letter.
 -- - `skip_record`: an operator's skip.
--- - `forget_decisions`: a member, after Kafka has committed an offset.
+-- - `forget_decisions`: a member, after Kafka has committed an offset, and `resume_partition`.
+-- - `forget_partition_decisions`: triggers on `inbox_partition`.
 --
 -- Terms:
 -- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
--- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
--- - A checkpoint (`inbox_partition.next_offset`) is the first offset that a subscription has not finished.
+-- - A decision is a row of `inbox_decision`. It has a record's offset, and also its id and the hashes of its value and
+--   key, which tell it from another record at the same offset.
+-- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key. Its
+--   `scope` is its key, and `envelope_sha256` the hash of its content.
+-- - `inbox_partition` has a row for each partition that a subscription reads, with its checkpoint.
 -- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
+-- - Twins are two different records of another producer that have the same id and value, but another key or event type.
+--   `are_twins` compares their `twin_hash`.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Remembers a record, if the subscription itself can fetch it again. That excludes a reprocessing
--- replay (`generation` above 0), a dead-letter topic, and a replaced topic's negative offsets.
+-- Records a decision for the record at offset `at`, if the subscription itself can fetch it again. That excludes a
+-- replay with a `generation` above 0, a dead-letter topic (which has no row in `inbox_partition`), and the negative
+-- offsets of stored records whose topic was replaced.
 CREATE OR REPLACE FUNCTION remember_decision(
     consumer text, generation bigint, topic_name text, part integer, at bigint,
     value_hash bytea, key_hash bytea, event text
@@ -30,8 +37,8 @@ AS $$
        SET envelope_sha256 = value_hash, key_sha256 = key_hash, event_id = event
 $$;
 
--- Deletes a stored record and its stored duplicates, and returns the hash of its key for the audit
--- log. Its event counts as applied, so later duplicates and plain replays skip it too.
+-- Deletes the stored record at offset `at` and its stored duplicates, and returns the hash of its key for the audit
+-- log. It raises an error if there is no such record.
 CREATE OR REPLACE FUNCTION skip_record(consumer text, generation bigint, topic_name text, part integer, at bigint)
     RETURNS bytea LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -40,13 +47,14 @@ DECLARE
     deleted bigint;
 BEGIN
     SELECT * INTO STRICT held FROM inbox_hold
-     WHERE (consumer_id, effect_generation, topic, partition,
-            record_offset) = (consumer, generation, topic_name, part, at);
+     WHERE (consumer_id, effect_generation, topic, partition, record_offset)
+         = (consumer, generation, topic_name, part, at);
 
+    -- Each copy gets a decision, in case its offset is fetched again. A twin is no duplicate, and stays.
     FOR deleted IN
         DELETE FROM inbox_hold
-         WHERE (consumer_id, effect_generation, topic, partition,
-                scope) = (consumer, generation, topic_name, part, held.scope)
+         WHERE (consumer_id, effect_generation, topic, partition, scope)
+             = (consumer, generation, topic_name, part, held.scope)
            AND envelope_sha256 = held.envelope_sha256 AND event_id IS NOT DISTINCT FROM held.event_id
            AND NOT are_twins(twin_hash, held.twin_hash)
         RETURNING record_offset
@@ -55,6 +63,7 @@ BEGIN
                                   held.envelope_sha256, sha256(held.record_key), held.event_id);
     END LOOP;
 
+    -- The event counts as applied, so that later duplicates and replays of this generation are discarded too.
     INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256,
                                    twin_hash, skipped)
     SELECT consumer, generation, held.tenant_scope, held.event_id, held.envelope_sha256, held.twin_hash, true
@@ -63,7 +72,7 @@ BEGIN
     RETURN sha256(held.record_key);
 END $$;
 
--- Forgets a partition's decisions before an offset.
+-- Deletes a partition's decisions below the offset `before`.
 CREATE OR REPLACE FUNCTION forget_decisions(consumer text, topic_name text, part integer, before bigint)
     RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -71,8 +80,9 @@ AS $$
      WHERE (consumer_id, topic, partition) = (consumer, topic_name, part) AND record_offset < before
 $$;
 
--- Offsets lose their meaning when a topic is replaced or a subscription is retired, which deletes
--- the checkpoints, and when a log is truncated. Triggers also cover earlier releases.
+-- Deletes all of a partition's decisions when its offsets lose their meaning. That happens when its row is deleted,
+-- because the topic was replaced or the subscription retired, and when a truncation of its log is reported or cleared.
+-- These are triggers so that they also cover members of older versions.
 CREATE OR REPLACE FUNCTION forget_partition_decisions() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$

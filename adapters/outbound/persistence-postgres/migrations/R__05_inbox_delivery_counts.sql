@@ -6,9 +6,12 @@
 --
 -- Terms:
 -- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
+-- - A row of `inbox_delivery_count` is one minute of one member. Each member numbers its own minutes, so a repeated
+--   write finds the same row, and the member's clock does not matter.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Relays call it for idle subscriptions, and members for databases without a relay. No caller waits for another.
+-- Deletes the counts that are over an hour old. Relays call it for idle subscriptions, and members for databases
+-- without a relay. It skips locked rows, so no caller waits for another.
 CREATE OR REPLACE FUNCTION prune_delivery_counts() RETURNS void LANGUAGE sql SET search_path FROM CURRENT
 AS $$
     DELETE FROM inbox_delivery_count
@@ -16,8 +19,9 @@ AS $$
                               WHERE started_at < now() - interval '1 hour' FOR UPDATE SKIP LOCKED))
 $$;
 
--- Saves a member's totals. `ages` has the seconds since each minute started. The timeout keeps a lock on the table from
--- delaying the member's status reports.
+-- Saves a member's totals. The arrays have one element for each minute, and `ages` has the seconds since it started. A
+-- total only grows, so a repeated or late write does no harm. The timeout keeps a lock on the table from delaying the
+-- member's status reports.
 CREATE OR REPLACE FUNCTION save_delivery_counts(consumer text, member bigint, minutes bigint[], ages float8[],
                                                 applied bigint[], failed bigint[])
     RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT SET lock_timeout = '1s'

@@ -10,16 +10,25 @@
 --
 -- Terms:
 -- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
--- - A group is a Kafka consumer group. The store id identifies an outbox, and changes when a copy is detached.
+-- - A group is a Kafka consumer group. `group-prefix` is a setting that changes the names of subscriptions' groups.
+-- - The store id identifies an outbox. A detach makes a copy of a database independent by giving it a new one, which
+--   `own_group` then appends to every group name.
 -- - A checkpoint (`inbox_partition.next_offset`) is the first offset that a subscription has not finished.
--- - A rank orders the databases that use a group; see R__05_inbox_copies.sql.
+-- - `inbox_subscription` has a row for each topic of a subscription. `moved_to` is set for those that it has left.
+-- - `inbox_group` says which database last joined a group: `joined_objects` is its `database_objects()`, and
+--   `joined_name` its name in the URL, which is set only for a default group.
+-- - A rank orders a database and its copies in a group. All but the first are refused; see R__05_inbox_copies.sql.
+-- - A handover (`outbox_handover`) delays sending to a destination's new topic or partitions until the listed consumer
+--   groups have finished the old ones.
 SET LOCAL search_path = countersign, pg_temp;
 
--- The object ids in `database_instance()`. A rename, a restart and a failover keep them.
+-- Returns the OIDs of this database and of one of its tables, which follow the start time in `database_instance()`. A
+-- rename, a restart and a failover keep them. A restored dump and a template copy do not.
 CREATE OR REPLACE FUNCTION database_objects() RETURNS text LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$ SELECT substring(database_instance() FROM '/(.*)') $$;
 
--- The group in which a subscription last ran, if that is named like a default one.
+-- Returns the group in which a subscription last ran, if that is named like a default one and the subscription had no
+-- prefix; otherwise null. It prefers a topic that the subscription has not left, and then `topic_name`.
 CREATE OR REPLACE FUNCTION stored_default_group(consumer text, topic_name text, ending text) RETURNS text
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
@@ -27,7 +36,9 @@ AS $$
      WHERE s.consumer_id = consumer
        AND right(s.group_id, length(own_group(ending))) = own_group(ending)
        AND NOT EXISTS (SELECT FROM inbox_group_prefix p WHERE p.consumer_id = consumer AND p.prefix IS NOT NULL)
-       -- A Rust consumer of this name may read an unrelated topic in a group that it names itself.
+       -- A Rust consumer of this name may read an unrelated topic in a group that it names itself. The row must
+       -- therefore be for this topic, for a group that was joined as a default one, or for an earlier topic of
+       -- the same destination.
        AND (s.topic = topic_name
             OR EXISTS (SELECT FROM inbox_group g
                         WHERE g.group_id = s.group_id COLLATE "C" AND g.joined_name IS NOT NULL)
@@ -36,7 +47,9 @@ AS $$
      LIMIT 1
 $$;
 
--- The group of a subscription that sets neither a group nor a prefix.
+-- Returns the group of a subscription that sets neither a group nor a prefix. That is its stored group, if the database
+-- that last joined it had the same OIDs or the same name. Otherwise it is a new one, named after this database. `min`
+-- makes a single row even if nothing matches.
 CREATE OR REPLACE FUNCTION default_group(consumer text, topic_name text, database_name text, ending text) RETURNS text
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -46,8 +59,8 @@ AS $$
      WHERE g.joined_objects = database_objects() OR g.joined_name = database_name
 $$;
 
--- Moves a subscription's position to another group, which resumes at the checkpoints. The caller
--- holds the subscription's row locks.
+-- Moves a subscription from the group `former` to `group_name`, and audits that. `group_changed` makes it resume at its
+-- checkpoints even if the new group has older commits. The caller holds the subscription's row locks.
 CREATE OR REPLACE FUNCTION move_to_group(consumer text, former text, group_name text) RETURNS void
     LANGUAGE sql SET search_path FROM CURRENT
 AS $$
@@ -70,7 +83,7 @@ AS $$
 DECLARE
     former text;
 BEGIN
-    -- The order of these locks is that of a detach.
+    -- A detach takes these locks in the same order, so the two cannot deadlock.
     LOCK TABLE inbox_group IN ROW EXCLUSIVE MODE;
     PERFORM FROM inbox_subscription WHERE consumer_id = consumer ORDER BY topic FOR NO KEY UPDATE;
     IF group_name <> default_group(consumer, topic_name, database_name, ending) THEN
@@ -85,15 +98,16 @@ BEGIN
     RETURN true;
 END $$;
 
--- Moves a subscription whose `group-prefix` has changed to `group_name`, which resumes at the checkpoints. Returns null
--- once that is done. Otherwise it returns the former group, which the caller inspects and passes as `vacated` if it is
--- empty.
+-- Records a subscription's `group-prefix`, `wanted`, and moves it to `group_name`, which resumes at the checkpoints.
+-- Returns null once that is done. While the former group may still have members, it changes nothing and returns that
+-- group. The caller then lists its members, and calls again with it as `vacated` if it has none.
 CREATE OR REPLACE FUNCTION change_group_prefix(consumer text, wanted text, group_name text, vacated text) RETURNS text
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
     former text;
 BEGIN
+    -- A subscription that has no prefix, and had none, needs no change.
     IF wanted IS NULL AND NOT EXISTS (SELECT FROM inbox_group_prefix
                                        WHERE consumer_id = consumer AND prefix IS NOT NULL) THEN
         RETURN NULL;
@@ -104,11 +118,13 @@ BEGIN
                 WHERE consumer_id = consumer AND group_id <> group_name AND moved_to IS NULL
                   AND is_kafka_group(topic, group_id));
     IF former IS NOT NULL THEN
-        -- A member that is rejoining is briefly absent from its group, but has reported recently.
-        IF former IS DISTINCT FROM vacated OR EXISTS (SELECT FROM refusing_group()) OR EXISTS (
-            SELECT FROM inbox_partition WHERE consumer_id = consumer
-               AND reported_at BETWEEN clock_timestamp() - interval '10 s' AND clock_timestamp()
-        ) THEN
+        -- Wait until the former group is empty and this database is not refused. A member that is rejoining is briefly
+        -- absent from its group, but has reported in the last ten seconds.
+        IF former IS DISTINCT FROM vacated
+           OR EXISTS (SELECT FROM refusing_group())
+           OR EXISTS (SELECT FROM inbox_partition
+                       WHERE consumer_id = consumer
+                         AND reported_at BETWEEN clock_timestamp() - interval '10 s' AND clock_timestamp()) THEN
             RETURN former;
         END IF;
 

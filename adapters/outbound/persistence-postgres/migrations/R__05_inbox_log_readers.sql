@@ -1,37 +1,48 @@
--- What happens to the subscriptions of a log when their destination changes its broker, when the database is copied,
--- and when events are erased.
+-- Protects the subscriptions of a log when their destination changes its broker, when the database is copied, and when
+-- events are erased.
 --
 -- Entry points, and their callers:
--- - `broker_obstacle` and `leave_log`: `publish_binding`.
--- - `take_over_subscription`: a starting subscription. `pause_copied_subscriptions`: a starting `serve`.
+-- - `broker_obstacle` and `leave_log`: `publish_binding`, which binds a destination to a topic.
+-- - `take_over_subscription`: a starting subscription.
+-- - `pause_copied_subscriptions`: a starting `serve`. `pause_log_readers`: also `countersign outbox detach`.
+-- - `unread_events`: also the status, and the retirement of a subscription.
 -- - `awaited_events` and `awaited_notes`: an erasure.
 --
 -- Terms:
+-- - A destination is a named target of events, which is bound to one topic at a time.
+-- - A log is the topic of a destination whose broker is PostgreSQL; see R__03_relay_log.sql. Its name is `@` and the
+--   destination's. `outbox_log` has the position of the event at each offset, or null if the event was deleted.
+-- - A position is an event's number in the outbox.
+-- - A subscription (`consumer_id`) is a named consumer of a topic. `inbox_subscription` has a row for each of its
+--   topics, in which `moved_to` is set once it has left that topic.
+-- - A reader (`outbox_log_reader`) is a subscription that has not left a log. `next_offset` is its first unread offset.
 -- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A log is the topic of a destination whose broker is PostgreSQL, and its readers are its subscriptions; see
---   R__03_relay_log.sql.
+-- - An open filter (`inbox_filter`, with a null `until_offsets`) has the event types that a subscription now accepts.
+-- - A development database, as `countersign dev` uses, has a row in `outbox_development`.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Why a destination cannot change from `bound` to `wanted`, if either is a log; otherwise null. The
--- rules are in SQL so that earlier releases obey them too.
+-- Returns why a destination cannot change from its settings `bound` to `wanted`, or null if it can. It checks only the
+-- rules for logs. They are in SQL so that older versions obey them too.
 CREATE OR REPLACE FUNCTION broker_obstacle(bound outbox_destination, wanted outbox_destination) RETURNS text
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
     reader text;
 BEGIN
+    -- POLLING_V2 is the authority under which the relay publishes.
     IF is_log(wanted.topic) AND (SELECT authority FROM outbox_gate) <> 'POLLING_V2' THEN
         RETURN 'only the relay can publish to PostgreSQL, and another system publishes this outbox; '
                'run `countersign cutover plan --to polling` first';
     ELSIF is_log(bound.topic) = is_log(wanted.topic) THEN
         RETURN NULL;
+    -- From a broker to a log. Revision 1 is the destination's first binding, so any batch counts.
     ELSIF is_log(wanted.topic) THEN
         RETURN CASE WHEN has_batches(bound.destination, 1) AND NOT EXISTS (TABLE outbox_development)
                     THEN format('it has sent events to %s, whose consumers cannot follow it to PostgreSQL; '
                                 'use a new destination', bound.topic) END;
     END IF;
 
+    -- From a log to a broker: every reader must be able to follow. Only a JetStream topic has a slash in its name.
     FOR reader IN SELECT consumer_id FROM outbox_log_reader WHERE destination = bound.destination ORDER BY 1 LOOP
         IF wanted.topic LIKE '%/%' THEN
             RETURN format('subscription %s cannot read a JetStream stream; '
@@ -48,7 +59,7 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- The number of events in a subscription's log that it has not read, up to 10,000.
+-- Returns the number of events in a subscription's log that it has not read. It stops counting at 10,000.
 CREATE OR REPLACE FUNCTION unread_events(consumer text) RETURNS bigint LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
     SELECT count(*) FROM outbox_log_reader r CROSS JOIN LATERAL (
@@ -58,8 +69,8 @@ AS $$
      WHERE r.consumer_id = consumer
 $$;
 
--- Moves a log's readers, with their stored records, to the topic that their destination now has.
--- Their group is empty until they first run there.
+-- Moves a log's readers, with their stored records, to the topic that the destination `name` now has. It does nothing
+-- if that is still the log. Their consumer group is the empty string until they first run there.
 CREATE OR REPLACE FUNCTION leave_log(name text) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -73,7 +84,7 @@ END $$;
 -- In a development database, one that starts on a log also gets those from Kafka, so that a user can
 -- change between `dev` and `serve`.
 --
--- Unlike `complete_topic_move`, it creates no subscription row, so `start` still applies.
+-- Unlike `complete_topic_move`, it creates no subscription row, so the subscription's `start` setting still applies.
 CREATE OR REPLACE FUNCTION take_over_subscription(consumer text, wanted text) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -81,13 +92,14 @@ DECLARE
     takes_any_topic boolean := is_log(wanted) AND EXISTS (TABLE outbox_development);
     former          text;
 BEGIN
+    -- The subscription may be returning to a topic that it had left.
     UPDATE inbox_subscription SET moved_to = NULL, moved_at = NULL, moved_tick = NULL
      WHERE (consumer_id, topic) = (consumer, wanted) AND moved_to IS NOT NULL AND (is_log(topic) OR is_log(moved_to));
 
     FOR former IN
         SELECT topic FROM inbox_subscription WHERE consumer_id = consumer AND moved_to IS NULL
          UNION
-        -- `dev` stored records without a subscription row up to 0.1.8.
+        -- Up to version 0.1.8, `dev` stored records without a subscription row.
         SELECT topic FROM inbox_hold WHERE (consumer_id, effect_generation) = (consumer, 0) AND takes_any_topic
     LOOP
         IF former <> wanted AND (is_log(former) OR takes_any_topic) THEN
@@ -96,8 +108,8 @@ BEGIN
     END LOOP;
 END $$;
 
--- Pauses the subscriptions of all destinations whose broker is PostgreSQL, and the `configured` ones,
--- which may not have run yet. Audits each pause, and returns the names.
+-- Pauses the subscriptions of all destinations whose broker is PostgreSQL, and the `configured` ones, which may not
+-- have run yet. It audits each new pause with the reason `cause`, and returns the names of those subscriptions.
 CREATE OR REPLACE FUNCTION pause_log_readers(configured text[], cause text) RETURNS SETOF text
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -119,8 +131,9 @@ BEGIN
     END LOOP;
 END $$;
 
--- `pause_log_readers`, if this database is a restored dump or a copy of a template on which `serve`
--- has not run. A physical copy looks like a restart, and is not detected.
+-- Pauses the logs' subscriptions if this database is a restored dump or a template copy on which `serve` has not run,
+-- so that it does not deliver the original's events again. Such a copy has other OIDs than those which `serve` recorded
+-- after the first slash of `instance`. A physical copy looks like a restart, and is not detected.
 CREATE OR REPLACE FUNCTION pause_copied_subscriptions(configured text[]) RETURNS SETOF text
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -128,8 +141,8 @@ AS $$
       FROM outbox_served_instance WHERE substring(instance FROM '/(.*)') <> database_objects()
 $$;
 
--- Those of the events that a log's reader accepts and has not received: they are pending, unread or
--- stored. The outbox has their only copy.
+-- Returns each pair of a reader and one of the events that it accepts and has not finished. The outbox has the only
+-- copy of such an event, so the reader loses it if it is erased.
 CREATE OR REPLACE FUNCTION awaited_events(positions bigint[]) RETURNS TABLE (consumer text, event_position bigint)
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
@@ -138,6 +151,7 @@ DECLARE
     owed   bigint[];
 BEGIN
     FOR reader IN TABLE outbox_log_reader LOOP
+        -- The events of the reader's destination that it accepts, and has not applied, skipped or dead-lettered.
         owed := unconsumed_events(reader.consumer_id, ARRAY(
             SELECT e.position FROM outbox_event e JOIN outbox_contract c USING (contract_id, payload_version)
              WHERE e.position = ANY (positions) AND c.destination = reader.destination
@@ -145,6 +159,7 @@ BEGIN
                             WHERE (f.consumer_id, f.topic) = (reader.consumer_id, '@' || reader.destination)
                               AND f.until_offsets IS NULL AND filter_accepts(f.contracts, e.contract_id))));
 
+        -- It still gets those that are not in the log yet, are unread, or are stored records.
         RETURN QUERY
         SELECT reader.consumer_id COLLATE "default", awaited.position FROM (
             SELECT u.position FROM unresolved_events(owed) AS u WHERE u.pending
@@ -155,7 +170,7 @@ BEGIN
     END LOOP;
 END $$;
 
--- An erasure's note for each subscription in `awaited`, which has their numbers of lost events.
+-- Returns a warning for the operators about each subscription in `awaited`, which maps names to numbers of lost events.
 CREATE OR REPLACE FUNCTION awaited_notes(awaited jsonb) RETURNS text[] LANGUAGE sql STABLE
 AS $$
     SELECT ARRAY(

@@ -1,17 +1,20 @@
--- Lets a consumer in any language discard duplicates, in its own transaction. `migrate --only receipts` installs the
--- first two functions too, so a change to their text needs a new receipts revision.
+-- Lets a consumer in any language discard duplicates, in its own transaction. `migrate --only receipts`
+-- installs `purge_receipts` and `receive` on their own, so any change to their text, even a comment, needs a
+-- new receipts revision.
 --
 -- Entry points, and their callers:
 -- - `receive` and `purge_receipts`: applications, directly or through a client library.
 -- - `receive_only_consumers`: the list of subscriptions.
 --
 -- Terms:
--- - A receipt (`inbox_receipt`) records that a consumer has applied an event id.
+-- - A receipt (`inbox_receipt`) records that a consumer has applied an event id, with a hash of the event's content.
+--   Ids are unique for each consumer and tenant. An event without a tenant has an empty `tenant_scope`.
 -- - A consumer's horizon (`inbox_receipt_horizon`) is the time before which its receipts have been deleted.
+-- - A subscription is a consumer that Countersign itself runs. It has rows in `inbox_subscription`.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Deletes up to `most` of a consumer's receipts that are older than `retention`, and returns how many. It never waits:
--- while another transaction purges, it deletes nothing.
+-- Deletes up to `most` of a consumer's receipts that are older than `retention`, advances its horizon past them, and
+-- returns how many. It never waits: while another transaction purges, it deletes nothing.
 CREATE OR REPLACE FUNCTION purge_receipts(consumer text, retention interval DEFAULT '60 days', most integer DEFAULT 10000)
     RETURNS bigint LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -45,7 +48,13 @@ END $$;
 -- Records an event in the caller's transaction. Returns true if the caller must apply it, and false for a duplicate. A
 -- concurrent call for the same event waits until the first one's transaction ends. `content` is the record's value or
 -- the request's body, and `written_at` the record's timestamp.
--- Errors: CS001, invalid arguments; CS020, the id was received with other content; CS021, too old to tell.
+--
+-- Errors:
+-- - CS001: an argument is invalid.
+-- - CS020: the id was already received with other content.
+-- - CS021: the event has no receipt, but `written_at` is before the horizon, so its receipt may have been deleted.
+--
+-- It also deletes old receipts, 256 for every 64 new ones on average, but only under READ COMMITTED.
 CREATE OR REPLACE FUNCTION receive(
     consumer text, event_id text, content bytea, tenant_id text DEFAULT NULL, written_at timestamptz DEFAULT NULL,
     retention interval DEFAULT '60 days'
@@ -91,14 +100,14 @@ BEGIN
     RETURN true;
 END $$;
 
--- The first 1,000 consumers that have receipts but no subscription, each with its latest receipt. They are found by
--- skipping through the index. A webhook's receiver that shares its subscription's name is monitored as that
--- subscription.
+-- Returns the first 1,000 consumers that have receipts but no subscription, each with its latest receipt. A webhook's
+-- receiver that shares its subscription's name is left out, because it is monitored as that subscription.
 CREATE OR REPLACE FUNCTION receive_only_consumers()
     RETURNS TABLE (consumer_id text, event_id text, received_at timestamptz)
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
 AS $$
     WITH RECURSIVE consumer (name) AS (
+        -- A skip scan: one index lookup finds each next consumer, without reading the receipts between.
         SELECT min(consumer_id) FROM inbox_receipt
          UNION ALL
         SELECT (SELECT min(consumer_id) FROM inbox_receipt WHERE consumer_id > name) FROM consumer
@@ -108,7 +117,8 @@ AS $$
       FROM (SELECT name FROM consumer
              WHERE name NOT IN (SELECT consumer_id FROM inbox_subscription) LIMIT 1000) AS listed
      CROSS JOIN LATERAL (
-            -- This range and order fit only the index by age.
+            -- The range is an equality. Written so, `consumer_id` stays in the sort order, which only the index by
+            -- consumer and age can provide.
             SELECT consumer_id, event_id, received_at FROM inbox_receipt
              WHERE consumer_id >= name AND consumer_id <= name
              ORDER BY consumer_id DESC, received_at DESC LIMIT 1) AS latest

@@ -6,12 +6,22 @@
 --
 -- Terms:
 -- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
--- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
+-- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key. One
+--   with no `trouble` and no `retry_at` is delivered as soon as the earlier ones of its key are finished.
+-- - A stored record's `scope` is its key, or `PARTITION/OFFSET` if it has none. The records of a scope are delivered in
+--   the order of `came`, a serial number. A record whose offset has lost its meaning gets the offset `-came`, and the
+--   `original_` columns say where it was read.
+-- - `inbox_consumption` has a row for each event that a subscription has applied or skipped, to discard duplicates.
 -- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
--- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
+-- - A log is a topic that is kept in PostgreSQL instead of Kafka. `outbox_log_reader` lists its subscriptions.
+-- - An incarnation is one lifetime of a topic, from its creation to its replacement. Kafka's topic id identifies it.
+-- - A handover (`outbox_handover`) delays sending to a destination's new topic or partitions until the listed consumer
+--   groups have finished the old ones.
+-- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
+--   for each outer row.
 SET LOCAL search_path = countersign, pg_temp;
 
--- The rule: whether a process serves a subscription. Members report every 2 seconds.
+-- Returns whether a process runs a subscription: a member has reported in the last minute. They do so every 2 seconds.
 CREATE OR REPLACE FUNCTION is_served(consumer text) RETURNS boolean
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -19,27 +29,32 @@ AS $$
                     WHERE consumer_id = consumer AND reported_at > clock_timestamp() - interval '1 minute')
 $$;
 
--- The subscriptions that have no process, but have stored records or unread events in a log. It probes the index once
--- per subscription, and counts up to 10,000 records of each.
+-- Returns the subscriptions that have no process, but have stored records or unread events in a log. `records` is the
+-- sum of both, up to 10,000.
 CREATE OR REPLACE FUNCTION unserved_subscriptions() RETURNS TABLE (consumer text, records bigint)
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     WITH RECURSIVE storing (name) AS (
+        -- A skip scan: one index lookup finds each next subscription that has stored records.
         SELECT min(consumer_id) FROM inbox_hold
          UNION ALL
         SELECT (SELECT min(consumer_id) FROM inbox_hold WHERE consumer_id > name) FROM storing WHERE name IS NOT NULL
     )
-    SELECT name, least(waiting, 10000) FROM (
-        SELECT name, unread_events(name) + (
-            SELECT count(*) FROM (SELECT FROM inbox_hold WHERE consumer_id = name LIMIT 10000) AS counted)
-          FROM (TABLE storing UNION SELECT consumer_id FROM outbox_log_reader) AS known
-         WHERE name IS NOT NULL AND NOT is_served(name) OFFSET 0) AS unserved (name, waiting)
+    SELECT name, least(waiting, 10000)
+      FROM (SELECT name,
+                   unread_events(name)
+                   + (SELECT count(*) FROM (SELECT FROM inbox_hold WHERE consumer_id = name LIMIT 10000) AS counted)
+              FROM (TABLE storing UNION SELECT consumer_id FROM outbox_log_reader) AS known
+             WHERE name IS NOT NULL AND NOT is_served(name)
+            OFFSET 0) AS unserved (name, waiting)
      WHERE waiting > 0
 $$;
 
--- Removes a subscription and returns the audit details. Its stored records count as skipped. With a `successor`, those
--- that it has neither applied nor stored become its own, ahead of its later records of the same key. Their offsets are
--- negative, as after a topic's recreation, so that they cannot collide with records that the successor reads.
+-- Removes a subscription. With a `successor`, the stored records that the successor has neither applied nor stored are
+-- transferred to it, and keep their place in the order of their key. The other stored records are discarded.
+--
+-- Returns the details for the caller's audit row: the numbers of `transferred` and `discarded` records, the ids of the
+-- `cancelledReplays`, and the number of `unread` events in its log, if there are any.
 CREATE OR REPLACE FUNCTION retire_subscription(consumer text, successor text) RETURNS json
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -51,26 +66,32 @@ DECLARE
     replays     text[];
     unread      bigint := unread_events(consumer);
 BEGIN
+    -- All stored events count as finished under the old name, so a subscription that reuses it does not apply them.
     INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash)
     SELECT consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash FROM inbox_hold
      WHERE consumer_id = consumer AND event_id IS NOT NULL
         ON CONFLICT DO NOTHING;
 
+    -- Discard the records of replays, those of topics that the successor does not read (all, if there is none), and
+    -- those that it has stored or applied.
     DELETE FROM inbox_hold h
      WHERE consumer_id = consumer
-       AND (effect_generation > 0 OR topic NOT IN (SELECT topic FROM inbox_subscription WHERE consumer_id = successor)
-            -- Other producers' records can have equal values.
+       AND (effect_generation > 0
+            OR topic NOT IN (SELECT topic FROM inbox_subscription WHERE consumer_id = successor)
+            -- Other producers' records can have equal values, so the id and key are compared too.
             OR (envelope_sha256, coalesce(event_id, ''), coalesce(record_key, '')) IN (
                 SELECT envelope_sha256, coalesce(event_id, ''), coalesce(record_key, '') FROM inbox_hold
                  WHERE consumer_id = successor AND effect_generation = 0)
             OR EXISTS (SELECT FROM inbox_consumption c
-                        WHERE (c.consumer_id, c.effect_generation, c.tenant_scope,
-                               c.event_id) = (successor, 0, h.tenant_scope, h.event_id)
+                        WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id)
+                            = (successor, 0, h.tenant_scope, h.event_id)
                        OFFSET 0));
     GET DIAGNOSTICS discarded = ROW_COUNT;
 
+    -- Transfer the rest, topic by topic. Negative offsets cannot collide with the records that the successor reads.
     FOR source IN SELECT a.topic, b.cluster_id, b.topic_id,
-                         -- Another incarnation of the topic may have fewer partitions, so its records go to the first.
+                         -- 1 if both read the same incarnation, and otherwise 0. Another incarnation may have fewer
+                         -- partitions, so multiplying by this sends its records to partition 0.
                          ((a.topic_id = b.topic_id) IS TRUE)::integer AS same
                     FROM inbox_subscription a
                     LEFT JOIN inbox_subscription b ON (b.consumer_id, b.topic) = (consumer, a.topic)
@@ -97,7 +118,7 @@ BEGIN
     )
     SELECT coalesce(array_agg(replay_id ORDER BY replay_id), '{}') INTO replays FROM cancelled;
 
-    -- A handover would wait for its group for ever.
+    -- A handover would wait for ever for a group that only this subscription uses.
     UPDATE outbox_handover
        SET groups = ARRAY(SELECT name FROM unnest(groups) AS name
                            WHERE name NOT IN (SELECT group_id FROM inbox_subscription GROUP BY group_id
@@ -107,6 +128,7 @@ BEGIN
     DELETE FROM inbox_incident WHERE consumer_id = consumer;
     DELETE FROM inbox_delivery_count WHERE consumer_id = consumer;
     DELETE FROM inbox_group_prefix WHERE consumer_id = consumer;
+    -- This cascades to its partitions and their checkpoints.
     DELETE FROM inbox_subscription WHERE consumer_id = consumer;
     RETURN json_strip_nulls(
         json_build_object('transferred', transferred, 'discarded', discarded, 'cancelledReplays', replays,

@@ -1,38 +1,46 @@
 -- Starts a subscription, protects its stored records, and shows them to operators.
 --
 -- Entry points, and their callers:
--- - `start_subscription`, `audit_offset_change` and `are_twins`: a member.
+-- - `start_subscription`, `audit_offset_change` and `are_twins`: a member. `pin_id_rule`: a member of version 0.1.4.
 -- - `retry_details` and `failed_attempts`: the operator API.
--- - `record_header`: also erasures.
+-- - `record_header`: `retry_details`, and erasures.
 -- - `free_reused_offset`: a trigger on `inbox_hold`.
 --
 -- Terms:
 -- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
 -- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
+--   Functions name one by consumer, generation, topic, partition (`part`) and offset (`at`). `failures` lists its
+--   failed attempts, each with an `excerpt` of the response, which may quote the payload.
+-- - A stored record's `scope` is its key, or `PARTITION/OFFSET` if it has none. The records of a scope are delivered in
+--   the order of `came`, a serial number. A record whose offset has lost its meaning gets the offset `-came`, and the
+--   `original_` columns say where it was read.
 -- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
--- - Twins are two records with the same id and value, but another key or event type.
+-- - An envelope is the JSON document that holds an event's payload. Its header, which `head` returns, is the rest.
+-- - Twins are two records with the same id and value, but another key or event type. They are not duplicates.
 -- - An id rule says where a subscription finds the event id in another producer's record.
--- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
+-- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
+--   for each outer row.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Whether two records with the same id and value are known to differ in their key or event type. A twin hash starts
--- with four bytes that stand for the subscription's type header, so changing that setting turns no duplicate into a
--- collision.
+-- Returns whether two records with the same id and value are known to be twins, from their `twin_hash`. That is null
+-- unless an id rule gave the id. Its first four bytes stand for the subscription's setting of the type header. Hashes
+-- from different settings are not compared, so changing the setting turns no duplicate into a collision.
 CREATE OR REPLACE FUNCTION are_twins(one bytea, other bytea) RETURNS boolean LANGUAGE sql IMMUTABLE
 AS $$
     SELECT (one <> other AND substring(one FOR 4) = substring(other FOR 4)) IS TRUE
 $$;
 
--- Frees an offset for a different record. This protects stored records where no topic id shows the change: a truncated
--- log, a broker without ids, or a member that has not noticed a recreation yet.
+-- Moves a stored record to a negative offset when a different record is about to be stored at its offset. This protects
+-- it where no topic id shows that offsets were reused: a truncated log, a broker without ids, or a member that has not
+-- noticed the topic's recreation yet.
 CREATE OR REPLACE FUNCTION free_reused_offset() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN
-    -- BETWEEN with ORDER BY forces the primary key. A plan that was made while the table was empty would read the whole
-    -- topic.
+    -- Usually the offset is free, or has the same value. BETWEEN with ORDER BY forces the primary key. With an
+    -- equality, a plan that was made while the table was empty could read all of the topic's stored records.
     IF (SELECT h.record_value <> new.record_value FROM inbox_hold h
-         WHERE (h.consumer_id, h.effect_generation, h.topic,
-                h.partition) = (new.consumer_id, new.effect_generation, new.topic, new.partition)
+         WHERE (h.consumer_id, h.effect_generation, h.topic, h.partition)
+             = (new.consumer_id, new.effect_generation, new.topic, new.partition)
            AND h.record_offset BETWEEN new.record_offset AND new.record_offset
          ORDER BY h.record_offset LIMIT 1) IS NOT TRUE THEN
         RETURN new;
@@ -44,14 +52,16 @@ BEGIN
      WHERE (h.consumer_id, h.effect_generation, h.topic, h.partition, h.record_offset)
          = (new.consumer_id, new.effect_generation, new.topic, new.partition, new.record_offset)
        AND (h.envelope_sha256, h.event_id) <> (new.envelope_sha256, new.event_id)
-       -- A stored record gets another id when its subscription begins to ignore `id` headers.
+       -- The value must differ too: the same record gets another id when its subscription begins to
+       -- ignore `id` headers.
        AND h.record_value <> new.record_value;
     RETURN new;
 END $$;
 CREATE OR REPLACE TRIGGER free_reused_offset BEFORE INSERT ON inbox_hold
     FOR EACH ROW EXECUTE FUNCTION free_reused_offset();
 
--- Lets a consumer audit a change of its offsets, under its own database user, and nothing else.
+-- Writes the audit row for a change of a subscription's offsets. Consumers cannot write the audit log themselves, and
+-- this function lets them add only these actions, under their own database user.
 CREATE OR REPLACE FUNCTION audit_offset_change(action text, consumer text, details json) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -64,9 +74,9 @@ BEGIN
     VALUES ('local:' || session_user, action, consumer, details);
 END $$;
 
--- The header of the envelope in a consumer's stored record; null if it has none. The record is either a plain envelope,
--- or packed as `wire::Captured` in the Rust core defines: a marker that ends with `E` if the content is an envelope, a
--- SHA-256 hash, an offset, a timestamp, the content's length, and the content.
+-- Returns the header of the envelope in a stored record's value; null if it has none. The value is either a plain
+-- envelope, or packed as `wire::Captured` in the Rust core defines: a marker that ends with `E` if the content is an
+-- envelope, a SHA-256 hash, an offset, a timestamp, the content's length, and the content.
 CREATE OR REPLACE FUNCTION record_header(value bytea) RETURNS json LANGUAGE sql IMMUTABLE SET search_path FROM CURRENT
 AS $$
     SELECT nullif(head(CASE WHEN substring(value FOR length(packed_marker)) = packed_marker
@@ -80,8 +90,10 @@ AS $$
                    32 AS hash_bytes, 8 AS offset_bytes, 8 AS timestamp_bytes, 4 AS length_bytes) AS layout
 $$;
 
--- What an operator may see of a stored record without an audit: its aggregate, and its failed attempts without the
--- response excerpts. The aggregate is null unless the record has an envelope or its event is in this outbox.
+-- Returns what an operator may see of a stored record without an audit row.
+-- - `aggregate`: the type and id of its entity; null unless the record has an envelope or its event is in this outbox.
+-- - `in_outbox`: whether its event is in this outbox.
+-- - `failures`: its failed attempts, without the excerpts.
 CREATE OR REPLACE FUNCTION retry_details(consumer text, generation bigint, topic_name text, part integer, at bigint)
     RETURNS TABLE (aggregate text, in_outbox boolean, failures jsonb)
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
@@ -90,14 +102,15 @@ AS $$
            to_jsonb(ARRAY(SELECT jsonb_array_elements(h.failures) - 'excerpt'))
       FROM inbox_hold h
       LEFT JOIN outbox_event e ON e.event_id = h.event_id COLLATE "C"
-     -- The header is at the start, so a large payload is not decompressed.
+     -- The header is within the first 8,192 bytes, so the rest of a large payload is not decompressed.
      CROSS JOIN LATERAL (SELECT coalesce(record_header(substring(h.record_value FOR 8192)),
                                          head(substring(e.envelope_bytes FOR 8192))::json) OFFSET 0) AS parsed (header)
      WHERE (h.consumer_id, h.effect_generation, h.topic, h.partition, h.record_offset)
          = (consumer, generation, topic_name, part, at)
 $$;
 
--- Returns a stored record's failed attempts, provided that this transaction has audited the access.
+-- Returns a stored record's failed attempts with their excerpts. It returns null unless this transaction has already
+-- written an audit row for access to the record's payload, which `xmin` proves.
 CREATE OR REPLACE FUNCTION failed_attempts(consumer text, generation bigint, topic_name text, part integer, at bigint)
     RETURNS jsonb LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -110,8 +123,8 @@ AS $$
                       AND a.permission = 'outbox:payload' AND a.xmin = pg_current_xact_id()::xid)
 $$;
 
--- Creates a subscription whose partitions begin at `offsets`. Returns false, and changes nothing, if another replica
--- was first.
+-- Creates a subscription whose partitions begin at `offsets`, which starts with that of partition 0. `cluster` and `id`
+-- are Kafka's cluster id and topic id. Returns false, and changes nothing, if another member was first.
 CREATE OR REPLACE FUNCTION start_subscription(consumer text, topic_name text, group_name text, cluster text, id text,
                                               offsets bigint[])
     RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT
@@ -122,6 +135,7 @@ BEGIN
     IF NOT FOUND THEN
         RETURN false;
     END IF;
+    -- The subscription may have been waiting for the topic's creation.
     DELETE FROM inbox_awaited_topic WHERE (consumer_id, topic) = (consumer, topic_name);
     INSERT INTO inbox_partition (consumer_id, topic, partition, group_id, next_offset, truncated, checkpointed)
     SELECT consumer, topic_name, place - 1, group_name, first, false, true
@@ -131,8 +145,11 @@ BEGIN
     RETURN true;
 END $$;
 
--- Stores a subscription's id rule and returns the one in force. Release 0.1.4 calls it, and does not record when it
--- uses the rule. Later releases run `pin_id_rule.sql`.
+-- Stores a subscription's id rule, and returns the one in force. Another rule would give the same records other ids, so
+-- it can change only while the subscription has neither applied nor stored an event.
+--
+-- Only version 0.1.4 calls it; newer ones run the query `pin_id_rule.sql`. That version does not record when it uses
+-- the rule, so a false `id_rule_used` becomes null, for "unknown".
 CREATE OR REPLACE FUNCTION pin_id_rule(consumer text, topic_name text, rule text) RETURNS text
     LANGUAGE sql SET search_path FROM CURRENT
 AS $$
@@ -140,9 +157,9 @@ AS $$
      WHERE (consumer_id, topic) = (consumer, topic_name) AND NOT id_rule_used;
     UPDATE inbox_subscription SET id_rule = rule
      WHERE (consumer_id, topic) = (consumer, topic_name)
-       AND (id_rule IS NULL OR id_rule <> rule
-            AND NOT EXISTS (SELECT FROM inbox_consumption WHERE consumer_id = consumer)
-                                               AND NOT EXISTS (SELECT FROM inbox_hold
-                                                                WHERE consumer_id = consumer AND event_id IS NOT NULL));
+       AND (id_rule IS NULL
+            OR id_rule <> rule
+               AND NOT EXISTS (SELECT FROM inbox_consumption WHERE consumer_id = consumer)
+               AND NOT EXISTS (SELECT FROM inbox_hold WHERE consumer_id = consumer AND event_id IS NOT NULL));
     SELECT id_rule FROM inbox_subscription WHERE (consumer_id, topic) = (consumer, topic_name);
 $$;

@@ -12,12 +12,19 @@
 --   of `application_core::adopt::Mapping`, and says which column is what.
 -- - An adopted table's queue is its rows in `outbox_adopted_row`, in the order of `number`. A row is WAITING,
 --   QUARANTINED because it cannot become an event, or BLOCKED behind such a row of its key.
--- - The handover is the switch from the table's former publisher to the relay. Its barrier is the WAL position after
---   which our trigger sees every insert.
+-- - An adoption (`outbox_adoption`) is HOLDING while the former publisher's rows must go first, then ACTIVE, and
+--   RETURNING while its queue drains after the trigger was removed. `adopted` is its name: the qualified table name.
+-- - A polled table is an adopted table whose mapping has a `view`; see R__06_debezium_polled.sql.
+-- - `columns` is a row as a JSON object of texts. An event of the `record` format has a whole Kafka record as its
+--   payload: key, value and headers.
+-- - A route (`outbox_route`) has the append rules of a contract version. A mapping's `route` is something else: the
+--   column and the regular expression that select the topic.
+-- - CS001 is the SQLSTATE of a rejected row or request. The reason is in the message or DETAIL.
 SET LOCAL search_path = countersign, pg_temp;
 
--- A row of any table or view as {column: text or null}, in the text form that logical decoding produces. `format` calls
--- only the type's output function, whereas a cast could run the table owner's code with our privileges.
+-- Returns a row of any table or view as {column: text or null}, in the text form that logical decoding produces.
+-- `concat` calls only the type's output function, whereas a cast could run the table owner's code with our privileges.
+-- `num_nulls` tests the value itself, whereas IS NULL would also accept a composite whose fields are all null.
 CREATE OR REPLACE FUNCTION row_columns(source anyelement) RETURNS jsonb
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
     SET DateStyle = 'ISO' SET TimeZone = 'UTC' SET bytea_output = 'hex'
@@ -36,8 +43,8 @@ BEGIN
     RETURN columns;
 END $$;
 
--- The expression for `row_columns` of the variable `source`, a row of this table. These functions see the current
--- columns, whereas a query on the catalog would see those of the transaction's snapshot.
+-- Returns SQL text that computes `row_columns` for the variable `source`, a row of this table. The functions that it
+-- calls see the current columns, whereas a query on the catalog would see those of the transaction's snapshot.
 CREATE OR REPLACE FUNCTION columns_expression(relation oid, source text) RETURNS text LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
@@ -45,6 +52,7 @@ DECLARE
     names text[] := '{}';
     texts text[] := '{}';
 BEGIN
+    -- A table has at most 1,600 columns.
     FOR number IN 1..1600 LOOP
         name := (pg_identify_object_as_address('pg_class'::regclass, relation, number)).object_names[3];
         EXIT WHEN name IS NULL;
@@ -56,13 +64,15 @@ BEGIN
     RETURN format('jsonb_object(%L::text[], ARRAY[%s]::text[])', names, array_to_string(texts, ', '));
 END $$;
 
--- A JSON string as Kafka's JsonConverter writes it: with upper-case escapes, and surrogate pairs escaped.
+-- Returns a JSON string as Kafka's JsonConverter writes it: with upper-case escapes, and surrogate pairs escaped.
 CREATE OR REPLACE FUNCTION converter_string(value text) RETURNS text LANGUAGE plpgsql IMMUTABLE STRICT
 AS $$
 BEGIN
     IF value !~ E'[\\x01-\\x1f\\U00010000-\\U0010ffff]' COLLATE "C" THEN
         RETURN to_json(value);
     END IF;
+    -- A surrogate pair is 0xD800 - 64 (55232) plus the high bits, and 0xDC00 (56320) plus the low ten. The five listed
+    -- control characters have short escapes, which `to_json` writes.
     RETURN '"' || string_agg(CASE
                WHEN code > 65535 THEN E'\\u' || upper(to_hex(55232 + (code >> 10))) || E'\\u'
                                   || upper(to_hex(56320 + (code & 1023)))
@@ -72,7 +82,10 @@ BEGIN
       FROM string_to_table(value, NULL) WITH ORDINALITY AS letters (letter, place), ascii(letter) AS code;
 END $$;
 
--- One column as Debezium represents it and, if the field names one, as the JSON converter writes it.
+-- Returns one column as Debezium represents it. `field` is a part of the mapping, with these members:
+-- - `column`, its `kind` of value, and the `default` that replaces a null.
+-- - `digits`: if present, it selects another form of a date or time. For `zoned`, it is the digits after the second.
+-- - `json`: if present, the value is written as the JSON converter would, inside a wrapper if there is a `schema`.
 CREATE OR REPLACE FUNCTION field_text(columns jsonb, field jsonb) RETURNS text LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
@@ -95,9 +108,8 @@ BEGIN
                 WHEN value::timestamp::time < '00:00:00.001' THEN 'YYYY-MM-DD' ELSE 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"' END)
             WHEN kind = 'date'    THEN (value::date - date '1970-01-01')::text
             WHEN kind = 'millis'  THEN floor(extract(epoch FROM value::timestamp) * 1000)::bigint::text
-            WHEN kind = 'micros'
-                THEN (extract(epoch FROM value::timestamp) * CASE WHEN field ? 'digits' THEN 1e9
-                                                                  ELSE 1e6 END)::bigint::text
+            WHEN kind = 'micros'  THEN (extract(epoch FROM value::timestamp)
+                                        * CASE WHEN field ? 'digits' THEN 1e9 ELSE 1e6 END)::bigint::text
             WHEN kind = 'zoned' AND NOT field ? 'digits' THEN replace(value, ' ', 'T') || 'Z'
             WHEN kind = 'zoned'   THEN coalesce(to_char(value::timestamptz AT TIME ZONE 'UTC',
                 'YYYY-MM-DD"T"HH24:MI:SS' || coalesce('.FF' || nullif(field ->> 'digits', '0'), '') || '"Z"'), value)
@@ -105,25 +117,29 @@ BEGIN
     END IF;
 
     IF field ? 'json' THEN
-        value := coalesce(CASE WHEN kind IN ('text', 'zoned') THEN countersign.converter_string(value)
-                               ELSE value END, 'null');
+        value := coalesce(CASE WHEN kind IN ('text', 'zoned') THEN countersign.converter_string(value) ELSE value END,
+                          'null');
         value := coalesce('{"schema":{' || (field ->> 'schema') || '},"payload":' || value || '}', value);
     END IF;
     RETURN value;
 END $$;
 
--- The topic for a value of the routing column. Kafka's RegexRouter leaves a value unchanged unless all of it matches.
+-- Returns the topic for a value of the routing column. Like Kafka's RegexRouter, it leaves a value unchanged
+-- unless all of it matches.
 CREATE OR REPLACE FUNCTION routed_topic(route jsonb, value text) RETURNS text LANGUAGE sql IMMUTABLE
 AS $$
     SELECT CASE WHEN value ~ ('^(?:' || (route ->> 'pattern') || ')$')
                 THEN regexp_replace(value, route ->> 'pattern', route ->> 'replacement') ELSE value END
 $$;
 
--- A row as the arguments of `append`, for an event of the `record` format. `id` is the row's id if that is valid and
--- unused. It runs with its caller's search path. Errors: CS001 or class 22 for a row that cannot be published.
-CREATE OR REPLACE FUNCTION row_event(mapping jsonb, columns jsonb, OUT contract text, OUT aggregate text,
-                                     OUT payload jsonb, OUT id text)
-    LANGUAGE plpgsql
+-- Converts a row to the arguments of `append`, for an event of the `record` format. It runs with its caller's search
+-- path. Errors: CS001 or class 22 for a row that cannot be published.
+-- - `contract` is the contract that the mapping names for the row's topic.
+-- - `aggregate` is the row's key, its hash if it is not a valid aggregate id, or a random UUID if it is null.
+-- - `id` is the row's id if that is valid and unused, and otherwise null, so that `append` generates one.
+CREATE OR REPLACE FUNCTION row_event(
+    mapping jsonb, columns jsonb, OUT contract text, OUT aggregate text, OUT payload jsonb, OUT id text
+) LANGUAGE plpgsql
 AS $$
 DECLARE
     route   text := field_text(columns, mapping #> '{route,field}');
@@ -136,12 +152,14 @@ BEGIN
     id := columns ->> (mapping #>> '{id,column}');
     aggregate := columns ->> (mapping #>> '{key,column}');
 
+    -- The message is cut at 249 characters, the longest name of a Kafka topic.
     IF contract IS NULL THEN
         RAISE EXCEPTION 'the row was rejected' USING ERRCODE = 'CS001', DETAIL = coalesce(
             'topic ' || to_json(left(topic, 249)) || ' is not in the plan',
             format('column %I, which selects the topic, is null', mapping #>> '{route,field,column}'));
     END IF;
 
+    -- Build the record: headers as [name, value] pairs, key, value, and a timestamp in milliseconds.
     FOR i IN 0..jsonb_array_length(mapping -> 'headers') - 1 LOOP
         headers := headers || jsonb_build_array(jsonb_build_array(
             mapping -> 'headers' -> i -> 'name', field_text(columns, mapping -> 'headers' -> i -> 'field')));
@@ -156,12 +174,13 @@ BEGIN
             WHEN 'micros' THEN millis::bigint / 1000 ELSE millis::bigint END);
     END IF;
 
+    -- `encoding` tells the relay how to serialize the value. `envelope` lists further columns that go with it.
     IF mapping ? 'envelope' THEN
         FOR i IN 0..jsonb_array_length(mapping -> 'envelope') - 1 LOOP
             fields := fields || jsonb_build_array(field_text(columns, mapping -> 'envelope' -> i));
         END LOOP;
-        payload := payload || jsonb_build_object('encoding', mapping -> 'encoding'
-                                                 || jsonb_build_object('route', route, 'values', fields));
+        payload := payload || jsonb_build_object(
+            'encoding', mapping -> 'encoding' || jsonb_build_object('route', route, 'values', fields));
     ELSIF mapping ? 'encoding' THEN
         payload := payload || jsonb_build_object('encoding', mapping -> 'encoding');
     END IF;
@@ -175,7 +194,8 @@ BEGIN
     END IF;
 END $$;
 
--- The bytes of the key, value and headers that a `record` payload is sent as. An expanded value counts as its text.
+-- Returns the size in bytes of the key, value and headers that a `record` payload is sent as. A binary value is stored
+-- as two characters per byte. A value that is expanded to JSON counts as its text.
 CREATE OR REPLACE FUNCTION record_bytes(payload jsonb) RETURNS integer LANGUAGE sql STABLE
 AS $$
     SELECT octet_length((payload - 'value')::text) + coalesce(CASE
@@ -195,26 +215,29 @@ DECLARE
     route   outbox_route;
     built   outbox_event;
 BEGIN
-    -- `append` limits the stored payload, in which the value is escaped. The limit is meant for the record that is
-    -- sent.
+    -- `append` limits the stored payload, in which the value is escaped, but the limit is meant for the record that is
+    -- sent. `route` is found only for a payload over that limit, and one of up to 4,096 bytes skips the lookup.
     IF octet_length(payload) > 4096 AND current_setting('transaction_isolation') = 'read committed' THEN
-        -- Takes the sequence lock before reading the route, as `build_event` does.
+        -- `nextval` takes a lock that makes changes to the route wait, so it comes first, as in `build_event`.
         PERFORM nextval('outbox_position');
         SELECT * INTO route FROM outbox_route WHERE contract_id = event.contract AND payload_version = 1
            AND octet_length(payload) > maximum_payload_bytes;
     END IF;
 
+    -- The usual case, or a record that is too large however it is measured: `append` decides.
     IF route.open IS NOT TRUE OR record_bytes(event.payload) > route.maximum_payload_bytes THEN
         RETURN append(event.contract, event.aggregate, payload, event_id => event.id);
     END IF;
 
+    -- Only the escaping exceeds the limit, so append with a copy of the route that allows this size.
     route.maximum_payload_bytes := octet_length(payload);
     built := build_event_row(event.contract, event.aggregate, payload, event.id, route);
     PERFORM store_events(ARRAY[built]);
     RETURN built.event_id;
 END $$;
 
--- Appends a row, or queues it for `release_adopted_rows`. A row never fails its transaction here.
+-- Appends a row, or queues it for `release_adopted_rows` if it cannot be appended now or its key has a queued row. A
+-- rejected row never fails the application's transaction.
 CREATE OR REPLACE FUNCTION capture(adopted text, key text, columns jsonb) RETURNS void LANGUAGE plpgsql
     SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
 AS $$
@@ -239,8 +262,9 @@ BEGIN
     INSERT INTO outbox_adopted_row (adoption, key_hash, columns) VALUES (adopted, hash, capture.columns);
 END $$;
 
--- The trigger of an adopted table in the mode `inline`. Its arguments are the adoption's name and the key column. It is
--- deferred, because only at commit does a writer hold all its row locks, which order the events of one key.
+-- Captures a new row, as the trigger of an adopted table in the mode `inline`. Its arguments are the adoption's
+-- name and the key column. It is deferred, because only at commit does a writer hold all its row locks, which order
+-- the events of one key.
 CREATE OR REPLACE FUNCTION capture_insert() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
     SET DateStyle = 'ISO' SET TimeZone = 'UTC' SET bytea_output = 'hex'
@@ -253,9 +277,9 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Creates or replaces the trigger function of a table in the mode `queue`, or drops it if `relation` is null. Its
--- static column list saves planning a statement for each row, which it falls back to once the table's columns have
--- changed.
+-- Creates or replaces the trigger function of a table in the mode `queue` and returns it, or drops it if `relation` is
+-- null. The function has a static column list, which saves planning a statement for each row. Once the table's columns
+-- have changed, it falls back to a dynamic statement.
 CREATE OR REPLACE FUNCTION define_queue_function(adopted text, relation regclass) RETURNS regproc
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET client_min_messages = warning
 AS $$
@@ -267,8 +291,9 @@ BEGIN
         RETURN NULL;
     END IF;
 
-    EXECUTE format('CREATE OR REPLACE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path '
-                   '= pg_catalog, pg_temp '
+    -- The body's two placeholders are the number that the table's next column would get, and the static column list.
+    EXECUTE format('CREATE OR REPLACE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER '
+                   'SET search_path = pg_catalog, pg_temp '
                    'SET DateStyle = ISO SET TimeZone = ''UTC'' SET bytea_output = hex AS %L', function, format($body$
 DECLARE
     captured jsonb;
@@ -298,9 +323,11 @@ END$body$, (SELECT relnatts + 1 FROM pg_class WHERE oid = relation), columns_exp
     RETURN function;
 END $$;
 
--- The triggers of an adoption, including their copies on partitions. They are found by their first argument, so the
--- table may have been renamed. If a table without a trigger has the adoption's name, it is listed as disabled and
--- inherited, with a null name. The catalogs are joined because `to_regclass` needs USAGE on the table's schema.
+-- Lists the triggers of an adoption. `inherited` marks their copies on partitions. They are found by their first
+-- argument, so the table may have been renamed. If a table without a trigger has the adoption's name, it is
+-- listed as disabled and inherited, with a null name. The catalogs are joined because `to_regclass` needs USAGE
+-- on the table's schema.
+-- Callers test `bool_and(enabled) IS NOT TRUE`, which means that a trigger is disabled or missing.
 CREATE OR REPLACE FUNCTION adoption_triggers(adopted text)
     RETURNS TABLE (relation regclass, name name, enabled boolean, inherited boolean)
     LANGUAGE sql STABLE SET search_path FROM CURRENT
@@ -319,7 +346,7 @@ AS $$
        AND (SELECT bool_and(tgrelid <> c.oid) FROM installed)
 $$;
 
--- The table that has an adoption's name, or else the renamed table that has its trigger.
+-- Returns the table that has an adoption's name, or else the renamed table that has its trigger.
 CREATE OR REPLACE FUNCTION adopted_table(adopted text) RETURNS regclass LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
     SELECT coalesce((SELECT oid::regclass FROM pg_class WHERE oid = to_regclass(adopted) AND relkind IN ('r', 'p')),
@@ -337,10 +364,13 @@ DECLARE
     inline   boolean := EXISTS (SELECT FROM outbox_adoption WHERE name = adopted AND capture_mode = 'inline');
     existing name;
 BEGIN
+    -- Look for a trigger that already has the right function and arguments. `tgargs` ends each with a zero byte.
     SELECT name INTO existing FROM adoption_triggers(adopted) JOIN pg_trigger ON (tgrelid, tgname) = (relation, name)
-     WHERE relation = target AND (key_column IS NULL OR (tgfoid = 'capture_insert'::regproc) = inline
-           AND tgargs = convert_to(adopted, 'UTF8') || E'\\000'::bytea || convert_to(key_column, 'UTF8')
-                                  || E'\\000'::bytea);
+     WHERE relation = target
+       AND (key_column IS NULL
+            OR (tgfoid = 'capture_insert'::regproc) = inline
+               AND tgargs = convert_to(adopted, 'UTF8') || E'\\000'::bytea
+                            || convert_to(key_column, 'UTF8') || E'\\000'::bytea);
     IF FOUND THEN
         EXECUTE format('ALTER TABLE %s ENABLE TRIGGER %I', target, existing);
     ELSE
@@ -353,7 +383,8 @@ BEGIN
     RETURN pg_current_wal_insert_lsn();
 END $$;
 
--- The reverse of `install_capture`. It takes no lock if there is no trigger.
+-- Drops an adoption's trigger and queue function, and returns the current WAL position. It locks no table if
+-- there is no trigger.
 CREATE OR REPLACE FUNCTION remove_capture(adopted text) RETURNS pg_lsn LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
@@ -376,7 +407,9 @@ AS $$
       FROM CAST(nullif(current_setting('countersign.action', true), '') AS json) AS action
 $$;
 
--- Switches an adopted table between the modes `queue` and `inline`. The caller must own the table.
+-- Switches an adopted table between the modes `queue` and `inline`. The caller must own the table. Inserts queue
+-- behind the wait for the table's lock, so that wait is limited to 1.5 s. A polled table keeps its trigger, which
+-- reads the mode for each row.
 CREATE OR REPLACE FUNCTION set_capture_mode(adopted text, mode text) RETURNS void LANGUAGE plpgsql
     SET search_path FROM CURRENT SET lock_timeout = 1500
 AS $$
@@ -424,7 +457,7 @@ BEGIN
     RETURN changed;
 END $$;
 
--- The ids of an adoption's queued rows, for callers that may not read their other columns.
+-- Lists the ids of an adoption's queued rows, for callers that may not read their other columns.
 CREATE OR REPLACE FUNCTION queued_row_ids(adopted text) RETURNS SETOF text
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -432,8 +465,9 @@ AS $$
      WHERE name = adopted
 $$;
 
--- The ids of the table's rows that are neither events nor queued. They include rows from before the adoption and those
--- whose events are past retention. With `reused_ids`, an event with the same id proves nothing and is disregarded.
+-- Lists the ids of the table's rows that are neither events nor queued. They include rows from before the adoption
+-- and those whose events are past retention. `reused_ids` says that an event with the same id proves nothing, and
+-- is to be disregarded.
 CREATE OR REPLACE FUNCTION uncaptured_rows(adopted text, reused_ids boolean DEFAULT false) RETURNS SETOF text
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
@@ -448,8 +482,8 @@ BEGIN
         SELECT id FROM (SELECT %I::text COLLATE "default" FROM %s) AS source (id)
          WHERE NOT EXISTS (SELECT FROM outbox_event WHERE event_id = source.id AND NOT $2)
            AND NOT EXISTS (SELECT FROM queued_row_ids($1) AS queued WHERE queued = source.id)
-    $query$, mapping #>> '{id,column}', coalesce((mapping #>> '{view,name}')::regclass,
-                                                 adopted_table(adopted))) USING adopted, reused_ids;
+    $query$, mapping #>> '{id,column}', coalesce((mapping #>> '{view,name}')::regclass, adopted_table(adopted)))
+    USING adopted, reused_ids;
 END $$;
 
 -- Records that a table may have missed rows, if its trigger is missing or disabled now.
@@ -461,8 +495,9 @@ AS $$
        AND (SELECT bool_and(enabled) FROM adoption_triggers(adopted)) IS NOT TRUE
 $$;
 
--- Ends the finding about a table's missed rows. Only an operator can, because the application may have deleted such
--- rows, and those that remain cannot be told from history.
+-- Clears the flag that `note_missed_rows` sets, and audits the reason. The trigger must work again. Only an operator
+-- can decide this, because the application may have deleted the missed rows, and those that remain cannot be told from
+-- rows that predate the adoption.
 CREATE OR REPLACE FUNCTION acknowledge_missed_rows(adopted text, reason text) RETURNS void
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -478,14 +513,15 @@ BEGIN
     PERFORM audit_adoption(adopted, json_build_object('missedRowsAcknowledged', true), trim(reason));
 END $$;
 
--- The outbox tables that a former connector would have read, and that have appeared since its plan. An outbox table has
--- the plan's key and payload columns. Tables named after a partitioned one are taken for its detached or future
--- partitions.
+-- Lists the outbox tables that a former Debezium connector would have read, and that have appeared since the adoption
+-- was planned. Nothing publishes their rows. `lists` has the connector's include and exclude patterns, and the tables
+-- that were `known` then.
 CREATE OR REPLACE FUNCTION unadopted_tables() RETURNS SETOF text
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
     SET enable_seqscan = on SET enable_hashjoin = on SET jit = off
 AS $$
     WITH matched AS MATERIALIZED (
+        -- New permanent tables that pass the patterns. An include pattern overrides an exclude pattern.
         SELECT c.oid, n.nspname, c.relname, a.mapping, a.source, s.lists
           FROM outbox_adoption a JOIN outbox_adoption_source s ON s.adoption = a.name,
                pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace,
@@ -496,16 +532,19 @@ AS $$
                         n.nspname !~* (lists #>> '{schemas,exclude}'), true)
            AND coalesce(t.name ~* (lists #>> '{tables,include}'), t.name !~* (lists #>> '{tables,exclude}'), true)
     ), uncaptured AS MATERIALIZED (
+        -- Those without our trigger that look like an outbox table: they have the mapping's key and payload columns.
         SELECT * FROM matched m
          WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE (tgrelid, tgname) = (m.oid, 'countersign_adopt'))
-           AND ARRAY(SELECT attname::text FROM pg_attribute
-                      WHERE attrelid = m.oid) @> ARRAY[mapping #>> '{key,column}', mapping #>> '{payload,column}']
+           AND ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = m.oid)
+               @> ARRAY[mapping #>> '{key,column}', mapping #>> '{payload,column}']
     )
+    -- A partition is reported as its root. Without an include pattern, a table must be in the connector's publication.
     SELECT (pg_identify_object('pg_class'::regclass, coalesce(pg_partition_root(m.oid)::oid, m.oid), 0)).identity
       FROM uncaptured m
      WHERE (lists #>> '{tables,include}' IS NOT NULL OR EXISTS (
                 SELECT FROM pg_publication_tables
                  WHERE (pubname, schemaname, tablename) = (source ->> 'publication', m.nspname, m.relname)))
+       -- A table that is named after an adopted partitioned one is taken for its detached or future partition.
        AND NOT EXISTS (SELECT FROM pg_trigger t JOIN pg_class root ON root.oid = t.tgrelid
                          JOIN pg_namespace n ON n.oid = root.relnamespace
                         WHERE t.tgname = 'countersign_adopt' AND root.relkind = 'p' AND n.nspname = m.nspname

@@ -6,14 +6,22 @@
 -- Entry points, and their callers:
 -- - `queue_floor`: every reader of a queue.
 -- - `raise_queue_floor`: `release_adopted_rows`.
--- - `lower_queue_floor`: whatever puts a row ahead of the others.
+-- - `lower_queue_floor`: the functions that put a row ahead of the others, and the trigger `note_requeued_row`.
 --
 -- Terms:
--- - An adopted table's queue is its rows in `outbox_adopted_row`, in the order of `number`. A row is WAITING,
---   QUARANTINED because it cannot become an event, or BLOCKED behind such a row of its key.
+-- - An adopted table is an application's own outbox table, whose inserts become events. `adopted` is its name.
+-- - Its queue is its rows in `outbox_adopted_row`, in the order of `number`. A row is WAITING, QUARANTINED because it
+--   cannot become an event, or BLOCKED behind such a row of its key.
+--
+-- Writers commit out of the order of their numbers, so a row of `outbox_adopted_floor` also tracks
+-- which can still appear:
+-- - `closed`: every transaction that drew a number up to this one has ended.
+-- - `closing`: the next value of `closed`, once the transactions in `writers` have ended.
+-- - `numbering`: the server's start time and the sequence's file. The row is valid only while both are unchanged.
 SET LOCAL search_path = countersign, pg_temp;
 
--- The current floor, or the lowest possible one after a restart, a restore or a reset of the sequence.
+-- Returns the current floor row, or one with the lowest possible floor after a restart, a restore or a reset of the
+-- sequence. That floor is -2^62, because rows from before the adoption have negative numbers.
 CREATE OR REPLACE FUNCTION read_queue_floor(adopted text) RETURNS outbox_adopted_floor LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
@@ -24,11 +32,14 @@ BEGIN
     SELECT * INTO stored FROM outbox_adopted_floor WHERE adoption = adopted ORDER BY revision DESC LIMIT 1;
     IF (stored.numbering = numbering
         AND stored.closing <= (SELECT last_value FROM outbox_adopted_row_number_seq)) IS NOT TRUE THEN
+        -- (adoption, revision, numbering, floor, closed, closing, writers)
         SELECT adopted, coalesce(stored.revision, 0), numbering, -(1::bigint << 62), 0, 0, '{}'::text[] INTO stored;
     END IF;
     RETURN stored;
 END $$;
 
+-- Saves a floor row under the next revision. It replaces the row instead of updating it, so that an old snapshot leaves
+-- no chain of versions for readers to follow.
 CREATE OR REPLACE FUNCTION write_queue_floor(changed outbox_adopted_floor) RETURNS void LANGUAGE plpgsql
 AS $$
 BEGIN
@@ -37,13 +48,14 @@ BEGIN
     INSERT INTO outbox_adopted_floor SELECT changed.*;
 END $$;
 
+-- Returns the number from which a queue is read. The settings make the planner read the latest revision by index.
 CREATE OR REPLACE FUNCTION queue_floor(adopted text) RETURNS bigint LANGUAGE plpgsql STABLE SECURITY DEFINER
     SET search_path FROM CURRENT SET enable_seqscan = off SET enable_sort = off SET jit = off
 AS $$ BEGIN RETURN (read_queue_floor(adopted)).floor; END $$;
 
 -- Raises the floor once it is 256 numbers behind, and returns it. An insert locks the table before it draws its number,
--- and keeps that lock until its commit is visible, so the order of the reads below matters, and each needs a new
--- snapshot.
+-- and keeps that lock until its commit is visible. So the order of the reads matters, and each needs a new snapshot:
+-- first the last number drawn, then the lock's holders, then the waiting rows.
 CREATE OR REPLACE FUNCTION raise_queue_floor(adopted text) RETURNS bigint LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -61,13 +73,15 @@ BEGIN
     after := before;
     writers := lock_holders('outbox_adopted_row', 'RowExclusiveLock');
 
-    -- A prepared transaction has a new name after a crash.
+    -- Once the earlier writers have all ended, `closing` becomes `closed`; with no writers at all, so does `drawn`. A
+    -- prepared transaction gets a new name (-1/…) after a crash, so any such writer counts as an earlier one.
     IF NOT EXISTS (SELECT FROM unnest(writers) AS open WHERE open = ANY (before.writers) OR open LIKE '-1/%') THEN
         after.closing := greatest(drawn, before.closing);
         after.closed := CASE writers WHEN '{}' THEN after.closing ELSE before.closing END;
         after.writers := writers;
     END IF;
 
+    -- The floor passes neither a number that may still appear nor a waiting row.
     after.floor := least(after.closed + 1, (SELECT number FROM outbox_adopted_row
                                              WHERE adoption = adopted AND state = 'WAITING' AND number >= before.floor
                                              ORDER BY number LIMIT 1));
@@ -77,7 +91,7 @@ BEGIN
     RETURN after.floor;
 END $$;
 
--- Makes room for a waiting row that has not just drawn its number.
+-- Lowers the floor to `number` if it is above, for a waiting row that has not just drawn its number.
 CREATE OR REPLACE FUNCTION lower_queue_floor(adopted text, number bigint) RETURNS void LANGUAGE plpgsql SECURITY DEFINER
     SET search_path FROM CURRENT SET enable_seqscan = off SET enable_sort = off SET jit = off
 AS $$
@@ -92,7 +106,8 @@ BEGIN
     END IF;
 END $$;
 
--- A trigger, because earlier releases return rows to the queue with their own statements.
+-- Lowers the floor for a row that becomes WAITING again. It is a trigger, because earlier releases return rows to the
+-- queue with their own statements.
 CREATE OR REPLACE FUNCTION note_requeued_row() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$

@@ -12,7 +12,11 @@
 -- - An adopted table's queue is its rows in `outbox_adopted_row`, in the order of `number`. A row is WAITING,
 --   QUARANTINED because it cannot become an event, or BLOCKED behind such a row of its key.
 -- - The floor is the lowest `number` that a waiting row can have; see R__06_debezium_adoption_floor.sql.
--- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
+-- - An adoption is HOLDING during its handover, while the former publisher's rows must go first.
+-- - A row is set aside if it is QUARANTINED or BLOCKED. If its `topic` is empty, it blocks its key on every topic.
+-- - Our SQLSTATEs are CS001 (the row is rejected) and CS002 (an operator has frozen appends).
+-- - `|| '{}'` decompresses a large jsonb value once, instead of at each access.
+-- - `OFFSET 0` keeps a subquery apart, so that its expressions are computed once per row.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Serializes releases and operators' changes to the queue, until the transaction ends.
@@ -21,7 +25,8 @@ AS $$
     SELECT pg_advisory_xact_lock('countersign.outbox_adopted_row'::regclass::oid::integer, 0)
 $$;
 
--- A queued row's topic, or the empty string if it has none.
+-- Returns a queued row's topic, or the empty string if it has none. It is cut at 250 characters, one more than Kafka
+-- allows, so that an overlong name cannot equal a valid one.
 CREATE OR REPLACE FUNCTION queued_topic(mapping jsonb, columns jsonb) RETURNS text LANGUAGE plpgsql STABLE
 AS $$
 BEGIN
@@ -30,8 +35,8 @@ EXCEPTION WHEN SQLSTATE 'CS001' OR data_exception OR feature_not_supported THEN
     RETURN '';
 END $$;
 
--- Quarantines a waiting row with a reason. Without one, blocks it if an earlier row of its topic and key is set aside.
--- Returns whether it did either.
+-- Quarantines the waiting row at `place` if `problem` gives a reason. Otherwise it blocks the row if another of its
+-- topic and key (`hash`) is set aside. Returns whether it did either.
 CREATE OR REPLACE FUNCTION set_row_aside(adopted outbox_adoption, place tid, hash bytea, columns jsonb, problem text)
     RETURNS boolean LANGUAGE plpgsql
 AS $$
@@ -49,12 +54,13 @@ BEGIN
     RETURN true;
 END $$;
 
--- Appends up to `batch` waiting rows with one statement, and counts them. `partial` means that it stopped at 4 MiB, or
--- did nothing because a row is rejected or repeats an id.
+-- Appends up to `batch` waiting rows with one statement. `done` counts the rows that it appended or blocked. `partial`
+-- is true if it stopped at 4 MiB, or did nothing because a row is rejected or repeats an id, or appends are frozen.
 CREATE OR REPLACE FUNCTION admit_batch(adopted outbox_adoption, batch integer, OUT done integer, OUT partial boolean)
     LANGUAGE plpgsql
 AS $$
 DECLARE
+    -- Whether any row is set aside. Usually none is, which saves a lookup for each row.
     blocks boolean := (SELECT topic FROM outbox_adopted_row WHERE adoption = adopted.name AND state <> 'WAITING'
                         ORDER BY key_hash, topic LIMIT 1) IS NOT NULL;
     bytes  bigint := 0;
@@ -66,7 +72,7 @@ DECLARE
     event  record;
 BEGIN
     done := 0;
-    -- Takes the sequence lock before a route is read, as `build_event` does.
+    -- `nextval` takes a lock that makes changes to the routes (each contract's append rules) wait, so it comes first.
     PERFORM nextval('outbox_position');
 
     FOR queued IN SELECT ctid AS place, key_hash, columns FROM outbox_adopted_row
@@ -75,8 +81,8 @@ BEGIN
         done := done + 1;
         CONTINUE WHEN blocks AND set_row_aside(adopted, queued.place, queued.key_hash, queued.columns, NULL);
 
-        -- The concatenation decompresses a large row once, instead of for each field.
         event := row_event(adopted.mapping, queued.columns || '{}');
+        -- Consecutive rows of one contract share a route. Under other isolation levels, `build_event` has to lock it.
         IF route.contract_id IS DISTINCT FROM event.contract
            AND current_setting('transaction_isolation') = 'read committed' THEN
             SELECT * INTO route FROM outbox_route WHERE contract_id = event.contract AND payload_version = 1;
@@ -92,13 +98,14 @@ BEGIN
 
     PERFORM store_events(events);
     DELETE FROM outbox_adopted_row WHERE ctid = ANY (places);
-EXCEPTION WHEN SQLSTATE 'CS001' OR SQLSTATE 'CS002' OR unique_violation OR data_exception OR feature_not_supported
-    OR program_limit_exceeded THEN
+EXCEPTION WHEN SQLSTATE 'CS001' OR SQLSTATE 'CS002' OR unique_violation
+               OR data_exception OR feature_not_supported OR program_limit_exceeded THEN
     done := 0;
     partial := true;
 END $$;
 
--- Appends or quarantines up to `batch` waiting rows, each in a subtransaction, and counts them.
+-- Appends, blocks or quarantines up to `batch` waiting rows, each in a subtransaction, and returns their number. It
+-- stops if appends are frozen.
 CREATE OR REPLACE FUNCTION admit_singly(adopted outbox_adoption, batch integer) RETURNS integer LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -122,7 +129,7 @@ BEGIN
                     -- The server's own messages may quote a value.
                     PERFORM set_row_aside(adopted, queued.place, queued.key_hash, queued.columns,
                         CASE code WHEN 'CS001' THEN failure
-                             ELSE format('a column cannot be converted (SQLSTATE %s)', code) END);
+                                  ELSE format('a column cannot be converted (SQLSTATE %s)', code) END);
             END;
         END IF;
         done := done + 1;
@@ -135,8 +142,7 @@ END $$;
 -- that singly, because over 64 subtransactions slow down every snapshot.
 CREATE OR REPLACE FUNCTION release_adopted_rows(batch integer) RETURNS integer LANGUAGE plpgsql SECURITY DEFINER
     SET search_path FROM CURRENT SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
-    SET jit = off
-    SET plan_cache_mode = force_generic_plan
+    SET jit = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
     adopted  outbox_adoption;
@@ -148,6 +154,7 @@ BEGIN
         done := coalesce(done, 0);
         CONTINUE WHEN adopted.state = 'HOLDING' OR EXISTS (SELECT FROM outbox_gate WHERE admission = 'FROZEN');
         lowest := raise_queue_floor(adopted.name);
+        -- An empty queue needs no lock.
         CONTINUE WHEN (SELECT number FROM outbox_adopted_row
                         WHERE adoption = adopted.name AND state = 'WAITING' AND number >= lowest
                         ORDER BY number LIMIT 1) IS NULL;
@@ -166,8 +173,8 @@ BEGIN
     RETURN done;
 END $$;
 
--- The first `most` waiting rows of each table, which count toward the backlog. Those behind a handover or a freeze do
--- not, because operators freeze appends to let the backlog drain.
+-- Returns each table's backlog: the number of waiting rows, up to `most`, and when the oldest was queued. Rows behind a
+-- handover or a freeze do not count, because operators freeze appends to let the backlog drain.
 CREATE OR REPLACE FUNCTION queued_backlog(most bigint) RETURNS TABLE (adoption text, waiting bigint, oldest timestamptz)
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
@@ -178,8 +185,8 @@ AS $$
      WHERE a.state <> 'HOLDING' AND q.waiting > 0 AND NOT EXISTS (SELECT FROM outbox_gate WHERE admission = 'FROZEN')
 $$;
 
--- That backlog by table and destination. Routing a row reads all of it, so this also stops after 4 MiB of each table's
--- rows. `capped` means that it left some out.
+-- Returns that backlog by table and topic, with the topic's destination. Routing a row reads all of it, so this also
+-- stops after 4 MiB of each table's rows. `capped` means that it left some out.
 CREATE OR REPLACE FUNCTION queued_depths(most bigint)
     RETURNS TABLE (destination text, oldest timestamptz, waiting bigint, capped boolean)
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
@@ -187,6 +194,7 @@ AS $$
     WITH routed AS MATERIALIZED (
         SELECT a.name, a.mapping -> 'topics' ->> r.topic AS contract, r.oldest, r.waiting,
                sum(r.waiting) OVER (PARTITION BY a.name) < b.waiting AS capped
+          -- Counting one more row than is routed reveals whether any is left out.
           FROM queued_backlog(most + 1) AS b
          CROSS JOIN LATERAL (SELECT name, mapping || '{}' AS mapping FROM outbox_adoption
                               WHERE name = b.adoption OFFSET 0) AS a

@@ -5,23 +5,33 @@
 --
 -- Terms:
 -- - An adopted table is an application's own outbox table, whose inserts become events. Its `mapping` is the JSON form
---   of `application_core::adopt::Mapping`, and says which column is what.
+--   of `application_core::adopt::Mapping`. Among other things, it names the columns for the key, payload and route.
 -- - The handover is the switch from the table's former publisher to the relay. Its barrier is the WAL position after
 --   which our trigger sees every insert.
--- - An adopted table's queue is its rows in `outbox_adopted_row`, in the order of `number`. A row is WAITING,
---   QUARANTINED because it cannot become an event, or BLOCKED behind such a row of its key.
+-- - An adopted table's queue is its rows in `outbox_adopted_row`, in the order of `number`. Readers start at the
+--   queue's floor, a `number` below which no row is waiting (R__06_debezium_adoption_floor.sql).
+-- - An adoption (`outbox_adoption`) is HOLDING during the handover. `held` is its row, whose `source` names the
+--   connector's slot and publication.
 -- - An LSN is a position in the WAL.
+-- - CS001 is the SQLSTATE of a rejected request.
 SET LOCAL search_path = countersign, pg_temp;
 
--- The name of the handover's copy of a slot. A connector may drop its own slot when it stops.
+-- Returns the name of the handover's copy of a slot. A connector may drop its own slot when it stops.
 CREATE OR REPLACE FUNCTION slot_copy_name(slot text) RETURNS name LANGUAGE sql STABLE
 AS $$
     SELECT ('countersign_adopt_' || left(encode(sha256(convert_to(slot, 'UTF8')), 'hex'), 12))::name
 $$;
 
--- Whether a relation that has no trigger now was part of the adopted table when the slot recorded its rows; null if
--- that cannot be told. It may have been dropped, detached or renamed since, so `schema`, `name` and `columns` are the
--- slot's. `since` is the slot's `catalog_xmin`.
+-- Returns whether a relation that has no trigger now was part of the adopted table when the slot recorded its rows, or
+-- null if that cannot be told. It may have been dropped, detached or renamed since, so `schema`, `name` and `columns`
+-- are the slot's. `since` is the slot's `catalog_xmin`.
+--
+-- The tests are heuristics, and neither wrong answer is harmless: a wrong false skips unpublished events, and a wrong
+-- true publishes another table's rows. Doubtful cases therefore return null, which stops the handover until an operator
+-- decides, if the relation has unpublished rows. For a partitioned table `outbox`, and a dropped table in its schema:
+-- - true: `outbox_old` has the mapped columns, and the connector's publication lists only `outbox`.
+-- - null: the same table, but the publication is FOR ALL TABLES.
+-- - false: `orders` has none of the mapped columns.
 CREATE OR REPLACE FUNCTION was_adopted_relation(held outbox_adoption, relation oid, schema text, name text,
                                                 columns text[], since xid)
     RETURNS boolean LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
@@ -33,23 +43,34 @@ DECLARE
     decided   boolean := (SELECT publish FROM outbox_former_partition f
                            WHERE (f.adoption, f.relation) = (held.name, qualified));
 BEGIN
+    -- An operator's decision comes first, and then the table's own name.
     IF decided IS NOT NULL OR qualified = held.name THEN
         RETURN coalesce(decided, true);
-    -- One of the three columns may have been renamed. Detaching or renaming a table rewrites its catalog row.
+    -- It is another table if any of these holds:
+    -- - It has fewer than two of the mapping's key, payload and route columns. A partition has its parent's columns,
+    --   and requiring only two allows for a renamed one.
+    -- - The adopted table is not partitioned, so this is no partition, and its name lacks the table's name as a prefix.
+    -- - It is in Countersign's own schema.
+    -- - Its catalog row is older than the slot. Detaching or renaming a table rewrites that row, so a part of the
+    --   adopted table with so old a row would still be attached and have the trigger. An age below 0 counts as old too,
+    --   because the id in a frozen row can have wrapped around.
     ELSIF (SELECT count(*) FROM unnest(ARRAY[held.mapping #>> '{key,column}', held.mapping #>> '{payload,column}',
                                              held.mapping #>> '{route,field,column}']) AS mapped
             WHERE mapped = ANY (columns)) < 2
-       OR parts = '{}' AND NOT starts_with(name, root[2]) OR schema = 'countersign'
+       OR parts = '{}' AND NOT starts_with(name, root[2])
+       OR schema = 'countersign'
        OR EXISTS (SELECT FROM pg_class WHERE oid = relation AND age(xmin) NOT BETWEEN 0 AND age(since)) THEN
         RETURN false;
-    -- It is named like a current partition, but for its numbers.
+    -- It has the table's name as a prefix, and differs from a current partition's name only in its numbers, as
+    -- `outbox_2026_01` does from `outbox_2026_02`.
     ELSIF EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
                    WHERE c.oid = ANY (parts) AND n.nspname = schema AND starts_with(name, root[2])
                      AND regexp_replace(c.relname, '[0-9]+', '0', 'g') = regexp_replace(name, '[0-9]+', '0', 'g')) THEN
         RETURN true;
     END IF;
 
-    -- It is named after the table, and came through a publication of this table alone.
+    -- True if it is in the table's schema, has the table's name as a prefix, and came through a publication of this
+    -- table alone. Failing this test does not show that it is another table, so `nullif` turns false into null.
     RETURN nullif(schema = root[1] AND starts_with(name, root[2]) AND EXISTS (
         SELECT FROM pg_publication p WHERE pubname = held.source ->> 'publication' AND NOT puballtables
            AND NOT EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = p.oid)
@@ -59,12 +80,12 @@ END $$;
 -- The next three functions read messages of the `pgoutput` plugin, whose first byte is their kind. The formats are in
 -- https://www.postgresql.org/docs/current/protocol-logicalrep-message-formats.html
 
--- The big-endian integer of up to eight bytes that starts at byte `at`, counted from 1.
+-- Returns the big-endian integer of up to eight bytes that starts at byte `at`, counted from 1.
 CREATE OR REPLACE FUNCTION message_integer(data bytea, at integer, bytes integer) RETURNS bigint
     LANGUAGE sql IMMUTABLE
     RETURN ('x' || lpad(encode(substr(data, at, bytes), 'hex'), 16, '0'))::bit(64)::bigint;
 
--- The names in a Relation message. Each ends with a zero byte.
+-- Returns the names in a Relation message. Each ends with a zero byte.
 CREATE OR REPLACE FUNCTION read_relation_message(data bytea, OUT schema text, OUT name text, OUT columns text[])
     LANGUAGE plpgsql STABLE
 AS $$
@@ -92,7 +113,7 @@ BEGIN
     END LOOP;
 END $$;
 
--- The values in an Insert message, as text. Each is 'n' for null, or 't' followed by a length and the text.
+-- Returns the values in an Insert message, as text. Each is 'n' for null, or 't' followed by a length and the text.
 CREATE OR REPLACE FUNCTION read_insert_message(data bytea) RETURNS text[]
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
@@ -117,8 +138,17 @@ END $$;
 
 -- Queues the inserts that precede the barrier and that the connector has not published, in commit order and ahead of
 -- all other rows. Returns their number. The slot is read but not advanced, which needs the REPLICATION attribute.
--- The connector has published the transactions that ended by `published_commit`, and in `published_xid` the rows before
--- `published_lsn`, plus `published_at_lsn` rows at it (a COPY writes several rows at one position).
+--
+-- The `published_` parameters come from the connector's Debezium offset (`Published::from_offset`):
+-- - `published_commit` (`lsn_commit`): the transactions that ended at or before this position are published.
+-- - `published_xid` (`txId`): the next transaction, which may be published in part.
+-- - `published_lsn` (`lsn`): that transaction's rows before this position are published.
+-- - `published_at_lsn`: so are this many rows at that position (a COPY writes several rows at one position). It is
+--   `lsn_events_processed`, by default 1, if `messageType` is INSERT, and otherwise 0.
+-- The first three are null if the offset lacks the field, if it marks the end of a snapshot, or if there is no offset.
+--
+-- It is not idempotent, so the caller makes the adoption ACTIVE in the same transaction. A retry after a rollback is
+-- safe, because the slot has not moved. A call after the commit finds no HOLDING adoption, and fails with CS001.
 CREATE OR REPLACE FUNCTION queue_unpublished_rows(
     adopted text, published_commit pg_lsn, published_xid bigint, published_lsn pg_lsn, published_at_lsn integer
 ) RETURNS bigint LANGUAGE plpgsql SET search_path FROM CURRENT SET DateStyle = 'ISO' SET TimeZone = 'UTC'
@@ -143,22 +173,24 @@ BEGIN
     ELSIF greatest(published_commit, published_lsn) > held.barrier THEN
         RAISE EXCEPTION 'the connector''s offset % is beyond the end of the WAL, %',
             greatest(published_commit, published_lsn), held.barrier
-            USING ERRCODE = 'CS001', DETAIL = 'it belongs to another server or predates a restore. '
-                                              'Delete the connector''s offsets and apply again';
+            USING ERRCODE = 'CS001',
+                  DETAIL = 'it belongs to another server or predates a restore. '
+                           'Delete the connector''s offsets and apply again';
     END IF;
 
-    -- A handover that an earlier release began has no copy.
+    -- Prefer our copy of the slot (false sorts first). A handover that an earlier release began has no copy.
     SELECT slot_name, catalog_xmin INTO slot FROM pg_replication_slots
      WHERE slot_name IN (held.source ->> 'slot', slot_copy_name(held.source ->> 'slot'))
-       AND database = current_database()
-       AND wal_status <> 'lost' ORDER BY slot_name = held.source ->> 'slot';
+       AND database = current_database() AND wal_status <> 'lost'
+     ORDER BY slot_name = held.source ->> 'slot';
     IF NOT FOUND THEN
         RAISE EXCEPTION 'replication slot % was dropped or has lost its WAL, so the unpublished rows are unknown',
             held.source ->> 'slot'
             USING ERRCODE = 'CS001';
     END IF;
 
-    -- Without an offset, the original shows what the connector has confirmed since the copy was made.
+    -- Without an offset, the connector's original slot shows what it has confirmed since our copy was made. If that
+    -- slot is gone, `published_commit` stays null and no transaction counts as wholly published.
     IF published_commit IS NULL THEN
         SELECT confirmed_flush_lsn INTO published_commit FROM pg_replication_slots
          WHERE slot_name = held.source ->> 'slot';
@@ -167,7 +199,8 @@ BEGIN
     FOR change IN SELECT lsn, xid, data, chr(get_byte(data, 0)) AS kind
                     FROM pg_logical_slot_peek_binary_changes(slot.slot_name, held.barrier, NULL,
                              'proto_version', '1', 'publication_names', quote_ident(held.source ->> 'publication')) LOOP
-        -- B begins a transaction, and has the position of its commit.
+        -- B begins a transaction, and has the position where its commit record starts. `published_commit` is where a
+        -- record ends, so the comparison is strict: a commit that starts exactly there is not published yet.
         IF change.kind = 'B' THEN
             published := '0/0'::pg_lsn + message_integer(change.data, 2, 8) < published_commit;
         END IF;
@@ -190,7 +223,7 @@ BEGIN
         layout := layouts -> relation::text;
         CONTINUE WHEN published OR change.lsn >= held.barrier OR layout ->> 'adopted' = 'false';
 
-        -- The connector stopped in the middle of this transaction.
+        -- The connector stopped in the middle of this transaction. The slot's transaction ids have 32 bits.
         IF change.xid::text::bigint = published_xid % 4294967296 THEN
             CONTINUE WHEN change.lsn < published_lsn;
             IF change.lsn = published_lsn AND published_at_lsn > 0 THEN
@@ -217,6 +250,7 @@ BEGIN
                 sha256(convert_to(columns ->> (held.mapping #>> '{key,column}'), 'UTF8')), columns);
     END LOOP;
 
+    -- The queue is read from its floor, which must not be above the new rows. The operator's decisions are used up.
     PERFORM lower_queue_floor(adopted, -(1::bigint << 62));
     DELETE FROM outbox_former_partition WHERE adoption = adopted;
     RETURN queued;

@@ -10,19 +10,24 @@
 -- - The gate (`outbox_gate`) is the one row that says whether appends are frozen, and which system publishes: the
 --   authority. Each change of authority starts an epoch.
 -- - A route (`outbox_route`) is the one row in which an append finds all the rules for a contract version.
--- - The runner is the process that performs the cutover, and its ticket shows that it is the latest one.
+-- - A cutover's row is RUNNING or ABORTING while it is in progress. Once it is `committed`, it cannot be aborted.
+-- - The runner is the process that performs the cutover. `run` is its fencing token, which a later runner replaces.
 -- - A sentinel is an event that the cutover appends to see that a publisher has got that far.
+-- - The authority POLLING_V2 is the relay. A managed CDC connector is a Debezium connector that Countersign has
+--   registered and monitors.
+-- - Our SQLSTATEs are CS001 (the request is rejected) and CS010 (the gate must not change now).
 SET LOCAL search_path = countersign, pg_temp;
 
--- Whether a process holds the runner lock.
+-- Returns whether a process holds the runner's advisory lock, whose key is the oid of the table `cutover` and 0.
 CREATE OR REPLACE FUNCTION cutover_runner_alive() RETURNS boolean LANGUAGE sql SET search_path FROM CURRENT
 AS $$
     SELECT EXISTS (SELECT FROM pg_locks l JOIN pg_database d ON d.oid = l.database AND d.datname = current_database()
                     WHERE l.locktype = 'advisory' AND l.classid = 'cutover'::regclass AND l.objid = 0 AND l.granted)
 $$;
 
--- Lets the caller's transaction change the gate, if the ticket is the current runner's. It takes no lock, so the runner
--- can record progress while that transaction is open.
+-- Lets the caller's transaction change the gate, if `run` is the current runner's token. It marks the transaction
+-- with a setting that `guard_gate` reads. It takes no lock, so the runner can record progress while that
+-- transaction is open.
 CREATE OR REPLACE FUNCTION enter_cutover(id bigint, run bigint) RETURNS void LANGUAGE plpgsql
 AS $$
 BEGIN
@@ -53,21 +58,21 @@ DECLARE
     by_runner boolean := coalesce(current_setting('countersign.cutover', true) = active::text, false);
     switches  boolean := (new.epoch, new.authority) <> (old.epoch, old.authority);
     unfreezes boolean := old.admission = 'FROZEN' AND new.admission = 'OPEN';
+    -- A destination whose events stay in PostgreSQL, as a log, instead of going to Kafka.
     logged    text := (SELECT min(destination) FROM outbox_destination
                         WHERE is_log(topic) AND NOT is_retired(destination));
 BEGIN
     IF active IS NOT NULL AND NOT by_runner THEN
         IF switches THEN
             RAISE EXCEPTION 'cutover % is in progress; finish or abort it before switching the publication authority',
-                active
-                USING ERRCODE = 'CS010';
+                active USING ERRCODE = 'CS010';
         ELSIF unfreezes AND cutover_runner_alive() THEN
             RAISE EXCEPTION 'cutover % is running and needs appends frozen; wait for it or stop its process', active
                 USING ERRCODE = 'CS010';
         END IF;
     END IF;
 
-    -- Only this cutover stops the connector first, and proves or backfills its events.
+    -- Only a cutover to polling stops the connector first, and proves or backfills its events.
     IF switches AND cdc_is_active()
        AND NOT (by_runner AND (SELECT kind = 'to-polling' FROM cutover WHERE id = active)) THEN
         RAISE EXCEPTION 'a managed CDC connector is the publisher; switch with `countersign cutover plan --to polling`'
@@ -81,6 +86,7 @@ BEGIN
             USING ERRCODE = 'CS010';
     END IF;
 
+    -- If a cutover froze appends, record for how long.
     IF unfreezes THEN
         UPDATE cutover SET frozen_at = NULL, freeze_millis = extract(epoch FROM clock_timestamp() - frozen_at) * 1000
          WHERE frozen_at IS NOT NULL;
@@ -89,8 +95,8 @@ BEGIN
 END $$;
 CREATE OR REPLACE TRIGGER guard_gate BEFORE UPDATE ON outbox_gate FOR EACH ROW EXECUTE FUNCTION guard_gate();
 
--- Appends a cutover's sentinel unless it exists, even while appends are frozen. Only this transaction sees the open
--- route.
+-- Appends a cutover's sentinel unless it exists, even while appends are frozen. It opens the sentinel's route and
+-- closes it again, so only this transaction sees it open. The event has a tenant only if the route requires one.
 CREATE OR REPLACE FUNCTION append_sentinel(cutover bigint, id text) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -110,7 +116,7 @@ BEGIN
     UPDATE outbox_route SET open = false WHERE contract_id = contract AND frozen;
 END $$;
 
--- A sentinel's state and hash, and whether an event that was appended before it is still pending.
+-- Returns a sentinel's delivery state and hash, and whether an event that was appended before it is still pending.
 CREATE OR REPLACE FUNCTION sentinel_status(id text)
     RETURNS TABLE (state text, envelope_sha256 text, earlier_pending boolean)
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT

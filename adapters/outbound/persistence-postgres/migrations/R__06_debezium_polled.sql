@@ -16,14 +16,19 @@
 -- - An adopted table's queue is its rows in `outbox_adopted_row`, in the order of `number`. A row is WAITING,
 --   QUARANTINED because it cannot become an event, or BLOCKED behind such a row of its key.
 -- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A parked event waits in `outbox_parked`: it has failed, or an earlier event of its key has.
--- - The fence is the trigger that stops the poller from changing rows. The switch lets the relay send the imported
---   ones.
+-- - An adoption is HOLDING during the import, and ACTIVE after the switch, which lets the relay send the imported rows.
+--   Its mode is `queue` (the trigger only queues rows) or `inline` (it appends them where it can).
+-- - The view gives each row a `status`: PENDING, FAILED (to be retried), DEAD (given up), IN_FLIGHT or PUBLISHED. The
+--   mapping's `rowColumn` of the view and `tableColumn` of the table identify the row.
+-- - A parked event waits in `outbox_parked`, outside the relay's queue, and blocks the later events of its key.
+-- - The fence is the trigger that stops the poller from changing rows.
+-- - CS001 is the SQLSTATE of a rejected row or request. `refuse` raises it, with the reason in DETAIL.
 -- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
 -- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
 SET LOCAL search_path = countersign, pg_temp;
 
--- A subquery for the view's rows, with their identity and hash.
+-- Returns the SQL text of a subquery for the view's rows. Its columns are the id (`row_key`, and `row_id` as text),
+-- `status`, `sort_key` (the poller's order), the row's hash (`row_sha256`), and the row itself (`whole`).
 CREATE OR REPLACE FUNCTION polled_view(plan jsonb) RETURNS text LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
     SELECT format('(SELECT v.%1$I AS row_key, v.%1$I::text COLLATE "C" AS row_id, v.status::text, v.sort_key, '
@@ -31,7 +36,7 @@ AS $$
                   plan #>> '{mapping,view,rowColumn}', (plan #>> '{mapping,view,name}')::regclass)
 $$;
 
--- The type of a column, or null if there is no such column.
+-- Returns the type of a column, or null if there is no such column.
 CREATE OR REPLACE FUNCTION column_type(relation text, name text) RETURNS text
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
@@ -39,7 +44,7 @@ AS $$
      WHERE attrelid = to_regclass(relation) AND attname = name AND attnum > 0
 $$;
 
--- Reasons why the view's rows cannot be imported without a guess. It reads every row.
+-- Lists the reasons why the view's rows cannot be imported without a guess. It reads every row.
 CREATE OR REPLACE FUNCTION polled_obstacles(plan jsonb) RETURNS SETOF text LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
@@ -57,6 +62,7 @@ BEGIN
                            plan ->> 'table');
     END IF;
 
+    -- Every status must be known. This check and the next report at most five values.
     RETURN QUERY EXECUTE format($query$
         SELECT format('view %%s has %%s rows with the unknown status %%s; '
                       'map them to PENDING, FAILED, DEAD, PUBLISHED or IN_FLIGHT',
@@ -65,6 +71,7 @@ BEGIN
          GROUP BY status LIMIT 5
     $query$, polled_view(plan)) USING view ->> 'name';
 
+    -- Every row's topic must be in the plan. The CASE repeats `routed_topic`.
     RETURN QUERY EXECUTE format($query$
         SELECT format('view %%s has %%s rows for the topic %%s, which is not in the plan; '
                       'add it with `adopt plan --topic`, or change the view',
@@ -76,15 +83,19 @@ BEGIN
     $query$, polled_view(plan), route #>> '{field,column}')
     USING view ->> 'name', route ->> 'pattern', route ->> 'replacement', plan #> '{mapping,topics}';
 
+    -- The view's rows must have distinct ids, each of one row of the table.
     RETURN QUERY EXECUTE format($query$
         SELECT format('each row of view %%s must be one row of %%s, which is not so for the id %%s',
                       $1, $2, quote_nullable(v.row_id))
           FROM %1$s v LEFT JOIN %2$s t ON t.%3$I = v.row_key GROUP BY v.row_id HAVING count(t.%3$I) <> 1 LIMIT 1
-    $query$, polled_view(plan), (plan ->> 'table')::regclass, view ->> 'tableColumn') USING view ->> 'name',
-        plan ->> 'table';
+    $query$, polled_view(plan), (plan ->> 'table')::regclass, view ->> 'tableColumn')
+    USING view ->> 'name', plan ->> 'table';
 END $$;
 
--- Appends one row in the state that its status maps to. None is sent yet: pending rows are parked until the switch.
+-- Appends one row in the state that its status maps to. None is sent yet:
+-- - READY is parked until the switch.
+-- - EXHAUSTED and HOLD are failed events, which stay parked until an operator decides.
+-- - LEGACY_RECORDED_UNVERIFIED is history without evidence of delivery. It is not parked, and blocks nothing.
 CREATE OR REPLACE FUNCTION import_polled_row(mapping jsonb, row_id text, row_sha256 bytea, columns jsonb) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
 AS $$
@@ -105,6 +116,7 @@ BEGIN
                        'give the view another id, and the table''s as row_id');
     END IF;
 
+    -- Take the new event out of the relay's queue again. It is there only if the relay is the publisher.
     SELECT * INTO event FROM outbox_event WHERE event_id = id;
     DELETE FROM outbox_waiting
      WHERE part = event.position >> 16 & 7 AND lane = event.lane AND position = event.position;
@@ -116,6 +128,7 @@ BEGIN
         VALUES (event.partition_key_text, event.position, true);
     END IF;
 
+    -- Only an event that is not simply pending has a delivery row. `head` returns its envelope without the payload.
     IF state <> 'READY' THEN
         header := head(event.envelope_bytes);
         INSERT INTO outbox_delivery (position, state, certainty, failure_class, reason, contract_id, destination,
@@ -129,7 +142,8 @@ BEGIN
     INSERT INTO outbox_polled_row VALUES (row_id, event.position, status, row_sha256, event.envelope_sha256);
 END $$;
 
--- Forgets imported rows. Unless their import has been switched to, their events are deleted too.
+-- Forgets imported rows, and returns their number. While the cutover has not passed its point of no return
+-- (`committed`), their events are deleted too.
 CREATE OR REPLACE FUNCTION drop_polled_rows(row_ids text[]) RETURNS bigint
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
     SET enable_nestloop = on SET enable_seqscan = off
@@ -137,6 +151,7 @@ AS $$
     WITH dropped AS (
         DELETE FROM outbox_polled_row WHERE row_id = ANY (row_ids) RETURNING position
     ), undone AS (
+        -- No row after that point, so the deletes below do nothing.
         SELECT ARRAY(TABLE dropped) AS positions
          WHERE EXISTS (SELECT FROM cutover WHERE state IN ('RUNNING', 'ABORTING') AND NOT committed)
     ), parked AS (
@@ -155,9 +170,9 @@ AS $$
     SELECT count(*) FROM dropped
 $$;
 
--- Lists the rows that a pass must import and returns their number. The history pass takes the PUBLISHED rows, while the
--- poller runs. The final pass takes every row that is neither imported nor queued by the trigger, after dropping the
--- imported rows that have changed or gone since.
+-- Fills `outbox_polled_plan` with the rows that a pass must import, and returns their number. The history pass takes
+-- the PUBLISHED rows, while the poller runs. The final pass takes every row that is neither imported nor queued by the
+-- trigger, after dropping the imported rows that have changed or gone since, 5,000 per call.
 CREATE OR REPLACE FUNCTION plan_polled_rows(plan jsonb, history boolean) RETURNS bigint
     LANGUAGE plpgsql SET search_path FROM CURRENT
     SET enable_nestloop = off
@@ -203,7 +218,8 @@ DECLARE
     names   text[];
     texts   text;
 BEGIN
-    -- What `row_columns` returns, with its settings. Calling it would plan a statement for every row.
+    -- Build the expressions for what `row_columns` returns: each column as text or null, under the same settings.
+    -- Calling that function would plan a statement for every row.
     SELECT array_agg(attname),
            string_agg(format('CASE num_nulls((whole).%1$I) WHEN 0 THEN concat((whole).%1$I) END', attname), ',')
       INTO names, texts
@@ -217,6 +233,7 @@ BEGIN
          ORDER BY p.number
     $query$, texts, polled_view(plan), column_type(mapping #>> '{view,name}', mapping #>> '{view,rowColumn}'))
     USING history, first, last, names LOOP
+        -- `row_id` is set only while a row is being imported, so that an error of the view itself names no row.
         row_id := source.row_id;
         PERFORM import_polled_row(mapping, source.row_id, source.row_sha256, source.columns);
         row_id := NULL;
@@ -225,17 +242,17 @@ EXCEPTION WHEN SQLSTATE 'CS001' OR data_exception OR program_limit_exceeded THEN
     GET STACKED DIAGNOSTICS failure = PG_EXCEPTION_DETAIL, code = RETURNED_SQLSTATE;
 
     -- The server's own messages may quote a value.
-    RAISE EXCEPTION '% of view % cannot be imported', coalesce('row ' || quote_literal(left(row_id, 256)), 'a row'),
-        mapping #>> '{view,name}'
-        USING ERRCODE = 'CS001', DETAIL = CASE code WHEN 'CS001' THEN failure
-                                          ELSE format('a column cannot be converted (SQLSTATE %s)', code) END;
+    RAISE EXCEPTION '% of view % cannot be imported',
+        coalesce('row ' || quote_literal(left(row_id, 256)), 'a row'), mapping #>> '{view,name}'
+        USING ERRCODE = 'CS001',
+              DETAIL = CASE code WHEN 'CS001' THEN failure
+                                 ELSE format('a column cannot be converted (SQLSTATE %s)', code) END;
 END $$;
 
 -- Takes a new row from a polled table's trigger. `columns` is null, and `code` may be an SQLSTATE, if the view did not
 -- return it. While the import runs, the row is queued under its id, which keeps it out of the import.
 CREATE OR REPLACE FUNCTION capture_polled_row(adopted text, row_id text, key text, columns jsonb, code text)
-    RETURNS void
-    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+    RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
     problem text := CASE
@@ -258,11 +275,12 @@ BEGIN
 END $$;
 
 -- Rejects the poller's updates and, until the switch, all deletes. A transaction may still change a row that it
--- inserted.
+-- inserted. The trigger's second argument is the adoption's name.
 CREATE OR REPLACE FUNCTION fence_poller() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
     own   bigint := pg_current_xact_id()::text::bigint;
+    -- How far the row's 32-bit transaction id is after this transaction's, modulo 2^32. From 2^31 on, it is older.
     ahead bigint := (old.xmin::text::bigint - own) & 4294967295;
 BEGIN
     IF TG_OP = 'DELETE' AND NOT EXISTS (SELECT FROM outbox_adoption WHERE name = TG_ARGV[1] AND state = 'HOLDING') THEN
@@ -278,7 +296,7 @@ BEGIN
         USING ERRCODE = 'restrict_violation', HINT = 'Stop the poller. See the guide "Migrating from a poller".';
 END $$;
 
--- The name of the function of a polled table's trigger.
+-- Returns the name of the function of a polled table's trigger, which is in the table's schema.
 CREATE OR REPLACE FUNCTION polled_trigger_function(adopted text) RETURNS text
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
@@ -287,8 +305,9 @@ AS $$
       FROM pg_class WHERE oid = to_regclass(adopted)
 $$;
 
--- Waits for the table's writers and for a poller's row locks, then installs or repairs the fence and the trigger. The
--- trigger's function belongs to the caller, who owns the table, and reads each new row from the view at commit.
+-- Waits for the table's writers and for a poller's row locks, then installs or repairs the fence and the trigger.
+-- Returns the WAL position after which the trigger sees every insert. The trigger's function belongs to the caller, who
+-- owns the table, and reads each new row from the view at commit.
 CREATE OR REPLACE FUNCTION install_polled_capture(plan jsonb) RETURNS pg_lsn
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -298,6 +317,7 @@ DECLARE
     function text := polled_trigger_function(adopted);
 BEGIN
     EXECUTE format('LOCK TABLE %s IN EXCLUSIVE MODE', adopted::regclass);
+    -- The body's placeholders: 1, the view; 2, its id column; 3, the table; 4, its id column; 5, the key column.
     EXECUTE format('CREATE OR REPLACE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER '
                    'SET search_path = pg_catalog, pg_temp AS %L', function, format($body$
 DECLARE
@@ -333,7 +353,8 @@ END$body$, (view ->> 'name')::regclass, view ->> 'rowColumn', adopted::regclass,
     RETURN install_capture(adopted, NULL);
 END $$;
 
--- Removes the trigger and its function, and the fence unless the rows' statuses are out of date.
+-- Removes the trigger and its function, and returns the WAL position of the removal. The fence goes too, unless
+-- `keep_fence` is true because the rows' statuses are out of date, and the poller would send them again.
 CREATE OR REPLACE FUNCTION remove_polled_capture(adopted text, keep_fence boolean) RETURNS pg_lsn
     LANGUAGE plpgsql SET search_path FROM CURRENT SET client_min_messages = warning
 AS $$
@@ -363,6 +384,7 @@ BEGIN
         RAISE EXCEPTION 'the event of row % was changed or deleted during the import', quote_literal(missing)
             USING ERRCODE = 'CS001';
     END IF;
+    -- A row in `outbox_release` makes maintenance return a key's parked events to the queue, from the start (0).
     INSERT INTO outbox_release (partition_key_text, destination, done_to)
     SELECT DISTINCT e.partition_key_text, c.destination, 0
       FROM outbox_polled_row i JOIN outbox_event e USING (position)
@@ -388,6 +410,8 @@ BEGIN
         RAISE EXCEPTION 'the trigger on % was removed or disabled during the import', adopted USING ERRCODE = 'CS001';
     END IF;
 
+    -- Rows that the trigger has queued are not part of the import. `differs` is the first id that is
+    -- changed or missing.
     EXECUTE format($query$
         SELECT count(v.row_id) AS in_view, count(i.row_id) AS imported,
                min(coalesce(v.row_id, i.row_id)) FILTER (WHERE v.row_sha256 IS DISTINCT FROM i.row_sha256) AS differs
@@ -401,9 +425,8 @@ BEGIN
         RAISE EXCEPTION 'view % has % rows and % were imported; row % differs', plan #>> '{mapping,view,name}',
                         compared.in_view, compared.imported, quote_nullable(compared.differs)
             USING ERRCODE = 'CS001',
-            DETAIL = 'the view must return the same values each time, and the table must not change '
-                                              'behind the fence. Run `countersign cutover abort`, '
-                                              'fix the cause and apply again';
+                  DETAIL = 'the view must return the same values each time, and the table must not change '
+                           'behind the fence. Run `countersign cutover abort`, fix the cause and apply again';
     END IF;
 
     PERFORM release_polled_rows(adopted);

@@ -1,6 +1,6 @@
 -- Erases the events of an aggregate or a tenant, and the copies that consumers have stored. A `job` is a row of
--- `outbox_erasure`. It advances in bounded steps, one per transaction. In the state COUNTING it makes a preview. Once
--- two operators have approved it, it is RUNNING, and goes through these phases:
+-- `outbox_erasure`. It advances in bounded steps, one per transaction. In the state COUNTING it makes a preview, and is
+-- then PREVIEWED. One operator makes it APPROVED, and another RUNNING. It goes through these phases, and is then DONE:
 --
 --   START    `start_erasure`        deletes scheduled events and the queued rows of adopted tables.
 --   EVENTS   `erase_events`         replaces the events with markers.
@@ -8,21 +8,40 @@
 --   RECORDS  `erase_records`        deletes consumers' stored records.
 --   SOURCES  `advance_erasure`      deletes the rows of adopted tables, and calls `finish_erasure`.
 --
+-- Most functions change a job in memory, and `step_erasure` saves it. Its columns are:
+-- - The subject: `aggregate_id`, `aggregate_type` and `tenant_scope`, of which a null matches any. The id may be
+--   personal data, so only `aggregate_sha256` outlives the job. That hash is null if the job erases a whole tenant.
+-- - `next_position`: the cursor. COUNTING and EVENTS move it down, and OFFSETS moves it up.
+-- - `preview` and `erased`: counts of `events`, `undelivered` ones among them, events kept by `legalHolds`,
+--   `heldRecords` (stored records) and, in `erased`, `sourceRows`.
+-- - `matches`: the preview's events by tenant and aggregate type.
+-- - `awaited`: for each subscription of a log, the number of events that it loses.
+-- - `offsets`: the number of its rows in `outbox_erased_offset`, which lists the topic records that it cannot delete.
+-- - `waiting_for` and `remaining`: text for the operators about what delays it, and what it cannot erase.
+--
 -- Entry points, and their callers:
 -- - `advance_erasure`: the relay's erasure job, and `countersign erasures follow`. Start there.
 -- - `is_erased`, and the trigger `discard_erased_record`: consumers, which may still read an erased event from Kafka.
 --
 -- Terms:
--- - An envelope is the JSON document that holds an event's payload. Its header is everything but the payload.
+-- - An aggregate is the entity that an event is about, such as one order. An event without a tenant has `system`.
+-- - An envelope is the JSON document that holds an event's payload. Its header, which `head` returns, is the rest.
 -- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A lane is the queue of one topic partition. One relay worker owns it at a time.
--- - A lane's revision changes whenever a worker must discard the events that it has fetched.
+-- - A lane is the queue of one topic partition. Its revision changes whenever its relay worker must discard the events
+--   that it has fetched.
+-- - An undelivered event is READY, or has failed (EXHAUSTED or HOLD). It is queued, or parked in `outbox_parked`.
 -- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
---   when it was SETTLED with the broker's answer.
--- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
+--   when it was SETTLED with the broker's answer. `numbers` decodes their lists of positions and offsets.
+-- - A log is a topic that is kept in PostgreSQL instead of Kafka. Its name is `@` and the destination's (`is_log`).
+-- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key. One
+--   that was moved has a negative offset, and its `original_` columns say where it was read.
 -- - A marker (`outbox_erased_event`) stays in place of an erased event. A legal hold keeps an event from being erased.
+-- - An adopted table is an application's own outbox table, whose rows become events by a `mapping` of its columns. They
+--   are queued in `outbox_adopted_row` as WAITING, QUARANTINED, or BLOCKED behind a quarantined row of their key.
+-- - Layout 1 is the tables of Countersign's prototype, whose events can be imported.
 -- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
--- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
+-- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
+--   for each outer row.
 -- - A rule number, such as L6, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
@@ -33,7 +52,7 @@ AS $$
       FROM jsonb_each(more)
 $$;
 
--- Whether an envelope's header belongs to a job's aggregate or tenant.
+-- Returns whether an envelope's header belongs to a job's aggregate or tenant.
 CREATE OR REPLACE FUNCTION erasure_covers(job outbox_erasure, header json) RETURNS boolean LANGUAGE sql IMMUTABLE
 AS $$
     SELECT (job.aggregate_sha256 IS NULL OR header #>> '{aggregate,id}' = job.aggregate_id)
@@ -41,7 +60,8 @@ AS $$
        AND (job.tenant_scope IS NULL OR coalesce(header ->> 'tenantId', 'system') = job.tenant_scope)
 $$;
 
--- A job's next events below its cursor, newest first. `next` continues the search, and is null at the end.
+-- Returns up to 1,000 of a job's events, the newest below its cursor, in no particular order. `next` is the cursor for
+-- the following page, and is null at the end. A page can be empty before the end.
 CREATE OR REPLACE FUNCTION erasure_page(job outbox_erasure, OUT positions bigint[], OUT next bigint)
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
@@ -52,7 +72,8 @@ BEGIN
         positions := ARRAY(SELECT p FROM unnest(aggregate_positions(job.aggregate_id)) AS p
                             WHERE p < job.next_position ORDER BY p DESC LIMIT 1000);
     ELSE
-        -- There is no index by tenant. An envelope's header is shorter than 2,000 bytes.
+        -- There is no index by tenant, so search the text of the next 50,000 events. An envelope's header is
+        -- shorter than 2,000 bytes.
         positions := ARRAY(SELECT position
                              FROM (SELECT position, envelope_bytes FROM outbox_event WHERE position < job.next_position
                                     ORDER BY position DESC LIMIT 50000) AS page
@@ -64,20 +85,22 @@ BEGIN
         END IF;
     END IF;
 
+    -- Continue after a full page, or else after the searched events. Then check the candidates' headers exactly.
     next := coalesce(positions[1000], next);
     positions := ARRAY(SELECT e.position
                          FROM outbox_event e, LATERAL (SELECT head(e.envelope_bytes)::json OFFSET 0) AS parsed (header)
                         WHERE e.position = ANY (positions) AND erasure_covers(job, header));
 END $$;
 
--- The rule: whether a consumer's record is a copy of an erased event, by its id or else by its offset. Another producer
--- may use the same id, and an application may append it again. A dead letter counts as a record of the subscription's
--- topic.
+-- Returns whether a consumer's record is a copy of an erased event, by its id or else by its offset. The id alone is
+-- not enough: another producer may use the same one, and an application may append it again. A dead letter counts as a
+-- record of the subscription's topic.
 CREATE OR REPLACE FUNCTION is_erased_record(h inbox_hold) RETURNS boolean LANGUAGE plpgsql STABLE
     SET search_path FROM CURRENT SET enable_seqscan = off
 AS $$
 BEGIN
     RETURN EXISTS (
+        -- By id: the event has a marker, and has not been appended again.
         SELECT FROM outbox_erased_event m JOIN outbox_destination d USING (destination)
          WHERE m.event_id = h.event_id COLLATE "C"
            AND NOT EXISTS (SELECT FROM outbox_event e WHERE e.event_id = m.event_id)
@@ -87,6 +110,7 @@ BEGIN
                d.topic = h.topic
                OR EXISTS (SELECT FROM inbox_subscription s WHERE (s.consumer_id, s.topic) = (h.consumer_id, d.topic)))
     ) OR EXISTS (
+        -- By offset, in the same lifetime of the topic. An envelope must have the same id too.
         SELECT FROM outbox_erased_offset o JOIN inbox_subscription s USING (topic, topic_id)
          WHERE (o.record_offset, o.partition, o.topic) = (h.record_offset, h.partition, h.topic)
            AND s.consumer_id = h.consumer_id
@@ -99,8 +123,8 @@ BEGIN
            AND (o.event_id = h.event_id COLLATE "C" OR record_header(h.record_value) IS NULL));
 END $$;
 
--- `is_erased_record` for a record that is about to be dead-lettered or replayed. `value` needs only the envelope's
--- header.
+-- Returns `is_erased_record` for a record that is not stored, but about to be dead-lettered or replayed. `at` is its
+-- offset, and `value` needs only the envelope's header.
 CREATE OR REPLACE FUNCTION is_erased(consumer text, topic_name text, part integer, at bigint, event text, value bytea)
     RETURNS boolean
     LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT
@@ -113,8 +137,9 @@ BEGIN
     RETURN is_erased_record(h);
 END $$;
 
--- A record key without the quotes and schema that Kafka Connect's `JsonConverter` adds. It must agree with `key_text`
--- in the consumer, which derives the aggregate id of another producer's record from the result.
+-- Returns a record key without the quotes and schema that Kafka Connect's `JsonConverter` adds. A key that is not JSON
+-- is unchanged. It must agree with `key_text` in the consumer, which derives the aggregate id of another producer's
+-- record from the result.
 CREATE OR REPLACE FUNCTION record_key_text(key bytea) RETURNS bytea LANGUAGE plpgsql IMMUTABLE STRICT
 AS $$
 DECLARE
@@ -135,8 +160,9 @@ EXCEPTION WHEN data_exception OR program_limit_exceeded THEN
     RETURN key;
 END $$;
 
--- Whether a stored record's decoded key gave this aggregate id. It is then the record's last header; see
--- `wire::Captured`.
+-- Returns whether the consumer decoded a stored record's key to this aggregate id. The consumer then adds the header
+-- `countersign-decoded-key`, which ends the stored value: its name and the id, each after a four-byte length. The Rust
+-- type `wire::Captured` defines that format.
 CREATE OR REPLACE FUNCTION has_decoded_key(value bytea, aggregate text) RETURNS boolean LANGUAGE sql IMMUTABLE
 AS $$
     SELECT substring(value FROM length(value) - length(ending) + 1) = ending
@@ -144,8 +170,9 @@ AS $$
            LATERAL (SELECT int4send(length(name)) || name || int4send(length(id)) || id) AS header (ending)
 $$;
 
--- The stored records that a job erases. One without an envelope is identified by its event in this outbox or, if it
--- comes from another producer, by the aggregate that a receiver sees. Copies of an event under a legal hold are kept.
+-- Returns the stored records that a job erases. One without an envelope is identified by its event in this
+-- outbox or, if it comes from another producer, by the aggregate that a receiver sees. Copies of an event under
+-- a legal hold are kept.
 CREATE OR REPLACE FUNCTION erasure_records(job outbox_erasure) RETURNS SETOF inbox_hold
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
@@ -155,15 +182,21 @@ AS $$
                          OFFSET 0) AS parsed (header)
      WHERE NOT EXISTS (SELECT FROM outbox_legal_hold kept WHERE kept.position = e.position)
        AND CASE WHEN header IS NOT NULL THEN erasure_covers(job, header)
+                -- Without a header, it is a copy of an event that has been erased already...
                 ELSE job.state = 'RUNNING' AND is_erased_record(h)
+                  -- ...or has the job's tenant, aggregate type and id. The type is that of its contract, or
+                  -- `external`. The id can be its decoded key, its key, its event id if it has no key, or the hash of
+                  -- one of the last two.
                   OR coalesce(h.tenant_scope = job.tenant_scope, true)
                      AND coalesce(job.aggregate_type = coalesce((SELECT min(aggregate_type) FROM outbox_contract
                                                                   WHERE contract_id = h.contract_id COLLATE "C"),
                                                                 'external'), true)
-                     AND (job.aggregate_sha256 IS NULL OR has_decoded_key(h.record_value, job.aggregate_id) OR EXISTS (
-                          SELECT FROM coalesce(record_key_text(h.record_key), convert_to(h.event_id, 'UTF8')) AS key
-                           WHERE convert_to(job.aggregate_id, 'UTF8') IN (h.record_key, key)
-                              OR job.aggregate_id = encode(sha256(key), 'hex'))) END
+                     AND (job.aggregate_sha256 IS NULL
+                          OR has_decoded_key(h.record_value, job.aggregate_id)
+                          OR EXISTS (
+                              SELECT FROM coalesce(record_key_text(h.record_key), convert_to(h.event_id, 'UTF8')) AS key
+                               WHERE convert_to(job.aggregate_id, 'UTF8') IN (h.record_key, key)
+                                  OR job.aggregate_id = encode(sha256(key), 'hex'))) END
 $$;
 
 -- Deletes a stored record as an operator's skip does: its event counts as applied, so that no replay applies it.
@@ -178,8 +211,9 @@ AS $$
         ON CONFLICT DO NOTHING;
 $$;
 
--- The topic still has erased events, so a lagging or replaying consumer could store one again. The record is inserted
--- and then deleted, because a consumer takes a rejected insert for a full inbox.
+-- Discards a newly stored record if it is a copy of an erased event, which a lagging or replaying consumer can still
+-- read from the topic. The trigger deletes the row instead of suppressing the insert, because a consumer takes an
+-- insert that stores nothing for a sign that its storage limit is reached.
 CREATE OR REPLACE FUNCTION discard_erased_record() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -192,8 +226,8 @@ END $$;
 CREATE OR REPLACE TRIGGER discard_erased_record AFTER INSERT ON inbox_hold
     FOR EACH ROW EXECUTE FUNCTION discard_erased_record();
 
--- The hash of the key that a job's rows have in adopted tables; null if it has none there. Such rows have no tenant,
--- and `append_row` names an aggregate by this hash if the key is not a valid id.
+-- Returns the hash of the key that a job's rows have in adopted tables; null if it has none there, because such rows
+-- have no tenant. If a key is not a valid id, `append_row` names the aggregate `sha256:` and this hash.
 CREATE OR REPLACE FUNCTION erasure_row_key(job outbox_erasure) RETURNS bytea LANGUAGE sql IMMUTABLE
 AS $$
     SELECT CASE WHEN job.tenant_scope <> 'system' THEN NULL
@@ -201,7 +235,9 @@ AS $$
                 ELSE job.aggregate_sha256 END
 $$;
 
--- Whether a row of an adopted table may be erased: it has the aggregate type, if one is given, and no legal hold.
+-- Returns whether a row of an adopted table may be erased: it has the aggregate type `of_type`, unless that is
+-- null, and its event has no legal hold. The mapping routes the row to a topic, whose contract (event type) has
+-- the aggregate type.
 CREATE OR REPLACE FUNCTION is_erasable_row(of_type text, mapping jsonb, columns jsonb) RETURNS boolean
     LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -217,7 +253,8 @@ BEGIN
                         WHERE e.event_id = columns ->> (mapping #>> '{id,column}'));
 END $$;
 
--- Adds the events that the subscriptions of logs lose to a job's counts, and returns their positions.
+-- Finds those of the `candidates` whose erasure takes them from a log's subscription that has not received them. It
+-- adds their numbers to `awaited`, by subscription, and returns their `positions`.
 CREATE OR REPLACE FUNCTION count_awaited(INOUT awaited jsonb, candidates bigint[], OUT positions bigint[])
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
@@ -232,13 +269,15 @@ BEGIN
       INTO awaited, positions;
 END $$;
 
--- The preview. Counts one page of a job's events, and its stored records after the last.
+-- Takes one step of the preview. It counts a page of the job's events and, after the last page, its scheduled events
+-- and stored records.
 CREATE OR REPLACE FUNCTION count_erasure(INOUT job outbox_erasure) LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
     page record;
     lost record;
 BEGIN
+    -- The first page starts at the largest bigint.
     job.next_position := coalesce(job.next_position, 9223372036854775807);
     page := erasure_page(job);
     lost := count_awaited(job.awaited, page.positions);
@@ -251,6 +290,7 @@ BEGIN
                EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = s.position) AS kept
           FROM outbox_status s WHERE s.position = ANY (page.positions)
          UNION ALL
+        -- Scheduled events are undelivered, and have no legal hold.
         SELECT tenant_scope || ' ' || aggregate_type, true, false FROM erasure_schedules(job) WHERE page.next IS NULL
     )
     SELECT add_counts(job.preview, jsonb_build_object(
@@ -271,7 +311,7 @@ BEGIN
     END IF;
 END $$;
 
--- What a running job must wait for, or null. Nothing is deleted unless the audit log shows both operators.
+-- Returns what a running job must wait for, or null. Nothing is deleted unless the audit log shows both operators.
 CREATE OR REPLACE FUNCTION erasure_obstacle(job outbox_erasure) RETURNS text
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -298,6 +338,7 @@ AS $$
 DECLARE
     deleted bigint;
 BEGIN
+    -- Scheduled events go first, 5,000 in each step.
     IF EXISTS (SELECT FROM erasure_schedules(job)) THEN
         DELETE FROM outbox_scheduled
          WHERE event_id = ANY (ARRAY(SELECT event_id FROM erasure_schedules(job) LIMIT 5000));
@@ -342,6 +383,7 @@ BEGIN
          WHERE position = ANY (page.positions) AND in_flight_until IS NOT NULL
            AND NOT EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = s.position);
 
+        -- The page ends above the newest event in flight.
         lost := count_awaited(job.awaited,
                               ARRAY(SELECT one FROM unnest(page.positions) AS one WHERE one > coalesce(in_flight, 0)));
         job.awaited := lost.awaited;
@@ -372,7 +414,7 @@ BEGIN
                    'events', count(*) FILTER (WHERE NOT kept), 'legalHolds', count(*) FILTER (WHERE kept),
                    'undelivered', count(*) FILTER (
                        WHERE NOT kept
-                       AND (state IN ('READY', 'EXHAUSTED', 'HOLD') OR position = ANY (lost.positions)))))
+                         AND (state IN ('READY', 'EXHAUSTED', 'HOLD') OR position = ANY (lost.positions)))))
           INTO gone, job.offsets, job.erased FROM event;
 
         -- Delete the marked events, and every row that refers to them.
@@ -389,8 +431,10 @@ BEGIN
         -- A legal hold that is placed meanwhile fails this statement, and the step is repeated.
         DELETE FROM outbox_event WHERE position = ANY (gone);
 
-        -- Stops a worker from sending an event that it has already fetched (rule L6).
+        -- The new revision stops a worker from sending an event that it has already fetched (rule L6).
         UPDATE outbox_lane SET revision = revision + 1 WHERE pending > 0 OR keys IS NOT NULL;
+
+        -- Queue the parked events that waited behind an erased one.
         PERFORM release_scope(key) FROM unnest(keys) AS key
          WHERE EXISTS (SELECT FROM outbox_parked WHERE partition_key_text = key);
     END IF;
@@ -400,13 +444,15 @@ BEGIN
         job.waiting_for := 'the relay to finish sending one of its events';
     ELSIF page.next IS NULL THEN
         job.phase := 'OFFSETS';
+        -- The next phase ignores batches from before this time, which precedes all of the job's events.
         job.batches_to := (SELECT min(created_at) - interval '1 minute' FROM outbox_erased_event
                             WHERE erasure_id = job.erasure_id);
     END IF;
 END $$;
 
 -- The phase OFFSETS. Copies the offsets of a job's next events from their batch records, which retention will delete.
--- An event that was handed to Kafka with no definite result is listed without an offset. A log keeps no copy.
+-- It works through pages of 1,000 markers for about a second. An event that was handed to Kafka with no definite result
+-- is listed without an offset. A log keeps no copy, so its batches are left out.
 CREATE OR REPLACE FUNCTION list_erased_offsets(INOUT job outbox_erasure) LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
@@ -424,24 +470,30 @@ BEGIN
         END IF;
 
         WITH batch AS MATERIALIZED (
+            -- The OPENED records of the batches whose range includes one of the events.
             SELECT o.*
               FROM (SELECT destination, array_agg(position) AS positions FROM outbox_erased_event
                      WHERE position = ANY (page) GROUP BY 1) AS m
-              JOIN outbox_lane l USING (destination) CROSS JOIN batches_around(l.lane, 'OPENED', m.positions) AS id
+              JOIN outbox_lane l USING (destination)
+             CROSS JOIN batches_around(l.lane, 'OPENED', m.positions) AS id
              CROSS JOIN LATERAL (SELECT * FROM outbox_window o
                                   WHERE (o.window_id, o.phase) = (id, 'OPENED') OFFSET 0) AS o
              WHERE o.written_at > job.batches_to
                AND NOT EXISTS (SELECT FROM outbox_window s
                                 WHERE s.window_id = id AND s.producer = 'postgresql' OFFSET 0)
         ), copy AS MATERIALIZED (
+            -- One row for each event of a batch that Kafka may have. A tick is a value of the logical clock; a batch
+            -- from before ticks existed uses its time in microseconds.
             SELECT o.lane, o.written_at,
                    coalesce(o.tick, (extract(epoch FROM o.written_at) * 1000000)::bigint) AS tick, sent.*
               FROM batch o CROSS JOIN LATERAL (
                 SELECT position, nullif(max(record_offset), -1) AS record_offset FROM (
+                    -- The acknowledged events, including those whose acknowledgement came late.
                     SELECT acknowledged.* FROM outbox_window s,
                            unnest(numbers(s.positions), numbers(s.offsets)) AS acknowledged (position, record_offset)
                      WHERE s.window_id = o.window_id AND s.phase <> 'OPENED'
                      UNION ALL
+                    -- All of the batch's events, with -1 for "unknown", if it has no definite result.
                     SELECT unnest(numbers(o.positions)), -1
                      WHERE NOT EXISTS (SELECT FROM outbox_window s
                                         WHERE s.window_id = o.window_id AND s.phase = 'SETTLED'
@@ -453,7 +505,9 @@ BEGIN
                coalesce(t.topic, d.topic), t.topic_id, l.partition, c.record_offset, m.event_id
           FROM copy c
          CROSS JOIN LATERAL (SELECT * FROM outbox_erased_event WHERE position = c.position OFFSET 0) AS m
-          JOIN outbox_lane l ON l.lane = c.lane JOIN outbox_destination d ON d.destination = l.destination
+          JOIN outbox_lane l ON l.lane = c.lane
+          JOIN outbox_destination d ON d.destination = l.destination
+          -- The topic that the destination had when the batch was opened.
           LEFT JOIN LATERAL (SELECT * FROM outbox_topic
                               WHERE destination = l.destination AND (incarnation = 1 OR first_seen_tick <= c.tick)
                               ORDER BY incarnation DESC LIMIT 1) AS t ON true
@@ -465,8 +519,8 @@ BEGIN
     END LOOP;
 END $$;
 
--- The phase RECORDS. Deletes some of a job's stored records, and lists the offsets of those that the outbox did not
--- send.
+-- The phase RECORDS. Deletes up to 5,000 of a job's stored records, and lists their offsets unless it has done so
+-- already. The newest go first, so that no record is delivered because an earlier one of its key has gone.
 CREATE OR REPLACE FUNCTION erase_records(INOUT job outbox_erasure) LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
@@ -475,6 +529,7 @@ DECLARE
     listed bigint;
 BEGIN
     FOR h IN SELECT * FROM erasure_records(job) ORDER BY came DESC LIMIT 5000 LOOP
+        -- List the record under the topic and offset at which it was read.
         INSERT INTO outbox_erased_offset (erasure_id, number, topic, topic_id, partition, record_offset, event_id)
         SELECT job.erasure_id, job.offsets + 1, coalesce(h.original_topic, h.topic),
                CASE WHEN h.record_offset < 0 THEN h.original_topic_id
@@ -516,6 +571,7 @@ BEGIN
     IF job.state = 'COUNTING' THEN
         job := count_erasure(job);
     ELSIF job.waiting_for IS NOT NULL THEN
+        -- The job waits.
         NULL;
     ELSIF job.phase = 'START' THEN
         job := start_erasure(job);
@@ -549,6 +605,7 @@ DECLARE
 BEGIN
     SELECT * INTO STRICT job FROM outbox_erasure
      WHERE erasure_id = id AND (state, phase) = ('RUNNING', 'SOURCES') FOR NO KEY UPDATE;
+    -- An import of layout 1 leaves the old table behind, with a copy of each envelope.
     FOR old IN SELECT to_regclass(format('%I.outbox_event', source)) FROM layout1_import WHERE phase = 'DONE' LOOP
         CONTINUE WHEN old IS NULL;
         BEGIN
@@ -603,11 +660,13 @@ BEGIN
                           'That action and its audit rows keep the id, but no payload.'::text;
     END IF;
 
+    -- Complete the job, and forget the aggregate's id.
     UPDATE outbox_erasure
        SET state = 'DONE', aggregate_id = NULL, finished_at = clock_timestamp(), remaining = notes,
            erased = add_counts(erased, jsonb_build_object('sourceRows', source_rows))
      WHERE erasure_id = id RETURNING * INTO job;
 
+    -- The timeout was for the old tables. The audit row must wait for its turn.
     PERFORM set_config('lock_timeout', '0', true);
     INSERT INTO outbox_audit (operator, permission, reference, command_id, act, subject, details)
     VALUES (job.applied_by, 'outbox:disposition:destructive', job.reference, id, 'finish_erasure', id,
@@ -617,8 +676,9 @@ BEGIN
                 'offsets', job.offsets, 'remaining', job.remaining)));
 END $$;
 
--- Takes one step of a job, or of the one that has waited longest. Returns whether another step is due at once. Adopted
--- tables belong to applications and can run any code, so their rows are deleted with the caller's privileges.
+-- Takes one step of the job `id` or, if that is null, of the one that has waited longest. Returns whether another step
+-- is due at once. Adopted tables belong to applications and can run any code in triggers, so this function is not
+-- SECURITY DEFINER, and deletes their rows with the caller's privileges.
 CREATE OR REPLACE FUNCTION advance_erasure(id text) RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
@@ -644,6 +704,8 @@ BEGIN
     -- The phase SOURCES. A table that cannot be changed becomes a note for the operators.
     FOR adopted IN SELECT * FROM outbox_adoption WHERE erasure_row_key(job) IS NOT NULL ORDER BY name LOOP
         BEGIN
+            -- Match the key as text, or by its hash if the job has only that. If the mapping reads the table through a
+            -- view, the rows are found there and deleted from the table.
             view := adopted.mapping -> 'view';
             matches := format('%s AND is_erasable_row($3, $4, row_columns(r.*))', format(
                 CASE WHEN erasure_row_key(job) = job.aggregate_sha256 THEN 'r.%I::text = $1'
@@ -656,6 +718,7 @@ BEGIN
             GET DIAGNOSTICS deleted = ROW_COUNT;
             total := total + deleted;
         EXCEPTION
+            -- These errors are temporary, so the step is repeated.
             WHEN transaction_rollback OR lock_not_available THEN
                 RAISE;
             -- The server's own message may quote a value.

@@ -1,49 +1,65 @@
 -- Indexes and searches events, and follows them to their consumers. The index is built in the background, so that
 -- appends do not pay for it.
 --
--- A row of `outbox_history_index` covers a range of 960 positions. It has the range's contracts as bits, its earliest
--- and latest time, and one entry for each event: 22 bits of a hash of the aggregate id, and 10 bits for the event's
--- place in the range.
+-- A row of `outbox_history_index` covers a range of 960 positions from `first_position`, a size at which two full rows
+-- fit in a page. It has the range's contracts as bits, its `earliest` and `latest` time, and a sorted array with one
+-- entry for each event. An entry's upper 22 bits are a hash of the aggregate id. Its lower 10 bits (`& 1023`) are the
+-- event's place in the range, from 1. Hashes collide, so the index only yields candidates.
+--
+-- `outbox_history_progress` has one row. Events below `indexed_below` are indexed, and later ones are scanned. No event
+-- can be added below `closed_below` once the transactions in `writers` have ended.
 --
 -- Entry points, and their callers:
 -- - `index_history`: the relay's indexing job.
 -- - `search_events`, `event_failures` and `consumer_outcomes`: the operator API. Start at `search_events`.
 -- - `aggregate_positions`: erasures and republishes. `open_writers` and `writers_ended`: also reconciliation.
--- - `record_dead_letter`: a consumer.
+-- - `record_dead_letter`: a consumer. `remember_failure`: a trigger on `outbox_delivery`.
 --
 -- Terms:
 -- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - An envelope is the JSON document that holds an event's payload. Its header is everything but the payload.
--- - A parked event waits in `outbox_parked`: it has failed, or an earlier event of its key has.
--- - An event's delivery generation rises each time that an operator has it sent again.
+-- - An aggregate is the entity that an event is about, such as one order. A contract is an event type.
+-- - An envelope is the JSON document that holds an event's payload. Its header, which `head` returns, is the rest.
+-- - A term is an aggregate id as it is spelled in an envelope's bytes.
+-- - A pending event is READY, or CLAIMED while it is being sent. It is queued in `outbox_waiting`, or parked in
+--   `outbox_parked` behind an earlier event of its key. A failed event is EXHAUSTED or HOLD, and is parked too.
+-- - An event has a delivery row (`outbox_delivery`) only after a failure or an operator action. Its delivery generation
+--   rises each time that an operator has it sent again.
 -- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
--- - A filter (`inbox_filter`) is the contracts that a subscription's replicas accept, over a range of offsets. It is
---   open while the range has no end.
--- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
+-- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
+-- - `inbox_filter` has the contracts that a subscription accepts or once accepted. It is unrelated to
+--   a search's filter.
+-- - Layout 1 is the tables of Countersign's prototype, whose events can be imported.
+-- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
+--   for each outer row.
 SET LOCAL search_path = countersign, pg_temp;
 
--- An envelope's aggregate id in a form for comparison, which `aggregate_term` makes from an id. It parses no JSON,
--- decompresses only the start of a large envelope, and accepts a corrupt one.
+-- Returns an envelope's term: the text between `,"id":"` and the aggregate's `sequence`, with the closing quote. It
+-- parses no JSON, decompresses only the first 1,500 bytes of a large envelope, and accepts a corrupt one.
 CREATE OR REPLACE FUNCTION envelope_term(envelope bytea) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN split_part(encode(substring(envelope FOR position('","sequence":'::bytea IN substring(envelope FOR 1500))),
                              'escape') COLLATE "C", ',"id":"', 2);
 
+-- Returns the term that `envelope_term` finds for this aggregate id: escaped as in JSON, and with the closing quote.
 CREATE OR REPLACE FUNCTION aggregate_term(id text) RETURNS text LANGUAGE sql STABLE PARALLEL SAFE
     RETURN encode(convert_to(replace(replace(id, E'\\', E'\\\\'), '"', E'\\"') || '"', 'UTF8'), 'escape');
 
--- The upper 22 bits of an index entry. PostgreSQL keeps `hashtext` stable, because hash indexes depend on it.
+-- Returns the upper 22 bits of a term's index entries, with 0 in the lower 10. It is safe to store: PostgreSQL keeps
+-- `hashtext` stable, because hash indexes depend on it.
 CREATE OR REPLACE FUNCTION term_hash(term text) RETURNS integer LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN hashtext(term COLLATE "C") >> 1 << 10;
 
+-- Returns the one of 64 bits that stands for a contract in a row of the index. Contracts can share a bit.
 CREATE OR REPLACE FUNCTION contract_bit(contract text) RETURNS bigint LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN 1::bigint << (hashtext(contract COLLATE "C") & 63);
 
--- The index entries with this hash. `width_bucket` is a binary search.
+-- Returns the entries with this hash, which lie above `hash` and up to `hash + 1023`. `width_bucket` counts the entries
+-- at or below a value, by binary search.
 CREATE OR REPLACE FUNCTION entries_with(entries integer[], hash integer) RETURNS integer[]
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN entries[width_bucket(hash, entries) + 1 : width_bucket(hash + 1023, entries)];
 
--- The open transactions that have drawn a position, and so may still commit an event below the latest one.
+-- Returns the virtual ids of the other open transactions that have drawn a position, and so may still commit an event
+-- below the latest one. `nextval` holds this lock on the sequence until the transaction ends.
 CREATE OR REPLACE FUNCTION open_writers() RETURNS text[] LANGUAGE sql SET search_path FROM CURRENT
 AS $$
     SELECT coalesce(array_agg(DISTINCT virtualtransaction), '{}') FROM pg_locks
@@ -52,7 +68,8 @@ AS $$
        AND pid IS DISTINCT FROM pg_backend_pid()
 $$;
 
--- Whether these results of `open_writers` have ended. A prepared transaction has a new name after a restart.
+-- Returns whether these results of `open_writers` have ended. A restart gives a prepared transaction a new id,
+-- `-1/...`, so any such writer counts as one of them.
 CREATE OR REPLACE FUNCTION writers_ended(writers text[]) RETURNS boolean LANGUAGE sql SET search_path FROM CURRENT
 AS $$
     SELECT writers = '{}'
@@ -60,7 +77,8 @@ AS $$
 $$;
 
 -- Indexes up to `most` ranges of positions that no writer can add to any more, and returns whether another call is due.
--- Every ten minutes it deletes the rows whose events are gone. Needs READ COMMITTED.
+-- Every ten minutes it deletes the index rows and dead-letter notes whose events are gone. It needs READ COMMITTED, so
+-- that it sees the events of the writers that it has found to have ended.
 CREATE OR REPLACE FUNCTION index_history(most integer) RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER
     SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
 AS $$
@@ -68,6 +86,7 @@ DECLARE
     progress outbox_history_progress;
     before   outbox_history_progress;
     start    bigint;
+    -- The start of the newest range, which is still filling.
     complete bigint := (SELECT max(position) / 960 * 960 FROM outbox_event);
 BEGIN
     -- An idle call writes nothing.
@@ -77,6 +96,7 @@ BEGIN
         RETURN false;
     END IF;
 
+    -- Only one process indexes at a time.
     INSERT INTO outbox_history_progress DEFAULT VALUES ON CONFLICT DO NOTHING;
     SELECT * INTO progress FROM outbox_history_progress FOR UPDATE SKIP LOCKED;
     IF NOT FOUND THEN
@@ -84,6 +104,7 @@ BEGIN
     END IF;
 
     before := progress;
+    -- Once the closed ranges are indexed, close the next ones. They must wait for the transactions that are open now.
     IF progress.indexed_below >= progress.closed_below AND complete > progress.closed_below THEN
         progress.closed_below := complete;
         progress.writers := open_writers();
@@ -98,6 +119,7 @@ BEGIN
         most := 0;
     END IF;
 
+    -- Index the next closed range that has events.
     FOR step IN 1..most LOOP
         SELECT min(position) / 960 * 960 INTO start FROM outbox_event WHERE position >= progress.indexed_below;
         IF start < progress.closed_below IS NOT TRUE THEN
@@ -105,7 +127,8 @@ BEGIN
             EXIT;
         END IF;
 
-        -- Offsets count from 1, so that no entry equals a hash.
+        -- Places count from 1, so that no entry equals a hash, which `entries_with` relies on. `earliest` includes the
+        -- real times of compensated events; see `matching_events`.
         INSERT INTO outbox_history_index
         SELECT start, bit_or(contract_bit(contract_id)),
                least(min(created_at),
@@ -123,8 +146,8 @@ BEGIN
 
     IF progress.swept_at <= clock_timestamp() - interval '10 minutes' THEN
         DELETE FROM outbox_history_index i
-         WHERE (SELECT min(position) FROM outbox_event
-                 WHERE position >= i.first_position) < i.first_position + 960 IS NOT TRUE;
+         WHERE (SELECT min(position) FROM outbox_event WHERE position >= i.first_position)
+               < i.first_position + 960 IS NOT TRUE;
         DELETE FROM inbox_dead_letter d WHERE NOT EXISTS (SELECT FROM outbox_event e WHERE e.position = d.position);
         progress.swept_at := clock_timestamp();
     END IF;
@@ -135,12 +158,12 @@ BEGIN
                swept_at = progress.swept_at;
     END IF;
 
-    -- Delivery comes first: beside a backlog, the caller pauses between steps.
+    -- Delivery comes first: with over 10,000 events queued, the caller pauses between steps.
     RETURN most > 0 AND progress.indexed_below < greatest(progress.closed_below, complete)
        AND NOT EXISTS (SELECT FROM outbox_waiting OFFSET 10000);
 END $$;
 
--- The positions of all events with this aggregate id, in ascending order.
+-- Returns the positions of all events with this aggregate id, in ascending order.
 CREATE OR REPLACE FUNCTION aggregate_positions(id text) RETURNS bigint[] LANGUAGE sql STABLE
     SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
 AS $$
@@ -149,6 +172,7 @@ AS $$
                coalesce((SELECT indexed_below FROM outbox_history_progress), 0) AS indexed_below
     )
     SELECT ARRAY(
+        -- Check the index's candidates, and scan the events that are not indexed yet.
         SELECT position FROM outbox_event
          WHERE position = ANY (ARRAY(SELECT first_position + (unnest(entries_with(entries, hash)) & 1023) - 1
                                        FROM outbox_history_index, wanted WHERE first_position < indexed_below))
@@ -160,8 +184,11 @@ AS $$
          ORDER BY 1)
 $$;
 
--- The candidates that match a filter, in ascending order. `filter` has the optional members `aggregate`, `event` (an
--- alternative to `aggregate`), `contract`, `destinations`, `tenants`, `state`, and `since` and `until` in microseconds.
+-- Returns the candidates that match a search's filter, in ascending order. `filter` has these optional members:
+-- - `aggregate`: an aggregate id. `event`, an event id, is an alternative to it, and has no effect without it.
+-- - `contract`, and `state` as in `outbox_status`.
+-- - `destinations` and `tenants`: arrays. An event without a tenant has `system`.
+-- - `since` (inclusive) and `until` (exclusive): the time of the append, in Unix microseconds.
 CREATE OR REPLACE FUNCTION matching_events(candidates bigint[], filter jsonb) RETURNS bigint[] LANGUAGE plpgsql STABLE
     SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
 AS $$
@@ -173,12 +200,16 @@ DECLARE
     until    timestamptz := coalesce(timestamptz 'epoch' + (filter ->> 'until' || ' us')::interval, 'infinity');
     matches  bigint[];
 BEGIN
+    -- The cheap conditions come first. A bulk compensation moves a failed event to a later position and
+    -- `created_at`, and keeps its real time in `appended_at`, which then counts. That lookup is skipped when it
+    -- cannot change the result.
     matches := ARRAY(
         SELECT e.position FROM outbox_event e
          WHERE e.position = ANY (candidates) AND e.created_at >= since
-           AND (NOT isfinite(since) AND e.created_at < until OR coalesce(
-                    (SELECT d.appended_at >= since AND d.appended_at < until FROM outbox_delivery d
-                      WHERE d.position = e.position AND d.appended_at < e.created_at), e.created_at < until))
+           AND (NOT isfinite(since) AND e.created_at < until
+                OR coalesce((SELECT d.appended_at >= since AND d.appended_at < until FROM outbox_delivery d
+                              WHERE d.position = e.position AND d.appended_at < e.created_at),
+                            e.created_at < until))
            AND (contract IS NULL OR e.contract_id = contract)
            AND (term IS NULL OR e.event_id = event OR envelope_term(e.envelope_bytes) = term)
          ORDER BY e.position);
@@ -200,8 +231,8 @@ BEGIN
     RETURN matches;
 END $$;
 
--- The first or the last position from `low` to `high` that has an event; null if none has. With `wanted`, the event
--- must have a delivery row in that state.
+-- Returns the first position from `low` to `high` that has an event, or the last with `newest_first`; null if none has.
+-- With `wanted`, the event must have a delivery row in that state.
 CREATE OR REPLACE FUNCTION nearest_position(wanted text, newest_first boolean, low bigint, high bigint) RETURNS bigint
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
@@ -217,9 +248,12 @@ BEGIN
     END IF;
 END $$;
 
--- The next range from `start` on whose row of the index admits the contract, the times, and the aggregate's `hash` or
--- the event at `by_id`. `hits` has its entries with that hash. Without such a range, a search for the newest events is
--- over and `start` is null. One for the oldest continues at `indexed`, where the index ends.
+-- Moves `start` to the next indexed range that can have a match, in the direction of the search. Its row must admit the
+-- `contract` bits, the times, and the aggregate's `hash` (if not null) or the event at the position `by_id`. `hits` has
+-- its entries with that hash.
+--
+-- Without such a range, a search for the newest events has reached `low`, and `start` is null. One for the oldest
+-- continues at `indexed`, where the index ends.
 CREATE OR REPLACE FUNCTION next_indexed_range(
     INOUT start bigint, newest_first boolean, low bigint, indexed bigint, contract bigint, since timestamptz,
     until timestamptz, hash integer, by_id bigint, OUT hits integer[]
@@ -242,8 +276,9 @@ BEGIN
     END IF;
 END $$;
 
--- Up to `most` positions that match a filter of `matching_events`, from the one after `cursor` in the given direction.
--- It stops early once `patience` has passed. `next` continues the search, and is null at the end.
+-- Returns up to `most` positions that match a filter of `matching_events`, from the one after `cursor` in the given
+-- direction. It stops early once the time `patience` has passed, so a short page need not be the last. `next` is the
+-- cursor for the following page, and is null at the end.
 CREATE OR REPLACE FUNCTION search_events(
     filter jsonb, cursor bigint, newest_first boolean, most integer, patience interval,
     OUT positions bigint[], OUT next bigint
@@ -253,11 +288,12 @@ DECLARE
     deadline timestamptz := clock_timestamp() + patience;
     hash     integer := term_hash(aggregate_term(filter ->> 'aggregate'));
     by_id    bigint := (SELECT position FROM outbox_event WHERE event_id = filter ->> 'event');
+    -- -1 has all bits, and so admits any contract.
     contract bigint := coalesce(contract_bit(filter ->> 'contract'), -1);
     since    timestamptz := coalesce(timestamptz 'epoch' + (filter ->> 'since' || ' us')::interval, '-infinity');
     until    timestamptz := coalesce(timestamptz 'epoch' + (filter ->> 'until' || ' us')::interval, 'infinity');
     wanted   text := filter ->> 'state';
-    -- Events in these states have a delivery row.
+    -- Events in any other state than these three have a delivery row, so that table lists the candidates.
     tracked  boolean := wanted NOT IN ('READY', 'CLAIMED', 'DELIVERY_RECORDED') AND hash IS NULL;
     indexed  bigint := coalesce((SELECT indexed_below FROM outbox_history_progress), 0);
     -- The positions that are left to search, inclusive.
@@ -269,7 +305,8 @@ DECLARE
 BEGIN
     positions := '{}';
 
-    -- No pending event lies below the first one that is queued or parked.
+    -- No pending event lies below the first one that is queued or parked. That holds for CLAIMED only while the relay
+    -- publishes (POLLING_V2), because a CDC connector's events are not queued.
     IF wanted = 'READY' OR wanted = 'CLAIMED' AND (SELECT authority FROM outbox_gate) = 'POLLING_V2' THEN
         low := greatest(low, least(
             high + 1, (SELECT min(position) FROM outbox_parked WHERE position > 0),
@@ -323,9 +360,9 @@ BEGIN
     END LOOP;
 END $$;
 
--- An event's latest 50 failures, oldest first, including the current one. An event fails at most once per delivery
--- generation, so an operator's hold of a failed event, which keeps the failure and changes the time, is not another
--- one.
+-- Returns an event's latest 50 failures, oldest first: those in `failures`, and the current one unless it is there
+-- already. An event fails at most once per delivery generation. An operator's hold of a failed event keeps the failure
+-- and changes the time, and so does not add another.
 CREATE OR REPLACE FUNCTION event_failures(d outbox_delivery) RETURNS jsonb LANGUAGE sql STABLE
 AS $$
     SELECT CASE WHEN d.state IN ('EXHAUSTED', 'HOLD') AND d.failure_class IS NOT NULL
@@ -339,7 +376,8 @@ AS $$
                 ELSE d.failures END
 $$;
 
--- Keeps a failure that an operator action is about to overwrite. A trigger also covers the actions of earlier releases.
+-- Saves the current failure in `failures` before an operator action overwrites it. It is a trigger so that it also
+-- covers the actions of older versions.
 CREATE OR REPLACE FUNCTION remember_failure() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -350,7 +388,8 @@ END $$;
 CREATE OR REPLACE TRIGGER remember_failure BEFORE UPDATE ON outbox_delivery FOR EACH ROW
     WHEN (old.failure_class IS NOT NULL AND new.row_version <> old.row_version) EXECUTE FUNCTION remember_failure();
 
--- Notes that a consumer moved a record to its dead-letter topic. Only an event of this outbox gets a row of its own.
+-- Records that a consumer moved a record to its dead-letter topic, with the failure's `class`. Only an event of this
+-- outbox gets a row of its own. Every dead letter counts as an incident in the subscription's status.
 CREATE OR REPLACE FUNCTION record_dead_letter(consumer text, generation bigint, event text, class text) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -362,8 +401,18 @@ BEGIN
     PERFORM note_incident(consumer, 'DEAD_LETTER', class);
 END $$;
 
--- Everything that consumers have recorded in this database about these events: any number of rows per event and
--- consumer, of which the one with the lowest `rank` is current.
+-- Returns everything that consumers have recorded in this database about these events. There can be several rows for an
+-- event and consumer, of which the one with the lowest `rank` is current:
+--
+--   rank  state                     source             at             reason
+--   1     APPLIED, SKIPPED          inbox_consumption  when applied
+--   2     HELD, RETRYING, BLOCKED   inbox_hold         when stored    the failure
+--   3     DEAD_LETTERED             inbox_dead_letter  when sent      the failure's class
+--   4     APPLIED                   inbox_receipt      when received
+--   5     NOT_RECORDED              the subscriptions                 NOT_SUBSCRIBED if no filter accepts the event
+--
+-- Only rank 2 has a topic, partition, offset, attempts and `retry_at`. Receipts come from applications
+-- that call `receive`.
 CREATE OR REPLACE FUNCTION consumer_outcomes(positions bigint[]) RETURNS TABLE (
     event_position bigint, consumer_id text, effect_generation bigint, rank integer, state text, at timestamptz,
     reason text, topic text, record_partition integer, record_offset bigint, attempts integer, retry_at timestamptz
@@ -376,8 +425,9 @@ AS $$
                header ->> 'logicalDestination' AS destination, e.contract_id
           FROM outbox_event e, LATERAL (SELECT head(e.envelope_bytes)::json OFFSET 0) AS parsed (header)
          WHERE e.position = ANY (positions)
-    -- Both inboxes are keyed by consumer first, so the consumers are found by skipping through their indexes.
     ), inbox (consumer_id, effect_generation) AS (
+        -- A skip scan for the consumers in `inbox_consumption`. Its key starts with them, so an event can be looked up
+        -- only for one consumer at a time.
         (SELECT consumer_id, effect_generation FROM inbox_consumption ORDER BY 1, 2 LIMIT 1)
          UNION ALL
         SELECT following.* FROM inbox, LATERAL (
@@ -385,12 +435,14 @@ AS $$
              WHERE (c.consumer_id, c.effect_generation) >= (inbox.consumer_id, inbox.effect_generation + 1)
              ORDER BY 1, 2 LIMIT 1) AS following
     ), receiver (consumer_id) AS (
+        -- The same for `inbox_receipt`.
         SELECT min(consumer_id) FROM inbox_receipt
          UNION ALL
         SELECT (SELECT min(r.consumer_id) FROM inbox_receipt r WHERE r.consumer_id > receiver.consumer_id)
           FROM receiver WHERE receiver.consumer_id IS NOT NULL
     )
-    -- A skip leaves an inbox row too; only the audit log tells the two apart.
+    -- A skip leaves an inbox row too. The audit log tells the two apart: it names the skipped record as
+    -- `CONSUMER[@GENERATION]:TOPIC:PARTITION:OFFSET`, of which the last three parts are cut off.
     SELECT e.position, i.consumer_id, i.effect_generation, 1,
            CASE WHEN EXISTS (
                 SELECT FROM outbox_audit a
@@ -405,6 +457,7 @@ AS $$
              WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id)
                  = (i.consumer_id, i.effect_generation, e.tenant, e.event_id) LIMIT 1) AS c
      UNION ALL
+    -- A record that an operator has released is about to be retried. A queued one waits behind another of its key.
     SELECT e.position, h.consumer_id, h.effect_generation, 2,
            CASE h.state WHEN 'RELEASED' THEN 'RETRYING' WHEN 'QUEUED' THEN 'BLOCKED' ELSE h.state END,
            h.stored_at, coalesce(h.trouble || coalesce(': ' || h.reason, ''), h.last_reason),
@@ -412,8 +465,8 @@ AS $$
            CASE WHEN h.is_retrying THEN h.retry_at END
       FROM inbox_stored_record h JOIN event e ON e.event_id = h.event_id COLLATE "C"
      UNION ALL
-    SELECT d.position, d.consumer_id, d.effect_generation, 3, 'DEAD_LETTERED', d.sent_at, d.failure_class, NULL, NULL,
-           NULL, 0, NULL
+    SELECT d.position, d.consumer_id, d.effect_generation, 3, 'DEAD_LETTERED', d.sent_at, d.failure_class,
+           NULL, NULL, NULL, 0, NULL
       FROM inbox_dead_letter d WHERE d.position = ANY (positions)
      UNION ALL
     -- A webhook's receiver may share its subscription's name; the subscription's own record then comes first.
@@ -423,12 +476,15 @@ AS $$
              WHERE r.consumer_id = i.consumer_id AND r.tenant_scope IN (e.tenant, '')
                AND r.event_id = e.event_id LIMIT 1) AS r
      UNION ALL
-    -- A closed filter counts too, because the subscription may have been owed the event.
+    -- Every subscription of the destination gets this row. A former filter counts too, because it may have
+    -- applied to the event.
     SELECT e.position, s.consumer_id, 0, 5, 'NOT_RECORDED', NULL,
            (SELECT 'NOT_SUBSCRIBED' FROM inbox_filter f WHERE (f.consumer_id, f.topic) = (s.consumer_id, s.topic)
             HAVING NOT bool_or(filter_accepts(f.contracts, e.contract_id))),
            NULL, NULL, NULL, 0, NULL
       FROM event e JOIN outbox_destination d ON d.destination = e.destination
-      -- Under `dev`, subscriptions read the log whatever the destination's topic is.
-      JOIN inbox_subscription s ON s.topic = d.topic OR s.topic = '@' || d.destination AND s.moved_to IS NULL
+      -- Under `countersign dev`, subscriptions read the log in PostgreSQL (`@destination`) whatever the topic is.
+      -- `moved_to` is set once they have left it.
+      JOIN inbox_subscription s ON s.topic = d.topic
+                                OR s.topic = '@' || d.destination AND s.moved_to IS NULL
 $$;

@@ -1,6 +1,6 @@
--- Decides whether events have reached their topic and a subscription, from the batch history and the inbox. The verdict
--- functions are STABLE, so each sees one snapshot: an event that moves from one table to another is never absent from
--- both.
+-- Decides whether events have reached their topic and a subscription, from the batch history and the inbox. The
+-- two `judge_` functions are STABLE, so each sees one snapshot: an event that moves from one table to another is
+-- never absent from both.
 --
 -- Entry points, and their callers:
 -- - `judge_publication` and `judge_consumption`: the reconciliation job. Start at those.
@@ -9,21 +9,38 @@
 --
 -- Terms:
 -- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A lane is the queue of one topic partition. One relay worker owns it at a time.
+-- - The relay publishes the events of a destination (`name`) to its topic. A lane is the queue of one partition.
 -- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
---   when it was SETTLED with the broker's answer.
+--   when it was SETTLED with the broker's answer. An event's offset in a SETTLED row is its acknowledgement. An event
+--   that was sent again has several.
+-- - An envelope is the JSON document that holds an event's payload. A contract is an event type.
+-- - A subscription (`consumer`) is a named consumer of a topic. Its replicas are the processes that run it.
+--   `inbox_subscription` has a row for each of its topics, in which `moved_to` is set once it has left that topic.
+-- - `inbox_consumption` has a row for each event that a subscription has applied or skipped, to discard duplicates.
 -- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
 -- - A checkpoint (`inbox_partition.next_offset`) is the first offset that a subscription has not finished.
 -- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
--- - An incarnation (`outbox_topic`) is one lifetime of a topic, from its creation to its replacement.
--- - A tick is a value of the logical clock, which orders actions even if the real clock is set back.
--- - A filter (`inbox_filter`) is the contracts that a subscription's replicas accept, over a range of offsets. It is
---   open while the range has no end.
+-- - An incarnation (`outbox_topic`) is one lifetime of a destination's topic, from its creation to its replacement.
+--   They are numbered from 1. A sighting is a relay's reading of the topic's id.
+-- - A tick is a value of the sequence `logical_clock`, which orders actions even if the real clock is set back.
+-- - A filter (`inbox_filter`) is the contracts that some replicas of a subscription accept, over a range of offsets. It
+--   is open while the range has no end (`until_offsets` is null). Running replicas renew theirs every 15 seconds.
+--   Several filters overlap during a rolling deploy.
+-- - `first_seen_tick` and `last_seen_tick` have two meanings. In `outbox_topic` they are an incarnation's first and
+--   latest sighting. In `inbox_filter` they are a filter's creation and latest renewal.
 -- - A verification reads a topic itself, compares it with the outbox, and produces a report.
--- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
+--
+-- Idioms:
+-- - `(x NOT IN (SELECT ...)) IS FALSE` means `x IN (...)`. The planner cannot turn it into a join, and probes a hash
+--   table of the set instead.
+-- - An array of offsets has one element for each partition, at the index `partition + 1`.
+-- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
+--   for each outer row.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Delivery history. Reconciliation and verification read it only through this view.
+-- The acknowledged batches, with the time and tick of their sending and of their acknowledgement. `positions` and
+-- `offsets` are parallel arrays, in which -1 is an unknown offset. A row from before ticks existed uses its time in
+-- microseconds, which is below every tick. `sent_tick` is 0 if the OPENED row is gone.
 CREATE OR REPLACE VIEW outbox_acknowledged_batch AS
 SELECT w.window_id AS batch_id, w.lane, w.first_position, w.last_position, w.written_at AS acknowledged_at,
        coalesce((SELECT o.written_at FROM outbox_window o WHERE o.window_id = w.window_id AND o.phase = 'OPENED'),
@@ -34,27 +51,33 @@ SELECT w.window_id AS batch_id, w.lane, w.first_position, w.last_position, w.wri
                   WHERE o.window_id = w.window_id AND o.phase = 'OPENED'), 0) AS sent_tick
   FROM outbox_window w WHERE w.phase = 'SETTLED';
 
+-- Returns the positions that are not among `others`, sorted and without duplicates. A null array counts as empty.
 CREATE OR REPLACE FUNCTION positions_except(positions bigint[], others bigint[]) RETURNS bigint[]
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
 AS $$ SELECT ARRAY(SELECT unnest(positions) EXCEPT SELECT unnest(others) ORDER BY 1) $$;
 
--- The acknowledgements of events. Without `thorough` it reads one batch per event, which has the first acknowledgement
--- of an event that was sent in order. With it, it returns all of them.
+-- Returns the acknowledgements of the events at the positions `wanted`. `record_offset` is null if it is unknown.
+-- Without `thorough`, it reads one batch for each event and lane. That is cheap, and finds the first acknowledgement of
+-- an event that was sent in order, but can miss others. With `thorough`, it returns all of them.
 CREATE OR REPLACE FUNCTION acknowledgements(wanted bigint[], thorough boolean)
     RETURNS TABLE ("position" bigint, partition integer, record_offset bigint, sent_tick bigint,
                    acknowledged_tick bigint, acknowledged_at timestamptz)
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
     WITH placed AS MATERIALIZED (
+        -- The lanes that can have sent each event: its original one, and the one to which it was moved.
         SELECT DISTINCT e.position, lanes.lane
           FROM outbox_event e
-          LEFT JOIN outbox_placement p USING (position), LATERAL (VALUES (e.lane), (p.lane)) AS lanes (lane)
+          LEFT JOIN outbox_placement p USING (position),
+               LATERAL (VALUES (e.lane), (p.lane)) AS lanes (lane)
          WHERE e.position = ANY (wanted) AND lanes.lane IS NOT NULL
     ), batch AS MATERIALIZED (
+        -- The cheap lookup: the lane's first batch that ends at or after the event.
         SELECT (SELECT b.batch_id FROM outbox_acknowledged_batch b
                  WHERE b.lane = p.lane AND b.last_position >= p.position ORDER BY b.last_position LIMIT 1) AS batch_id
           FROM placed p WHERE NOT thorough
          UNION
+        -- The thorough lookup: every batch whose range of positions includes an event.
         SELECT id FROM (SELECT lane, array_agg(position) AS positions FROM placed WHERE thorough GROUP BY lane) AS l,
                        batches_around(l.lane, 'SETTLED', l.positions) AS id
     )
@@ -64,43 +87,57 @@ AS $$
      CROSS JOIN LATERAL (SELECT * FROM outbox_acknowledged_batch b WHERE b.batch_id = batch.batch_id OFFSET 0) AS b
       JOIN outbox_lane l USING (lane)
      CROSS JOIN LATERAL unnest(b.positions, b.offsets) AS sent (position, record_offset)
-     -- The double negation keeps the set in a hash table.
+     -- The batches have other events too.
      WHERE (sent.position NOT IN (SELECT unnest(wanted))) IS FALSE
 $$;
 
--- Those of the events that still exist and that no operator has resolved. `pending` means queued, parked or failed.
--- `external` means that a connector or another authority publishes the event, which has its own proof.
+-- Returns those of the events that still exist and that no operator has resolved, as by a skip. Delivered
+-- events are among them.
+-- - `pending`: the event has failed (EXHAUSTED or HOLD), is queued, or is parked outside the queue.
+-- - `external`: it has no lane, because another system, such as a CDC connector, publishes it. It has no batches.
+-- - `generation`: its delivery generation, which starts at 1 and rises each time that an operator has it sent again.
 CREATE OR REPLACE FUNCTION unresolved_events(wanted bigint[])
     RETURNS TABLE ("position" bigint, pending boolean, external boolean, generation bigint)
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
     SELECT e.position,
+           -- pending
            coalesce(d.state <> 'READY', false)
            OR EXISTS (SELECT FROM outbox_waiting w WHERE w.lane = e.lane AND w.position = e.position OFFSET 0)
            OR EXISTS (SELECT FROM outbox_parked p WHERE p.position = e.position OFFSET 0),
-           e.lane IS NULL, coalesce(d.delivery_generation, 1)
+           e.lane IS NULL,  -- external
+           coalesce(d.delivery_generation, 1)
       FROM outbox_event_lane e LEFT JOIN outbox_delivery d ON d.position = e.position
+     -- An event has a delivery row only after a failure or an operator action.
      WHERE e.position = ANY (wanted) AND coalesce(d.state IN ('READY', 'EXHAUSTED', 'HOLD'), true)
 $$;
 
--- Sorts out the events that are neither acknowledged nor resolved.
+-- Checks that the relay has published the events. `in_transit` has those that are pending. `missing` has those that are
+-- not, and have no acknowledgement. Acknowledged, resolved and external events are in neither.
 CREATE OR REPLACE FUNCTION judge_publication(wanted bigint[], OUT in_transit bigint[], OUT missing bigint[])
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
 BEGIN
     SELECT coalesce(array_agg(position) FILTER (WHERE pending), '{}'), array_agg(position) FILTER (WHERE NOT pending)
       INTO in_transit, missing FROM unresolved_events(wanted) WHERE NOT external;
+    -- The cheap lookup clears most events, so that few need the thorough one.
     missing := positions_except(missing, ARRAY(SELECT position FROM acknowledgements(missing, false)));
     missing := positions_except(missing, ARRAY(SELECT position FROM acknowledgements(missing, true)));
 END $$;
 
--- An envelope's tenant, or an empty string. It parses no JSON and accepts a corrupt envelope.
+-- Returns an envelope's tenant, or an empty string. It cuts the envelope at `contentType`, which precedes the payload,
+-- and reads `tenantId` from that part. It parses no JSON, so it accepts a corrupt envelope, and it decompresses only
+-- the first 3,000 bytes, which include the whole header.
 CREATE OR REPLACE FUNCTION envelope_tenant(envelope bytea) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN split_part(
         split_part(encode(substring(envelope FOR position(',"contentType":'::bytea IN substring(envelope FOR 3000))),
                           'escape') COLLATE "C", '","tenantId":"', 2), '"', 1);
 
--- Those of the events that exist and that the consumer has not applied, skipped or dead-lettered.
+-- Returns those of the events that exist and that the consumer has not applied, skipped or dead-lettered.
+--
+-- The inbox's key includes the tenant that the consumer found in the record, or `system` if it found none. A record
+-- that is malformed, or is read as another producer's, has none even if the event does, so both are looked up. CASE
+-- tries `system` first, which settles an event without a tenant before its envelope is read.
 CREATE OR REPLACE FUNCTION unconsumed_events(consumer text, wanted bigint[]) RETURNS bigint[]
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
@@ -118,14 +155,16 @@ AS $$
                                 OFFSET 0) END)
 $$;
 
--- Events sent to a replaced incarnation that a consumer of the topic has neither applied nor stored. `OFFSET 0` keeps
--- each inbox lookup on its whole primary key, whatever the statistics say.
+-- The events that were sent to a replaced incarnation, and that a consumer of the topic has neither applied nor stored.
+-- It looks up both tenants as `unconsumed_events` does. `OFFSET 0` keeps each inbox lookup on its whole primary key,
+-- whatever the statistics say.
 CREATE OR REPLACE VIEW inbox_missed_event AS
 SELECT DISTINCT s.consumer_id, s.topic, e.position, e.event_id, e.contract_id
   FROM outbox_acknowledgement a
   JOIN inbox_subscription s ON s.topic = a.topic
   JOIN outbox_event e ON e.position = a.position
  WHERE a.replaced
+   -- Records from before the subscription's start were never meant for it.
    AND (a.topic_id = s.start_topic_id AND a.record_offset < s.start_offsets[a.partition + 1]) IS NOT TRUE
    AND NOT EXISTS (SELECT FROM inbox_consumption c
                     WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id)
@@ -136,7 +175,7 @@ SELECT DISTINCT s.consumer_id, s.topic, e.position, e.event_id, e.contract_id
    AND (s.consumer_id, e.event_id) NOT IN (SELECT h.consumer_id, h.event_id COLLATE "C" FROM inbox_hold h
                                             WHERE h.event_id IS NOT NULL);
 
--- Those of the events that the consumer has stored.
+-- Returns those of the events for which the consumer has a stored record.
 CREATE OR REPLACE FUNCTION stored_events(consumer text, wanted bigint[]) RETURNS bigint[]
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
@@ -148,8 +187,8 @@ AS $$
                                       AND h.event_id IS NOT NULL)) IS FALSE)
 $$;
 
--- Whether a record has an envelope's content. A record's fingerprint is its envelope's hash or, in a format that sends
--- no envelope, its sequence and time. A null fingerprint matches any envelope.
+-- Returns whether a record has an envelope's content. A record's fingerprint is its envelope's hash or, in a format
+-- that sends no envelope, its aggregate sequence and time. A null fingerprint matches any envelope.
 CREATE OR REPLACE FUNCTION matches_fingerprint(envelope bytea, envelope_sha256 bytea, fingerprint text) RETURNS boolean
     LANGUAGE plpgsql IMMUTABLE SET search_path FROM CURRENT
 AS $$
@@ -163,28 +202,34 @@ BEGIN
     RETURN fingerprint = concat(header #>> '{aggregate,sequence}', ' ', header ->> 'occurredAt');
 END $$;
 
--- Whether a record's event exists or was erased. A restore can undo the move of a scheduled event that was sent, and
--- can also revive an event whose id was scheduled again, so a scheduled event must have the record's content. An
--- appended event needs only its id, because an application that repeats a lost transaction gets another position and
--- time.
 DROP FUNCTION IF EXISTS is_known_event(text);
+
+-- Returns whether the outbox explains a topic record with this event id: the event exists, is scheduled, or was erased.
+--
+-- An appended event needs only the same id, because an application that repeats a lost transaction gets another
+-- position and time. A scheduled event must also have the record's content. A restore can return a sent event
+-- to `outbox_scheduled`, which explains its record, but can also revive an older event whose id was scheduled
+-- again, which does not.
 CREATE OR REPLACE FUNCTION explains_record(id text, fingerprint text) RETURNS boolean LANGUAGE sql STABLE
 AS $$
-    SELECT EXISTS (SELECT FROM countersign.outbox_event e WHERE e.event_id = id COLLATE "C"
+    SELECT EXISTS (SELECT FROM countersign.outbox_event e
+                    WHERE e.event_id = id COLLATE "C"
+                      -- The index `1 << 30` is reserved for events that entered the outbox from a schedule.
                       AND (e.aggregate_event_index <> 1 << 30
                            OR countersign.matches_fingerprint(e.envelope_bytes, e.envelope_sha256, fingerprint)))
         OR EXISTS (SELECT FROM countersign.outbox_erased_event e WHERE e.event_id = id COLLATE "C")
-        OR EXISTS (SELECT FROM countersign.outbox_scheduled e WHERE e.event_id = id COLLATE "C"
+        OR EXISTS (SELECT FROM countersign.outbox_scheduled e
+                    WHERE e.event_id = id COLLATE "C"
                       AND countersign.matches_fingerprint(e.envelope_bytes, e.envelope_sha256, fingerprint))
 $$;
 
--- The events of a finished report that have no verdict.
+-- Returns the number of a finished report's events that are in none of its categories, and so have no verdict.
 CREATE OR REPLACE FUNCTION unknown_events(v outbox_verification) RETURNS bigint LANGUAGE sql IMMUTABLE PARALLEL SAFE
 AS $$ SELECT greatest(v.events - v.found - v.missing - v.different - v.expired - v.compacted - v.other_topic, 0) $$;
 
--- Whether a later verification of the same topic covered an event and did not miss it, as after a mirror has caught up.
--- A report does not list the events that are unknown, have expired or went to an earlier topic, so one that has any
--- proves nothing.
+-- Returns whether a later verification of the same topic covered a missing event and did not miss it, as after a mirror
+-- has caught up. A report lists only its missing and different events. If it has any that are unknown, have expired or
+-- went to an earlier topic, this event may be one of those, so that report proves nothing.
 CREATE OR REPLACE FUNCTION is_verified_later(d outbox_discrepancy) RETURNS boolean
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
@@ -197,12 +242,15 @@ AS $$
                             WHERE (i.report_id, i.position) = (v.report_id, d.position)))
 $$;
 
--- Whether a subscription's or filter's topic is this incarnation. An id that a broker does not report matches any.
+-- Returns whether a subscription's or filter's topic is the incarnation `t`. An id that a broker does not report is
+-- null, and matches any. `$2` to `$4` are the arguments after `t`.
 CREATE OR REPLACE FUNCTION is_incarnation(t outbox_topic, topic text, cluster_id text, topic_id text) RETURNS boolean
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
 AS $$ SELECT t.topic = $2 AND (t.cluster_id = $3) IS NOT FALSE AND (t.topic_id = $4) IS NOT FALSE $$;
 
--- Whether a lag was measured well after an acknowledgement. A time in the future is from before the clock was set back.
+-- Returns whether a consumer's lag was measured over five seconds after an acknowledgement, so that the measured end
+-- offset includes the record. A time over a minute in the future is from before the clock was set back. Such a
+-- measurement does not count, and such an acknowledgement needs a measurement from the last three seconds.
 CREATE OR REPLACE FUNCTION is_measured_after(measured timestamptz, acknowledged timestamptz) RETURNS boolean
     LANGUAGE sql STABLE
     RETURN measured < statement_timestamp() + interval '1 minute'
@@ -210,8 +258,9 @@ CREATE OR REPLACE FUNCTION is_measured_after(measured timestamptz, acknowledged 
                            THEN statement_timestamp() - interval '3 seconds'
                            ELSE acknowledged + interval '5 seconds' END;
 
--- Those of the events that compaction cannot have deleted, because each is the last of its record key and no tombstone.
--- Record keys have no index, so an event with more than 50,000 successors is never among them.
+-- Returns those of the events that compaction cannot have deleted, because each is the last of its record key and is no
+-- tombstone. Record keys have no index, so it scans the later events. To bound that scan, an event more than 50,000
+-- positions before the newest is never returned.
 CREATE OR REPLACE FUNCTION last_events_of_keys(wanted bigint[]) RETURNS SETOF bigint
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
@@ -225,14 +274,24 @@ AS $$
                  WHERE e.position = last.position)
 $$;
 
--- For each acknowledgement of the events: whether the consumer has read past it (`passed`), and whether its filters
--- included the event there (`expected`). An event is missing only if both are true.
+-- Tells how far a consumer has got with each acknowledgement of the events. `thorough` is that of `acknowledgements`.
+-- - `passed`: the consumer has read past the record, or has left its incarnation behind.
+-- - `expected`: the consumer should have handled the record. That takes three conditions, which are named below.
+-- Neither says whether it did. An event of which the inbox has no trace is missing only if both are true.
 --
 -- Relays sample a topic's id, so an incarnation is known only from its first sighting to its last. A batch that was
--- sent or acknowledged outside of that span may be in the neighbouring incarnation, and is judged in both.
+-- sent or acknowledged outside of that span may be in the neighbouring incarnation, and gets a row for each.
 --
---   ticks:  … last_seen_tick of 1 …… first_seen_tick of 2 ……… last_seen_tick of 2 …
---   a batch:  in 1 for certain | in 1 or 2 | in 2 for certain | in 2, or in a successor
+--   sightings:   last of 1        first of 2          last of 2
+--   ticks:     ------|----------------|-------------------|--------------------------->
+--   a batch is: in 1 |   in 1 or 2    |       in 2        | in 2, or in an unseen successor
+--
+-- Example: incarnation 1 was last sighted at tick 100, and 2 from tick 200 to 300. The consumer has finished 1 and
+-- reads 2, where its checkpoint is 50. Its filters have always accepted the event, so each row is `expected`.
+-- - Sent at tick 250, with offset 40: one row, which is `passed` because 40 is below the checkpoint.
+-- - Sent at tick 150, with offset 900: two rows. That for 1 is `passed`, because the consumer has left 1. In 2 the
+--   offset may be meaningless, so that row is `passed` once the consumer has reached 901, or has reported no lag.
+-- - Sent at tick 350: one row, which is not `passed` until a relay has sighted the topic again.
 CREATE OR REPLACE FUNCTION consumer_progress(name text, consumer text, wanted bigint[], thorough boolean)
     RETURNS TABLE ("position" bigint, passed boolean, expected boolean, topic text, partition integer,
                    record_offset bigint, acknowledged_at timestamptz)
@@ -257,22 +316,22 @@ AS $$
                                   AND newer.at > older.at + interval '1 minute') AS reading,
                EXISTS (SELECT FROM outbox_topic later, inbox_subscription s
                         WHERE later.destination = name AND later.incarnation > t.incarnation
-                          AND s.consumer_id = consumer
-                          AND s.moved_to IS NULL
+                          AND s.consumer_id = consumer AND s.moved_to IS NULL
                           AND is_incarnation(later, s.topic, s.cluster_id, s.topic_id)) AS left_behind
           FROM outbox_topic t WHERE t.destination = name
     ), own_filter AS MATERIALIZED (
         -- The filters that the consumer has recorded in each incarnation.
-        SELECT t.incarnation, f.number, f.contracts, f.from_offsets, f.until_offsets, f.first_seen_tick,
-               f.last_seen_tick
+        SELECT t.incarnation, f.number, f.contracts, f.from_offsets, f.until_offsets,
+               f.first_seen_tick, f.last_seen_tick
           FROM outbox_topic t, inbox_filter f
          WHERE t.destination = name AND f.consumer_id = consumer
            AND is_incarnation(t, f.topic, f.cluster_id, f.topic_id)
     ), filter AS MATERIALIZED (
+        -- The filters that apply in each incarnation: those recorded there, and inherited ones.
         SELECT incarnation, contracts, from_offsets, until_offsets FROM own_filter
          UNION ALL
-        -- The filters that were current before an incarnation apply until the consumer first sees it, because its first
-        -- records may be deleted by then.
+        -- An incarnation inherits the open filters of the latest earlier one that has any. They apply from offset 0
+        -- until its own first filter begins, because its first records may be deleted before the consumer sees it.
         SELECT i.incarnation, f.contracts, '{}',
                (SELECT o.from_offsets FROM own_filter o WHERE o.incarnation = i.incarnation ORDER BY o.number LIMIT 1)
           FROM incarnation i JOIN own_filter f
@@ -280,22 +339,24 @@ AS $$
          WHERE f.until_offsets IS NULL
     )
     SELECT a.position,
-           -- passed
+           -- passed. The facts are defined at the end of the statement.
            CASE WHEN fact.awaits_sighting THEN false
                 WHEN NOT i.reading THEN i.left_behind
                 WHEN fact.awaits_renewal THEN false
                 WHEN fact.is_below_checkpoint THEN true
                 WHEN fact.has_unreliable_offset THEN fact.had_no_lag_afterwards
                 ELSE false END,
-           -- expected: the filters accept the event, and no doubt about its incarnation excuses the consumer.
+           -- expected, if all of these hold.
+           -- 1. Accepted: the consumer's filters accept the event at its offset; see `accepted` below.
            (accepted.by_all IS TRUE OR accepted.last_seen_tick IS NOT NULL)
-           -- If the batch may be in the next incarnation, its offset says nothing here, and only the last filters can
-           -- apply.
+           -- 2. Not excused by the next incarnation. If the batch may be in that one, its offset says nothing here. One
+           -- of the filters that were still in use when it was sent, if there are any, must then accept the event.
            AND (i.replaced_tick IS NULL OR a.acknowledged_tick <= i.last_seen_tick
                 OR (SELECT bool_or(filter_accepts(f.contracts, e.contract_id)) FROM own_filter f
                      WHERE f.incarnation = i.incarnation
                        AND (f.until_offsets IS NULL OR f.last_seen_tick > a.sent_tick)) IS NOT FALSE)
-           -- A batch that may be in the previous incarnation is not owed to a consumer that began with this one.
+           -- 3. Not excused by the previous incarnation. A batch that may be in that one is not expected of a consumer
+           -- that began with this one.
            AND (a.sent_tick >= i.first_seen_tick OR i.incarnation = 1
                 OR EXISTS (SELECT FROM own_filter f WHERE f.incarnation < i.incarnation)),
            i.topic, a.partition, a.record_offset, a.acknowledged_at
@@ -304,7 +365,10 @@ AS $$
       -- Every incarnation that the batch may be in.
       LEFT JOIN incarnation i
         ON (i.incarnation = 1 OR a.acknowledged_tick > i.earliest) AND (a.sent_tick < i.replaced_tick) IS NOT FALSE
-     -- An event is owed if every filter at its offset accepts it, or an open one that was recorded before it was sent.
+     -- The event is accepted if either of these holds:
+     -- - `by_all`: every filter that covers its offset accepts it. This is null if no filter covers the offset.
+     -- - `last_seen_tick` is not null: an open filter that was created before the send covers and accepts it. The value
+     --   is the latest renewal of such a filter.
      CROSS JOIN LATERAL (
             SELECT (SELECT bool_and(filter_accepts(f.contracts, e.contract_id)) FROM filter f
                      WHERE f.incarnation = i.incarnation
@@ -314,6 +378,7 @@ AS $$
                        AND filter_accepts(f.contracts, e.contract_id)
                        AND filter_covers(f.from_offsets, NULL, a.partition, a.record_offset)) AS last_seen_tick
             OFFSET 0) AS accepted
+      -- The consumer's checkpoint and last measured end offset in the record's partition.
       LEFT JOIN LATERAL (SELECT * FROM inbox_partition p
                           WHERE (p.consumer_id, p.topic, p.partition) = (consumer, i.topic, a.partition) OFFSET 0) AS p
         ON true
@@ -332,26 +397,45 @@ AS $$
                        IS TRUE AS had_no_lag_afterwards) AS fact
 $$;
 
--- A verdict for each event that the consumer has not finished: IN_TRANSIT, MISSING or UNDECIDABLE. An event that was
--- filtered out, or published before the subscription's start, has none.
+-- Checks that a consumer has handled the events. `compacted` says whether the destination's topic is compacted. It
+-- returns at most one verdict for each event:
+--
+-- - IN_TRANSIT: the event may still arrive. It is not published yet, is a stored record, or the consumer has not passed
+--   it. An event that the consumer filters out has this verdict too, until it is passed.
+-- - MISSING: the consumer has passed a record that it should have handled, and has no trace of it. `topic`, `partition`
+--   and `record_offset` are those of the latest such acknowledgement.
+-- - UNDECIDABLE: the consumer has no trace of the event, but that proves nothing, for one of four reasons:
+--   - Another system published the event, so its offset is unknown.
+--   - Compaction may have deleted the record before the consumer read it.
+--   - The inbox's retention may have deleted the trace (`inbox_forgotten`).
+--   - The event has the wire format `record`, which need not carry the event id.
+--
+-- An event gets no row if it was applied, skipped, dead-lettered, resolved or deleted, or if an operator has accepted
+-- that it was not published. Nor does one that was passed but not expected: it was filtered out, or published before
+-- the subscription's start.
 CREATE OR REPLACE FUNCTION judge_consumption(name text, consumer text, compacted boolean, wanted bigint[])
     RETURNS TABLE ("position" bigint, verdict text, topic text, partition integer, record_offset bigint)
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
 #variable_conflict use_column
 DECLARE
-    rest      bigint[] := unconsumed_events(consumer, wanted);
-    waiting   bigint[];
-    unknown   bigint[];
-    forgotten timestamptz;
+    rest      bigint[] := unconsumed_events(consumer, wanted);  -- The events that are still to be judged.
+    waiting   bigint[];                                         -- IN_TRANSIT
+    unknown   bigint[];                                         -- UNDECIDABLE
+    forgotten timestamptz;                                      -- Inbox rows from before this time may be gone.
 BEGIN
     IF rest = '{}' THEN
         RETURN;
     END IF;
 
-    -- A connector reports no offsets, so its events have no evidence once it has confirmed them.
+    -- Set aside the events that are not published yet: those that are pending, have an open NOT_PUBLISHED
+    -- discrepancy, or have not been found in a CDC connector's topic. The other external events have no offsets,
+    -- and are undecidable.
     WITH event AS MATERIALIZED (
-        SELECT u.position, u.external, u.pending OR d.position IS NOT NULL OR u.external AND EXISTS (
+        SELECT u.position, u.external,
+               u.pending
+               OR d.position IS NOT NULL
+               OR u.external AND EXISTS (
                    SELECT FROM outbox_cdc_connector c JOIN outbox_cdc_pending p ON p.connector = c.id
                     WHERE c.epoch IS NOT NULL AND p.position = u.position OFFSET 0) AS pending
           FROM unresolved_events(rest) AS u
@@ -359,15 +443,18 @@ BEGIN
                               WHERE d.position = u.position AND d.kind = 'NOT_PUBLISHED' LIMIT 1) AS d ON true
          WHERE d.acknowledged_at IS NULL
     )
-    SELECT array_agg(position) FILTER (WHERE external AND NOT pending), array_agg(position) FILTER (WHERE pending),
+    SELECT array_agg(position) FILTER (WHERE external AND NOT pending),
+           array_agg(position) FILTER (WHERE pending),
            array_agg(position) FILTER (WHERE NOT external AND NOT pending)
       INTO unknown, waiting, rest FROM event;
 
+    -- A stored record has reached the consumer, which may still apply it.
     waiting := waiting || stored_events(consumer, rest || unknown);
     rest := positions_except(rest, waiting);
     unknown := positions_except(unknown, waiting);
 
-    -- The cheap lookup settles the usual cases: a consumer that lags, and history from before its start.
+    -- The cheap lookup settles the usual cases: a consumer that lags, and events that are not expected. The events that
+    -- look missing, or for which it finds no acknowledgement, stay in `rest`.
     WITH progress AS MATERIALIZED (
         SELECT p.position, bool_and(p.passed) AS passed, bool_or(p.expected) AS expected
           FROM consumer_progress(name, consumer, rest, false) AS p GROUP BY p.position
@@ -380,12 +467,12 @@ BEGIN
                   UNION ALL SELECT unnest(unknown), 'UNDECIDABLE', NULL, NULL, NULL;
     forgotten := (SELECT f.before FROM inbox_forgotten f WHERE f.consumer_id = consumer AND f.effect_generation = 0);
 
+    -- Judge the rest by all their acknowledgements. One that is not passed sorts first, and keeps the event in transit.
     RETURN QUERY
     SELECT DISTINCT ON (p.position) p.position,
            CASE WHEN NOT p.passed THEN 'IN_TRANSIT'
                 WHEN compacted AND p.position NOT IN (SELECT last_events_of_keys(rest))
-                     OR p.acknowledged_at <= forgotten
-                  -- The `record` format need not carry the event id.
+                  OR p.acknowledged_at <= forgotten
                   OR (SELECT e.wire_format = 'record' FROM outbox_event e WHERE e.position = p.position)
                 THEN 'UNDECIDABLE'
                 ELSE 'MISSING' END,

@@ -5,34 +5,56 @@
 -- - `observe_log`, and then `reconcile`: the relay, every ten seconds for each destination. Start at `reconcile`.
 -- - `record_unexplained_contents`: a running verification.
 -- - `note_expiry`: retention.
+-- - `skip_imported_events` and `skip_inherited_events`: triggers.
+--
+-- The job records a discrepancy (`outbox_discrepancy`) of one of these kinds, and deletes it once the event arrives:
+-- - NOT_PUBLISHED: the event is no longer pending, but no acknowledgement from the broker is recorded.
+-- - NOT_IN_TOPIC: a verification did not find the event in its topic, or found other content.
+-- - NOT_CONSUMED: a subscription has read past the event, and has no trace of it.
+-- - UNEXPLAINED: the topic has a record whose event is not in the outbox. Its `position` is 0.
+-- `acknowledged_at` is set once an operator has accepted it. The verdicts come from `judge_publication` and
+-- `judge_consumption`, in R__07_history_reconciliation_evidence.sql.
 --
 -- Terms:
 -- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A lane is the queue of one topic partition. One relay worker owns it at a time.
+-- - A destination (`name`) is a named target of events, with one topic at a time. A lane is the queue of one partition.
+-- - A batch is the events of one send. `outbox_acknowledged_batch` has their positions and offsets (-1 if unknown).
+-- - A subscription (`consumer_id`) is a named consumer of a topic. Its filters (`inbox_filter`) are the contracts, or
+--   event types, that it accepts.
 -- - An account (`outbox_account`) is the progress of one check: of a subscription, or of the destination's publication
---   if `consumer_id` is empty. Events below its watermark, `checked_below`, have been examined. Those that may still
---   arrive are in transit.
--- - A discrepancy is an event that reconciliation found missing, or a record that no event explains.
--- - A verification reads a topic itself, compares it with the outbox, and produces a report.
+--   if `consumer_id` is empty. Events below its watermark, `checked_below`, have been examined. Those of them that may
+--   still arrive are listed in `in_transit`. Most functions here change an account in memory, and `reconcile` saves it.
+-- - `outbox_reconciliation` has one row. Events below `start_position` are not checked. A record from before
+--   `expired_before` may belong to an event that retention has deleted.
+-- - A verification (`outbox_verification`) reads a topic itself, compares it with the outbox, and produces a report,
+--   whose items are the missing and different events. It is PENDING, RUNNING, and then DONE or FAILED.
+-- - An event's delivery generation starts at 1, and rises each time that an operator has it sent again.
 -- - An incarnation (`outbox_topic`) is one lifetime of a topic, from its creation to its replacement.
--- - A tick is a value of the logical clock, which orders actions even if the real clock is set back.
--- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
+-- - A tick is a value of the sequence `logical_clock`, which orders actions even if the real clock is set back.
+-- - Layout 1 is the tables of Countersign's prototype, whose events can be imported.
+-- - An array of offsets has partition N at index N + 1.
+-- - An advisory lock on `outbox_account` and the destination's name serializes all changes to its accounts.
+-- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
+--   for each outer row.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- The subscriptions that read, or have read, a topic of each destination.
 CREATE OR REPLACE VIEW outbox_subscriber AS
 SELECT DISTINCT t.destination, s.consumer_id
-  FROM (SELECT destination, topic FROM outbox_topic UNION
+  FROM (SELECT destination, topic FROM outbox_topic
+         UNION
         SELECT destination, topic COLLATE "C" FROM outbox_destination) AS t
   JOIN inbox_subscription s USING (topic);
 
--- Deletes the discrepancies of one page whose events have arrived, or were resolved or erased, and returns whether
--- there were any. An acknowledged one is deleted too, so that the table does not outgrow the outbox.
+-- Rechecks the account's next `most` missing events, after its cursor `rechecked_to`. It deletes the discrepancies of
+-- those that have arrived, or were resolved by an operator or deleted, and `cleared` says whether there were any. An
+-- acknowledged one is deleted too, so that the table does not outgrow the outbox.
 CREATE OR REPLACE FUNCTION clear_discrepancies(INOUT account outbox_account, most integer, OUT cleared boolean)
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    -- The row comparison and the order rule out the primary key, which has the rows of all accounts in between.
+    -- The two conditions on `consumer_id` amount to an equality. With the order, they force the index by account. The
+    -- primary key has the rows of all other accounts in between.
     page     bigint[] := ARRAY(SELECT d.position FROM outbox_discrepancy d
                                 WHERE d.destination = account.destination AND d.consumer_id <= account.consumer_id
                                   AND (d.consumer_id, d.position) > (account.consumer_id, account.rechecked_to)
@@ -40,13 +62,15 @@ DECLARE
                                 ORDER BY d.consumer_id, d.position LIMIT most);
     arrived  bigint[];
 BEGIN
+    -- A short page is the last, so the next call starts over.
     account.rechecked_to := coalesce(page[most], 0);
     cleared := false;
     IF page = '{}' THEN
         RETURN;
     ELSIF account.consumer_id <> '' THEN
-        arrived := positions_except(page, ARRAY(SELECT position
-                                                  FROM unresolved_events(unconsumed_events(account.consumer_id, page))))
+        -- The subscription has finished or stored the event, or it is resolved or gone.
+        arrived := positions_except(page, ARRAY(
+                       SELECT position FROM unresolved_events(unconsumed_events(account.consumer_id, page))))
                 || stored_events(account.consumer_id, page);
         DELETE FROM outbox_discrepancy d
          WHERE d.position = ANY (arrived)
@@ -57,18 +81,21 @@ BEGIN
                           UNION SELECT position FROM acknowledgements(ARRAY(
                                 SELECT u.position FROM unresolved_events(page) AS u
                                  WHERE NOT u.pending AND u.generation > 1), true));
+        -- A discrepancy stays while its event is pending. NOT_PUBLISHED also stays until there is an acknowledgement,
+        -- and NOT_IN_TOPIC until the event is delivered in a later generation or a later verification finds it.
         DELETE FROM outbox_discrepancy d
          WHERE d.position = ANY (page) AND (d.destination, d.consumer_id) = (account.destination, '')
            AND NOT EXISTS (SELECT FROM unresolved_events(ARRAY[d.position]) AS u
-                            WHERE u.pending OR CASE d.kind
-                                                    WHEN 'NOT_PUBLISHED' THEN d.position NOT IN (SELECT unnest(arrived))
-                                                           ELSE u.generation <= d.generation
-                                                         AND NOT is_verified_later(d) END);
+                            WHERE u.pending
+                               OR CASE d.kind
+                                  WHEN 'NOT_PUBLISHED' THEN d.position NOT IN (SELECT unnest(arrived))
+                                  ELSE u.generation <= d.generation AND NOT is_verified_later(d) END);
     END IF;
     cleared := FOUND;
 END $$;
 
--- Deletes the unexplained records of one page whose events have been appended, and returns where the next page starts.
+-- Rechecks the next `most` unexplained records, after the event id `unexplained_to`, and deletes the unacknowledged
+-- ones that an event now explains. Returns the next value of that cursor, which is empty after the last page.
 CREATE OR REPLACE FUNCTION clear_unexplained(account outbox_account, most integer) RETURNS text
     LANGUAGE sql SET search_path FROM CURRENT
 AS $$
@@ -85,14 +112,15 @@ AS $$
     SELECT CASE WHEN count(*) = most THEN max(event_id) ELSE '' END FROM page
 $$;
 
--- Examines up to `most` of an account's events in transit, in rotation, and as many new ones below `bound`. With 10,000
--- events in transit the watermark waits, which bounds the size of the account.
+-- Examines up to `most` of an account's events in transit, and as many new ones below `bound`, and records those that
+-- are missing. With 10,000 events in transit the watermark waits, which bounds the size of the account.
 CREATE OR REPLACE FUNCTION advance_account(INOUT account outbox_account, bound bigint, compacted boolean, most integer)
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
     low     bigint := account.checked_below;
     wanted  text[] := ARRAY(SELECT c.contract_id FROM outbox_contract c WHERE c.destination = account.destination);
+    -- The events in transit that must wait for another call. They go to the front, so the list rotates.
     later   bigint[] := account.in_transit[most + 1:];
     events  bigint[];
     verdict record;
@@ -103,6 +131,7 @@ BEGIN
          WHERE p.consumer_id = account.consumer_id AND p.reported_at > clock_timestamp() - interval '5 minutes'
     ) THEN
         RETURN;
+    -- Move the watermark over the next `most` events, of any destination. `least` ignores a null if there are fewer.
     ELSIF cardinality(account.in_transit) < 10000 AND low < bound THEN
         account.checked_below := least(bound, (SELECT position FROM outbox_event WHERE position >= low
                                                 ORDER BY position OFFSET most LIMIT 1));
@@ -168,9 +197,12 @@ AS $$
 $$;
 
 -- Follows each lane's acknowledged offsets up to the watermark, to notice that the broker has lost the end of a log: an
--- acknowledgement reuses an offset, or one of `end_offsets` (by partition; may be empty) is below an earlier one.
--- `lost_since` is then the time from which events may be lost. A deduplicated retry can look the same, so this is only
--- a reason to verify the topic.
+-- acknowledgement reuses an offset, or a partition's end in `end_offsets` (which may be empty) is not above an offset
+-- that was acknowledged earlier. `lost_since` is then the time from which events may be lost, and otherwise null. A
+-- deduplicated retry can look the same, so this is only a reason to verify the topic.
+--
+-- `lane_ends` keeps the progress of each lane: the `position` up to which its batches were followed, and the `tick` and
+-- `highest` offset of the latest one.
 CREATE OR REPLACE FUNCTION follow_offsets(INOUT account outbox_account, end_offsets bigint[],
                                           OUT lost_since timestamptz)
     LANGUAGE plpgsql SET search_path FROM CURRENT
@@ -187,6 +219,7 @@ DECLARE
     seen       record;
     lost_from  bigint;
 BEGIN
+    -- Visit the lanes that are new, whose log has shrunk, or that have new batches.
     FOR known IN
         SELECT l.lane, l.partition, coalesce(e.position, account.checked_below - 1) AS position, e.tick, e.highest
           FROM outbox_lane l, jsonb_to_record(ends -> l.lane::text) AS e (position bigint, tick bigint, highest bigint)
@@ -197,17 +230,21 @@ BEGIN
                    AND b.last_position < account.checked_below OFFSET 0))
     LOOP
         WITH batch AS MATERIALIZED (
+            -- The lane's new batches, with the range of their known offsets.
             SELECT b.last_position, b.acknowledged_tick AS tick, o.lowest, o.highest
               FROM outbox_acknowledged_batch b,
                    LATERAL (SELECT min(one) AS lowest, max(one) AS highest FROM unnest(b.offsets) AS one
                              WHERE one >= 0) AS o
              WHERE b.lane = known.lane AND b.last_position > known.position AND b.last_position < account.checked_below
         ), ordered AS (
+            -- Those of this incarnation, and the last known one, each with the highest offset of its predecessor.
             SELECT b.*, lag(b.highest) OVER (ORDER BY b.tick) AS previous
-              FROM (SELECT tick, lowest, highest FROM batch UNION ALL
+              FROM (SELECT tick, lowest, highest FROM batch
+                     UNION ALL
                     SELECT known.tick, known.highest, known.highest) AS b
              WHERE b.highest IS NOT NULL AND b.tick > first_tick
         )
+        -- The lane's new end, its greatest offset (`peak`), and the lowest offset that was used again (`reused`).
         SELECT coalesce((SELECT max(last_position) FROM batch), known.position) AS position, max(tick) AS tick,
                (array_agg(highest ORDER BY tick DESC))[1] AS highest, max(highest) AS peak,
                min(lowest) FILTER (WHERE lowest <= previous) AS reused
@@ -221,13 +258,15 @@ BEGIN
         END IF;
 
         IF lost_from IS NOT NULL THEN
-            -- The last surviving batch is found by reading the lost ones, so after a large loss everything is verified.
+            -- The loss began after the last batch that lies wholly below `lost_from`. Finding it reads the lost ones,
+            -- so after a loss of over 100,000 offsets, or without such a batch, everything is verified.
             lost_since := least(lost_since, coalesce(
-                (SELECT e.created_at FROM outbox_event e WHERE seen.peak - lost_from <= 100000 AND e.position = (
-                    SELECT b.last_position FROM outbox_acknowledged_batch b
-                     WHERE b.lane = known.lane AND b.last_position <= seen.position
-                       AND (b.acknowledged_tick < first_tick OR lost_from > ALL (b.offsets))
-                     ORDER BY b.last_position DESC LIMIT 1)),
+                (SELECT e.created_at FROM outbox_event e
+                  WHERE seen.peak - lost_from <= 100000
+                    AND e.position = (SELECT b.last_position FROM outbox_acknowledged_batch b
+                                       WHERE b.lane = known.lane AND b.last_position <= seen.position
+                                         AND (b.acknowledged_tick < first_tick OR lost_from > ALL (b.offsets))
+                                       ORDER BY b.last_position DESC LIMIT 1)),
                 (SELECT r.expired_before FROM outbox_reconciliation r)));
         END IF;
 
@@ -239,17 +278,22 @@ BEGIN
         || coalesce((SELECT jsonb_object_agg(lane, new_end) FROM unnest(lanes, new_ends) AS one (lane, new_end)), '{}');
 END $$;
 
--- Takes what a relay has seen of a destination's topic `age` ago, before it calls `reconcile`. `starts` has each
--- partition's start offset, or 0 where compaction may explain it. If one has passed an event that is younger than
--- `retention`, and no former setting explains that, the topic is verified. Returns whether the end offsets that were
--- read with them can be compared with `lane_ends`.
+-- Notices that the broker has lost the start of a log, from what a relay read of the destination's topic `age` ago. If
+-- a partition starts after an event that is younger than the topic's `retention`, and no former setting explains that,
+-- it sets `lost_start`, which makes `watch_topic` verify the topic.
+--
+-- - `shared`: other outboxes publish to this topic under the same destination name, so no record is unexplained.
+-- - `topic_name`, `cluster` and `id`: the topic that the relay read.
+-- - `starts`: each partition's start offset, or 0 where compaction may explain it.
+--
+-- Returns whether the end offsets that the relay read with them are current enough to pass to `reconcile`.
 CREATE OR REPLACE FUNCTION observe_log(
     name text, shared boolean, topic_name text, cluster text, id text, starts bigint[], retention interval, age interval
 ) RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
 AS $$
 DECLARE
     expiry  timestamptz := coalesce(clock_timestamp() - retention, '-infinity');
-    young   timestamptz;
+    young   timestamptz;  -- Records that were sent after this time must still exist.
     account outbox_account;
     latest  outbox_topic;
     moved   integer[];
@@ -259,6 +303,7 @@ BEGIN
         RETURN false;
     END IF;
 
+    -- Record `shared`. Then stop unless the offsets are those of the incarnation that the account follows.
     INSERT INTO outbox_account (destination, consumer_id, checked_below)
     SELECT name, '', 0 FROM outbox_destination d WHERE shared AND d.destination = name ON CONFLICT DO NOTHING;
     UPDATE outbox_account a SET shared_topic = shared
@@ -270,20 +315,24 @@ BEGIN
         RETURN false;
     END IF;
 
+    -- Group the lanes by `young`. Leave out those that start at 0, or where a loss was last noticed (`log_starts`).
     FOR young, moved IN
         -- The minute allows for the difference between the database's clock and the brokers'.
         SELECT greatest(expiry, explained_until(latest, l.partition, starts[l.partition + 1])) + interval '1 minute',
                array_agg(l.lane)
           FROM outbox_lane l
          WHERE l.destination = name
-           AND starts[l.partition + 1] NOT IN (0, coalesce(account.log_starts[l.partition + 1], 0)) GROUP BY 1
+           AND starts[l.partition + 1] NOT IN (0, coalesce(account.log_starts[l.partition + 1], 0))
+         GROUP BY 1
     LOOP
+        -- The first position of a young event that is checked and belongs to this incarnation.
         low := greatest(position_at(young), (SELECT min(position) FROM outbox_event),
                         (SELECT start_position FROM outbox_reconciliation),
                         CASE WHEN latest.incarnation > 1 THEN latest.after_position + 1 END);
 
-        -- A lost prefix includes the oldest young batch. It is found by position or, if its events were sent late or
-        -- again, by time.
+        -- A lost prefix includes the oldest young batch, so only a few candidates are tested: each lane's first two by
+        -- position and, for events that were sent late or again, the first 100 by time. One is lost if its first offset
+        -- is below the partition's start.
         UPDATE outbox_account a SET lost_start = true, log_starts = starts
          WHERE (a.destination, a.consumer_id) = (name, '') AND EXISTS (
             SELECT FROM (SELECT b.batch_id FROM unnest(moved) AS one CROSS JOIN LATERAL (
@@ -306,7 +355,8 @@ BEGIN
     RETURN account.followed_at NOT BETWEEN now() - age AND clock_timestamp();
 END $$;
 
--- The oldest report on a destination's topic whose missing events are not discrepancies yet, whoever requested it.
+-- Returns the oldest report on a destination's topic whose items are not all discrepancies yet, whoever requested it.
+-- `imported_to` is the position up to which they are, and null once all are.
 CREATE OR REPLACE FUNCTION unimported_report(name text) RETURNS text LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
     SELECT v.report_id FROM outbox_verification v JOIN outbox_destination d USING (destination, topic)
@@ -314,8 +364,8 @@ AS $$
      ORDER BY v.requested_tick LIMIT 1
 $$;
 
--- Turns up to `most` items of that report into discrepancies, and returns whether more are left. Acknowledged ones stay
--- so.
+-- Turns the next `most` items of `unimported_report` into NOT_IN_TOPIC discrepancies, and returns whether more are
+-- left. A discrepancy that exists already is updated, and stays acknowledged if it was.
 CREATE OR REPLACE FUNCTION import_report(name text, most integer) RETURNS boolean
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -338,6 +388,8 @@ BEGIN
       FROM unresolved_events(items) AS u
      CROSS JOIN LATERAL (SELECT * FROM outbox_verification_item i
                           WHERE (i.report_id, i.position) = (report.report_id, u.position) OFFSET 0) AS i
+     -- A pending event will be sent anyway. Events below `start_position` count only in a report that an
+     -- operator requested.
      WHERE NOT u.pending
        AND (report.requested_by <> 'system:reconciliation'
             OR u.position >= (SELECT start_position FROM outbox_reconciliation))
@@ -352,79 +404,99 @@ BEGIN
        SET generation = excluded.generation, topic = excluded.topic, found_at = excluded.found_at,
            found_tick = greatest(outbox_discrepancy.found_tick, excluded.found_tick);
 
+    -- After a short page this is null, which marks the report as imported.
     UPDATE outbox_verification v SET imported_to = items[most] WHERE v.report_id = report.report_id;
     RETURN unimported_report(name) IS NOT NULL;
 END $$;
 
--- Starts a verification: of all stored events after a change of topic, a period with wrong settings or the loss of a
--- log's start, and of the recent ones after a sign of a restore, a failover or records that were lost since
--- `lost_since`. One that failed is repeated with a growing delay.
---
--- Transactions that a restore lost may have been published before a move, so the former topics are searched afterwards.
--- Such a verification expects no event, and therefore finds only unexplained records.
 DROP FUNCTION IF EXISTS watch_topic(outbox_account, timestamptz, integer);
+
+-- Starts and follows the verifications of a destination's topic. `report_id` is the one that the account awaits.
+--
+-- It verifies all stored events after a change of topic, a period with wrong topic settings, or the loss of a log's
+-- start. It verifies the recent ones after a sign of a restore or failover, or a loss since `lost_since`.
+--
+-- Transactions that a restore lost may have been published before the destination moved, so its `former_topics` are
+-- searched afterwards. Such a verification expects no event, and therefore finds only unexplained records.
 CREATE OR REPLACE FUNCTION watch_topic(INOUT account outbox_account, lost_since timestamptz)
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    -- A promoted standby or a physical restore has another start time, and a logical one has other files. While a
-    -- database is refused, its original goes on publishing, so the end of a refusal is a sign too.
+    -- Identifies this run of the database. A promoted standby or a physical restore has another start time, and a
+    -- logical one has other files. While a copy is refused because its original is running, the original goes on
+    -- publishing, so the end of a refusal is a sign too.
     server  text := concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), pg_relation_filepath('outbox_gate'),
                               (SELECT 'refused' FROM refusing_group()));
     latest  integer := (SELECT max(t.incarnation) FROM outbox_topic t WHERE t.destination = account.destination);
     current text := (SELECT d.topic FROM outbox_destination d WHERE d.destination = account.destination);
-    whole   boolean := account.lost_start OR account.server IS NOT NULL AND coalesce(account.incarnation, 1) <> latest;
+    -- Whether to verify all events. `account.server` is null at the first call, which only records the incarnation.
+    whole   boolean := account.lost_start
+                       OR account.server IS NOT NULL AND coalesce(account.incarnation, 1) <> latest;
     report  outbox_verification;
 BEGIN
-    -- A log commits with its batch records, so it cannot lose an event that they list.
+    -- A topic that is kept in PostgreSQL commits with its batch records, so it cannot lose an event that they list.
     IF is_log(current) THEN
         SELECT NULL, '{}'::text[], server, latest
           INTO account.report_id, account.former_topics, account.server, account.incarnation;
         RETURN;
     END IF;
 
+    -- Relays had reported that the topic's settings were wrong, and no longer do.
     IF change_has_ended(account.destination) THEN
         DELETE FROM outbox_changed_destination c WHERE c.destination = account.destination;
         whole := true;
     END IF;
 
     SELECT * INTO report FROM outbox_verification v WHERE v.report_id = account.report_id;
-    -- The last condition holds if retention has deleted a report that kept failing.
+    -- Start a verification. The last condition holds if retention has deleted a report that kept failing.
     IF whole OR account.server <> server OR lost_since IS NOT NULL
        OR account.report_id IS NOT NULL AND report.report_id IS NULL THEN
+        -- After a change of server, queue the topics that were used since the account's incarnation, except those of a
+        -- detached copy's original. Keep the queued topics, and that of an interrupted verification.
         account.former_topics := ARRAY(
             SELECT t.topic FROM outbox_topic t
              WHERE t.destination = account.destination AND t.incarnation >= coalesce(account.incarnation, 1)
                AND account.server <> server
                AND NOT is_log(t.topic)
                AND NOT EXISTS (SELECT FROM outbox_former_store f WHERE f.detached_tick > t.last_seen_tick)
-             UNION SELECT unnest(account.former_topics || report.topic) EXCEPT VALUES (current), (NULL) ORDER BY 1);
+             UNION
+            SELECT unnest(account.former_topics || report.topic)
+            EXCEPT
+            VALUES (current), (NULL)
+             ORDER BY 1);
 
         -- An unfinished verification is replaced by one that includes its range.
         UPDATE outbox_verification v SET state = 'FAILED', run = NULL, error = 'a later verification has replaced it'
          WHERE v.report_id = report.report_id AND v.state <> 'DONE';
 
-        account.report_id := request_verification(account.destination, current,
-                                                  coalesce((SELECT max(position) FROM outbox_event), 0),
-            CASE WHEN whole OR account.report_id IS NOT NULL AND report.since IS NULL THEN NULL ELSE least(report.since,
-                  least(clock_timestamp(), lost_since,
-                        (SELECT e.created_at FROM outbox_event e WHERE e.position < account.checked_below
-                          ORDER BY e.position DESC LIMIT 1)) - interval '10 minutes',
-                  -- With no checked event to go by, the whole topic is recent.
-                  CASE WHEN NOT EXISTS (SELECT FROM outbox_event e WHERE e.position < account.checked_below)
-                       THEN (SELECT r.expired_before FROM outbox_reconciliation r) END) END);
-    -- The ACLs of a former topic may be gone for good, so it is given up after a day.
+        account.report_id := request_verification(
+            account.destination, current, coalesce((SELECT max(position) FROM outbox_event), 0),
+            -- `since`: null for all events. Otherwise ten minutes before the loss or the last examined event, but no
+            -- later than the start of the replaced verification.
+            CASE WHEN whole OR account.report_id IS NOT NULL AND report.since IS NULL THEN NULL
+                 ELSE least(
+                     report.since,
+                     least(clock_timestamp(), lost_since,
+                           (SELECT e.created_at FROM outbox_event e WHERE e.position < account.checked_below
+                             ORDER BY e.position DESC LIMIT 1)) - interval '10 minutes',
+                     -- With no checked event to go by, the whole topic is recent.
+                     CASE WHEN NOT EXISTS (SELECT FROM outbox_event e WHERE e.position < account.checked_below)
+                          THEN (SELECT r.expired_before FROM outbox_reconciliation r) END) END);
+    -- Repeat a failed verification after half the time that it has taken so far, and at least 30 seconds. The ACLs of a
+    -- former topic may be gone for good, so that is given up after a day.
     ELSIF report.state = 'FAILED'
         AND (report.topic = current OR report.requested_at > clock_timestamp() - interval '1 day') THEN
         UPDATE outbox_verification v SET state = 'PENDING', attempts = 0
          WHERE v.report_id = report.report_id
-           AND (v.lease_until + greatest(interval '30 seconds',
-                                         (v.lease_until - v.requested_at) / 2) < clock_timestamp()
+           AND (v.lease_until + greatest(interval '30 seconds', (v.lease_until - v.requested_at) / 2)
+                < clock_timestamp()
                 -- The clock was set back.
                 OR v.lease_until > clock_timestamp() + interval '10 seconds');
+    -- Continue with the next former topic. A last position of 0 expects no event.
     ELSIF report.state IN ('DONE', 'FAILED') AND account.former_topics <> '{}' THEN
         account.report_id := request_verification(account.destination, account.former_topics[1], 0, report.since);
         account.former_topics := account.former_topics[2:];
+    -- All topics are done.
     ELSIF report.state IN ('DONE', 'FAILED') THEN
         account.report_id := NULL;
         account.topic_checked_at := coalesce(report.finished_at, clock_timestamp());
@@ -439,8 +511,8 @@ BEGIN
     account.incarnation := latest;
 END $$;
 
--- Opens an account at `start` for a destination and for each of its subscriptions. Deletes the other accounts, with
--- their discrepancies.
+-- Opens an account at the position `start` for a destination, and for each of its subscriptions that has a filter. It
+-- deletes the destination's other accounts with their discrepancies, and their filters if the subscription is gone.
 CREATE OR REPLACE FUNCTION open_accounts(name text, start bigint) RETURNS void
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -465,8 +537,8 @@ BEGIN
 END $$;
 
 -- Raises `closed_below`, under which no transaction can still add an event. It takes two calls: the first notes the
--- latest position and the open writers, and a later one finds that those have ended. The delay also means that most
--- events have arrived when they are examined.
+-- next position in `closing_below` and the open transactions in `writers`, and a later one finds that those have ended.
+-- The delay also means that most events have arrived when they are examined.
 CREATE OR REPLACE FUNCTION close_positions(INOUT account outbox_account) LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN
@@ -494,8 +566,12 @@ BEGIN
      WHERE (a.destination, a.consumer_id) = (account.destination, account.consumer_id);
 END $$;
 
--- One bounded step for a destination and its subscriptions. Returns whether another is due at once. An idle call writes
--- nothing, and a call beside another process's does nothing. Needs READ COMMITTED.
+-- Takes one step for a destination and its subscriptions, and returns whether another is due at once. `most` bounds
+-- each part of the step, `compacted` says whether the topic is compacted, and `end_offsets` is for `follow_offsets`. An
+-- idle call writes nothing, and a call beside another process's does nothing. It needs READ COMMITTED, so that it sees
+-- the events of the transactions that `close_positions` has found to have ended.
+--
+-- The planner settings keep every lookup on an index, so that a step's cost does not grow with the tables.
 CREATE OR REPLACE FUNCTION reconcile(name text, compacted boolean, most integer, end_offsets bigint[] DEFAULT '{}')
     RETURNS boolean
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
@@ -510,7 +586,7 @@ DECLARE
     step    record;
     more    boolean := false;
 BEGIN
-    -- Wait for an import of layout 1, which draws its positions in one transaction and fills them in later ones.
+    -- Do nothing during an import of layout 1, which draws its positions in one transaction and fills them later.
     IF NOT pg_try_advisory_xact_lock('outbox_account'::regclass::oid::integer, hashtext(name))
        OR EXISTS (SELECT FROM layout1_plan)
        OR is_retired(name) THEN
@@ -519,7 +595,7 @@ BEGIN
 
     PERFORM open_accounts(name, start);
 
-    -- Publication comes first, and no subscription overtakes it.
+    -- The publication's empty `consumer_id` sorts first, and no subscription overtakes it.
     FOR before IN SELECT * FROM outbox_account a WHERE a.destination = name ORDER BY a.consumer_id LOOP
         account := before;
         account.checked_below := greatest(account.checked_below, start);
@@ -542,9 +618,10 @@ BEGIN
         step := clear_discrepancies(account, most);
         account := advance_account(step.account, bound, compacted, most);
 
-        -- Continue at once if discrepancies or events in transit are clearing, or new events
-        -- remain.
-        more := more OR step.cleared AND account.rechecked_to > 0
+        -- Continue at once if discrepancies are clearing and more are left, if a long list of events in transit has
+        -- shrunk by over half a page, or if new events remain and the account has room.
+        more := more
+             OR step.cleared AND account.rechecked_to > 0
              OR cardinality(before.in_transit) > greatest(most, cardinality(account.in_transit) + most / 2)
              OR account.checked_below < bound AND cardinality(account.in_transit) < 10000;
 
@@ -566,8 +643,9 @@ BEGIN
     RETURN more;
 END $$;
 
--- Reports those of a verification's records that name its destination, have no event, and were written too late for
--- retention to have deleted it. Timestamps are in Unix milliseconds. `matches_fingerprint` defines the fingerprints.
+-- Records as UNEXPLAINED those of a verification's records that name its destination, have no event, and were written
+-- too late for retention to have deleted it. It records none for a topic that other outboxes share. The arrays have one
+-- element for each record. Timestamps are in Unix milliseconds, and `matches_fingerprint` defines the fingerprints.
 CREATE OR REPLACE FUNCTION record_unexplained_contents(
     report text, destinations text[], ids text[], partitions integer[], offsets bigint[], timestamps bigint[],
     fingerprints text[]
@@ -577,8 +655,8 @@ AS $$
                                     fingerprint)
     SELECT 0, v.destination, '', 'UNEXPLAINED', r.id, v.topic, r.partition, r.record_offset, r.fingerprint
       FROM outbox_verification v,
-           unnest(destinations, ids, partitions, offsets, timestamps,
-                  fingerprints) AS r (destination, id, partition, record_offset, millis, fingerprint)
+           unnest(destinations, ids, partitions, offsets, timestamps, fingerprints)
+               AS r (destination, id, partition, record_offset, millis, fingerprint)
      WHERE v.report_id = report AND r.destination = v.destination
        AND r.millis >= (SELECT extract(epoch FROM expired_before) * 1000 FROM outbox_reconciliation)
        AND NOT EXISTS (SELECT FROM outbox_account a
@@ -587,13 +665,15 @@ AS $$
         ON CONFLICT DO NOTHING
 $$;
 
--- The same by id alone, for relays up to 0.1.4.
+-- Calls `record_unexplained_contents` without fingerprints, for relays up to version 0.1.4.
 CREATE OR REPLACE FUNCTION record_unexplained(
     report text, destinations text[], ids text[], partitions integer[], offsets bigint[], timestamps bigint[]
 ) RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$ SELECT record_unexplained_contents(report, destinations, ids, partitions, offsets, timestamps, NULL) $$;
 
--- Called by retention before it deletes events that were resolved before `cutoff`. Counts those without a result.
+-- Accounts for the events that retention is about to delete, which were resolved before `cutoff`. It advances
+-- `expired_before`, so that their records are not reported as unexplained. Each account adds those that it has not
+-- examined, or that are in transit, to its count `expired`.
 CREATE OR REPLACE FUNCTION note_expiry(positions bigint[], cutoff timestamptz) RETURNS void
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -606,6 +686,7 @@ BEGIN
 
     -- The minute allows for the difference between the database's clock and the relay's.
     UPDATE outbox_reconciliation SET expired_before = greatest(expired_before, cutoff + interval '1 minute');
+    -- The destinations that have no account yet, or one that may lack a result for these events.
     affected := ARRAY(
         SELECT DISTINCT d.destination FROM outbox_destination d LEFT JOIN outbox_account a USING (destination)
          WHERE (a.destination IS NULL OR a.checked_below <= (SELECT max(one) FROM unnest(positions) AS one)
@@ -629,7 +710,8 @@ BEGIN
      WHERE (a.destination, a.consumer_id) = (counted.destination, counted.consumer_id) AND counted.events > 0;
 END $$;
 
--- Imported events may have no delivery history, and layout 1 deleted events by its own retention.
+-- Exempts the events of an import of layout 1 from reconciliation, once they are all imported. They may have no
+-- delivery history, and layout 1 deleted events by its own retention.
 CREATE OR REPLACE FUNCTION skip_imported_events() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -642,7 +724,8 @@ END $$;
 CREATE OR REPLACE TRIGGER skip_imported_events AFTER UPDATE OF phase ON layout1_import FOR EACH ROW
     WHEN (old.phase = 'EVENTS' AND new.phase <> 'EVENTS') EXECUTE FUNCTION skip_imported_events();
 
--- A copy that gets its own store id owes nothing for the events that it inherited.
+-- Restarts reconciliation after the existing events when `countersign outbox detach` gives a copy of a database its own
+-- store id. The original answers for the inherited events, and for the findings of the inherited reports.
 CREATE OR REPLACE FUNCTION skip_inherited_events() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$

@@ -6,16 +6,28 @@
 -- - `explained_until`: the reconciliation job.
 --
 -- Terms:
--- - An incarnation (`outbox_topic`) is one lifetime of a topic, from its creation to its replacement.
--- - A verification reads a topic itself, compares it with the outbox, and produces a report.
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A cleanup rule is a setting by which Kafka deletes records: retention by time or size, or compaction.
+-- - Reconciliation is the job that checks that every event reached its topic. A verification reads the topic for it.
+-- - An incarnation (`outbox_topic`) is one lifetime of the topic of a destination (`name`), from its creation
+--   to its replacement.
+-- - A cleanup rule (`outbox_cleanup_rule`) is a setting by which the broker deletes an incarnation's records. Brokers
+--   report only their current settings, so a rule is kept after it has ended, with `in_force` false. It can explain the
+--   deletions that had happened by `checked_at`, when the partitions began at `starts` (partition N at index N + 1).
+--
+-- A rule's `kind` gives the meaning of its `setting`:
+-- - AGE: the retention time in milliseconds.
+-- - SIZE: a number that identifies the size limit.
+-- - COMPACTION: `delete.retention.ms`.
+-- - UNKNOWN: none. The rule stands for the settings from before rules were recorded, and ends at the first call.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Takes the settings and start offsets of a destination's current topic. `settings` maps kinds of rule to their
--- setting, or to null if the topic has none; a kind that it leaves out is taken as unchanged. A rule that has ended is
--- credited with the deletions since the last call, because they may have preceded the change. A size limit explains
--- nothing in a partition that is not among `filled`, nor while it is in force and the topic is not full.
+-- Updates the rules of a destination's current topic from what the caller has read of it.
+-- - `topic_name`, `cluster` and `id` identify the topic. It does nothing unless that is the latest incarnation.
+-- - `settings` maps kinds to their setting, or to null if the topic has none. A kind that it leaves out is unchanged.
+-- - `log_starts` has each partition's start offset, and `filled` the partitions that are known to have records.
+-- - `is_full` says that the size limit may be deleting records.
+--
+-- A rule that has just ended is credited with the deletions since the last call, because they may have preceded the
+-- change. A size limit explains nothing in an empty partition, nor while it is in force and the topic is not full.
 CREATE OR REPLACE FUNCTION record_cleanup_rules(
     name text, topic_name text, cluster text, id text, settings jsonb, log_starts bigint[], filled integer[],
     is_full boolean
@@ -25,23 +37,26 @@ DECLARE
     latest  outbox_topic := (SELECT t FROM outbox_topic t WHERE t.destination = name
                               ORDER BY t.incarnation DESC LIMIT 1);
     rule    record;
-    holds   boolean;
-    reached bigint[];
+    holds   boolean;   -- The rule's new `in_force`.
+    reached bigint[];  -- Its new `starts`.
 BEGIN
     IF is_incarnation(latest, topic_name, cluster, id) IS NOT TRUE THEN
         RETURN;
     END IF;
 
     PERFORM pg_advisory_xact_lock('outbox_cleanup_rule'::regclass::oid::integer, hashtext(name));
+    -- Add the settings that are new. The lock serializes the callers for this destination.
     INSERT INTO outbox_cleanup_rule (destination, incarnation, kind, setting)
     SELECT name, latest.incarnation, key, value::bigint FROM jsonb_each_text(settings)
      WHERE value IS NOT NULL ON CONFLICT DO NOTHING;
 
+    -- Advance the rules that are in force or have just ended. A rule that would not change is not written.
     FOR rule IN SELECT ctid AS place, * FROM outbox_cleanup_rule r
                  WHERE (r.destination, r.incarnation) = (name, latest.incarnation) LOOP
         holds := rule.kind <> 'UNKNOWN' AND coalesce(settings -> rule.kind = to_jsonb(rule.setting), rule.in_force);
         CONTINUE WHEN NOT (holds OR rule.in_force);
-        reached := ARRAY(SELECT CASE WHEN rule.kind <> 'SIZE' OR (is_full OR NOT holds) AND number - 1 = ANY (filled)
+        reached := ARRAY(SELECT CASE WHEN rule.kind <> 'SIZE'
+                                       OR (is_full OR NOT holds) AND number - 1 = ANY (filled)
                                      THEN start ELSE coalesce(rule.starts[number], 0) END
                            FROM unnest(log_starts) WITH ORDINALITY AS log (start, number));
         CONTINUE WHEN (holds, reached) = (rule.in_force, rule.starts);
@@ -52,8 +67,9 @@ BEGIN
     END LOOP;
 END $$;
 
--- The rules of all incarnations of a destination's topic. `until` is in Unix milliseconds. Compaction moves no offset,
--- so its `checked_at` does not advance while it is in force.
+-- Returns the rules of all incarnations of a destination's topic. `until` is the time up to which a rule explains
+-- deletions, in Unix milliseconds. Compaction moves no offset, so its `checked_at` does not advance. While it is in
+-- force, it therefore counts until a relay last saw the topic.
 CREATE OR REPLACE FUNCTION cleanup_rules(name text)
     RETURNS TABLE (kind text, setting bigint, starts bigint[], until bigint, cluster_id text, topic_id text)
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
@@ -65,7 +81,9 @@ AS $$
       FROM outbox_cleanup_rule r JOIN outbox_topic t USING (destination, incarnation) WHERE r.destination = name
 $$;
 
--- The send time up to which a rule explains that a partition's records below `start` are gone; null if none does.
+-- Returns the send time up to which a rule explains that a partition's records below `start` are gone; null if none
+-- does. A rule counts if it has seen the partition (`$2`) begin at `start` (`$3`) or later. An AGE rule explains only
+-- the records that had reached its age by then.
 CREATE OR REPLACE FUNCTION explained_until(t outbox_topic, partition integer, start bigint) RETURNS timestamptz
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
@@ -75,8 +93,9 @@ AS $$
        AND r.starts[$2 + 1] >= $3
 $$;
 
--- The position after the events that `countersign dev` has kept from their topic; null unless this is a development
--- database.
+-- Returns the position (event number) below which a verification must not expect events in a development database,
+-- because `countersign dev` did not send them to their topic. In any other database, `outbox_development` is empty and
+-- the result is null.
 CREATE OR REPLACE FUNCTION journal_end() RETURNS bigint
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$ SELECT start_position FROM outbox_reconciliation, outbox_development $$;

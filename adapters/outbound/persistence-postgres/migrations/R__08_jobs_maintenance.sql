@@ -10,14 +10,18 @@
 -- - A lane is the queue of one topic partition. One relay worker owns it at a time.
 -- - A lane's revision changes whenever a worker must discard the events that it has fetched.
 -- - An ordering key (`partition_key_text`, or "scope") is shared by an aggregate's events, which are sent in order.
--- - A parked event waits in `outbox_parked`: it has failed, or an earlier event of its key has.
+-- - A parked event waits in `outbox_parked`: it has failed, or an earlier event of its key has. A row at position 0 is
+--   no event, but marks its key as paused. `release_scope` returns a key's parked events to the queue.
+-- - An event is unresolved while it is pending, parked, failed (EXHAUSTED or HOLD), or without evidence of delivery
+--   (LEGACY_RECORDED_UNVERIFIED).
+-- - A log (`outbox_log`) lists the events of a destination whose broker is PostgreSQL.
 -- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
 --   when it was SETTLED with the broker's answer.
 -- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
 -- - A rule number, such as L9, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
--- The number that a sequence issued last.
+-- Returns the number that a sequence issued last, or one less than its start if it has issued none.
 CREATE OR REPLACE FUNCTION last_issued(sequence regclass) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     issued bigint;
@@ -26,8 +30,8 @@ BEGIN
     RETURN issued;
 END $$;
 
--- The highest position that was ever sent. Batch records outlive their events. Every lease renewal calls this, so the
--- settings force one index probe per lane whatever the statistics say.
+-- Returns the highest position that was ever sent. Batch records outlive their events. Every lease renewal calls this,
+-- so the settings force one index probe per lane whatever the statistics say.
 CREATE OR REPLACE FUNCTION last_sent_position() RETURNS bigint LANGUAGE sql STABLE SET search_path FROM CURRENT
     SET enable_seqscan = off SET enable_sort = off SET jit = off
 AS $$
@@ -37,7 +41,8 @@ AS $$
       FROM outbox_lane l
 $$;
 
--- Raises CS004 if a restore or upgrade left the outbox in a state in which sending is unsafe (rule L9).
+-- Raises our SQLSTATE CS004 if a restore or upgrade left the outbox in a state in which sending is unsafe (rule L9):
+-- its one settings row is missing, or new events would get positions before those of older ones.
 CREATE OR REPLACE FUNCTION check_consistency() RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -54,8 +59,9 @@ BEGIN
     END IF;
 END $$;
 
--- Whether a physical standby replays this server's WAL, or did so in the last hour and may reconnect. Uses only
--- columns that an unprivileged role can see. Aurora replicas share storage instead of streaming, so one is assumed.
+-- Returns whether a physical standby replays this server's WAL, or did so in the last hour and may reconnect. It saves
+-- a sighting at most once a minute, and uses only columns that an unprivileged role can see. Aurora replicas share
+-- storage instead of streaming, so one is assumed.
 CREATE OR REPLACE FUNCTION has_standby() RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN
@@ -70,7 +76,7 @@ BEGIN
     RETURN EXISTS (SELECT FROM installation WHERE standby_seen_at > clock_timestamp() - interval '1 hour');
 END $$;
 
--- The other transactions that hold or await a lock on a table, in one mode or in any.
+-- Returns the virtual ids of the other transactions that hold or await a lock on a table, in one mode or in any.
 CREATE OR REPLACE FUNCTION lock_holders(target regclass, in_mode text DEFAULT NULL) RETURNS text[] LANGUAGE sql
 AS $$
     SELECT ARRAY(SELECT virtualtransaction FROM pg_locks
@@ -79,9 +85,10 @@ AS $$
                     AND mode = coalesce(in_mode, mode) AND pid IS DISTINCT FROM pg_backend_pid())
 $$;
 
--- Locks a table exclusively, or raises `lock_not_available`. The workers of a parallel dump lock with NOWAIT, and fail
--- if a request is queued behind their leader. A busy table may never be free, so this does queue, but only after seeing
--- all its holders leave.
+-- Locks a table exclusively, or raises `lock_not_available`. The workers of a parallel dump lock with NOWAIT, and
+-- fail if a request is queued behind their leader. A busy table may never be free, so this does queue, but only
+-- after seeing all its holders leave within 15 ms. If one stays in each of three attempts, the table is pinned,
+-- and this uses NOWAIT.
 CREATE OR REPLACE FUNCTION lock_unless_pinned(target regclass) RETURNS void
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -126,8 +133,7 @@ BEGIN
             CONTINUE WHEN row_security_active(part);
             SELECT last_value INTO latest FROM outbox_position;
 
-            -- Appends go to another partition, so truncate this one if it is still empty under the
-            -- lock.
+            -- Appends go to another partition, so truncate this one if it is still empty under the lock.
             IF number <> latest >> 16 & 7 THEN
                 CONTINUE WHEN NOT empty;
                 PERFORM lock_unless_pinned(part);
@@ -138,10 +144,9 @@ BEGIN
                 EXIT;
             END IF;
 
-            -- This partition receives the appends. Once it holds a few thousand dead rows, or a long transaction pins
-            -- it, the sequence skips to the next empty partition so that this one can be truncated later.
-            -- `1 << 18` is 256 KiB. A long transaction is one that has drawn a position and is over
-            -- 1,000 transactions old.
+            -- This partition receives the appends. Once it exceeds 256 KiB (`1 << 18`, a few thousand rows), and is
+            -- drained or a long transaction pins it, the sequence skips to the next empty partition so that this one
+            -- can be truncated later. A long transaction has drawn a position and is over 1,000 transactions old.
             IF pg_relation_size(part) > 1 << 18 AND (empty OR EXISTS (
                 SELECT FROM pg_locks drawn JOIN pg_locks own USING (virtualtransaction)
                  WHERE drawn.database = (SELECT oid FROM pg_database WHERE datname = current_database())
@@ -150,9 +155,8 @@ BEGIN
                 -- Skipping ahead would hide a sequence that lags.
                 PERFORM check_consistency();
 
-                -- Draw all positions up to that partition. `latest & 65535` is the place within the
-                -- current partition, and `ahead << 16` the start of the one that is `ahead` steps
-                -- further round the ring.
+                -- Draw all positions up to that partition. `latest & 65535` is the place within the current partition,
+                -- and `ahead << 16` the start of the one that is `ahead` steps further round the ring.
                 -- `count` saves memory: PERFORM keeps every result row, as does a function in FROM.
                 PERFORM count(nextval('outbox_position')) FROM (SELECT generate_series(latest & 65535, (
                     SELECT (min(ahead) << 16) - 1 FROM generate_series(1, 7) AS ahead
@@ -176,17 +180,19 @@ DECLARE
     changed  record;
 BEGIN
     -- The analyzed tables of this schema in which over 200 rows have changed since.
-    FOR changed IN SELECT c.oid::regclass AS name, c.reltuples FROM pg_depend d JOIN pg_class c ON c.oid = d.objid
-                    WHERE (d.refclassid, d.refobjid,
-                           d.classid) = ('pg_namespace'::regclass, 'countersign'::regnamespace, 'pg_class'::regclass)
-                      AND pg_stat_get_mod_since_analyze(d.objid) > 200 AND c.relkind = 'r' AND NOT c.relispartition
-                      AND c.reltuples >= 0 LOOP
+    FOR changed IN
+        SELECT c.oid::regclass AS name, c.reltuples FROM pg_depend d JOIN pg_class c ON c.oid = d.objid
+         WHERE (d.refclassid, d.refobjid, d.classid)
+               = ('pg_namespace'::regclass, 'countersign'::regnamespace, 'pg_class'::regclass)
+           AND pg_stat_get_mod_since_analyze(d.objid) > 200 AND c.relkind = 'r' AND NOT c.relispartition
+           AND c.reltuples >= 0
+    LOOP
         -- Analyze it if its rows, or the 8 KiB pages of a partial index, have quadrupled.
         -- The row count notices a table that refills its free pages.
         IF pg_stat_get_live_tuples(changed.name) > 4 * changed.reltuples + 200 OR EXISTS (
             SELECT FROM pg_index i WHERE i.indrelid = changed.name AND i.indpred IS NOT NULL
-               AND pg_relation_size(i.indexrelid) / 8192 > (SELECT 4 * relpages::bigint FROM pg_class
-                                                             WHERE oid = i.indexrelid)
+               AND pg_relation_size(i.indexrelid) / 8192
+                   > (SELECT 4 * relpages::bigint FROM pg_class WHERE oid = i.indexrelid)
         ) THEN
             EXECUTE format('ANALYZE (SKIP_LOCKED) %s', changed.name);
             EXIT WHEN clock_timestamp() > deadline;
@@ -194,10 +200,10 @@ BEGIN
     END LOOP;
 END $$;
 
--- One bounded step of maintenance: refreshes statistics, continues large releases, deletes long-expired workers and
--- reclaims queue space. `may_truncate` null means "unless there is a standby": TRUNCATE takes an ACCESS EXCLUSIVE lock,
--- which a standby must replay, so it would stall replication and then cancel any query there that has read the table,
--- such as pg_dump.
+-- Runs one bounded step of maintenance: refreshes statistics, deletes old delivery counts, continues large releases,
+-- deletes long-expired workers and reclaims queue space.
+-- `may_truncate` null means "unless there is a standby": TRUNCATE takes an ACCESS EXCLUSIVE lock, which a standby must
+-- replay, so it would stall replication and then cancel any query there that has read the table, such as pg_dump.
 CREATE OR REPLACE FUNCTION maintain(may_truncate boolean) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -208,9 +214,10 @@ BEGIN
     PERFORM refresh_statistics();
     PERFORM prune_delivery_counts();
 
-    -- Return more parked events to the queue, for ordering keys that had too many to release at
-    -- once. `budget` counts events.
+    -- Return more parked events to the queue, for ordering keys that had too many to release at once. `budget` counts
+    -- events. A destination is skipped while the lanes of its former topic or partitions still have pending events.
     IF EXISTS (SELECT FROM outbox_release) THEN
+        -- Lanes are always locked in ascending order, which prevents deadlocks.
         PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
         FOR scope IN SELECT * FROM outbox_release r
                       WHERE r.destination NOT IN (SELECT destination FROM outbox_draining)
@@ -267,7 +274,7 @@ BEGIN
     SELECT ARRAY(SELECT DISTINCT partition_key_text FROM parked),
            ARRAY(TABLE pending UNION SELECT position FROM parked
                  UNION SELECT position FROM deliveries
-                                      WHERE state IN ('EXHAUSTED', 'HOLD', 'LEGACY_RECORDED_UNVERIFIED') ORDER BY 1)
+                  WHERE state IN ('EXHAUSTED', 'HOLD', 'LEGACY_RECORDED_UNVERIFIED') ORDER BY 1)
       INTO keys, unresolved;
 
     PERFORM release_scope(key) FROM unnest(keys) AS key
@@ -286,8 +293,9 @@ AS $$
      WHERE positions <> '{}'
 $$;
 
--- An event that is deleted by hand would otherwise stay in the backlog and block its aggregate, with no id to list or
--- skip it by. Retention and erasure leave no such rows, so for them this only trims the logs.
+-- Cleans up after events are deleted or truncated, and audits those that were unresolved. An event that is deleted by
+-- hand would otherwise stay in the backlog and block its aggregate, with no id to list or skip it by. Retention and
+-- erasure leave no such rows, so for them this only records the contracts' uses and trims the logs.
 CREATE OR REPLACE FUNCTION forget_deleted_events() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -303,6 +311,7 @@ BEGIN
         INSERT INTO outbox_contract_use (contract_id, payload_version, used_at)
         SELECT contract_id, payload_version, max(created_at) FROM deleted GROUP BY contract_id, payload_version;
         SELECT remove_orphans(min(position), max(position)) INTO unresolved FROM deleted HAVING count(*) > 0;
+        -- `trim_log` returns the positions that a subscription had not read, which count as unresolved too.
         IF EXISTS (TABLE outbox_log) THEN
             unresolved := unresolved || trim_log(ARRAY(SELECT position FROM deleted));
         END IF;

@@ -1,8 +1,12 @@
 -- Deletes the events that were resolved longer ago than their retention period, and later their history.
 --
--- A step reads a page before it filters, so its cost does not depend on how many events must be kept. Each period has a
--- cursor: the position up to which its events have been examined. The events of contracts without a period of their own
--- have the cursor of period 0.
+-- A step reads a page before it filters, so its cost does not depend on how many events must be kept. Each
+-- period has a cursor (`outbox_retention_cursor`). The events of contracts without a period of their own have
+-- the cursor of period 0.
+-- - `next_position`: the events below it have been examined. Those that had to be kept are in `outbox_retention_due`.
+-- - `rechecked_to`: how far the current pass over those kept events has come, or 0 at its start.
+-- - `batches_to`: the same for the pass over old batches, as a time.
+-- - `started_at`: when the cursor last started from position 0 for its daily pass.
 --
 -- Entry points, and their callers:
 -- - `retention_step` and `forget_selections`: the relay's retention job. Start at `retention_step`.
@@ -15,41 +19,50 @@
 --   when it was SETTLED with the broker's answer.
 -- - A bulk action (`outbox_bulk`) applies one operator action to many events, its items, after a preview.
 -- - A verification reads a topic itself, compares it with the outbox, and produces a report.
--- - An event is resolved once it is delivered, or an operator has skipped or replaced it. A legal hold keeps it anyway.
+-- - An event is resolved once it is delivered, or an operator has skipped, replaced or accepted it. A legal
+--   hold keeps it anyway.
+-- - A lane is the queue of one topic partition. An event has none if another system publishes it. If that is a CDC
+--   connector, a proof records that the event was found in its topic.
+-- - A placement (`outbox_placement`) is the lane of an event that was moved or resent.
+-- - A log (`outbox_log`) lists the events of a destination whose broker is PostgreSQL.
 -- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
 -- - A rule number, such as O4, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
--- The events that were resolved before `cutoff`, have no legal hold, are not reported as missing and are not unread in
--- a log. An event is resolved by a settled batch, an operator's decision (rule O4) or a CDC proof. It has no settings,
--- so that it is inlined into its caller's statement.
+-- Lists the events that were resolved before `cutoff` and that nothing else needs (rule O4). It has no settings, so
+-- that it is inlined into its caller's statement. A function call in its own SELECT is evaluated only once.
 CREATE OR REPLACE FUNCTION resolved_before(cutoff timestamptz) RETURNS TABLE ("position" bigint, placed_at timestamptz)
     LANGUAGE sql STABLE
 AS $$
-        SELECT e.position, e.placed_at FROM outbox_event_lane e
-          LEFT JOIN outbox_delivery d ON d.position = e.position
-         WHERE coalesce(d.written_at < cutoff, true)
-           AND NOT EXISTS (SELECT FROM outbox_waiting w WHERE w.lane = e.lane AND w.position = e.position)
-           AND NOT EXISTS (SELECT FROM outbox_parked p WHERE p.position = e.position)
-           AND e.position < (SELECT republish_floor())
-           AND NOT EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = e.position)
-           AND NOT EXISTS (SELECT FROM outbox_discrepancy m WHERE m.position = e.position AND m.acknowledged_at IS NULL)
-           AND ((SELECT first_needed_offsets()) IS NULL OR NOT EXISTS (
-                SELECT FROM outbox_log l
-                 WHERE l.position = e.position
-                   AND l.record_offset >= ((SELECT first_needed_offsets()) ->> l.destination)::bigint OFFSET 0))
-           AND CASE WHEN d.state <> 'READY' THEN d.state IN ('SKIPPED', 'COMPENSATED', 'LEGACY_ACCEPTED_UNVERIFIED')
-                    WHEN e.lane IS NULL THEN e.position < (SELECT cdc_proved_below())
-                         AND (SELECT c.dispatch_authority = 'CDC' FROM outbox_event c WHERE c.position = e.position)
-                    ELSE coalesce((SELECT s.written_at < cutoff FROM outbox_window s
-                                    WHERE s.lane = e.lane AND s.last_position >= e.position AND s.phase = 'SETTLED'
-                                    ORDER BY s.last_position LIMIT 1),
-                                  -- An event that was acknowledged as missing may have no batch.
-                                  (SELECT max(m.acknowledged_at) < cutoff FROM outbox_discrepancy m
-                                    WHERE m.position = e.position)) END
+    SELECT e.position, e.placed_at FROM outbox_event_lane e
+      LEFT JOIN outbox_delivery d ON d.position = e.position
+     -- It has not failed or been acted on since the cutoff, and is neither pending nor parked.
+     WHERE coalesce(d.written_at < cutoff, true)
+       AND NOT EXISTS (SELECT FROM outbox_waiting w WHERE w.lane = e.lane AND w.position = e.position)
+       AND NOT EXISTS (SELECT FROM outbox_parked p WHERE p.position = e.position)
+       -- No republish may still send it, it has no legal hold, and it is not reported as missing.
+       AND e.position < (SELECT republish_floor())
+       AND NOT EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = e.position)
+       AND NOT EXISTS (SELECT FROM outbox_discrepancy m WHERE m.position = e.position AND m.acknowledged_at IS NULL)
+       -- No reader of a log has yet to read it.
+       AND ((SELECT first_needed_offsets()) IS NULL OR NOT EXISTS (
+            SELECT FROM outbox_log l
+             WHERE l.position = e.position
+               AND l.record_offset >= ((SELECT first_needed_offsets()) ->> l.destination)::bigint OFFSET 0))
+       -- It was resolved: by an operator's decision, by a CDC proof, or by the first settled batch that reaches it.
+       AND CASE WHEN d.state <> 'READY' THEN d.state IN ('SKIPPED', 'COMPENSATED', 'LEGACY_ACCEPTED_UNVERIFIED')
+                WHEN e.lane IS NULL THEN e.position < (SELECT cdc_proved_below())
+                     AND (SELECT c.dispatch_authority = 'CDC' FROM outbox_event c WHERE c.position = e.position)
+                ELSE coalesce((SELECT s.written_at < cutoff FROM outbox_window s
+                                WHERE s.lane = e.lane AND s.last_position >= e.position AND s.phase = 'SETTLED'
+                                ORDER BY s.last_position LIMIT 1),
+                              -- An event that was acknowledged as missing may have no batch.
+                              (SELECT max(m.acknowledged_at) < cutoff FROM outbox_discrepancy m
+                                WHERE m.position = e.position)) END
 $$;
 
--- Replaces the retention periods of these contract versions; a null period restores the profile's. Audits each change.
+-- Replaces the retention periods of these contract versions. A null period restores the configured default.
+-- Each change is audited.
 CREATE OR REPLACE FUNCTION publish_retention(contracts text[], versions integer[], periods interval[]) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -75,10 +88,12 @@ BEGIN
     END LOOP;
 END $$;
 
+-- Functions of earlier releases.
 DROP FUNCTION IF EXISTS queue_expired(interval, interval, bigint, timestamptz),
     delete_expired(bigint[], timestamptz[], timestamptz, bigint);
 
 -- Deletes the first `most` of the candidates that were resolved before `cutoff`, and returns their positions in order.
+-- `candidates` must be in ascending order.
 CREATE OR REPLACE FUNCTION expire_events(candidates bigint[], cutoff timestamptz, most bigint) RETURNS bigint[]
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -94,6 +109,7 @@ BEGIN
         RETURN '{}';
     END IF;
 
+    -- Reconciliation counts the events that are deleted before it has checked them.
     PERFORM note_expiry(positions, cutoff);
     WITH resolved AS MATERIALIZED (
         SELECT * FROM unnest(positions, placed) AS given (position, placed_at)
@@ -107,6 +123,7 @@ BEGIN
             INTERSECT SELECT position FROM resolved)
     ), placements AS (
         -- A row that a concurrent resend has written stays, and its foreign key then rolls this statement back.
+        -- `width_bucket` finds a position's index in the sorted array by binary search.
         DELETE FROM outbox_placement p
          WHERE p.position = ANY (ARRAY(SELECT position FROM old WHERE placed_at IS NOT NULL))
            AND p.placed_at = placed[width_bucket(p.position, positions)]
@@ -119,22 +136,26 @@ BEGIN
     RETURN positions;
 END $$;
 
--- Examines a page of the events that a period's cursor had to keep, in rotation, and a page of those that it has not
--- reached.
+-- Deletes up to `most` expired events of one period. It examines a page of the events that the cursor had to keep, in
+-- rotation, and a page of those that it has not reached. Returns the advanced cursor in `progress`, which the caller
+-- saves, the number `removed`, and whether `more` work is ready.
 CREATE OR REPLACE FUNCTION expire_period(
-    INOUT progress outbox_retention_cursor, cutoff timestamptz, most bigint, page bigint, OUT removed bigint,
-    OUT more boolean
+    INOUT progress outbox_retention_cursor, cutoff timestamptz, most bigint, page bigint,
+    OUT removed bigint, OUT more boolean
 ) LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
+    -- Events from this position on are too young, are needed by a republish, or do not exist yet.
     bound  bigint := least(position_at(cutoff), republish_floor(),
                            (SELECT coalesce(max(position) + 1, 0) FROM outbox_event));
     start  bigint := progress.next_position;
+    -- The next page of kept events, and those of them that can be deleted now.
     events bigint[] := ARRAY(SELECT due.position FROM outbox_retention_due due
                               WHERE due.period = progress.period AND due.position > progress.rechecked_to
                               ORDER BY due.position LIMIT page);
     gone   bigint[] := expire_events(ARRAY(SELECT one FROM unnest(events) AS one WHERE one < bound), cutoff, most);
 BEGIN
+    -- Forget the kept events that no longer exist. If there were any, the rest of the pass is worth doing at once.
     DELETE FROM outbox_retention_due due
      WHERE due.period = progress.period AND due.position BETWEEN events[1] AND events[cardinality(events)]
        AND NOT EXISTS (SELECT FROM outbox_event e WHERE e.position = due.position OFFSET 0);
@@ -146,12 +167,13 @@ BEGIN
 
     progress.rechecked_to := CASE WHEN cardinality(events) = page THEN events[page] ELSE 0 END;
 
-    -- A long transaction or an import can commit events below the cursor, so it starts over if that is cheap, and else
-    -- daily.
+    -- A long transaction or an import can commit events below the cursor. So it starts over if that is cheap, because
+    -- at most a tenth of a page lies below it, and otherwise daily.
     IF (SELECT position FROM outbox_event ORDER BY position OFFSET page / 10 LIMIT 1) < start IS NOT TRUE THEN
         start := 0;
     END IF;
 
+    -- Read the next page of events, and select those that have this period.
     SELECT CASE WHEN count(*) = page THEN max(e.position) + 1 ELSE greatest(start, bound) END,
            array_agg(e.position ORDER BY e.position) FILTER (WHERE coalesce(r.period, '0') = progress.period)
       INTO progress.next_position, events
@@ -165,6 +187,7 @@ BEGIN
         progress.next_position := gone[cardinality(gone)] + 1;
     END IF;
 
+    -- Remember the events that the cursor has passed and had to keep.
     INSERT INTO outbox_retention_due
     SELECT progress.period, one FROM unnest(positions_except(events, gone)) AS one
      WHERE one < progress.next_position ON CONFLICT DO NOTHING;
@@ -176,7 +199,8 @@ BEGIN
 END $$;
 
 -- Deletes the batch records and proofs from before `cutoff` whose events are gone. It examines the page of records that
--- follows the time `after`, in rotation.
+-- follows the time `after`, and returns in `after` where to continue: -infinity after the last page. `more` means that
+-- it deleted records and another page follows.
 CREATE OR REPLACE FUNCTION expire_history(INOUT after timestamptz, cutoff timestamptz, page bigint, OUT more boolean)
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -199,18 +223,19 @@ BEGIN
        AND NOT EXISTS (SELECT FROM outbox_event e WHERE e.position BETWEEN p.first_position AND p.last_position);
 END $$;
 
--- Deletes up to `most` inbox rows of subscriptions that were retired before `cutoff` and have applied nothing since,
--- and returns their number. It records the deletion as a consumer's own cleanup does, in case the subscription comes
--- back.
+-- Deletes up to `most` inbox rows, which deduplicate deliveries, of subscriptions that were retired before `cutoff` and
+-- have applied nothing since. Returns their number.
 CREATE OR REPLACE FUNCTION trim_retired_inboxes(cutoff timestamptz, most bigint) RETURNS bigint
     LANGUAGE sql SET search_path FROM CURRENT
 AS $$
     WITH RECURSIVE inbox (name) AS (
+        -- The distinct consumer ids, by a skip scan: one index lookup for each, instead of a read of every row.
         SELECT min(consumer_id) FROM inbox_consumption
          UNION ALL
         SELECT (SELECT min(consumer_id) FROM inbox_consumption WHERE consumer_id > name) FROM inbox
          WHERE name IS NOT NULL
     ), retired AS MATERIALIZED (
+        -- Those without a subscription, whose retirement came after their last applied event and before the cutoff.
         SELECT name FROM inbox
          WHERE CASE WHEN NOT EXISTS (SELECT FROM inbox_subscription s WHERE s.consumer_id = name) THEN
                (SELECT max(a.acted_at) FROM outbox_audit a
@@ -223,6 +248,8 @@ AS $$
              LIMIT most))
         RETURNING consumer_id, effect_generation, applied_at
     ), noted AS (
+        -- As a consumer's own cleanup does, record before which time it can no longer recognize a duplicate, in case
+        -- the subscription comes back.
         INSERT INTO inbox_forgotten AS f
         SELECT consumer_id, effect_generation, max(applied_at) + interval '1 hour' FROM gone
          GROUP BY consumer_id, effect_generation
@@ -232,12 +259,12 @@ AS $$
 $$;
 
 -- Deletes up to `most` events that were resolved more than `older_than` ago, or longer ago than their contract's own
--- period. Batch records and proofs are deleted at twice `older_than`, once their events are gone. `more` means that
--- another step is due at once. No role has the DELETE privilege on events; this function and an erasure are the only
--- ways.
-CREATE OR REPLACE FUNCTION retention_step(older_than interval, most bigint, page bigint, OUT removed bigint,
-                                          OUT more boolean)
-    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+-- period. Batch records and proofs are deleted at twice `older_than`, once their events are gone. `page` is how many
+-- rows each scan examines. `removed` counts the deleted events, and `more` means that another step is due at once.
+-- No role has the DELETE privilege on events. Only functions such as this one and an erasure delete them.
+CREATE OR REPLACE FUNCTION retention_step(
+    older_than interval, most bigint, page bigint, OUT removed bigint, OUT more boolean
+) LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
     SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off
     SET jit = off SET plan_cache_mode = force_generic_plan
 AS $$
@@ -246,12 +273,13 @@ DECLARE
     step     record;
 BEGIN
     LOCK TABLE outbox_retention_cursor IN EXCLUSIVE MODE;
-    -- The cursors of release 0.1.2 depend on the default period.
+    -- The cursors of release 0.1.2 depend on the default period, so they are discarded.
     IF EXISTS (SELECT FROM outbox_retention_cursor WHERE default_period <> '0') THEN
         DELETE FROM outbox_retention_cursor;
         DELETE FROM outbox_retention_due;
     END IF;
 
+    -- Give each period a cursor.
     INSERT INTO outbox_retention_cursor (period, default_period, next_position)
     SELECT period, '0', 0 FROM (SELECT period FROM outbox_contract_retention UNION SELECT '0') AS periods
         ON CONFLICT DO NOTHING;
@@ -259,6 +287,7 @@ BEGIN
     more := trim_retired_inboxes(clock_timestamp() - older_than, page) = page;
     more := trim_contract_uses(page) = page OR more;
 
+    -- Advance the cursors, shortest period first. The default cursor also deletes old history.
     FOR progress IN SELECT * FROM outbox_retention_cursor ORDER BY coalesce(nullif(period, '0'), older_than) LOOP
         IF progress.period = '0' THEN
             step := expire_history(progress.batches_to, clock_timestamp() - 2 * older_than, page);
@@ -281,7 +310,8 @@ BEGIN
     END LOOP;
 END $$;
 
--- Takes steps until `most` events are deleted, a step deletes none or two seconds have passed. Returns their number.
+-- Takes steps until `most` events are deleted, a step deletes none or leaves no more, or two seconds have passed.
+-- Returns the number of deleted events.
 CREATE OR REPLACE FUNCTION remove_old(older_than interval, most bigint) RETURNS bigint
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -299,8 +329,9 @@ BEGIN
     END LOOP;
 END $$;
 
--- Cancels bulk selections that were not started within `older_than`, and deletes the items of finished ones and
--- the verifications of that age. An erasure that was not applied is cancelled after 30 days at the earliest.
+-- Cancels the bulk actions that were not started within `older_than`. Deletes the items of finished ones, and the
+-- verifications of that age, up to `most` items per table. An erasure that was not applied is cancelled after 30 days
+-- at the earliest, and loses its aggregate id, which may be personal data.
 CREATE OR REPLACE FUNCTION forget_selections(older_than interval, most bigint) RETURNS void
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$

@@ -1,19 +1,38 @@
 -- Admits idempotent commands, leases them to workers, and saves their outcomes.
 --
+-- A command is a client's request for a service to do some work. The client can retry it under the same id without
+-- submitting it twice. A session runs related commands in order, and keeps a history of them that clients can follow.
+--
+-- The normal order of calls:
+-- 1. `admit_command` queues the command. If the session is idle, it can also lease it to the caller's worker.
+-- 2. Otherwise `claim_commands` leases it, once it is first in its session.
+-- 3. The worker runs the handler, and `finish_command` saves the outcome and makes the session's next command due.
+--
 -- Entry points, and their callers:
 -- - `admit_command`, `unlease_command`, `claim_commands` and `finish_command`: a service that hosts sessions.
 -- - `read_session`: its requests and followers. `dequeue_command`: a cancellation.
--- - `settle_command` and `has_pending_command`: hosts up to 0.1.8.
+-- - `settle_command` and `has_pending_command`: legacy, kept for hosts up to 0.1.8.
 --
 -- Terms:
 -- - A session is a numbered history of updates: admissions, progress and outcomes. `head` is the last number, and
---   `taken` is the used part of its `capacity`.
--- - An actor and a profile name a kind of session. With a command's name they form its route, which selects the
---   handler.
--- - A command is pending (`command_pending`) until it has an outcome. A worker runs it under a lease.
+--   `state` is the application's view as of it. `taken` is the used part of its `capacity`, including one place that
+--   each admitted command reserves for its outcome.
+-- - An actor and a profile name a kind of session. With a command's name they form its route, which
+--   selects the handler.
+-- - A host is a service that serves sessions. The id in `command_host` tells clients which database they have reached.
+-- - A follower is a client that receives a session's updates as they are written.
+-- - `lease` is in seconds, and `written_at` in microseconds since 1970.
+--
+-- A command is pending (`command_pending`) until it has an outcome. A session runs one command at a time. States:
+-- - Behind another command of its session: `due_at` is infinity.
+-- - Ready from `due_at`, which may be the end of a backoff: `owner` is null.
+-- - Leased: the worker `owner` runs it, and another may take it over after `owned_until`.
+--
+-- The planner settings hold each statement to its index, whatever the tables' sizes were when its plan was cached.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Session hosts share the command tables with operators, and must not forge the history of operator actions.
+-- Rejects a write to the session "operators" unless the caller may also write the audit log. Session hosts share the
+-- command tables with operators, and must not forge the history of operator actions.
 CREATE OR REPLACE FUNCTION protect_operator_session() RETURNS trigger
     LANGUAGE plpgsql
 AS $$
@@ -36,8 +55,8 @@ BEGIN
        AND NOT isfinite(due_at);
 END $$;
 
--- Appends a command's application updates and outcome, replaces the session's state and dequeues the command. The last
--- array element is the outcome, whose room was reserved at admission. Changes nothing unless it returns 'SAVED'.
+-- Legacy: hosts up to 0.1.8 call this instead of `finish_command`. It has the same parameters and effect, and returns
+-- only the `result` code.
 CREATE OR REPLACE FUNCTION settle_command(of_session text, command text, worker bytea, cancellable boolean,
                                           kinds text[], names text[], documents text[], new_state text) RETURNS text
     LANGUAGE plpgsql SET search_path = countersign, pg_temp SET enable_seqscan = off
@@ -64,15 +83,16 @@ BEGIN
     INSERT INTO command_update (session, sequence, command_id, kind, name, data)
     SELECT of_session, last + place, command, kind, name, data
       FROM unnest(kinds, names, documents) WITH ORDINALITY AS saved (kind, name, data, place);
-    UPDATE command_session SET head = head + cardinality(kinds), taken = taken + room,
-           state = coalesce(new_state, state)
+    UPDATE command_session
+       SET head = head + cardinality(kinds), taken = taken + room, state = coalesce(new_state, state)
      WHERE session = of_session;
     PERFORM dequeue_command(of_session, command);
     RETURN 'SAVED';
 END $$;
 
--- Whether a session has a queued command. It is volatile, so a call after `settle_command` in the same statement sees
--- an admission that `settle_command` waited for.
+-- Legacy: hosts up to 0.1.8 use this instead of `finish_command`'s `has_next`. Returns whether a session has a queued
+-- command. It is volatile, so a call after `settle_command` in the same statement sees an admission that
+-- `settle_command` waited for.
 CREATE OR REPLACE FUNCTION has_pending_command(of_session text) RETURNS boolean
     LANGUAGE plpgsql VOLATILE SET search_path = countersign, pg_temp SET enable_seqscan = off
 AS $$
@@ -80,8 +100,9 @@ BEGIN
     RETURN EXISTS (SELECT FROM command_pending WHERE session = of_session);
 END $$;
 
--- Returns the host's id and a session, in one row for each of up to `max_updates` updates, or in one row without an
--- update. Only the first row has the state, which can be large. A function keeps its plan even behind a pooler.
+-- Returns the host's id and a session, in one row for each of up to `max_updates` updates after `after_sequence`, or in
+-- one row without an update. Only the first row has the state, which can be large. The session's columns are null if it
+-- does not exist, and there is no row if the host's id is missing. A function keeps its plan even behind a pooler.
 CREATE OR REPLACE FUNCTION read_session(of_session text, after_sequence bigint, max_updates bigint)
     RETURNS TABLE (id text, session text, actor text, profile text, capacity bigint, creator text, head bigint,
                    state text, sequence bigint, command_id text, kind text, name text, data text, written_at bigint)
@@ -120,7 +141,7 @@ CREATE OR REPLACE FUNCTION command_route(actor text, name text, profile text) RE
     LANGUAGE sql STABLE PARALLEL SAFE
     RETURN sha256(convert_to(actor || ' ' || name || ' ' || profile, 'UTF8'));
 
--- A trigger for commands that are queued without `admit_command`, as hosts up to 0.1.8 do.
+-- Fills in the route of a command that is queued without `admit_command`, as hosts up to 0.1.8 do. It is a trigger.
 CREATE OR REPLACE FUNCTION set_command_route() RETURNS trigger
     LANGUAGE plpgsql SET search_path = countersign, pg_temp SET enable_seqscan = off
 AS $$
@@ -132,8 +153,12 @@ BEGIN
 END $$;
 
 -- Admits a new command, if the host has the expected id and the session still has the actor, profile and creator that
--- the caller authorized. If there is a `worker` and the session is idle, it also leases the command, and returns the
--- session's `state`. After any obstacle it returns no sequence, and the caller must roll back.
+-- the caller authorized. Returns the host's `id`, and the admission's `sequence` and time. If there is a `worker` and
+-- the session is idle, it also leases the command, and returns the session's `state`, which is otherwise null.
+--
+-- This is the fast path for a new command. `sequence` is null after any obstacle, including a full session and a
+-- command id that is taken. The caller must then roll back and take its general path (`submit_expecting` in
+-- src/sessions/queue.rs), which identifies the obstacle and gives a retry the receipt of its earlier admission.
 CREATE OR REPLACE FUNCTION admit_command(of_session text, command text, command_name text, input text, principal text,
                                          expected_id text, of_actor text, of_profile text, of_creator text,
                                          worker bytea, lease double precision,
@@ -150,7 +175,8 @@ BEGIN
         RETURN;
     END IF;
 
-    -- An admission reserves room for its outcome, so `taken - head` is the number of commands without one.
+    -- An admission reserves room for its outcome, so `taken - head` is the number of commands without one. RETURNING
+    -- sees the values after the update, so `s.taken = s.head + 1` means that the new command is the only such command.
     UPDATE command_session s SET head = s.head + 1, taken = s.taken + 2
      WHERE s.session = of_session AND s.taken + 2 <= s.capacity
        AND s.actor = of_actor AND s.profile = of_profile AND s.creator IS NOT DISTINCT FROM of_creator
@@ -193,9 +219,10 @@ BEGIN
      WHERE command_id = command AND owner = worker;
 END $$;
 
--- Leases up to `most` of the longest-waiting commands that are first in their sessions, and have one of the routes that
--- the three arrays spell. An owner that is still set has let its lease expire, so its attempt failed and may have had
--- an effect.
+-- Leases and returns up to `most` of the longest-waiting commands that are first in their sessions, and have one of the
+-- routes that the three parallel arrays spell. An owner that is still set has let its lease expire, so its attempt
+-- counts among the `failures`, and is `in_doubt`: it may have had an effect. `state` is the session's, and `data` is
+-- the command's input.
 CREATE OR REPLACE FUNCTION claim_commands(actors text[], names text[], profiles text[], worker bytea,
                                           lease double precision, most bigint)
     RETURNS TABLE (session text, command_id text, submitter text, attempts integer, failures integer, in_doubt boolean,
@@ -211,10 +238,14 @@ BEGIN
         SELECT due.session, due.sequence, handler.actor, handler.name, handler.profile
           FROM unnest(actors, names, profiles) AS handler (actor, name, profile)
          CROSS JOIN LATERAL (
-            -- With `=` in place of `= ANY`, the order would also suit `command_due`, which has every route.
+            -- The oldest ready commands of each route, from the index `command_route_due` (route, due_at). With `=` in
+            -- place of `= ANY`, the order would also suit the index `command_due`, and a scan of that reads every
+            -- route's commands.
             SELECT p.session, p.sequence, p.due_at FROM command_pending p
              WHERE p.route = ANY (ARRAY[command_route(handler.actor, handler.name, handler.profile)])
                AND p.due_at <= now() AND (p.owner IS NULL OR p.owned_until <= clock_timestamp())
+               -- Being due does not prove that a command is first in its session. A row that is inserted without
+               -- `due_at`, as in `admit_expecting` (src/sessions/commands.rs), is due at once.
                AND p.sequence = (SELECT min(sequence) FROM command_pending WHERE session = p.session)
              ORDER BY p.route, p.due_at LIMIT most FOR UPDATE OF p SKIP LOCKED) AS due
          ORDER BY due.due_at LIMIT most
@@ -228,8 +259,23 @@ BEGIN
               (SELECT u.data FROM command_update u WHERE u.session = p.session AND u.sequence = p.sequence);
 END $$;
 
--- Like `settle_command`, with fewer statements. It also returns what a follower needs in order to be authorized and to
--- send the updates, where `head` is the outcome's sequence. Changes nothing unless the result is 'SAVED'.
+-- Appends a command's application updates and outcome, replaces the session's state unless `new_state` is null, and
+-- dequeues the command. The three arrays are parallel. Their last element is the outcome, whose room was reserved at
+-- admission. The command is found by its id alone, which is unique in the database; the caller must pass that command's
+-- session as `of_session`.
+--
+-- `result` is one of these, and nothing changes unless it is the first:
+-- - SAVED.
+-- - LOST: `worker` does not own the command, or it is no longer pending.
+-- - CANCEL_REQUESTED: a cancellation was requested, and `cancellable` lets it win.
+-- - FULL: the session has no room for the application updates.
+--
+-- After a failure, only `result` is valid. After SAVED:
+-- - `has_next`: whether the session has another pending command. It comes from `taken - head`, which is too high if a
+--   queued command was deleted by hand. A wrong true costs only a needless claim.
+-- - `head` and `written_at`: the outcome's sequence, and the time of the saved updates.
+-- - `id` (the host's) and the session's `actor`, `profile`, `capacity` and `creator`: the caller needs them to
+--   authorize followers and send them the updates without another read.
 CREATE OR REPLACE FUNCTION finish_command(of_session text, command text, worker bytea, cancellable boolean,
                                           kinds text[], names text[], documents text[], new_state text,
                                           OUT result text, OUT has_next boolean, OUT id text, OUT actor text,
@@ -250,6 +296,7 @@ BEGIN
       INTO last, free, has_next, actor, profile, capacity, creator, id
       FROM command_session s WHERE s.session = of_session FOR NO KEY UPDATE;
 
+    -- One statement checks all the conditions. Only a failure pays for finding out which one it was.
     DELETE FROM command_pending
      WHERE command_id = command AND owner = worker AND NOT (cancel_requested AND cancellable) AND room <= free;
     IF NOT FOUND THEN

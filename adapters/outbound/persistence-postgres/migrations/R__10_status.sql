@@ -6,31 +6,33 @@
 -- - `change_has_ended`: reconciliation.
 --
 -- Terms:
--- - A destination's binding is its topic, number of partitions and wire format.
--- - An account (`outbox_account`) is the progress of one check: of a subscription, or of the destination's publication
---   if `consumer_id` is empty. Events below its watermark, `checked_below`, have been examined. Those that may still
---   arrive are in transit.
--- - A verification reads a topic itself, compares it with the outbox, and produces a report.
--- - A finding is a problem that a process has noticed, with a code such as DESTINATION_CHANGED.
+-- - A destination is a name for a topic. A lane is the queue of one of its partitions.
+-- - A relay holds a lease (`outbox_worker`) while it can send. It is blocked while it cannot reach Kafka.
+-- - A finding is a problem that a process has noticed, with a code such as DESTINATION_CHANGED. A process's report
+--   (`outbox_process`) is the list of its findings.
+-- - Reconciliation checks that events have arrived. An account (`outbox_account`) is its progress for a subscription,
+--   or for the destination itself if `consumer_id` is empty.
+-- - A verification reads a topic and compares it with the outbox.
 -- - A rule number, such as L7, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
--- The destinations whose topics, according to a process's findings, are not as its profile declares.
+-- Lists the destinations whose topics, according to a process's findings, are not as its configuration declares.
 CREATE OR REPLACE FUNCTION changed_destinations(findings jsonb) RETURNS SETOF text LANGUAGE sql IMMUTABLE PARALLEL SAFE
 AS $$
     SELECT finding ->> 'destination' FROM jsonb_array_elements(findings) AS finding
      WHERE finding ->> 'code' = 'DESTINATION_CHANGED' AND finding ->> 'destination' IS NOT NULL
 $$;
 
--- Saves a process's findings if they have changed. A relay gives up its lease while it cannot reach
--- Kafka (rule L7 of docs/internals/protocol.md), so a blocked one's report is saved every time, as
--- a sign of life. An unchanged report is confirmed once a minute.
-CREATE OR REPLACE FUNCTION report_process(own_token bytea, own_name text, own_version text, is_blocked boolean,
-                                          own_findings jsonb, seconds bigint[])
-    RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+-- Saves a process's findings if they have changed. `seconds` has the age of each finding. A relay gives up its lease
+-- while it cannot reach Kafka (rule L7), so a blocked one's report is saved every time, as a sign of life.
+CREATE OR REPLACE FUNCTION report_process(
+    own_token bytea, own_name text, own_version text, is_blocked boolean, own_findings jsonb, seconds bigint[]
+) RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 BEGIN
+    -- Remember the changed destinations, so that each is verified once its topic is right again.
     INSERT INTO outbox_changed_destination SELECT changed_destinations(own_findings) ORDER BY 1 ON CONFLICT DO NOTHING;
+    -- Confirm the report once a minute, or at once if the clock was set back.
     UPDATE outbox_process p SET confirmed_at = clock_timestamp()
      WHERE p.token = own_token
        AND p.confirmed_at NOT BETWEEN clock_timestamp() - interval '1 minute' AND clock_timestamp();
@@ -45,14 +47,17 @@ BEGIN
        SET blocked = excluded.blocked, findings = excluded.findings, ages = excluded.ages,
            reported_at = excluded.reported_at;
 
+    -- Forget the processes that have had neither a report nor a lease for a minute.
     DELETE FROM outbox_process p
      WHERE p.reported_at < clock_timestamp() - interval '1 minute'
        AND NOT EXISTS (SELECT FROM outbox_worker w
                         WHERE w.token = p.token AND w.lease_until > clock_timestamp() - interval '1 minute');
 END $$;
 
--- The relays that hold a lease, and the blocked ones that go on reporting without one. A sign of life from the future
--- predates a step of the clock and does not count. `version` is null for a relay that does not report its findings.
+-- Lists the relays that hold a lease, and the blocked ones that have reported in the last 15 seconds without one. A
+-- sign of life from over two seconds in the future predates a step of the clock, and does not count (rule L12).
+-- `version` is null for a relay that does not report its findings. `destinations` are those that it can serve, `lanes`
+-- counts those that it owns, and each finding has its current age in `seconds`.
 CREATE OR REPLACE FUNCTION live_relays()
     RETURNS TABLE (name text, version text, leased boolean, blocked boolean, cluster_id text, destinations text[],
                    lanes bigint, findings jsonb)
@@ -68,23 +73,24 @@ AS $$
                   ORDER BY 1),
            (SELECT count(*) FROM outbox_lane l WHERE l.owner = r.token),
            (SELECT coalesce(jsonb_agg(f.finding || jsonb_build_object(
-                       'seconds', p.ages[f.place] + greatest(extract(epoch FROM clock_timestamp() - p.reported_at),
-                                                             0)::bigint)
+                       'seconds',
+                       p.ages[f.place] + greatest(extract(epoch FROM clock_timestamp() - p.reported_at), 0)::bigint)
                        ORDER BY f.place), '[]')
               FROM jsonb_array_elements(p.findings) WITH ORDINALITY AS f (finding, place))
       FROM (TABLE leased
              UNION ALL
             SELECT p.token, p.name, false, w.cluster_id, coalesce(w.destinations, '{}')
               FROM outbox_process p LEFT JOIN outbox_worker w USING (token)
-             WHERE p.blocked AND p.reported_at BETWEEN clock_timestamp() - interval '15 seconds'
-                     AND clock_timestamp() + interval '2 seconds'
+             WHERE p.blocked
+               AND p.reported_at BETWEEN clock_timestamp() - interval '15 seconds'
+                                     AND clock_timestamp() + interval '2 seconds'
                AND p.token NOT IN (SELECT token FROM leased)) AS r
       LEFT JOIN outbox_process p USING (token)
      ORDER BY r.name
 $$;
 
--- Whether a destination was reported as changed, no live relay reports that any longer, and no verification has started
--- since.
+-- Returns whether a destination was reported as changed, no live relay reports that any longer, and no verification has
+-- started since. Reconciliation deletes the row in `outbox_changed_destination` when it starts one.
 CREATE OR REPLACE FUNCTION change_has_ended(text) RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN
@@ -94,17 +100,20 @@ BEGIN
     RETURN $1 NOT IN (SELECT changed_destinations(r.findings) FROM live_relays() AS r);
 END $$;
 
--- The live relays, the destinations and the contracts, as `application_core::operator::ports::status::Inventory`.
+-- Returns the live relays, the destinations and the contracts as one JSON document, which is read as
+-- `application_core::operator::ports::status::Inventory`.
 CREATE OR REPLACE FUNCTION deployment_inventory() RETURNS json
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     SELECT json_build_object(
         'relays', (SELECT coalesce(json_agg(r), '[]') FROM live_relays() AS r),
+        -- The seconds since each relay with a lease last confirmed its report.
         'report_ages', (
             SELECT coalesce(json_object_agg(
                 p.name, greatest(extract(epoch FROM clock_timestamp() - p.confirmed_at), 0)::bigint), '{}')
               FROM outbox_process p JOIN outbox_worker w USING (token) WHERE w.lease_until > clock_timestamp()),
 
+        -- `t` is the topic that relays last saw behind the destination. A log is kept in PostgreSQL, and has no topic.
         'destinations', (
             SELECT coalesce(json_agg(d ORDER BY d.name), '[]') FROM (
                 SELECT d.destination AS name, d.topic, d.partitions,
@@ -131,7 +140,10 @@ AS $$
                                       ORDER BY t.incarnation DESC LIMIT 1) AS t ON true
                  WHERE NOT is_retired(d.destination)) AS d),
 
+        -- Why scheduled events are stalled, or null.
         'schedule_stall', schedule_stall(),
+        -- The age of each subscription's oldest record in backoff. Generation 0 is live delivery, as
+        -- opposed to a replay.
         'retries', (
             SELECT coalesce(json_agg(r), '[]') FROM (
                 SELECT consumer_id AS subscription, topic,

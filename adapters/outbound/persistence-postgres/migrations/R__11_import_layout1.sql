@@ -5,11 +5,14 @@
 -- - The other functions: the triggers that the import leaves on the former tables.
 --
 -- Terms:
--- - Layout 1 is the set of tables that Countersign had before this schema.
--- - An envelope is the JSON document that holds an event's payload. Its header is everything but the payload.
+-- - Layout 1 is the set of tables that Countersign's prototype had, in a schema of the application's.
+-- - An envelope is the JSON document that holds an event's metadata and, as its last member, the payload.
+-- - The inbox (`inbox_consumption`) records the events that each consumer has applied, for deduplication.
+-- - `refuse` aborts the transaction with SQLSTATE CS001, a rejected event.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Encodes a list of one number, as `numbers` decodes it.
+-- Encodes a list of one number for a batch's history row, as `numbers` decodes it: zigzag (the sign becomes the lowest
+-- bit), then LEB128 (seven bits per byte, lowest first, with the top bit set on all bytes but the last).
 CREATE OR REPLACE FUNCTION number_list(number bigint) RETURNS bytea
     LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE AS $$
 DECLARE
@@ -23,7 +26,7 @@ BEGIN
     RETURN list || set_byte(E'\\x00', 0, rest::integer);
 END $$;
 
--- The current name of one of layout 1's failure classes. Classes without an equivalent become the catch-all.
+-- Returns the current name of one of layout 1's failure classes. Classes without an equivalent become the catch-all.
 CREATE OR REPLACE FUNCTION layout1_failure_class(class text) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT CASE WHEN class IN ('INVALID_CONTRACT', 'INVALID_PAYLOAD', 'RECORD_INTEGRITY', 'RECORD_TOO_LARGE',
                                'DESTINATION_MISSING', 'DESTINATION_MISMATCH', 'UNAUTHORIZED', 'AUTHENTICATION_FAILED',
@@ -33,11 +36,11 @@ CREATE OR REPLACE FUNCTION layout1_failure_class(class text) RETURNS text LANGUA
                 WHEN class IS NOT NULL THEN 'UNKNOWN_PROVIDER_FAILURE' END
 $$;
 
--- Fences layout 1's relay, retention and operator actions.
+-- Rejects the statement that fired it, which stops layout 1's relay, retention and operator actions.
 CREATE OR REPLACE FUNCTION layout1_refuse() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    RAISE EXCEPTION '% on %.% is not allowed: this outbox was imported into schema countersign', TG_OP, TG_TABLE_SCHEMA,
-        TG_TABLE_NAME
+    RAISE EXCEPTION '% on %.% is not allowed: this outbox was imported into schema countersign',
+        TG_OP, TG_TABLE_SCHEMA, TG_TABLE_NAME
         USING ERRCODE = 'restrict_violation', HINT = 'Stop the old relay and run the current `countersign serve`.';
 END $$;
 
@@ -49,8 +52,10 @@ DECLARE
     marker  constant text := ',"contentType":"application/json","payload":';
     document text := convert_from(new.envelope_bytes, 'UTF8');
 BEGIN
-    PERFORM append(new.contract_id, new.aggregate_id,
-                   left(substr(document, strpos(document, marker) + length(marker)), -1),
+    -- The payload is the text between the marker and the closing brace. The last argument says that it was validated,
+    -- and is null unless the writer used the published schema.
+    PERFORM append(
+        new.contract_id, new.aggregate_id, left(substr(document, strpos(document, marker) + length(marker)), -1),
         new.aggregate_sequence, new.aggregate_event_index, new.payload_version, new.event_id,
         new.occurred_at AT TIME ZONE 'UTC', new.correlation_id, new.causation_id, new.traceparent, new.tracestate,
         nullif(new.tenant_scope, 'system'),
@@ -59,8 +64,8 @@ BEGIN
             AND c.schema_sha256 = encode(new.payload_schema_hash, 'hex')));
     IF NOT EXISTS (SELECT FROM outbox_event e
                     WHERE e.event_id = new.event_id AND e.envelope_sha256 = new.envelope_sha256) THEN
-        PERFORM refuse('envelope_bytes: '
-                       'differs from the envelope that the row''s columns and its published contract produce');
+        PERFORM refuse(
+            'envelope_bytes: differs from the envelope that the row''s columns and its published contract produce');
     END IF;
     RETURN NULL;
 END $$;
@@ -74,8 +79,8 @@ BEGIN
     VALUES (new.consumer_id, new.effect_generation, new.tenant_scope, new.event_id, new.document_sha256, new.applied_at)
         ON CONFLICT DO NOTHING;
     IF NOT FOUND THEN
-        RAISE EXCEPTION 'consumer % has already applied event % through schema countersign', new.consumer_id,
-            new.event_id
+        RAISE EXCEPTION 'consumer % has already applied event % through schema countersign',
+            new.consumer_id, new.event_id
             USING ERRCODE = 'unique_violation', HINT = 'Stop the old version of this consumer.';
     END IF;
     RETURN NULL;

@@ -1,9 +1,19 @@
--- All privileges of the `countersign_*` roles. Grants to other roles are left alone. It is installed last, because it
--- names the functions of every other file.
+-- Grants all privileges of the `countersign_*` roles. Grants to other roles are left alone. This file is installed
+-- last, because it names the functions of every other file.
+-- Grants are grouped by feature, so one role or table can appear in several groups. Column lists keep payloads and
+-- lease tokens from the roles that must not read them.
 --
 -- Terms:
 -- - The roles are `business` (appends), `relay` (publishes), `consumer` (uses the inbox), `operator` (acts on events),
 --   `reader` (sees status and history), `session` (hosts commands) and `executor` (runs NATS operations).
+-- - The gate (`outbox_gate`) is the one row that says whether appends are frozen, and which system publishes.
+-- - The inbox records the events that consumers have applied, and stores the records that they could
+--   not (`inbox_hold`).
+-- - A profile is a process's configuration file. Preflight is the check of the database and the broker against it.
+-- - An adopted table is an application's own outbox table, whose inserts become events. A polled table is one that a
+--   hand-written poller used to publish.
+-- - A cutover changes the system that publishes. A managed connector is a Debezium connector that Countersign manages.
+-- - docs/internals/schema.md gives the purpose of every table and view.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Functions are executable by PUBLIC when they are created or restored without ACLs.
@@ -12,7 +22,8 @@ DO $$
 DECLARE
     relation regclass;
 BEGIN
-    -- Only where needed: rewriting a partition's catalog row can collide with a running relay's TRUNCATE.
+    -- Tables, views and sequences too, but only where PUBLIC (grantee 0) has a privilege: rewriting a partition's
+    -- catalog row can collide with a running relay's TRUNCATE.
     FOR relation IN SELECT DISTINCT oid FROM pg_class, aclexplode(relacl)
                      WHERE relnamespace = 'countersign'::regnamespace AND grantee = 0 LOOP
         EXECUTE format('REVOKE ALL ON %s FROM PUBLIC', relation);
@@ -25,7 +36,7 @@ END $$;
 GRANT USAGE ON SCHEMA countersign
    TO countersign_business, countersign_relay, countersign_consumer, countersign_operator, countersign_reader;
 
--- Applications append and read nothing.
+-- Applications append, and read nothing.
 GRANT EXECUTE ON FUNCTION refuse, check_contracts,
     append(text, text, text, bigint, integer, integer, text, timestamptz, text, text, text, text, text, text),
     append(text, text, jsonb, bigint, integer, integer, text, timestamptz, text, text, text, text, text, text)
@@ -61,7 +72,7 @@ GRANT SELECT, INSERT, DELETE ON inbox_receipt TO countersign_consumer;
 GRANT SELECT, INSERT, UPDATE ON inbox_receipt_horizon TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION receive, purge_receipts TO countersign_consumer;
 
--- Wrappers of `append` and `receive`, which run with the caller's privileges.
+-- Batch appends, and the wrappers of `append` and `receive` that return errors instead of raising them.
 GRANT EXECUTE ON FUNCTION try_append, fail_commit TO countersign_business;
 GRANT EXECUTE ON FUNCTION append_many, try_append_many TO countersign_business;
 GRANT EXECUTE ON FUNCTION try_receive, fail_commit, refuse TO countersign_consumer;
@@ -303,13 +314,14 @@ GRANT EXECUTE ON FUNCTION matches_discrepancy, open_discrepancies, repair_discre
     waive_verifications
    TO countersign_operator;
 
--- Bad deploys. Operators get payloads to validate only in a transaction that has audited a compensation.
+-- Compensations, which replace failed events in bulk. Operators get payloads to validate only in a transaction that has
+-- audited a compensation.
 GRANT EXECUTE ON FUNCTION failing_contracts TO countersign_relay, countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION compensation_candidates, envelopes_to_validate, join_writers, has_cdc_guard, replace_event,
     select_expired
    TO countersign_operator;
 
--- The two-person rule.
+-- The two-person rule, by which one operator must approve another's destructive action.
 GRANT SELECT, INSERT, UPDATE (pairwise, seen_at, claim) ON operator_identity TO countersign_operator;
 
 -- Scheduled events. Operators read a payload only through `scheduled_document`, which is audited.
@@ -333,7 +345,7 @@ GRANT SELECT (retired_reason) ON outbox_route TO countersign_operator;
 GRANT EXECUTE ON FUNCTION set_retirement TO countersign_operator;
 GRANT EXECUTE ON FUNCTION is_retired TO countersign_relay, countersign_reader, countersign_operator;
 
--- Logs. Only the relay, which reads payloads anyway, may read one.
+-- Logs of destinations whose broker is PostgreSQL. Only the relay, which reads payloads anyway, may read one.
 GRANT EXECUTE ON FUNCTION log_batch, log_end, read_log, log_offset_at, log_retention, lease_log, release_log,
     pause_copied_subscriptions
    TO countersign_relay;

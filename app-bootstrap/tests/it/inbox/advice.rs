@@ -42,8 +42,7 @@ pub(crate) async fn names_the_remedy_for_each_status() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-pub(crate) async fn advises_no_skip_and_shows_no_past_attempt_for_rejected_events_without_successors()
- {
+async fn advises_no_skip_and_shows_no_past_attempt_for_rejected_events_without_successors() {
     let app = crate::operator::actions::app().await;
     let topic = format!("{}.dead", app.topic);
     app.create_topic(&topic, 1).await;

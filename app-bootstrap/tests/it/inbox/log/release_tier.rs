@@ -37,7 +37,6 @@ on_the_log! {
     ];
     advice: [
         names_the_remedy_for_each_status,
-        advises_no_skip_and_shows_no_past_attempt_for_rejected_events_without_successors,
         says_when_a_retry_after_ends_and_how_to_end_it,
     ];
     subscriptions: [

@@ -10,7 +10,8 @@
 -- Terms:
 -- - An envelope is the JSON document that holds an event's payload and metadata.
 -- - A contract is a versioned event type with a schema. It belongs to a destination, which names a topic.
--- - An aggregate is the entity that an event is about. `sequence` and `event_index` order its events.
+-- - An aggregate is the entity that an event is about. `sequence` and `event_index` number its events, and are
+--   unique for its ordering key (the constraint `outbox_event_order`). The relay sends by position, not by sequence.
 -- - A route (`outbox_route`) is the one row in which an append finds all the rules for a contract version. It is not
 --   `open` while appends are frozen, or once an operator has retired the version.
 -- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
@@ -263,7 +264,7 @@ BEGIN
     -- READ COMMITTED sees the current route. An older snapshot may not, so it locks the row and gets a serialization
     -- failure if the route has changed.
     IF known.open THEN
-        NULL;
+        NULL; -- The caller has supplied the route.
     ELSIF current_setting('transaction_isolation') = 'read committed' THEN
         SELECT * INTO known FROM countersign.outbox_route WHERE contract_id = contract AND payload_version = version;
     ELSE
@@ -356,7 +357,8 @@ BEGIN
     key := encode(sha256(coalesce(scope, E'ca-skeleton.messaging.partition-key.v1\\000\\000\\000\\000\\006system')
         || known.key_part || int4send(octet_length(aggregate_id)) || convert_to(aggregate_id, 'UTF8')), 'hex');
 
-    -- `format` renders null as an empty string, which omits the optional members.
+    -- `members` continues the correlation id's string, as in `","causationId":"c-1","tenantId":"acme`. `format` renders
+    -- null as an empty string, which omits those members.
     envelope := convert_to(format('{"envelopeVersion":1,"eventId":"%s","contractId":"%s","payloadVersion":%s,'
         '"logicalDestination":"%s","aggregate":{"type":"%s","id":"%s","sequence":%s,"eventIndex":%s},'
         '"occurredAt":"%s","correlationId":"%s%s","contentType":"application/json","payload":%s}',
@@ -481,7 +483,8 @@ DECLARE
     built record := countersign.build_event(contract, aggregate_id, payload, sequence, event_index, version, event_id,
         occurred_at, correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256, NULL);
 BEGIN
-    -- Not `store_events`, which would slow down a single append. The test `routes` compares the rows of all copies.
+    -- These INSERTs repeat those of `store_events`, whose call would slow down a single append. The test `routes`
+    -- checks that every way of appending stores the same rows.
     IF built.lane IS NOT NULL THEN
         INSERT INTO countersign.outbox_waiting -- (part, lane, bytes, position)
         VALUES (built.place >> 16 & 7, built.lane, octet_length(built.envelope), built.place);

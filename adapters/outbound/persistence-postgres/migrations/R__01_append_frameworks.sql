@@ -1,6 +1,7 @@
 -- Wraps the functions that applications call, for frameworks that do not notice when COMMIT answers ROLLBACK, as it
--- does in an aborted transaction. A wrapper returns an error instead of raising it, and makes COMMIT itself fail. Both
--- happen in one statement, so no COMMIT can come between them. Each call is a subtransaction.
+-- does in an aborted transaction. A wrapper returns an error instead of raising it, so that the transaction is not
+-- aborted, and makes COMMIT itself fail. Both happen in one statement, so no COMMIT can come between them. Each call is
+-- a subtransaction.
 --
 -- Entry points, and their callers:
 -- - `try_append`, `try_append_many`, `try_receive`, `try_schedule`, `try_schedule_by_key`, `try_cancel_scheduled` and

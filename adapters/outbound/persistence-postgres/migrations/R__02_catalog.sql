@@ -29,7 +29,7 @@ SET LOCAL search_path = countersign, pg_temp;
 -- The ALTER SEQUENCE changes nothing, but conflicts with the lock that an append's `nextval` holds. A queued lock
 -- request blocks new appends, so it is made in short attempts, which grow from 250 ms to 2 s and let appends through
 -- for 0.1 s in between. Raises CS003 if the next attempt would pass 90% of `lock_timeout`, so with a `lock_timeout` of
--- 0 it makes only one.
+-- 0 it makes only one: endless attempts would block appends nearly all the time while one transaction stays open.
 CREATE OR REPLACE FUNCTION hold_appends() RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE

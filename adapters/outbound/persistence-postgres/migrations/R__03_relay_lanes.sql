@@ -46,16 +46,17 @@ CREATE OR REPLACE FUNCTION release_scope(key text, most bigint DEFAULT 200, done
 AS $$
 #variable_conflict use_variable
 DECLARE
-    name    text;
-    target  integer;
-    behind  boolean;
-    barrier bigint := (SELECT min(k.barrier) FROM outbox_republish_key k WHERE k.partition_key_text = key);
-    seen    bigint;
-    seen_to bigint;
-    free    bigint[];
+    name           text;
+    target_lane    integer;
+    barrier        bigint := (SELECT min(k.barrier) FROM outbox_republish_key k WHERE k.partition_key_text = key);
+    -- Whether an ordered event of a previous page stays parked.
+    blocked_before boolean;
+    examined       bigint;
+    examined_to    bigint;
+    free           bigint[];
 BEGIN
     -- Find the key's destination and current lane. Earlier calls have examined the events up to `done_to`.
-    SELECT d.destination, d.first_lane + partition_of_event(key, e.key_hash, d.partitions) INTO name, target
+    SELECT d.destination, d.first_lane + partition_of_event(key, e.key_hash, d.partitions) INTO name, target_lane
       FROM outbox_parked p JOIN outbox_event e ON e.position = p.position
       JOIN outbox_contract c ON c.contract_id = e.contract_id AND c.payload_version = e.payload_version
       JOIN outbox_destination d ON d.destination = c.destination
@@ -69,35 +70,35 @@ BEGIN
     END IF;
 
     -- Stops a worker from parking events on the basis of an earlier fetch (rule L6).
-    UPDATE outbox_lane SET revision = revision + 1 WHERE lane = target;
+    UPDATE outbox_lane SET revision = revision + 1 WHERE lane = target_lane;
 
-    -- Collect the events that are `free` to move. An ordered event (`blocks`) is not free if an
-    -- earlier ordered one stays parked, in this page or in a previous one (`behind`).
-    behind := EXISTS (SELECT FROM outbox_parked p
-                       WHERE p.partition_key_text = key AND p.position BETWEEN 1 AND done_to AND p.blocks);
+    blocked_before := EXISTS (SELECT FROM outbox_parked p
+                               WHERE p.partition_key_text = key AND p.position BETWEEN 1 AND done_to AND p.blocks);
 
+    -- An ordered event (`blocks`) is not free to move if an earlier ordered one stays parked.
     WITH parked AS MATERIALIZED (
         SELECT p.position, p.blocks,
                coalesce(d.state IN ('EXHAUSTED', 'HOLD') OR p.blocks AND p.position >= barrier, false) AS stays
           FROM outbox_parked p LEFT JOIN outbox_delivery d ON d.position = p.position
          WHERE p.partition_key_text = key AND p.position > done_to ORDER BY p.position LIMIT most
-    ), trouble AS MATERIALIZED (
-        -- The first event of this page that stays and blocks.
-        SELECT min(position) AS first FROM parked WHERE stays AND blocks
+    ), blocker AS MATERIALIZED (
+        SELECT min(position) AS first_blocker FROM parked WHERE stays AND blocks
     )
     SELECT count(*), max(position),
            array_agg(position) FILTER (
-               WHERE NOT stays AND (NOT blocks OR NOT behind AND position < coalesce(first, position + 1)))
-      INTO seen, seen_to, free
-      FROM parked CROSS JOIN trouble;
+               WHERE NOT stays
+                 AND (NOT blocks OR NOT blocked_before AND (first_blocker IS NULL OR position < first_blocker)))
+      INTO examined, examined_to, free
+      FROM parked CROSS JOIN blocker;
 
     -- Move them, unless a row at position 0 marks the key as paused.
     IF EXISTS (SELECT FROM outbox_parked p WHERE p.partition_key_text = key AND p.position = 0) THEN
-        seen := 0;
+        examined := 0;
     ELSE
         DELETE FROM outbox_parked p WHERE p.partition_key_text = key AND p.position = ANY (free);
         INSERT INTO outbox_placement (position, lane)
-        SELECT e.position, target FROM outbox_event_lane e WHERE e.position = ANY (free) AND e.lane <> target
+        SELECT e.position, target_lane FROM outbox_event_lane e
+         WHERE e.position = ANY (free) AND e.lane <> target_lane
             ON CONFLICT (position) DO UPDATE SET lane = excluded.lane, placed_at = excluded.placed_at;
 
         -- The relay fails an event three quarters of the requeue horizon after `since`, which restarts now. For a
@@ -105,7 +106,7 @@ BEGIN
         -- beyond the horizon. That does not apply if the requeue was approved after the horizon had passed, or if
         -- `resend` queued the event.
         INSERT INTO outbox_waiting (part, lane, bytes, position, since)
-        SELECT e.position >> 16 & 7, target, octet_length(e.envelope_bytes), e.position,
+        SELECT e.position >> 16 & 7, target_lane, octet_length(e.envelope_bytes), e.position,
                least(clock_timestamp(),
                      CASE WHEN d.written_at < coalesce(d.appended_at, e.created_at) + c.requeue_horizon
                                AND d.written_at IS DISTINCT FROM d.resent_at
@@ -117,13 +118,13 @@ BEGIN
     END IF;
 
     -- After a full page, save the place from which `maintain` continues.
-    IF seen = most THEN
-        INSERT INTO outbox_release VALUES (key, name, seen_to)
+    IF examined = most THEN
+        INSERT INTO outbox_release VALUES (key, name, examined_to)
             ON CONFLICT (partition_key_text) DO UPDATE SET done_to = excluded.done_to;
     ELSE
         DELETE FROM outbox_release r WHERE r.partition_key_text = key;
     END IF;
-    RETURN seen;
+    RETURN examined;
 END $$;
 
 -- Returns whether an event in this state was, or may have been, published: the LEGACY states belong to events that

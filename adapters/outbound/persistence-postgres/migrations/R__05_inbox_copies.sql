@@ -102,10 +102,11 @@ CREATE OR REPLACE FUNCTION check_group(name text, cluster text, ranks bigint[], 
     RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    here   text := database_instance();
-    stored inbox_group;
-    g      inbox_group;  -- The row's new value.
-    rival  record;
+    here    text := database_instance();
+    stored  inbox_group;
+    updated inbox_group;
+    rival   record;
+    absence interval;
 BEGIN
     -- Waits for a detach, after which the caller has to ask for its group's name again.
     LOCK TABLE inbox_group IN ROW EXCLUSIVE MODE;
@@ -115,54 +116,59 @@ BEGIN
 
     INSERT INTO inbox_group (group_id, cluster_id, instance) VALUES (name, cluster, '') ON CONFLICT DO NOTHING;
     SELECT * INTO STRICT stored FROM inbox_group WHERE group_id = name AND cluster_id = cluster FOR NO KEY UPDATE;
-    g := stored;
+    updated := stored;
     -- The stored rank counts only if this instance took it.
-    g.rank := least(CASE WHEN g.instance = here THEN g.rank END, held);
+    updated.rank := least(CASE WHEN updated.instance = here THEN updated.rank END, held);
 
     -- A rival refuses this database. The refusal ends once the last rival no longer has precedence, or has been absent
     -- for the takeover delay.
-    SELECT * INTO rival FROM unnest(ranks, hosts) AS member (rank, host) WHERE is_rival(member.rank, g.rank)
+    SELECT * INTO rival FROM unnest(ranks, hosts) AS member (rank, host) WHERE is_rival(member.rank, updated.rank)
      ORDER BY 1, 2 LIMIT 1;
     IF FOUND THEN
-        g.rival_rank := rival.rank;
-        g.rival_host := rival.host;
-        g.rival_seen_at := clock_timestamp();
-        g.refused_since := coalesce(g.refused_since, g.rival_seen_at);
-    ELSIF NOT is_rival(g.rival_rank, g.rank)
-       -- `greatest` takes the absolute value, which ends the delay if the clock was set back.
-       OR ranks IS NOT NULL AND greatest(clock_timestamp() - g.rival_seen_at, g.rival_seen_at - clock_timestamp())
-                                >= takeover_delay(g.rival_seen_at - g.refused_since) THEN
-        SELECT NULL, NULL, NULL, NULL INTO g.rival_rank, g.rival_host, g.rival_seen_at, g.refused_since;
+        updated.rival_rank := rival.rank;
+        updated.rival_host := rival.host;
+        updated.rival_seen_at := clock_timestamp();
+        updated.refused_since := coalesce(updated.refused_since, updated.rival_seen_at);
+    ELSE
+        -- The absolute value ends the delay if the clock was set back.
+        absence := greatest(clock_timestamp() - updated.rival_seen_at, updated.rival_seen_at - clock_timestamp());
+        IF NOT is_rival(updated.rival_rank, updated.rank)
+           OR ranks IS NOT NULL AND absence >= takeover_delay(updated.rival_seen_at - updated.refused_since) THEN
+            updated.rival_rank := NULL;
+            updated.rival_host := NULL;
+            updated.rival_seen_at := NULL;
+            updated.refused_since := NULL;
+        END IF;
     END IF;
 
     -- Give up the rank or take one. A new rank exceeds all earlier ones, whatever the clocks say.
-    IF g.refused_since IS NOT NULL THEN
-        g.rank := NULL;
-    ELSIF g.rank IS NULL AND joining
+    IF updated.refused_since IS NOT NULL THEN
+        updated.rank := NULL;
+    ELSIF updated.rank IS NULL AND joining
       AND NOT EXISTS (SELECT FROM inbox_group
                        WHERE refused_since IS NOT NULL AND (group_id, cluster_id) <> (name, cluster)) THEN
-        g.rank := greatest((extract(epoch FROM clock_timestamp()) * 1000000)::bigint, g.highest_rank + 1);
+        updated.rank := greatest((extract(epoch FROM clock_timestamp()) * 1000000)::bigint, updated.highest_rank + 1);
     END IF;
 
     -- Mark the group as inspected by this instance.
-    IF ranks IS NOT NULL OR g.rank IS NOT NULL THEN
-        g.instance := here;
+    IF ranks IS NOT NULL OR updated.rank IS NOT NULL THEN
+        updated.instance := here;
     END IF;
 
     -- A claim gives a rank also in groups that this database has never joined, so a rank alone is not enough.
-    IF g.rank IS NOT NULL AND (joining OR held IS NOT NULL) THEN
-        g.joined_objects := database_objects();
+    IF updated.rank IS NOT NULL AND (joining OR held IS NOT NULL) THEN
+        updated.joined_objects := database_objects();
     END IF;
 
-    g.highest_rank := greatest(g.highest_rank, g.rank, g.rival_rank);
-    IF g IS DISTINCT FROM stored THEN
+    updated.highest_rank := greatest(updated.highest_rank, updated.rank, updated.rival_rank);
+    IF updated IS DISTINCT FROM stored THEN
         UPDATE inbox_group
            SET (instance, rank, highest_rank, rival_rank, rival_host, rival_seen_at, refused_since, joined_objects)
-             = (g.instance, g.rank, g.highest_rank, g.rival_rank, g.rival_host, g.rival_seen_at, g.refused_since,
-                g.joined_objects)
+             = (updated.instance, updated.rank, updated.highest_rank, updated.rival_rank, updated.rival_host,
+                updated.rival_seen_at, updated.refused_since, updated.joined_objects)
          WHERE group_id = name AND cluster_id = cluster;
     END IF;
-    RETURN g.rank;
+    RETURN updated.rank;
 END $$;
 
 -- Returns a group in which this database is refused, with the host of the rival. It returns no row if there is none.

@@ -81,85 +81,93 @@ END $$;
 CREATE OR REPLACE FUNCTION subscription_health() RETURNS json
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET jit = off
 AS $$
-    WITH failed AS MATERIALIZED (
-        -- All held and retrying records. Blocked ones can be far more numerous, and are not read here.
+    WITH held_or_retrying AS (
+        -- Blocked records can be far more numerous, and are not read here.
+        SELECT * FROM inbox_stored_record WHERE is_held
+         UNION ALL
+        SELECT * FROM inbox_stored_record WHERE is_retrying
+    ), failed AS MATERIALIZED (
         SELECT consumer_id, effect_generation, topic, scope, stored_at, is_held, is_scheduled,
                coalesce(first_failed_at, CASE WHEN is_held THEN stored_at END) AS first_failed,
                last_status IS DISTINCT FROM '429'
                AND (is_scheduled OR trouble = 'HANDLER_FAILED' AND NOT held_by_operator) AS is_failing
-          FROM (SELECT * FROM inbox_stored_record WHERE is_held
-                 UNION ALL
-                SELECT * FROM inbox_stored_record WHERE is_retrying) AS h
-    ), bursts AS (
-        -- A failure starts a burst if the ninth one after it came within 15 minutes. A failure is in a burst if one
-        -- started in the 15 minutes up to it.
+          FROM held_or_retrying
+    ), last_day AS (
+        -- A failure starts a burst if nine more follow within 15 minutes.
+        SELECT *, lead(first_failed, 9) OVER (PARTITION BY consumer_id ORDER BY first_failed)
+                  <= first_failed + interval '15 minutes' AS starts_burst
+          FROM failed
+         WHERE effect_generation = 0 AND is_failing AND first_failed > statement_timestamp() - interval '24 hours'
+    ), last_day_with_bursts AS (
         SELECT *, count(*) FILTER (WHERE starts_burst)
                    OVER (PARTITION BY consumer_id ORDER BY first_failed RANGE '15 minutes' PRECEDING) > 0 AS is_in_burst
-          FROM (SELECT *, lead(first_failed, 9) OVER (PARTITION BY consumer_id ORDER BY first_failed)
-                          <= first_failed + interval '15 minutes' AS starts_burst
-                  FROM failed
-                 WHERE effect_generation = 0 AND is_failing
-                   AND first_failed > statement_timestamp() - interval '24 hours') AS f
+          FROM last_day
+    ), in_backoff_or_burst AS (
+        SELECT consumer_id, topic, scope, is_held, is_scheduled, is_failing, first_failed, stored_at
+          FROM failed WHERE effect_generation = 0 AND is_scheduled
+         UNION ALL
+        -- A hold resets `stored_at`. That must not count as traffic, whose last time decides `recent.start` below.
+        SELECT consumer_id, topic, scope, is_held, is_scheduled, is_failing, first_failed,
+               least(stored_at, first_failed) AS stored_at
+          FROM last_day_with_bursts WHERE is_in_burst AND NOT is_scheduled
     ), stuck AS MATERIALIZED (
-        -- The records that can raise an alert, with their age: those in backoff, and the held ones of bursts.
+        -- The records that can raise an alert.
         SELECT *, statement_timestamp() - greatest(
-            first_failed, (SELECT p.resumed_at FROM inbox_pause p WHERE p.consumer_id = k.consumer_id)) AS age
-          FROM (SELECT consumer_id, topic, scope, is_held, is_scheduled, is_failing, first_failed, stored_at
-                  FROM failed WHERE effect_generation = 0 AND is_scheduled
-                 UNION ALL
-                -- A hold resets `stored_at`, which must not count as traffic.
-                SELECT consumer_id, topic, scope, is_held, is_scheduled, is_failing, first_failed,
-                       least(stored_at, first_failed)
-                  FROM bursts WHERE is_in_burst AND NOT is_scheduled) AS k
+                      first_failed,
+                      (SELECT resumed_at FROM inbox_pause WHERE consumer_id = in_backoff_or_burst.consumer_id)) AS age
+          FROM in_backoff_or_burst
     ), held AS MATERIALIZED (
-        -- Each subscription's held records.
         SELECT consumer_id, count(*) AS records, min(first_failed) AS first_failed
           FROM failed WHERE is_held GROUP BY consumer_id
+    ), subscription (name) AS (
+        SELECT consumer_id FROM inbox_subscription UNION SELECT consumer_id FROM held
     )
     SELECT coalesce(json_agg(json_build_object(
-               'name', s.name,
+               'name', name,
                'held', coalesce(held.records, 0),
-               'keys_failing_5m', r.keys_5m,
-               'keys_failing_15m', r.keys_15m,
-               'keys_held', r.keys_held,
-               'longest_retry_seconds', greatest(extract(epoch FROM r.age), 0)::bigint,
+               'keys_failing_5m', totals.keys_failing_5m,
+               'keys_failing_15m', totals.keys_failing_15m,
+               'keys_held', totals.keys_held,
+               'longest_retry_seconds', greatest(extract(epoch FROM totals.longest_retry), 0)::bigint,
                'oldest_failure_seconds', abs(
-                   extract(epoch FROM statement_timestamp() - least(r.first_failed, held.first_failed)))::bigint,
-               'paused_seconds', (SELECT greatest(extract(epoch FROM statement_timestamp() - p.paused_at), 0)::bigint
-                                    FROM inbox_pause p
-                                   WHERE p.consumer_id = s.name AND p.resumed_at IS NULL),
+                   extract(epoch FROM statement_timestamp() - least(totals.first_failed, held.first_failed)))::bigint,
+               'paused_seconds', (SELECT greatest(extract(epoch FROM statement_timestamp() - paused_at), 0)::bigint
+                                    FROM inbox_pause WHERE consumer_id = name AND resumed_at IS NULL),
                'reports', ARRAY(SELECT DISTINCT reason FROM inbox_partition
-                                 WHERE consumer_id = s.name
+                                 WHERE consumer_id = name
                                    AND reported_at > statement_timestamp() - interval '1 minute'),
-               'recent_failing', recent.records,
-               'recent_applied', (SELECT count(*) FROM (SELECT FROM inbox_consumption
-                                                         WHERE consumer_id = s.name AND applied_at > period.start
-                                                         ORDER BY applied_at LIMIT 3 * recent.records + 1) AS applied),
+               'recent_failing', recent_failing.records,
+               'recent_applied', (SELECT count(*) FROM (
+                                      SELECT FROM inbox_consumption
+                                       WHERE consumer_id = name AND applied_at > recent.start
+                                       ORDER BY applied_at LIMIT 3 * recent_failing.records + 1) AS applied),
                'incidents', ARRAY(SELECT json_build_object('code', code, 'detail', detail, 'occurrences', occurrences)
                                     FROM inbox_incident
-                                   WHERE consumer_id = s.name AND is_current_incident(code, noted_at) ORDER BY code)
-           ) ORDER BY s.name), '[]')
-      FROM (SELECT consumer_id FROM inbox_subscription UNION SELECT consumer_id FROM held) AS s (name)
-      LEFT JOIN held ON held.consumer_id = s.name
-     -- `r`: the totals of the subscription's stuck records.
+                                   WHERE consumer_id = name AND is_current_incident(code, noted_at) ORDER BY code)
+           ) ORDER BY name), '[]')
+      FROM subscription
+      LEFT JOIN held ON held.consumer_id = name
      CROSS JOIN LATERAL (
-            SELECT count(*) FILTER (WHERE is_failing AND is_scheduled AND age >= interval '5 minutes') AS keys_5m,
-                   count(*) FILTER (WHERE is_failing AND age >= interval '15 minutes') AS keys_15m,
+            SELECT count(*) FILTER (WHERE is_failing AND is_scheduled AND age >= interval '5 minutes')
+                       AS keys_failing_5m,
+                   count(*) FILTER (WHERE is_failing AND age >= interval '15 minutes') AS keys_failing_15m,
                    count(*) FILTER (WHERE is_failing AND is_held) AS keys_held,
-                   max(age) FILTER (WHERE is_scheduled) AS age, min(first_failed) AS first_failed,
+                   max(age) FILTER (WHERE is_scheduled) AS longest_retry,
+                   min(first_failed) AS first_failed,
                    max(stored_at) AS last_stored
-              FROM stuck WHERE consumer_id = s.name) AS r
-     -- `period`: the 15 minutes before it last stored a stuck record or applied an event.
+              FROM stuck WHERE consumer_id = name) AS totals
      CROSS JOIN LATERAL (
+            -- 15 minutes before the last record that was stored or applied.
             SELECT least(statement_timestamp(),
-                         greatest(r.last_stored, (SELECT applied_at FROM inbox_consumption WHERE consumer_id = s.name
-                                                   ORDER BY applied_at DESC LIMIT 1))) - interval '15 minutes' AS start
-            OFFSET 0) AS period
-     -- `recent`: the records of its failing keys that were stored in that period.
+                         greatest(totals.last_stored,
+                                  (SELECT applied_at FROM inbox_consumption WHERE consumer_id = name
+                                    ORDER BY applied_at DESC LIMIT 1))) - interval '15 minutes' AS start
+            OFFSET 0) AS recent
      CROSS JOIN LATERAL (
-            SELECT coalesce(sum((SELECT count(*) FROM inbox_hold h
-                                  WHERE (h.consumer_id, h.effect_generation, h.topic, h.scope)
-                                      = (k.consumer_id, 0, k.topic, k.scope)
-                                    AND h.stored_at > period.start)), 0)::bigint AS records
-              FROM stuck k WHERE k.consumer_id = s.name AND k.is_failing AND r.keys_15m >= 10) AS recent
+            -- Counts the records of each failing key since then.
+            SELECT coalesce(sum((SELECT count(*) FROM inbox_hold
+                                  WHERE (consumer_id, effect_generation, topic, scope)
+                                      = (stuck.consumer_id, 0, stuck.topic, stuck.scope)
+                                    AND stored_at > recent.start)), 0)::bigint AS records
+              FROM stuck WHERE consumer_id = name AND is_failing AND totals.keys_failing_15m >= 10) AS recent_failing
 $$;

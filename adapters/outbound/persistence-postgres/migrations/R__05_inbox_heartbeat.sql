@@ -124,26 +124,26 @@ BEGIN
           FROM (SELECT consumer_id, effect_generation, partition, topic FROM inbox_hold WHERE retry_at <= soon
                  ORDER BY retry_at) AS h
     )
-    SELECT c, inbox_epoch(),
-           -- digest. It adds the subscription's stored records, topics, partitions, open filters and pause.
+    SELECT subscription, inbox_epoch(),
+           -- The digest adds the subscription's stored records, topics, partitions, open filters and pause.
            encode(sha256(convert_to(concat(
-               common, stored.names, stored.numbers,
-               ARRAY(SELECT s FROM inbox_subscription s WHERE consumer_id = c ORDER BY topic),
+               common, stored.names, stored.versions,
+               ARRAY(SELECT s FROM inbox_subscription s WHERE consumer_id = subscription ORDER BY topic),
                ARRAY(SELECT (topic, partition, group_id, next_offset, end_offset, truncated, reset_revision, reason)
-                       FROM inbox_partition WHERE consumer_id = c ORDER BY topic, partition),
-               ARRAY(SELECT (topic, number) FROM inbox_filter WHERE consumer_id = c AND until_offsets IS NULL
-                      ORDER BY topic, number),
-               ARRAY(SELECT p FROM inbox_pause p WHERE consumer_id = c)), 'UTF8')), 'hex'),
-           -- has_replays
+                       FROM inbox_partition WHERE consumer_id = subscription ORDER BY topic, partition),
+               ARRAY(SELECT (topic, number) FROM inbox_filter
+                      WHERE consumer_id = subscription AND until_offsets IS NULL ORDER BY topic, number),
+               ARRAY(SELECT p FROM inbox_pause p WHERE consumer_id = subscription)), 'UTF8')), 'hex') AS digest,
            stored.has_reprocessed IS TRUE
            OR EXISTS (SELECT FROM inbox_replay
-                       WHERE consumer_id = c AND (state = 'RUNNING' OR state = 'PREVIEWED' AND parts IS NULL)),
-           coalesce(stored.names, '{}'),                            -- partitions
-           coalesce(stored.numbers, '{}'),                          -- versions
-           ARRAY(SELECT name FROM retrying WHERE consumer_id = c)   -- due
-      FROM unnest(consumers) AS c
+                       WHERE consumer_id = subscription
+                         AND (state = 'RUNNING' OR state = 'PREVIEWED' AND parts IS NULL)) AS has_replays,
+           coalesce(stored.names, '{}') AS partitions,
+           coalesce(stored.versions, '{}') AS versions,
+           ARRAY(SELECT name FROM retrying WHERE consumer_id = subscription) AS due
+      FROM unnest(consumers) AS subscription
      CROSS JOIN LATERAL (
-            SELECT array_agg(name ORDER BY name) AS names, array_agg(version ORDER BY name) AS numbers,
+            SELECT array_agg(name ORDER BY name) AS names, array_agg(version ORDER BY name) AS versions,
                    bool_or(is_reprocessed) AS has_reprocessed
               FROM (SELECT concat_ws('/', effect_generation, partition, topic) AS name,
                            effect_generation > 0 AND sum(records) > 0 AS is_reprocessed,
@@ -153,6 +153,6 @@ BEGIN
                                      CASE WHEN sum(records) <> 0
                                           THEN sum(sum(changes)) OVER (PARTITION BY effect_generation, topic)
                                      END) AS version
-                      FROM inbox_hold_count WHERE consumer_id = c
+                      FROM inbox_hold_count WHERE consumer_id = subscription
                      GROUP BY effect_generation, topic, partition) AS counts) AS stored;
 END $$;

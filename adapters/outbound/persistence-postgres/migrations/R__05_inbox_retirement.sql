@@ -66,9 +66,10 @@ DECLARE
     replays     text[];
     unread      bigint := unread_events(consumer);
 BEGIN
-    -- All stored events count as finished under the old name, so a subscription that reuses it does not apply them.
-    INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash)
-    SELECT consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash FROM inbox_hold
+    -- All stored events count as skipped under the old name, so a subscription that reuses it does not apply them.
+    INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash,
+                                   skipped)
+    SELECT consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash, true FROM inbox_hold
      WHERE consumer_id = consumer AND event_id IS NOT NULL
         ON CONFLICT DO NOTHING;
 
@@ -89,18 +90,19 @@ BEGIN
     GET DIAGNOSTICS discarded = ROW_COUNT;
 
     -- Transfer the rest, topic by topic. Negative offsets cannot collide with the records that the successor reads.
-    FOR source IN SELECT a.topic, b.cluster_id, b.topic_id,
-                         -- 1 if both read the same incarnation, and otherwise 0. Another incarnation may have fewer
-                         -- partitions, so multiplying by this sends its records to partition 0.
-                         ((a.topic_id = b.topic_id) IS TRUE)::integer AS same
-                    FROM inbox_subscription a
-                    LEFT JOIN inbox_subscription b ON (b.consumer_id, b.topic) = (consumer, a.topic)
-                   WHERE a.consumer_id = successor LOOP
+    FOR source IN SELECT taker.topic, retired.cluster_id, retired.topic_id,
+                         (taker.topic_id = retired.topic_id) IS TRUE AS is_same_incarnation
+                    FROM inbox_subscription taker
+                    LEFT JOIN inbox_subscription retired
+                           ON (retired.consumer_id, retired.topic) = (consumer, taker.topic)
+                   WHERE taker.consumer_id = successor LOOP
         UPDATE inbox_hold
-           SET consumer_id = successor, partition = partition * source.same, record_offset = -came,
-               row_version = row_version + 1,
-               scope = CASE WHEN record_key IS NULL THEN convert_to(partition * source.same || '/' || -came, 'UTF8')
-                            ELSE scope END,
+           SET consumer_id = successor, record_offset = -came, row_version = row_version + 1,
+               -- Another incarnation may have fewer partitions.
+               partition = CASE WHEN source.is_same_incarnation THEN partition ELSE 0 END,
+               scope = CASE WHEN record_key IS NOT NULL THEN scope
+                            WHEN source.is_same_incarnation THEN convert_to(partition || '/' || -came, 'UTF8')
+                            ELSE convert_to('0/' || -came, 'UTF8') END,
                original_cluster_id = coalesce(original_cluster_id, source.cluster_id),
                original_topic_id = coalesce(original_topic_id, source.topic_id),
                original_partition = coalesce(original_partition, partition),

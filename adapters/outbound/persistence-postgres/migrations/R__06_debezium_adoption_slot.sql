@@ -37,44 +37,56 @@ CREATE OR REPLACE FUNCTION was_adopted_relation(held outbox_adoption, relation o
     RETURNS boolean LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
 DECLARE
-    qualified text := format('%I.%I', schema, name);
-    root      text[] := parse_ident(held.name);
-    parts     oid[] := ARRAY(SELECT relid FROM pg_partition_tree(held.name::regclass));
-    decided   boolean := (SELECT publish FROM outbox_former_partition f
-                           WHERE (f.adoption, f.relation) = (held.name, qualified));
+    qualified_name    text := format('%I.%I', schema, name);
+    table_schema      text := (parse_ident(held.name))[1];
+    table_name        text := (parse_ident(held.name))[2];
+    partitions        oid[] := ARRAY(SELECT relid FROM pg_partition_tree(held.name::regclass));
+    is_partitioned    boolean := partitions <> '{}';
+    has_name_prefix   boolean := starts_with(name, table_name);
+    mapped_columns    text[] := ARRAY[held.mapping #>> '{key,column}', held.mapping #>> '{payload,column}',
+                                      held.mapping #>> '{route,field,column}'];
+    operator_decision boolean := (SELECT publish FROM outbox_former_partition former
+                                   WHERE (former.adoption, former.relation) = (held.name, qualified_name));
+
+    has_mapped_columns           boolean;
+    is_unchanged_since_slot      boolean;
+    is_named_like_a_partition    boolean;
+    is_only_table_in_publication boolean;
 BEGIN
-    -- An operator's decision comes first, and then the table's own name.
-    IF decided IS NOT NULL OR qualified = held.name THEN
-        RETURN coalesce(decided, true);
-    -- It is another table if any of these holds:
-    -- - It has fewer than two of the mapping's key, payload and route columns. A partition has its parent's columns,
-    --   and requiring only two allows for a renamed one.
-    -- - The adopted table is not partitioned, so this is no partition, and its name lacks the table's name as a prefix.
-    -- - It is in Countersign's own schema.
-    -- - Its catalog row is older than the slot. Detaching or renaming a table rewrites that row, so a part of the
-    --   adopted table with so old a row would still be attached and have the trigger. An age below 0 counts as old too,
-    --   because the id in a frozen row can have wrapped around.
-    ELSIF (SELECT count(*) FROM unnest(ARRAY[held.mapping #>> '{key,column}', held.mapping #>> '{payload,column}',
-                                             held.mapping #>> '{route,field,column}']) AS mapped
-            WHERE mapped = ANY (columns)) < 2
-       OR parts = '{}' AND NOT starts_with(name, root[2])
-       OR schema = 'countersign'
-       OR EXISTS (SELECT FROM pg_class WHERE oid = relation AND age(xmin) NOT BETWEEN 0 AND age(since)) THEN
-        RETURN false;
-    -- It has the table's name as a prefix, and differs from a current partition's name only in its numbers, as
-    -- `outbox_2026_01` does from `outbox_2026_02`.
-    ELSIF EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-                   WHERE c.oid = ANY (parts) AND n.nspname = schema AND starts_with(name, root[2])
-                     AND regexp_replace(c.relname, '[0-9]+', '0', 'g') = regexp_replace(name, '[0-9]+', '0', 'g')) THEN
+    IF operator_decision IS NOT NULL THEN
+        RETURN operator_decision;
+    ELSIF qualified_name = held.name THEN
         RETURN true;
     END IF;
 
-    -- True if it is in the table's schema, has the table's name as a prefix, and came through a publication of this
-    -- table alone. Failing this test does not show that it is another table, so `nullif` turns false into null.
-    RETURN nullif(schema = root[1] AND starts_with(name, root[2]) AND EXISTS (
-        SELECT FROM pg_publication p WHERE pubname = held.source ->> 'publication' AND NOT puballtables
-           AND NOT EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = p.oid)
-           AND NOT EXISTS (SELECT FROM pg_publication_rel WHERE prpubid = p.oid AND prrelid <> ALL (parts))), false);
+    -- Signs of another table. A partition has its parent's columns; two of the three allow for a renamed one.
+    has_mapped_columns := (SELECT count(*) FROM unnest(mapped_columns) AS mapped WHERE mapped = ANY (columns)) >= 2;
+    -- Detaching or renaming a table rewrites its catalog row. A negative age is that of a frozen row, and so is old.
+    is_unchanged_since_slot := EXISTS (
+        SELECT FROM pg_class WHERE oid = relation AND age(xmin) NOT BETWEEN 0 AND age(since));
+    IF schema = 'countersign' OR NOT has_mapped_columns OR is_unchanged_since_slot
+       OR (NOT is_partitioned AND NOT has_name_prefix) THEN
+        RETURN false;
+    END IF;
+
+    -- Signs of a former part. Partitions' names differ only in their numbers: `outbox_2026_01`, `outbox_2026_02`.
+    is_named_like_a_partition := EXISTS (
+        SELECT FROM pg_class partition JOIN pg_namespace ON pg_namespace.oid = partition.relnamespace
+         WHERE partition.oid = ANY (partitions) AND nspname = schema
+           AND regexp_replace(partition.relname, '[0-9]+', '0', 'g') = regexp_replace(name, '[0-9]+', '0', 'g'));
+    is_only_table_in_publication := EXISTS (
+        SELECT FROM pg_publication publication
+         WHERE pubname = held.source ->> 'publication' AND NOT puballtables
+           AND NOT EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = publication.oid)
+           AND NOT EXISTS (SELECT FROM pg_publication_rel
+                            WHERE prpubid = publication.oid AND prrelid <> ALL (partitions)));
+    IF has_name_prefix AND is_named_like_a_partition THEN
+        RETURN true;
+    ELSIF has_name_prefix AND schema = table_schema AND is_only_table_in_publication THEN
+        RETURN true;
+    END IF;
+
+    RETURN NULL;
 END $$;
 
 -- The next three functions read messages of the `pgoutput` plugin, whose first byte is their kind. The formats are in
@@ -155,18 +167,27 @@ CREATE OR REPLACE FUNCTION queue_unpublished_rows(
     SET bytea_output = 'hex'
 AS $$
 DECLARE
-    held      outbox_adoption := (SELECT a FROM outbox_adoption a WHERE name = adopted AND state = 'HOLDING');
-    tables    oid[] := ARRAY(SELECT relation FROM adoption_triggers(adopted));
+    begin_message    CONSTANT text := 'B';
+    relation_message CONSTANT text := 'R';
+    insert_message   CONSTANT text := 'I';
+    -- The slot's transaction ids have only 32 bits.
+    partly_published CONSTANT bigint := published_xid % (1::bigint << 32);
+    -- Numbers from here on put the rows ahead of those that the trigger has queued, which are positive.
+    front_of_queue   CONSTANT bigint := -(1::bigint << 62);
+
+    held             outbox_adoption := (SELECT a FROM outbox_adoption a WHERE name = adopted AND state = 'HOLDING');
+    triggered_tables oid[] := ARRAY(SELECT relation FROM adoption_triggers(adopted));
     -- By relation id: its name, its columns' names, and whether it is the adopted table (null if that is unknown).
-    layouts   jsonb := '{}';
-    queued    bigint := 0;
-    slot      record;
-    change    record;
-    described record;
-    layout    jsonb;
-    published boolean;
-    relation  oid;
-    columns   jsonb;
+    layouts          jsonb := '{}';
+    queued           bigint := 0;
+    slot             record;
+    change           record;
+    described        record;
+    layout           jsonb;
+    is_adopted       boolean;
+    commit_lsn       pg_lsn;
+    relation         oid;
+    columns          jsonb;
 BEGIN
     IF held.barrier IS NULL OR (SELECT bool_and(enabled) FROM adoption_triggers(adopted)) IS NOT TRUE THEN
         RAISE EXCEPTION 'the trigger on % was removed or disabled during the handover', adopted USING ERRCODE = 'CS001';
@@ -199,32 +220,33 @@ BEGIN
     FOR change IN SELECT lsn, xid, data, chr(get_byte(data, 0)) AS kind
                     FROM pg_logical_slot_peek_binary_changes(slot.slot_name, held.barrier, NULL,
                              'proto_version', '1', 'publication_names', quote_ident(held.source ->> 'publication')) LOOP
-        -- B begins a transaction, and has the position where its commit record starts. `published_commit` is where a
-        -- record ends, so the comparison is strict: a commit that starts exactly there is not published yet.
-        IF change.kind = 'B' THEN
-            published := '0/0'::pg_lsn + message_integer(change.data, 2, 8) < published_commit;
+        IF change.kind = begin_message THEN
+            commit_lsn := '0/0'::pg_lsn + message_integer(change.data, at => 2, bytes => 8);
         END IF;
 
-        CONTINUE WHEN change.kind NOT IN ('R', 'I');
-        relation := message_integer(change.data, 2, 4);
+        CONTINUE WHEN change.kind NOT IN (relation_message, insert_message);
+        relation := message_integer(change.data, at => 2, bytes => 4);
 
-        -- R describes a relation before its first row.
-        IF change.kind = 'R' THEN
+        -- A relation is described before its first row.
+        IF change.kind = relation_message THEN
             described := read_relation_message(change.data);
             layouts := layouts || jsonb_build_object(relation::text, jsonb_build_object(
                 'name', format('%I.%I', described.schema, described.name),
                 'columns', described.columns,
-                'adopted', relation = ANY (tables) OR was_adopted_relation(
+                'adopted', relation = ANY (triggered_tables) OR was_adopted_relation(
                     held, relation, described.schema, described.name, described.columns, slot.catalog_xmin)));
             CONTINUE;
         END IF;
 
-        -- I inserts a row. Skip it if it was published, if the trigger has it, or if it is another table's.
         layout := layouts -> relation::text;
-        CONTINUE WHEN published OR change.lsn >= held.barrier OR layout ->> 'adopted' = 'false';
+        is_adopted := layout ->> 'adopted';
+        CONTINUE WHEN is_adopted IS FALSE;
+        -- The trigger has queued the rows from the barrier on.
+        CONTINUE WHEN change.lsn >= held.barrier;
+        -- `commit_lsn` is where a commit record starts and `published_commit` is where one ends, so this is strict.
+        CONTINUE WHEN commit_lsn < published_commit;
 
-        -- The connector stopped in the middle of this transaction. The slot's transaction ids have 32 bits.
-        IF change.xid::text::bigint = published_xid % 4294967296 THEN
+        IF change.xid::text::bigint = partly_published THEN
             CONTINUE WHEN change.lsn < published_lsn;
             IF change.lsn = published_lsn AND published_at_lsn > 0 THEN
                 published_at_lsn := published_at_lsn - 1;
@@ -232,7 +254,7 @@ BEGIN
             END IF;
         END IF;
 
-        IF layout ->> 'adopted' IS NULL THEN
+        IF is_adopted IS NULL THEN
             RAISE EXCEPTION 'the slot has unpublished rows of %, which may be a former partition of %',
                 layout ->> 'name', adopted
                 USING ERRCODE = 'CS001', DETAIL = format(
@@ -243,15 +265,14 @@ BEGIN
         columns := jsonb_object(ARRAY(SELECT jsonb_array_elements_text(layout -> 'columns')),
                                 read_insert_message(change.data));
 
-        -- A negative number puts the row ahead of those that the trigger has queued.
         queued := queued + 1;
         INSERT INTO outbox_adopted_row (adoption, number, key_hash, columns)
-        VALUES (adopted, queued - (1::bigint << 62),
+        VALUES (adopted, front_of_queue + queued,
                 sha256(convert_to(columns ->> (held.mapping #>> '{key,column}'), 'UTF8')), columns);
     END LOOP;
 
     -- The queue is read from its floor, which must not be above the new rows. The operator's decisions are used up.
-    PERFORM lower_queue_floor(adopted, -(1::bigint << 62));
+    PERFORM lower_queue_floor(adopted, front_of_queue);
     DELETE FROM outbox_former_partition WHERE adoption = adopted;
     RETURN queued;
 END $$;

@@ -279,16 +279,17 @@ END $$;
 CREATE OR REPLACE FUNCTION fence_poller() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    own   bigint := pg_current_xact_id()::text::bigint;
-    -- How far the row's 32-bit transaction id is after this transaction's, modulo 2^32. From 2^31 on, it is older.
-    ahead bigint := (old.xmin::text::bigint - own) & 4294967295;
+    -- A row has only the lower 32 bits of its transaction's id. An id that is half their range ahead is an older one.
+    xid_range CONSTANT bigint := 1::bigint << 32;
+    own_xid   bigint := pg_current_xact_id()::text::bigint;
+    ahead     bigint := (old.xmin::text::bigint - own_xid) & (xid_range - 1);
 BEGIN
     IF TG_OP = 'DELETE' AND NOT EXISTS (SELECT FROM outbox_adoption WHERE name = TG_ARGV[1] AND state = 'HOLDING') THEN
         RETURN old;
     END IF;
     -- A visible row of a transaction in progress is this transaction's, or one of its savepoints'.
-    IF ahead < 2147483648 THEN
-        IF pg_xact_status((own + ahead)::text::xid8) = 'in progress' THEN
+    IF ahead < xid_range / 2 THEN
+        IF pg_xact_status((own_xid + ahead)::text::xid8) = 'in progress' THEN
             RETURN CASE TG_OP WHEN 'DELETE' THEN old ELSE new END;
         END IF;
     END IF;

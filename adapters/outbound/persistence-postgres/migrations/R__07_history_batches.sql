@@ -23,7 +23,8 @@ SET LOCAL search_path = countersign, pg_temp;
 -- result is approximate: an event that was appended close to `moment` can be on the wrong side. Callers handle that:
 -- - A republish widens its range by 10 seconds and a verification by a minute, and both then test `created_at`.
 -- - Retention uses it only to bound its scan, and tests each event's own time before deleting it.
--- - The reconciliation job and `open_discrepancies` start a scan there without a margin, and can pass over such events.
+-- - `observe_log` only samples batches from there, and tests each one's own time.
+-- - `open_discrepancies` can pass over an event that is about to reach its requeue horizon, and to need an approval.
 CREATE OR REPLACE FUNCTION position_at(moment timestamptz) RETURNS bigint
     LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$

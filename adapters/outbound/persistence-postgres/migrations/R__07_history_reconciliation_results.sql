@@ -1,8 +1,8 @@
--- Shows the results of reconciliation, and lets operators act on them. Reconciliation is the background job that checks
--- that every event reached its topic and its subscriptions (R__07_history_reconciliation_job.sql).
+-- Counts and lists the discrepancies that reconciliation has found, and lets operators act on them. Reconciliation is
+-- the job that checks that every event reached its topic and its subscriptions (R__07_history_reconciliation_job.sql).
 --
 -- Entry points, and their callers:
--- - `reconciliation_status`, `stalled_accounts` and `open_discrepancies`: the status and the operator API.
+-- - `open_discrepancies`: the operator API. `discrepancy_groups`: the status.
 -- - `repair_discrepancies`, `acknowledge_discrepancies` and `waive_verifications`: operator actions.
 -- - `count_discrepancies`: triggers on `outbox_discrepancy`. `merge_discrepancy_counts`: the reconciliation job.
 --
@@ -23,11 +23,8 @@
 -- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
 -- - A destination is a named target of events, which is bound to one topic at a time.
 -- - A subscription (`consumer_id`) is a named consumer of a topic.
--- - An account (`outbox_account`) is the progress of one check: of a subscription, or of the destination's publication
---   if `consumer_id` is empty. Events below its watermark, `checked_below`, have been examined. Those of them that may
---   still arrive are listed in `in_transit`.
--- - A verification (`outbox_verification`) reads a topic itself and compares it with the outbox's events from the time
---   `since` (null for all) up to `last_position`. Its result is a report. `requested_tick` orders verifications.
+-- - An account is one check: of a subscription, or of the destination's publication if `consumer_id` is empty.
+-- - A verification (`outbox_verification`) reads a topic itself and compares it with the outbox.
 -- - An event's requeue horizon, which its contract sets, is how long after its append it may still be sent.
 -- - A republish is a background operator action (a row of `outbox_bulk`) that sends delivered events again, by key.
 -- - `num_nulls(acknowledged_at) = 1` means "open". It is the predicate of the partial index `outbox_discrepancy_open`,
@@ -109,163 +106,6 @@ AS $$
       FROM found f
 $$;
 
--- Returns the state of each account, including those that cannot be checked. Retired destinations are left out.
---
--- - `destination`: null for a subscription that reads no topic of this outbox.
--- - `consumer_id`: null for the destination's publication.
--- - `checked_through`: the append time of the last examined event, in Unix microseconds; null if there is none.
--- - `behind`: the age of the first event that is not examined yet, in microseconds; null if there is none.
--- - `in_transit`: the number of examined events that may still arrive.
--- - `missing` and `unexplained`: the open discrepancies with and without an event.
--- - `acknowledged`: the discrepancies that operators have accepted.
--- - `undecidable`: the events for which there is no usable evidence either way.
--- - `expired`: the events that retention deleted before they had a result.
--- - `not_checked`: null, or why the account is not checked:
---   - FOREIGN_TOPIC: the subscription's topic belongs to no destination of this outbox.
---   - NO_FILTER: the subscription has not recorded which contracts (event types) it accepts.
---   - NOT_STARTED: the job has not processed the account yet.
--- - `topic_checking`: whether the job awaits a verification, or has yet to turn a report into discrepancies.
--- - `topic_error`: why the awaited verification has failed, or null.
--- - `topic_checked_at`: when the job's last verification ended, in Unix microseconds.
--- - `stall`: null, or why the account has been stuck on an event that is over ten minutes old:
---   - OLD_TOPIC: the destination has moved, and the subscription does not read its new topic.
---   - FULL: 10,000 events are in transit, which is the limit at which `advance_account` stops the watermark.
-CREATE OR REPLACE FUNCTION reconciliation_status() RETURNS TABLE (
-    destination text, consumer_id text, checked_through bigint, behind bigint, in_transit bigint, missing bigint,
-    unexplained bigint, acknowledged bigint, undecidable bigint, expired bigint, not_checked text,
-    topic_checking boolean, topic_error text, topic_checked_at bigint, stall text
-) LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET jit = off
-AS $$
-    WITH subject (destination, consumer_id) AS (
-        -- The accounts that should exist: one for each destination's publication, and one for each subscription.
-        SELECT d.destination, '' COLLATE "C" FROM outbox_destination d
-         UNION
-        SELECT o.destination, s.consumer_id FROM inbox_subscription s LEFT JOIN outbox_subscriber o USING (consumer_id)
-    ), counted AS MATERIALIZED (
-        -- The discrepancies of each account. The first branch gives the open ones, and the second the
-        -- acknowledged ones.
-        SELECT destination, consumer_id, sum(open) FILTER (WHERE kind <> 'UNEXPLAINED')::bigint AS missing,
-               sum(open) FILTER (WHERE kind = 'UNEXPLAINED')::bigint AS unexplained,
-               greatest(sum(acknowledged), 0)::bigint AS acknowledged
-          FROM (SELECT *, 0 AS acknowledged FROM discrepancy_groups()
-                 UNION ALL
-                SELECT c.kind, c.destination, c.consumer_id, 0, c.change FROM outbox_discrepancy_count c
-                 WHERE c.acknowledged) AS counts
-         GROUP BY destination, consumer_id
-    ), undecided AS MATERIALIZED (
-        -- A report's unknown events are those that it could not judge. They count until a later report covers its
-        -- range. Reports can overlap, so the largest number is taken instead of the sum.
-        SELECT v.destination, max(unknown_events(v)) AS events FROM outbox_verification v
-         WHERE v.state = 'DONE' AND unknown_events(v) > 0
-           AND NOT EXISTS (SELECT FROM outbox_verification later
-                            WHERE (later.destination, later.state) = (v.destination, 'DONE')
-                              AND later.requested_tick > v.requested_tick
-                              AND later.last_position >= v.last_position
-                              AND (later.since IS NULL OR later.since <= v.since))
-         GROUP BY v.destination
-    )
-    SELECT s.destination,
-           nullif(s.consumer_id, ''),
-           -- checked_through. Events below `start_position` are exempt from reconciliation.
-           (SELECT (extract(epoch FROM e.created_at) * 1000000)::bigint FROM outbox_event e
-             WHERE e.position < a.checked_below AND e.position >= (SELECT start_position FROM outbox_reconciliation)
-             ORDER BY e.position DESC LIMIT 1),
-           -- behind. It stays positive if the clock was set back.
-           (SELECT greatest((extract(epoch FROM statement_timestamp() - e.created_at) * 1000000)::bigint, 1)
-              FROM outbox_event e
-             WHERE e.position >= a.checked_below ORDER BY e.position LIMIT 1),
-           coalesce(cardinality(a.in_transit), 0)::bigint,  -- in_transit
-           coalesce(c.missing, 0),
-           coalesce(c.unexplained, 0),
-           coalesce(c.acknowledged, 0),
-           -- undecidable. The unknown events of reports count for the publication only.
-           coalesce(a.undecidable, 0) + coalesce(
-               (SELECT u.events FROM undecided u WHERE u.destination = s.destination AND s.consumer_id = ''), 0),
-           coalesce(a.expired, 0),
-           -- not_checked. The job sets `server` when it first processes a publication's account.
-           CASE WHEN s.destination IS NULL THEN 'FOREIGN_TOPIC'
-                WHEN s.consumer_id <> '' AND NOT EXISTS (SELECT FROM inbox_filter f WHERE f.consumer_id = s.consumer_id)
-                THEN 'NO_FILTER'
-                WHEN a.destination IS NULL
-                  OR a.consumer_id = '' AND a.server IS NULL THEN 'NOT_STARTED' END,
-           -- topic_checking
-           a.report_id IS NOT NULL
-           OR s.consumer_id = '' AND unimported_report(s.destination) IS NOT NULL,
-           -- topic_error. Retention can delete a verification that keeps failing.
-           CASE WHEN a.report_id IS NOT NULL AND v.state IS DISTINCT FROM 'DONE'
-                THEN CASE WHEN v.report_id IS NULL THEN 'the verification has expired' ELSE v.error END END,
-           -- topic_checked_at
-           (extract(epoch FROM a.topic_checked_at) * 1000000)::bigint,
-           -- stall. The first branch reports none while an operator's pause explains the backlog.
-           CASE WHEN EXISTS (
-                        SELECT FROM inbox_pause p
-                         WHERE p.consumer_id = s.consumer_id
-                           -- Paused: the pause is still in force, or ended less than ten minutes ago.
-                           AND (coalesce(p.resumed_at, 'infinity') > statement_timestamp() - interval '10 minutes'
-                                -- Catching up: the account has advanced in the last ten minutes, and its next event
-                                -- dates from before the pause's end plus the pause's length. The extra time covers the
-                                -- events that arrive while the pause's backlog is consumed.
-                                OR a.advanced_at > statement_timestamp() - interval '10 minutes'
-                                   AND (SELECT e.created_at FROM outbox_event e WHERE e.position >= a.checked_below
-                                         ORDER BY e.position LIMIT 1)
-                                       < p.resumed_at + (p.resumed_at - p.paused_at)))
-                THEN NULL
-                -- OLD_TOPIC: a subscription has events in transit, but does not read the destination's current topic. A
-                -- consumer subscribes to the new topic only once it has finished the old one. `moved_to` is set for the
-                -- topics that it has left.
-                WHEN s.consumer_id <> '' AND a.in_transit <> '{}'
-                 AND NOT EXISTS (
-                        SELECT FROM outbox_destination d JOIN inbox_subscription i ON i.topic = d.topic COLLATE "C"
-                         WHERE d.destination = s.destination AND i.consumer_id = s.consumer_id AND i.moved_to IS NULL)
-                 -- One of those events is over ten minutes old, which rules out a brief delay. The first entry is a
-                 -- sample and need not be the oldest: `advance_account` sorts the entries that it has checked by
-                 -- position, but rotates those that it has not reached to the front.
-                 AND EXISTS (SELECT FROM outbox_event e
-                              WHERE e.position = a.in_transit[1]
-                                AND e.created_at < statement_timestamp() - interval '10 minutes')
-                THEN 'OLD_TOPIC'
-                -- FULL: `in_transit` is at its limit, which stops the watermark, and the first event that is not
-                -- examined yet is over ten minutes old, which rules out a brief burst.
-                WHEN cardinality(a.in_transit) >= 10000
-                 AND (SELECT e.created_at FROM outbox_event e WHERE e.position >= a.checked_below
-                       ORDER BY e.position LIMIT 1)
-                     < statement_timestamp() - interval '10 minutes'
-                THEN 'FULL' END
-      FROM subject s
-      LEFT JOIN outbox_account a USING (destination, consumer_id)
-      LEFT JOIN counted c USING (destination, consumer_id)
-      LEFT JOIN outbox_verification v ON v.report_id = a.report_id
-     WHERE NOT is_retired(s.destination)
-     ORDER BY s.destination, s.consumer_id
-$$;
-
--- Returns the destinations whose publication watermark is ten minutes behind and has not moved for a minute. The
--- watermark waits for open transactions that have drawn a position (`outbox_account.writers`), because they may still
--- commit an event below it. `writers` describes up to five of them, by the columns that an unprivileged role can see.
--- It is null if none is open.
-CREATE OR REPLACE FUNCTION stalled_accounts() RETURNS TABLE (destination text, writers text)
-    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT SET jit = off
-AS $$
-    SELECT a.destination, nullif(array_to_string(ARRAY(
-               SELECT coalesce('prepared transaction ' || quote_literal(min(p.gid)),
-                               format('the transaction of backend %s (user %s, application %L)', min(l.pid),
-                                      min(s.usename), min(s.application_name)))
-                 FROM pg_locks l
-                 LEFT JOIN pg_stat_activity s USING (pid)
-                 LEFT JOIN pg_prepared_xacts p ON p.transaction = l.transactionid AND l.pid IS NULL
-                -- After a restart, a prepared transaction has a new virtual id, `-1/...`, so any such writer counts.
-                WHERE l.virtualtransaction = ANY (ARRAY(
-                        SELECT open FROM unnest(open_writers()) AS open
-                         WHERE open = ANY (a.writers) OR open LIKE '-1/%'))
-                GROUP BY l.virtualtransaction ORDER BY 1 LIMIT 5), ' and '), '')
-      FROM outbox_account a
-     WHERE a.consumer_id = '' AND NOT is_retired(a.destination)
-       -- A time in the future is from before the clock was set back, and is not recent either.
-       AND a.advanced_at NOT BETWEEN clock_timestamp() - interval '1 minute' AND clock_timestamp() + interval '1 minute'
-       AND (SELECT e.created_at FROM outbox_event e WHERE e.position >= a.checked_below ORDER BY e.position LIMIT 1)
-           < clock_timestamp() - interval '10 minutes'
-$$;
-
 -- Returns whether a discrepancy matches an operator's filter, a JSON object with the optional members `destinations`
 -- (an array), `subscription`, `kind` and `event` (an event id). `IS NOT FALSE` lets a null on either side match.
 CREATE OR REPLACE FUNCTION matches_discrepancy(d outbox_discrepancy, filter jsonb) RETURNS boolean
@@ -339,44 +179,41 @@ CREATE OR REPLACE FUNCTION repair_discrepancies(
 ) LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    positions bigint[];
+    -- Reading more than `most` shows whether any events remain.
+    page_size integer := 2 * most;
+    chosen    bigint[];
 BEGIN
-    WITH page AS MATERIALIZED (
-        -- The first read: candidates of any age. Reading more than `most` shows whether any remain. `refused` means
-        -- that the event is past its horizon and the repair is not approved.
-        SELECT d.position, d.resent_at, is_past_horizon(d.position) AND NOT approved AS refused
-          FROM open_discrepancies(filter, false, 2 * most) AS d
-    ), event AS MATERIALIZED (
-        -- One row for each event, which can be missing in several accounts and appear in both reads.
-        -- - `fresh`: one of its discrepancies was never repaired, so it is chosen first.
-        -- - `allowed`: none of its rows is `refused`, so it may be resent.
-        SELECT d.position, min(d.resent_at) AS resent_at, bool_or(d.resent_at IS NULL) AS fresh,
-               NOT bool_or(d.refused) AS allowed
-          FROM (TABLE page
-                 UNION ALL
-                -- The second read, only if the first has refused events. Those can fill the page and hide the events
-                -- that are within their horizon, so this reads only the latter.
-                SELECT position, resent_at, false FROM open_discrepancies(filter, true, 2 * most)
-                 WHERE EXISTS (SELECT FROM page WHERE refused)) AS d
-         WHERE d.position > 0 GROUP BY d.position
+    WITH of_any_age AS MATERIALIZED (
+        SELECT position, resent_at, is_past_horizon(position) AND NOT approved AS lacks_approval
+          FROM open_discrepancies(filter, recent => false, most => page_size)
+    ), within_horizon AS (
+        -- Events that lack approval can fill the first page, and hide those that need none.
+        SELECT position, resent_at, false AS lacks_approval
+          FROM open_discrepancies(filter, recent => true, most => page_size)
+         WHERE EXISTS (SELECT FROM of_any_age WHERE lacks_approval)
+    ), missing_event AS MATERIALIZED (
+        -- One row for each event, which can be missing in several accounts and be in both pages.
+        SELECT position, min(resent_at) AS resent_at, bool_or(resent_at IS NULL) AS never_resent,
+               NOT bool_or(lacks_approval) AS may_resend
+          FROM (TABLE of_any_age UNION ALL TABLE within_horizon) AS discrepancy
+         WHERE position > 0 GROUP BY position
     )
-    SELECT ARRAY(SELECT position FROM event WHERE allowed ORDER BY fresh DESC, resent_at, position LIMIT most),
-           greatest(count(*) FILTER (WHERE allowed AND fresh) - most, 0),
-           count(*) FILTER (WHERE NOT allowed),
-           (SELECT count(*) FROM page WHERE position = 0)
-      INTO positions, remaining, past_horizon, unexplained
-      FROM event;
+    SELECT ARRAY(SELECT position FROM missing_event WHERE may_resend
+                  ORDER BY never_resent DESC, resent_at, position LIMIT most) AS chosen,
+           greatest(count(*) FILTER (WHERE may_resend AND never_resent) - most, 0) AS remaining,
+           count(*) FILTER (WHERE NOT may_resend) AS past_horizon,
+           (SELECT count(*) FROM of_any_age WHERE position = 0) AS unexplained
+      INTO chosen, remaining, past_horizon, unexplained
+      FROM missing_event;
 
-    selected := cardinality(positions);
+    selected := cardinality(chosen);
     resent := 0;
-    IF positions <> '{}' THEN
-        resent := resend(positions);
-        -- `true` is `last`: no more positions follow, so the republish starts now if there is anything to send.
-        PERFORM republish_successors(bulk, positions, true);
-        -- Every selected position is marked, even one that `resend` left out, so the next call tries other events
-        -- first. Every subscription gets the new record, so all discrepancies of the event are marked, whatever the
-        -- filter.
-        UPDATE outbox_discrepancy d SET resent_at = clock_timestamp() WHERE d.position = ANY (positions);
+    IF selected > 0 THEN
+        resent := resend(chosen);
+        PERFORM republish_successors(bulk, chosen, last => true);
+        -- Mark even the events that `resend` left out, so that the next call tries others first. Every subscription
+        -- gets the new record, so this ignores the filter.
+        UPDATE outbox_discrepancy SET resent_at = clock_timestamp() WHERE position = ANY (chosen);
     END IF;
     republishes := EXISTS (SELECT FROM outbox_republish r WHERE r.bulk_id = bulk);
 END $$;
@@ -390,7 +227,7 @@ AS $$
         UPDATE outbox_discrepancy d SET acknowledged_at = clock_timestamp()
          -- A function's result has no `ctid`, so each row is found again through the index by event id.
          WHERE d.ctid = ANY (ARRAY(
-                SELECT same.ctid FROM open_discrepancies(filter, false, 50000) AS o
+                SELECT same.ctid FROM open_discrepancies(filter, recent => false, most => 50000) AS o
                  CROSS JOIN LATERAL (SELECT ctid, * FROM outbox_discrepancy
                                       WHERE event_id = o.event_id OFFSET 0) AS same
                  WHERE (same.position, same.destination, same.consumer_id, same.kind)

@@ -93,19 +93,46 @@ CREATE OR REPLACE FUNCTION lock_unless_pinned(target regclass) RETURNS void
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    holders text[];
-    passing boolean;
+    holders   text[];
+    is_pinned boolean;
 BEGIN
     FOR attempt IN 1..3 LOOP
         holders := lock_holders(target);
-        EXIT WHEN holders = '{}';
-        PERFORM pg_sleep(0.015);
-        -- True if none of the earlier holders is left; `&&` tests arrays for overlap.
-        passing := NOT holders && lock_holders(target);
-        EXIT WHEN passing;
+        is_pinned := holders <> '{}';
+        IF is_pinned THEN
+            PERFORM pg_sleep(0.015);
+            -- `&&` tests arrays for overlap.
+            is_pinned := holders && lock_holders(target);
+        END IF;
+        EXIT WHEN NOT is_pinned;
     END LOOP;
-    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE %s', target,
-                   CASE WHEN holders <> '{}' AND NOT passing THEN 'NOWAIT' END);
+    EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE %s', target, CASE WHEN is_pinned THEN 'NOWAIT' END);
+END $$;
+
+-- Returns whether a transaction that has drawn a position is over 1,000 transactions old.
+CREATE OR REPLACE FUNCTION has_long_writer() RETURNS boolean LANGUAGE sql SET search_path FROM CURRENT
+AS $$
+    SELECT EXISTS (SELECT FROM pg_locks drawn JOIN pg_locks own USING (virtualtransaction)
+                    WHERE drawn.database = (SELECT oid FROM pg_database WHERE datname = current_database())
+                      AND drawn.relation = 'outbox_position'::regclass AND age(own.transactionid) > 1000)
+$$;
+
+-- Moves appends to the next empty partition of the queue, by drawing all positions from the `latest` one up to it.
+CREATE OR REPLACE FUNCTION skip_to_empty_partition(latest bigint) RETURNS void
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    partitions     CONSTANT integer := 8;
+    partition_size CONSTANT integer := 65536;
+    current_number integer := latest / partition_size % partitions;
+    used           integer := latest % partition_size;
+    steps          integer;  -- Null if no partition is empty.
+BEGIN
+    SELECT min(step) INTO steps FROM generate_series(1, partitions - 1) AS step
+     WHERE pg_relation_size(format('outbox_waiting_%s', (current_number + step) % partitions)) = 0;
+    -- `count` saves memory: PERFORM keeps every result row, as does a function in FROM.
+    PERFORM count(nextval('outbox_position'))
+       FROM (SELECT generate_series(1, steps * partition_size - used)) AS skipped;
 END $$;
 
 -- Truncates one drained partition of `outbox_waiting`. This removes dead rows even while an old snapshot keeps them
@@ -134,7 +161,7 @@ BEGIN
             SELECT last_value INTO latest FROM outbox_position;
 
             -- Appends go to another partition, so truncate this one if it is still empty under the lock.
-            IF number <> latest >> 16 & 7 THEN
+            IF number <> (latest >> 16 & 7) THEN
                 CONTINUE WHEN NOT empty;
                 PERFORM lock_unless_pinned(part);
                 EXECUTE format('SELECT NOT EXISTS (SELECT FROM %s)', part) INTO empty;
@@ -144,23 +171,12 @@ BEGIN
                 EXIT;
             END IF;
 
-            -- This partition receives the appends. Once it exceeds 256 KiB (`1 << 18`, a few thousand rows), and is
-            -- drained or a long transaction pins it, the sequence skips to the next empty partition so that this one
-            -- can be truncated later. A long transaction has drawn a position and is over 1,000 transactions old.
-            IF pg_relation_size(part) > 1 << 18 AND (empty OR EXISTS (
-                SELECT FROM pg_locks drawn JOIN pg_locks own USING (virtualtransaction)
-                 WHERE drawn.database = (SELECT oid FROM pg_database WHERE datname = current_database())
-                   AND drawn.relation = 'outbox_position'::regclass AND age(own.transactionid) > 1000
-            )) THEN
+            -- This partition receives the appends. Once it has a few thousand rows, and is drained or a long
+            -- transaction pins it, they move on so that it can be truncated later.
+            IF pg_relation_size(part) > 256 * 1024 AND (empty OR has_long_writer()) THEN
                 -- Skipping ahead would hide a sequence that lags.
                 PERFORM check_consistency();
-
-                -- Draw all positions up to that partition. `latest & 65535` is the place within the current partition,
-                -- and `ahead << 16` the start of the one that is `ahead` steps further round the ring.
-                -- `count` saves memory: PERFORM keeps every result row, as does a function in FROM.
-                PERFORM count(nextval('outbox_position')) FROM (SELECT generate_series(latest & 65535, (
-                    SELECT (min(ahead) << 16) - 1 FROM generate_series(1, 7) AS ahead
-                     WHERE pg_relation_size(format('outbox_waiting_%s', number + ahead & 7)) = 0))) AS skipped;
+                PERFORM skip_to_empty_partition(latest);
             END IF;
         EXCEPTION WHEN lock_not_available THEN
             UPDATE outbox_part p SET after = clock_timestamp() + interval '2 s' WHERE p.part = number;

@@ -34,31 +34,35 @@ SET LOCAL search_path = countersign, pg_temp;
 CREATE OR REPLACE FUNCTION resolved_before(cutoff timestamptz) RETURNS TABLE ("position" bigint, placed_at timestamptz)
     LANGUAGE sql STABLE
 AS $$
-    SELECT e.position, e.placed_at FROM outbox_event_lane e
-      LEFT JOIN outbox_delivery d ON d.position = e.position
+    SELECT event.position, event.placed_at FROM outbox_event_lane event
+      LEFT JOIN outbox_delivery delivery ON delivery.position = event.position
      -- It has not failed or been acted on since the cutoff, and is neither pending nor parked.
-     WHERE coalesce(d.written_at < cutoff, true)
-       AND NOT EXISTS (SELECT FROM outbox_waiting w WHERE w.lane = e.lane AND w.position = e.position)
-       AND NOT EXISTS (SELECT FROM outbox_parked p WHERE p.position = e.position)
+     WHERE coalesce(delivery.written_at < cutoff, true)
+       AND NOT EXISTS (SELECT FROM outbox_waiting WHERE lane = event.lane AND position = event.position)
+       AND NOT EXISTS (SELECT FROM outbox_parked WHERE position = event.position)
        -- No republish may still send it, it has no legal hold, and it is not reported as missing.
-       AND e.position < (SELECT republish_floor())
-       AND NOT EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = e.position)
-       AND NOT EXISTS (SELECT FROM outbox_discrepancy m WHERE m.position = e.position AND m.acknowledged_at IS NULL)
+       AND event.position < (SELECT republish_floor())
+       AND NOT EXISTS (SELECT FROM outbox_legal_hold WHERE position = event.position)
+       AND NOT EXISTS (SELECT FROM outbox_discrepancy WHERE position = event.position AND acknowledged_at IS NULL)
        -- No reader of a log has yet to read it.
        AND ((SELECT first_needed_offsets()) IS NULL OR NOT EXISTS (
-            SELECT FROM outbox_log l
-             WHERE l.position = e.position
-               AND l.record_offset >= ((SELECT first_needed_offsets()) ->> l.destination)::bigint OFFSET 0))
-       -- It was resolved: by an operator's decision, by a CDC proof, or by the first settled batch that reaches it.
-       AND CASE WHEN d.state <> 'READY' THEN d.state IN ('SKIPPED', 'COMPENSATED', 'LEGACY_ACCEPTED_UNVERIFIED')
-                WHEN e.lane IS NULL THEN e.position < (SELECT cdc_proved_below())
-                     AND (SELECT c.dispatch_authority = 'CDC' FROM outbox_event c WHERE c.position = e.position)
-                ELSE coalesce((SELECT s.written_at < cutoff FROM outbox_window s
-                                WHERE s.lane = e.lane AND s.last_position >= e.position AND s.phase = 'SETTLED'
-                                ORDER BY s.last_position LIMIT 1),
-                              -- An event that was acknowledged as missing may have no batch.
-                              (SELECT max(m.acknowledged_at) < cutoff FROM outbox_discrepancy m
-                                WHERE m.position = e.position)) END
+            SELECT FROM outbox_log
+             WHERE position = event.position
+               AND record_offset >= ((SELECT first_needed_offsets()) ->> destination)::bigint OFFSET 0))
+       AND CASE
+           -- An operator has resolved it...
+           WHEN delivery.state <> 'READY'
+           THEN delivery.state IN ('SKIPPED', 'COMPENSATED', 'LEGACY_ACCEPTED_UNVERIFIED')
+           -- ...or a CDC proof...
+           WHEN event.lane IS NULL
+           THEN event.position < (SELECT cdc_proved_below())
+                AND (SELECT dispatch_authority = 'CDC' FROM outbox_event WHERE position = event.position)
+           -- ...or the first settled batch that reaches it. An event that was acknowledged as missing may have none.
+           ELSE coalesce((SELECT written_at < cutoff FROM outbox_window
+                           WHERE lane = event.lane AND last_position >= event.position AND phase = 'SETTLED'
+                           ORDER BY last_position LIMIT 1),
+                         (SELECT max(acknowledged_at) < cutoff FROM outbox_discrepancy WHERE position = event.position))
+           END
 $$;
 
 -- Replaces the retention periods of these contract versions. A null period restores the configured default.
@@ -101,10 +105,12 @@ DECLARE
     positions bigint[];
     placed    timestamptz[];
 BEGIN
-    SELECT array_agg(r.position), array_agg(r.placed_at) INTO positions, placed FROM (
-        SELECT e.* FROM unnest(candidates) AS one
-         CROSS JOIN LATERAL (SELECT * FROM resolved_before(cutoff) e WHERE e.position = one OFFSET 0) AS e
-         LIMIT most) AS r;
+    WITH resolved AS (
+        SELECT event.* FROM unnest(candidates) AS candidate
+         CROSS JOIN LATERAL (SELECT * FROM resolved_before(cutoff) WHERE position = candidate OFFSET 0) AS event
+         LIMIT most
+    )
+    SELECT array_agg(position), array_agg(placed_at) INTO positions, placed FROM resolved;
     IF positions IS NULL THEN
         RETURN '{}';
     END IF;
@@ -113,24 +119,24 @@ BEGIN
     PERFORM note_expiry(positions, cutoff);
     WITH resolved AS MATERIALIZED (
         SELECT * FROM unnest(positions, placed) AS given (position, placed_at)
-    ), old AS MATERIALIZED (
-        -- A position that is pending in any lane is kept, not only one in the event's own lane.
-        SELECT * FROM resolved WHERE position NOT IN (
-            SELECT w.position FROM outbox_lane l CROSS JOIN LATERAL (
-                SELECT w.position FROM outbox_waiting w
-                 WHERE w.lane = l.lane AND w.position BETWEEN positions[1] AND positions[cardinality(positions)]
-                OFFSET 0) AS w
-            INTERSECT SELECT position FROM resolved)
+    ), queued_in_any_lane AS (
+        SELECT queued.position FROM outbox_lane CROSS JOIN LATERAL (
+            SELECT position FROM outbox_waiting
+             WHERE lane = outbox_lane.lane AND position BETWEEN positions[1] AND positions[cardinality(positions)]
+            OFFSET 0) AS queued
+    ), expired AS MATERIALIZED (
+        SELECT * FROM resolved
+         WHERE position NOT IN (TABLE queued_in_any_lane INTERSECT SELECT position FROM resolved)
     ), placements AS (
         -- A row that a concurrent resend has written stays, and its foreign key then rolls this statement back.
         -- `width_bucket` finds a position's index in the sorted array by binary search.
         DELETE FROM outbox_placement p
-         WHERE p.position = ANY (ARRAY(SELECT position FROM old WHERE placed_at IS NOT NULL))
+         WHERE p.position = ANY (ARRAY(SELECT position FROM expired WHERE placed_at IS NOT NULL))
            AND p.placed_at = placed[width_bucket(p.position, positions)]
     ), deliveries AS (
-        DELETE FROM outbox_delivery WHERE position = ANY (ARRAY(SELECT position FROM old))
+        DELETE FROM outbox_delivery WHERE position = ANY (ARRAY(SELECT position FROM expired))
     ), events AS (
-        DELETE FROM outbox_event WHERE position = ANY (ARRAY(SELECT position FROM old)) RETURNING position
+        DELETE FROM outbox_event WHERE position = ANY (ARRAY(SELECT position FROM expired)) RETURNING position
     )
     SELECT ARRAY(SELECT position FROM events ORDER BY 1) INTO positions;
     RETURN positions;
@@ -146,51 +152,58 @@ CREATE OR REPLACE FUNCTION expire_period(
 AS $$
 DECLARE
     -- Events from this position on are too young, are needed by a republish, or do not exist yet.
-    bound  bigint := least(position_at(cutoff), republish_floor(),
-                           (SELECT coalesce(max(position) + 1, 0) FROM outbox_event));
-    start  bigint := progress.next_position;
-    -- The next page of kept events, and those of them that can be deleted now.
-    events bigint[] := ARRAY(SELECT due.position FROM outbox_retention_due due
-                              WHERE due.period = progress.period AND due.position > progress.rechecked_to
-                              ORDER BY due.position LIMIT page);
-    gone   bigint[] := expire_events(ARRAY(SELECT one FROM unnest(events) AS one WHERE one < bound), cutoff, most);
+    bound       bigint := least(position_at(cutoff), republish_floor(),
+                                (SELECT coalesce(max(position) + 1, 0) FROM outbox_event));
+    start       bigint := progress.next_position;
+    kept        bigint[] := ARRAY(SELECT position FROM outbox_retention_due
+                                   WHERE period = progress.period AND position > progress.rechecked_to
+                                   ORDER BY position LIMIT page);
+    cheap_until bigint;
+    unseen      bigint[];
+    deleted     bigint[];
 BEGIN
-    -- Forget the kept events that no longer exist. If there were any, the rest of the pass is worth doing at once.
+    -- First recheck a page of the kept events.
+    deleted := expire_events(ARRAY(SELECT event FROM unnest(kept) AS event WHERE event < bound), cutoff, most);
+    removed := cardinality(deleted);
+
+    -- Forget those that no longer exist. If there were any, the rest of the pass is worth doing at once.
     DELETE FROM outbox_retention_due due
-     WHERE due.period = progress.period AND due.position BETWEEN events[1] AND events[cardinality(events)]
-       AND NOT EXISTS (SELECT FROM outbox_event e WHERE e.position = due.position OFFSET 0);
-    more := FOUND AND (cardinality(events) = page OR progress.rechecked_to > 0);
-    removed := cardinality(gone);
+     WHERE due.period = progress.period AND due.position BETWEEN kept[1] AND kept[cardinality(kept)]
+       AND NOT EXISTS (SELECT FROM outbox_event WHERE position = due.position OFFSET 0);
+    more := FOUND AND (cardinality(kept) = page OR progress.rechecked_to > 0);
     IF removed >= most THEN
         RETURN;
     END IF;
 
-    progress.rechecked_to := CASE WHEN cardinality(events) = page THEN events[page] ELSE 0 END;
+    progress.rechecked_to := CASE WHEN cardinality(kept) = page THEN kept[page] ELSE 0 END;
 
     -- A long transaction or an import can commit events below the cursor. So it starts over if that is cheap, because
     -- at most a tenth of a page lies below it, and otherwise daily.
-    IF (SELECT position FROM outbox_event ORDER BY position OFFSET page / 10 LIMIT 1) < start IS NOT TRUE THEN
+    cheap_until := (SELECT position FROM outbox_event ORDER BY position OFFSET page / 10 LIMIT 1);
+    IF cheap_until IS NULL OR start <= cheap_until THEN
         start := 0;
     END IF;
 
-    -- Read the next page of events, and select those that have this period.
-    SELECT CASE WHEN count(*) = page THEN max(e.position) + 1 ELSE greatest(start, bound) END,
-           array_agg(e.position ORDER BY e.position) FILTER (WHERE coalesce(r.period, '0') = progress.period)
-      INTO progress.next_position, events
-      FROM (SELECT position, contract_id, payload_version FROM outbox_event WHERE position >= start AND position < bound
-             ORDER BY position LIMIT page) AS e
-      LEFT JOIN outbox_contract_retention r USING (contract_id, payload_version);
+    -- Then read the next page of events, and select those that have this period.
+    WITH next_page AS (
+        SELECT position, contract_id, payload_version FROM outbox_event WHERE position >= start AND position < bound
+         ORDER BY position LIMIT page
+    )
+    SELECT CASE WHEN count(*) = page THEN max(position) + 1 ELSE greatest(start, bound) END,
+           array_agg(position ORDER BY position) FILTER (WHERE coalesce(own.period, '0') = progress.period)
+      INTO progress.next_position, unseen
+      FROM next_page LEFT JOIN outbox_contract_retention own USING (contract_id, payload_version);
 
-    gone := expire_events(events, cutoff, most - removed);
-    removed := removed + cardinality(gone);
+    deleted := expire_events(unseen, cutoff, most - removed);
+    removed := removed + cardinality(deleted);
     IF removed >= most THEN
-        progress.next_position := gone[cardinality(gone)] + 1;
+        progress.next_position := deleted[cardinality(deleted)] + 1;
     END IF;
 
     -- Remember the events that the cursor has passed and had to keep.
     INSERT INTO outbox_retention_due
-    SELECT progress.period, one FROM unnest(positions_except(events, gone)) AS one
-     WHERE one < progress.next_position ON CONFLICT DO NOTHING;
+    SELECT progress.period, event FROM unnest(positions_except(unseen, deleted)) AS event
+     WHERE event < progress.next_position ON CONFLICT DO NOTHING;
     IF progress.next_position >= bound AND progress.started_at < clock_timestamp() - interval '1 day' THEN
         progress.started_at := clock_timestamp();
         progress.next_position := 0;
@@ -234,13 +247,16 @@ AS $$
          UNION ALL
         SELECT (SELECT min(consumer_id) FROM inbox_consumption WHERE consumer_id > name) FROM inbox
          WHERE name IS NOT NULL
+    ), history AS (
+        SELECT name, EXISTS (SELECT FROM inbox_subscription WHERE consumer_id = name) AS is_subscribed,
+               (SELECT max(acted_at) FROM outbox_audit
+                 WHERE subject = name COLLATE "default" AND act = 'retire_subscription') AS retired_at,
+               (SELECT max(applied_at) FROM inbox_consumption WHERE consumer_id = name) AS last_applied_at
+          FROM inbox
     ), retired AS MATERIALIZED (
-        -- Those without a subscription, whose retirement came after their last applied event and before the cutoff.
-        SELECT name FROM inbox
-         WHERE CASE WHEN NOT EXISTS (SELECT FROM inbox_subscription s WHERE s.consumer_id = name) THEN
-               (SELECT max(a.acted_at) FROM outbox_audit a
-                 WHERE a.subject = name COLLATE "default" AND a.act = 'retire_subscription')
-               BETWEEN (SELECT max(c.applied_at) FROM inbox_consumption c WHERE c.consumer_id = name) AND cutoff END
+        -- CASE spares a subscribed name the other two lookups.
+        SELECT name FROM history
+         WHERE CASE WHEN NOT is_subscribed THEN retired_at BETWEEN last_applied_at AND cutoff END
     ), gone AS (
         DELETE FROM inbox_consumption WHERE ctid = ANY (ARRAY(
             SELECT c.ctid FROM retired CROSS JOIN LATERAL (
@@ -284,8 +300,8 @@ BEGIN
     SELECT period, '0', 0 FROM (SELECT period FROM outbox_contract_retention UNION SELECT '0') AS periods
         ON CONFLICT DO NOTHING;
     removed := 0;
-    more := trim_retired_inboxes(clock_timestamp() - older_than, page) = page;
-    more := trim_contract_uses(page) = page OR more;
+    more := (trim_retired_inboxes(clock_timestamp() - older_than, page) = page);
+    more := (trim_contract_uses(page) = page) OR more;
 
     -- Advance the cursors, shortest period first. The default cursor also deletes old history.
     FOR progress IN SELECT * FROM outbox_retention_cursor ORDER BY coalesce(nullif(period, '0'), older_than) LOOP

@@ -1,5 +1,5 @@
-//! Statements for republishing.
-//! `R__07_history_republish.sql` has the selection and the work per ordering key.
+//! Statements for republishing. `R__07_history_republish_preview.sql` has the selection, and
+//! `R__07_history_republish_steps.sql` the work per ordering key.
 //!
 //! Invariant: a batch commits with its progress and its audit entry, so work resumes after a crash
 //! with the next event.

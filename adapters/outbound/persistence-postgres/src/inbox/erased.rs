@@ -1,5 +1,5 @@
 //! Recognises the records of erased events. The rule is `is_erased_record` in
-//! `R__07_history_erasure.sql`.
+//! `R__07_history_erasure_consumers.sql`.
 
 use crate::errors::Fault;
 use crate::store::Tx;

@@ -1,5 +1,6 @@
 //! Stores each NATS operation as a summary row and a log of entries, which executors on several
-//! machines can share.
+//! machines can share. An operation is one run of a request or a pipeline that a NATS contract
+//! declares, and is independent of the outbox. `application_core::nats::ports` explains the fields.
 //!
 //! Invariant: the operation's row is written first. Its lock orders the entries, and its revision
 //! decides which of two concurrent commits is saved.
@@ -24,8 +25,8 @@ const INSERT: &str = "
            (operation_id, invocation, name, closure_digest, state, revision, created_ms, updated_ms, due_ms)
     VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9) ON CONFLICT DO NOTHING";
 
-/// If another transaction takes the invocation concurrently, the unique index makes this one
-/// repeat.
+/// The invocation is the id that the operation's messages carry, and no two operations share one.
+/// If another transaction takes it concurrently, the unique index makes this one repeat.
 const UPDATE: &str = "
     UPDATE countersign.interaction_operation
        SET invocation = $2, name = $3, closure_digest = $4, state = $5, revision = $6,

@@ -22,6 +22,7 @@ mod log;
 mod migrate_outages;
 mod mirrored;
 mod network;
+mod outcomes;
 mod packaged;
 mod polled_import;
 mod pooler;

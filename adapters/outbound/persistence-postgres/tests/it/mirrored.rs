@@ -107,7 +107,7 @@ fn a_parked_event_expires_at_the_age_at_which_the_relay_gives_up() {
 
         let (numerator, denominator) = GIVE_UP_AFTER;
         for (seconds_left, expected) in [(1, 0), (0, 1)] {
-            // `now()` stands still in a transaction.
+            // `now()` is constant within a transaction.
             let mut tx = session.begin().await.expect("begun");
             let age = "UPDATE outbox_event e SET created_at = now() - c.requeue_horizon * $1 + $2 * interval '1 second'
                          FROM outbox_contract c WHERE (c.contract_id, c.payload_version) = (e.contract_id, 1)";

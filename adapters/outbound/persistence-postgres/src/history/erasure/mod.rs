@@ -1,5 +1,5 @@
 //! Stores and advances erasures, which delete an aggregate's or tenant's events after a preview and
-//! an approval. `R__07_history_erasure.sql` does the counting and deleting.
+//! an approval. The counting and deleting start in `R__07_history_erasure_job.sql`.
 //!
 //! Invariant: an erasure's row is locked before the lanes and the audit log.
 

@@ -1,5 +1,5 @@
 //! Event search, consumers' outcomes and audit search.
-//! `R__07_history_event_search.sql` has the index and the search itself.
+//! `R__07_history_event_search.sql` has the search, and `R__07_history_event_index.sql` its index.
 //!
 //! Invariant: the index only proposes candidates. Every result is checked against the event, and
 //! events that are not indexed yet are scanned, so a search is complete whether or not the

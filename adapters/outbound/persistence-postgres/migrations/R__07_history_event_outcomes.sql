@@ -1,0 +1,164 @@
+-- Records and shows what became of an event: its failures in the relay, and its outcome at each consumer.
+--
+-- Entry points, and their callers:
+-- - `event_failures` and `consumer_outcomes`: the operator API.
+-- - `record_dead_letter`: a consumer.
+-- - `remember_failure`: a trigger on `outbox_delivery`.
+--
+-- Terms:
+-- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
+-- - An envelope is the JSON document that holds an event's payload. Its header, which `head` returns, is the rest.
+-- - A failed event is EXHAUSTED or HOLD.
+-- - An event has a delivery row (`outbox_delivery`) only after a failure or an operator action. Its delivery generation
+--   rises each time that an operator has it sent again.
+-- - A subscription (`consumer_id`) is a named consumer of a topic. `inbox_filter` has the contracts (event types) that
+--   it accepts or once accepted, and `inbox_consumption` the events that it has finished.
+-- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
+-- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
+-- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
+--   for each outer row.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- Returns an event's latest 50 failures, oldest first: those in `failures`, and the current one unless it is there
+-- already. An event fails at most once per delivery generation. An operator's hold of a failed event keeps the failure
+-- and changes the time, and so does not add another.
+CREATE OR REPLACE FUNCTION event_failures(d outbox_delivery) RETURNS jsonb LANGUAGE sql STABLE
+AS $$
+    SELECT CASE WHEN d.state IN ('EXHAUSTED', 'HOLD') AND d.failure_class IS NOT NULL
+                     -- The last saved failure is not the current one.
+                     AND (d.failures -> -1 ->> 'generation')::bigint IS DISTINCT FROM d.delivery_generation
+                -- `- 0` removes the first element.
+                THEN CASE WHEN jsonb_array_length(d.failures) >= 50 THEN d.failures - 0
+                          ELSE coalesce(d.failures, '[]') END
+                     || jsonb_build_object('generation', d.delivery_generation,
+                                           'failed_at', (extract(epoch FROM d.written_at) * 1000000)::bigint,
+                                           'state', d.state, 'certainty', d.certainty, 'failure_class', d.failure_class,
+                                           'reason', d.reason)
+                ELSE d.failures END
+$$;
+
+-- Saves the current failure in `failures` before an operator action overwrites it. It is a trigger so that it also
+-- covers the actions of older versions.
+CREATE OR REPLACE FUNCTION remember_failure() RETURNS trigger
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    new.failures := event_failures(old);
+    RETURN new;
+END $$;
+CREATE OR REPLACE TRIGGER remember_failure BEFORE UPDATE ON outbox_delivery FOR EACH ROW
+    WHEN (old.failure_class IS NOT NULL AND new.row_version <> old.row_version) EXECUTE FUNCTION remember_failure();
+
+-- Records that a consumer moved a record to its dead-letter topic, with the failure's `class`. Only an event of this
+-- outbox gets a row of its own. Every dead letter counts as an incident in the subscription's status.
+CREATE OR REPLACE FUNCTION record_dead_letter(consumer text, generation bigint, event text, class text) RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    INSERT INTO inbox_dead_letter (position, consumer_id, effect_generation, failure_class)
+    SELECT position, consumer, generation, class FROM outbox_event WHERE event_id = event
+        ON CONFLICT (position, consumer_id, effect_generation)
+        DO UPDATE SET failure_class = excluded.failure_class, sent_at = excluded.sent_at;
+    PERFORM note_incident(consumer, 'DEAD_LETTER', class);
+END $$;
+
+-- Returns everything that consumers have recorded in this database about these events. There can be several rows for an
+-- event and consumer, of which the one with the lowest `rank` is current:
+--
+--   rank  state                     source             at             reason
+--   1     APPLIED, SKIPPED          inbox_consumption  when applied
+--   2     HELD, RETRYING, BLOCKED   inbox_hold         when stored    the failure
+--   3     DEAD_LETTERED             inbox_dead_letter  when sent      the failure's class
+--   4     APPLIED                   inbox_receipt      when received
+--   5     NOT_RECORDED              the subscriptions                 NOT_SUBSCRIBED if no filter accepts the event
+--
+-- Only rank 2 has a topic, partition, offset, attempts and `retry_at`. Receipts come from applications
+-- that call `receive`.
+CREATE OR REPLACE FUNCTION consumer_outcomes(positions bigint[]) RETURNS TABLE (
+    event_position bigint, consumer_id text, effect_generation bigint, rank integer, state text, at timestamptz,
+    reason text, topic text, record_partition integer, record_offset bigint, attempts integer, retry_at timestamptz
+) LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+    -- Stored records have no index by event id, and their number is limited, so one scan serves all events.
+    SET enable_seqscan = on SET enable_hashjoin = on SET jit = off
+AS $$
+    WITH RECURSIVE event AS MATERIALIZED (
+        SELECT e.position, e.event_id, coalesce(header ->> 'tenantId', 'system') AS tenant,
+               header ->> 'logicalDestination' AS destination, e.contract_id
+          FROM outbox_event e, LATERAL (SELECT head(e.envelope_bytes)::json OFFSET 0) AS parsed (header)
+         WHERE e.position = ANY (positions)
+    ), inbox (consumer_id, effect_generation) AS (
+        -- A skip scan for the consumers in `inbox_consumption`. Its key starts with them, so an event can be looked up
+        -- only for one consumer at a time.
+        (SELECT consumer_id, effect_generation FROM inbox_consumption ORDER BY 1, 2 LIMIT 1)
+         UNION ALL
+        SELECT following.* FROM inbox, LATERAL (
+            SELECT c.consumer_id, c.effect_generation FROM inbox_consumption c
+             WHERE (c.consumer_id, c.effect_generation) >= (inbox.consumer_id, inbox.effect_generation + 1)
+             ORDER BY 1, 2 LIMIT 1) AS following
+    ), receiver (consumer_id) AS (
+        -- The same for `inbox_receipt`.
+        SELECT min(consumer_id) FROM inbox_receipt
+         UNION ALL
+        SELECT (SELECT min(r.consumer_id) FROM inbox_receipt r WHERE r.consumer_id > receiver.consumer_id)
+          FROM receiver WHERE receiver.consumer_id IS NOT NULL
+    )
+    -- A skip leaves an inbox row too. If that predates the column `skipped`, the audit log tells the two apart: it
+    -- names the record as `CONSUMER[@GENERATION]:TOPIC:PARTITION:OFFSET`, of which the last three parts are cut off.
+    SELECT event.position, inbox.consumer_id, inbox.effect_generation, 1 AS rank,
+           CASE WHEN consumed.skipped OR EXISTS (
+                SELECT FROM outbox_audit
+                 WHERE subject = event.event_id COLLATE "default" AND acted_at >= consumed.applied_at
+                   AND CASE WHEN act = 'skip_held_record' AND details IS JSON
+                            THEN regexp_replace(details::json ->> 'record', '(:[^:]*){3}$', '') END
+                     = concat_ws('@', inbox.consumer_id, nullif(inbox.effect_generation, 0)) OFFSET 0)
+                THEN 'SKIPPED' ELSE 'APPLIED' END AS state,
+           consumed.applied_at AS at, NULL AS reason,
+           NULL AS topic, NULL::integer AS partition, NULL::bigint AS record_offset, 0 AS attempts,
+           NULL::timestamptz AS retry_at
+      FROM event, inbox, LATERAL (
+            SELECT applied_at, skipped FROM inbox_consumption
+             WHERE (consumer_id, effect_generation, tenant_scope, event_id)
+                 = (inbox.consumer_id, inbox.effect_generation, event.tenant, event.event_id)
+             UNION ALL
+            -- The consumer found no tenant in the record, which was malformed or read as another producer's.
+            SELECT applied_at, skipped FROM inbox_consumption
+             WHERE (consumer_id, effect_generation, tenant_scope, event_id)
+                 = (inbox.consumer_id, inbox.effect_generation, 'system', event.event_id) AND event.tenant <> 'system'
+             LIMIT 1) AS consumed
+     UNION ALL
+    -- A record that an operator has released is about to be retried. A queued one waits behind another of its key.
+    SELECT event.position, stored.consumer_id, stored.effect_generation, 2 AS rank,
+           CASE stored.state WHEN 'RELEASED' THEN 'RETRYING' WHEN 'QUEUED' THEN 'BLOCKED' ELSE stored.state END
+               AS state,
+           stored.stored_at AS at,
+           coalesce(stored.trouble || coalesce(': ' || stored.reason, ''), stored.last_reason) AS reason,
+           stored.topic, stored.partition, stored.record_offset, stored.attempts,
+           CASE WHEN stored.is_retrying THEN stored.retry_at END AS retry_at
+      FROM inbox_stored_record stored JOIN event ON event.event_id = stored.event_id COLLATE "C"
+     UNION ALL
+    SELECT position, consumer_id, effect_generation, 3 AS rank,
+           'DEAD_LETTERED' AS state, sent_at AS at, failure_class AS reason,
+           NULL AS topic, NULL AS partition, NULL AS record_offset, 0 AS attempts, NULL AS retry_at
+      FROM inbox_dead_letter WHERE position = ANY (positions)
+     UNION ALL
+    -- A webhook's receiver may share its subscription's name; the subscription's own record then comes first.
+    SELECT event.position, receiver.consumer_id, 0 AS effect_generation, 4 AS rank,
+           'APPLIED' AS state, receipt.received_at AS at, NULL AS reason,
+           NULL AS topic, NULL AS partition, NULL AS record_offset, 0 AS attempts, NULL AS retry_at
+      FROM event, receiver, LATERAL (
+            SELECT received_at FROM inbox_receipt
+             WHERE consumer_id = receiver.consumer_id AND tenant_scope IN (event.tenant, '')
+               AND event_id = event.event_id LIMIT 1) AS receipt
+     UNION ALL
+    -- Every subscription of the destination gets this row. A former filter counts too, because it may have
+    -- applied to the event.
+    SELECT event.position, reader.consumer_id, 0 AS effect_generation, 5 AS rank, 'NOT_RECORDED' AS state, NULL AS at,
+           (SELECT 'NOT_SUBSCRIBED' FROM inbox_filter WHERE (consumer_id, topic) = (reader.consumer_id, reader.topic)
+            HAVING NOT bool_or(filter_accepts(contracts, event.contract_id))) AS reason,
+           NULL AS topic, NULL AS partition, NULL AS record_offset, 0 AS attempts, NULL AS retry_at
+      FROM event JOIN outbox_destination bound ON bound.destination = event.destination
+      -- Under `countersign dev`, subscriptions read the log in PostgreSQL (`@destination`) whatever the topic is.
+      -- `moved_to` is set once they have left it.
+      JOIN inbox_subscription reader ON reader.topic = bound.topic
+                                     OR reader.topic = '@' || bound.destination AND reader.moved_to IS NULL
+$$;

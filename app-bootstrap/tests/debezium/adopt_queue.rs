@@ -7,7 +7,7 @@ use crate::adopt_fixture::{
 };
 use crate::connect::records;
 use sqlx::PgConnection;
-use testkit::postgres::buffers;
+use testkit::postgres::buffers_of_one_run;
 
 /// About 880 kB of JSON, which takes over 1.2 MB as a JSON string.
 const DOCUMENT: &str = "INSERT INTO outbox SELECT gen_random_uuid(), current_database(), 'k', 'T', jsonb_agg('x'::text) FROM generate_series(1, 176000)";
@@ -212,8 +212,9 @@ async fn an_empty_poll_does_not_grow_under_a_dumps_snapshot_and_locks() {
         assert_eq!(admit(database, "k", rows).await, total);
         // DDL in any database can reset the catalog cache.
         for _ in 0..5 {
-            cost[0] = cost[0].min(buffers(database, RELEASE).await);
-            cost[1] = cost[1].min(buffers(database, "SELECT countersign.queued_depths(100)").await);
+            cost[0] = cost[0].min(buffers_of_one_run(database, RELEASE).await);
+            cost[1] = cost[1]
+                .min(buffers_of_one_run(database, "SELECT countersign.queued_depths(100)").await);
         }
     }
 

@@ -27,9 +27,23 @@ pub async fn execute(url: &str, sql: &str) {
     connection.close().await.unwrap();
 }
 
-/// Runs a statement and returns the shared buffers that it touched.
-/// Unlike its time, they do not depend on the load.
+/// The shared buffers that a statement touches once the caches are warm. Unlike its time, they do
+/// not depend on the load. The statement's changes are rolled back.
+///
+/// DDL in any database can reset this backend's catalog cache, and refilling it touches hundreds of
+/// buffers. The result is therefore the lowest of several runs.
 pub async fn buffers(connection: &mut PgConnection, sql: &str) -> i64 {
+    let mut lowest = i64::MAX;
+    for _ in 0..5 {
+        connection.execute("BEGIN").await.unwrap();
+        lowest = lowest.min(buffers_of_one_run(connection, sql).await);
+        connection.execute("ROLLBACK").await.unwrap();
+    }
+    lowest
+}
+
+/// Runs a statement once and keeps its changes. The result includes any refill of a cache.
+pub async fn buffers_of_one_run(connection: &mut PgConnection, sql: &str) -> i64 {
     let explain = format!("EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) {sql}");
     let row = connection.fetch_one(AssertSqlSafe(explain)).await;
     let row = row.unwrap_or_else(|error| panic!("{sql}: {error}"));

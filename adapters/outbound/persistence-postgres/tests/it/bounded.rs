@@ -70,12 +70,7 @@ fn ten_times_the_rows_at_most_doubles_the_blocks_read() {
 
             owner.execute("VACUUM ANALYZE").await.expect("vacuumed");
             for ((name, sql), before) in statements.iter().zip(&mut before) {
-                // DDL in any database can reset this backend's catalog cache, and refilling it
-                // reads blocks too.
-                let mut now = u64::MAX;
-                for _ in 0..5 {
-                    now = now.min(blocks(&mut owner, sql).await);
-                }
+                let now = blocks(&mut owner, sql).await;
                 assert!(now <= *before * 2, "{name}: {before} blocks, then {now}");
                 *before = now;
             }

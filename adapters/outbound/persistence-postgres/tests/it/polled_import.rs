@@ -60,7 +60,9 @@ fn batches_cost_the_same_and_the_comparison_spills_no_payloads() {
         assert_eq!(imported.unsigned_abs(), ROWS);
 
         // The first batches fill caches, and their indexes have a single page.
-        assert!(costs[costs.len() - 1] * 4 < costs[3] * 5, "{costs:?}");
+        // DDL in any database can empty a cache again, so the cheapest of the last three counts.
+        let last = costs.iter().rev().take(3).min().expect("a batch");
+        assert!(last * 4 < costs[3] * 5, "{costs:?}");
 
         owner
             .execute("RESET enable_seqscan; SET work_mem = '64kB'; SET enable_mergejoin = off")

@@ -110,7 +110,6 @@ async fn a_read_costs_about_the_same_with_ten_times_the_history() {
 
         let read =
             format!("SELECT * FROM countersign.read_log('shop-events', {end} - 100, 100, 1000000)");
-        buffers(&mut session, &read).await;
         costs.push(buffers(&mut session, &read).await);
     }
     assert!(costs[1] * 10 <= costs[0] * 12, "{costs:?}");

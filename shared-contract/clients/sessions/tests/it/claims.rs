@@ -1,4 +1,4 @@
-//! A service claims its own commands, whoever queued them, and does not read those of others.
+//! A service claims its own commands, from any host, and does not read those of others.
 
 use crate::client::{Client, order};
 use crate::database::{SessionDatabase, service_pool};
@@ -41,8 +41,6 @@ async fn a_claim_reads_no_commands_of_other_services() {
     for statistics in ["SELECT", "ANALYZE"] {
         database.execute(statistics).await;
         let mut connection = database.owner.acquire().await.unwrap();
-        buffers(&mut connection, &claim).await;
-
         let touched = buffers(&mut connection, &claim).await;
         assert!(touched <= 10, "{statistics}: {touched}");
     }

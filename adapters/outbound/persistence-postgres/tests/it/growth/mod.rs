@@ -8,7 +8,7 @@ use crate::test_db::{Login, TestDatabase, run};
 use application_core::operator::ports::{OperatorStore as _, Retention};
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
 use std::time::Duration;
-use testkit::postgres::buffers;
+use testkit::postgres::buffers_of_one_run;
 
 /// More than the largest page, which is retention's.
 const EVENTS: u32 = 5_400;
@@ -145,7 +145,7 @@ fn measure(events: u32, statistics: Statistics) -> Vec<(String, i64)> {
             let mut least = i64::MAX;
             for _ in 0..5 {
                 execute(session, "ROLLBACK; BEGIN").await;
-                least = least.min(buffers(session, step).await);
+                least = least.min(buffers_of_one_run(session, step).await);
                 if least > 50_000 {
                     break;
                 }

@@ -73,6 +73,12 @@ echo "${password[admin]}" > "$work/password"
 deadline=$((SECONDS + 120))
 until "$countersign" bundle provision --apply "$bundle" --server "nats://127.0.0.1:$port" --user admin \
     --password-file "$work/password" --value peer=north --value peer=south --value peer=east > "$work/provision.log" 2>&1; do
+    for pid in "${pids[@]}"; do
+        if ! kill -0 "$pid" 2> /dev/null; then
+            echo "A NATS server has stopped. If one of the ports $port to $((port + 5)) is in use, set PLANT_PORT." >&2
+            exit 1
+        fi
+    done
     ((SECONDS < deadline))
     sleep 1
 done

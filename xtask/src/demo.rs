@@ -64,6 +64,11 @@ impl Demo {
             command.env("RECEIVER_PORT", receiver.to_string());
             command.env("CONSOLE_PORT", console.to_string());
         }
+        if self == Self::Nats {
+            // The script's default ports lie in the range from which the tests' servers get theirs.
+            let [first, ..] = ports::reserve::<6>();
+            command.env("PLANT_PORT", first.to_string());
+        }
         if matches!(self, Self::Outbox | Self::Sessions) {
             let [port] = ports::reserve();
             let server = postgres.insert(Server::spawn("postgres", port, &[], &[])?);

@@ -56,6 +56,11 @@ install_packages() {
             apt_install postgresql-common gnupg
             as_root /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y
         fi
+        if ! in_apt "$package"; then
+            echo "APT still has no $package. Check that this machine reaches that repository," \
+                "or install micromamba, which gets PostgreSQL from conda-forge." >&2
+            exit 1
+        fi
         apt_install "$package"
     done
 }

@@ -69,6 +69,13 @@ pub(super) async fn warn(store: &PostgresStore) {
     }
 }
 
+/// Whether a line of a migration's progress is a routine step, and not a wait or a repair.
+pub(super) fn is_routine(line: &str) -> bool {
+    const STEPS: [&str; 3] =
+        ["applied migration", "recorded existing migration", "installed functions"];
+    STEPS.iter().any(|step| line.starts_with(step))
+}
+
 /// Connects with `--database`, or else as the profile's user.
 pub(super) fn open_as_owner(
     profile: &Profile,
@@ -87,11 +94,11 @@ pub(super) async fn apply(
     file: &Path,
     store: &PostgresStore,
     from: &Layout1,
-    report: fn(String),
+    mut report: impl FnMut(String) + Send,
 ) -> anyhow::Result<()> {
-    store.migrate_schema(report).await?;
+    store.migrate_schema(&mut report).await?;
     // Layout 1 kept contracts and topics in its profile, not in the database.
-    if let Layout1Import::NeedsContracts(reason) = store.import_layout1(from, report).await? {
+    if let Layout1Import::NeedsContracts(reason) = store.import_layout1(from, &mut report).await? {
         let profile = &config::load(file).context(reason.clone())?;
         let save = async |contracts: &[contracts::Contract]| {
             publish::publish(profile, store, contracts, publish::PublishMode::Online).await

@@ -11,7 +11,7 @@ use crate::runtime::database;
 use anyhow::Context as _;
 use application_core::store::StoreError;
 use inbound_cli::{ContractsCommand, Database, Exit, divert_prose, print_stderr};
-use outbound_persistence_postgres::{Layout1, PostgresStore};
+use outbound_persistence_postgres::{Layout1, PostgresStore, SCHEMA_VERSION};
 use std::process::ExitCode;
 
 pub(super) async fn run(
@@ -37,8 +37,7 @@ pub(super) async fn run(
         }
     }
 
-    divert_prose(json, migrate::apply(&profile.file, &owner, &Layout1::Detect, print_stderr))
-        .await?;
+    divert_prose(json, update_schema(profile, &owner)).await?;
     grant_roles(profile, &owner).await.map_err(advise_rerun)?;
     if !preflight::passes(profile, Stage::BeforePublication, json).await? {
         print_stderr("the schema is up to date, but nothing was published");
@@ -48,6 +47,23 @@ pub(super) async fn run(
     let publish = ContractsCommand::Publish { user, offline: false, no_lock: false };
     divert_prose(json, contracts(publish, profile, super::Online)).await.map_err(advise_rerun)?;
     preflight::finish(profile, Stage::Prepared, json).await
+}
+
+/// Migrates. An upgrade prints each of its few steps, and a first installation one line for all.
+async fn update_schema(profile: &Profile, owner: &PostgresStore) -> anyhow::Result<()> {
+    let mut is_first_installation = false;
+    let report = |line: String| {
+        is_first_installation |= line.starts_with("applied migration 0001_");
+        if !(is_first_installation && migrate::is_routine(&line)) {
+            print_stderr(line);
+        }
+    };
+    migrate::apply(&profile.file, owner, &Layout1::Detect, report).await?;
+
+    if is_first_installation {
+        print_stderr(format_args!("created the tables of schema version {SCHEMA_VERSION}"));
+    }
+    Ok(())
 }
 
 /// Adds the remedy to an unconfirmed commit. A migration's error has it already.

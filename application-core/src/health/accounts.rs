@@ -72,7 +72,7 @@ impl NotChecked {
             Self::NoFilter => {
                 "its consumer has not recorded its contracts; upgrade and restart the consumer"
             }
-            Self::NotStarted => "no `countersign serve` process has reconciled it yet",
+            Self::NotStarted => "waiting for `countersign serve` to make its first check",
         }
     }
 }

@@ -157,11 +157,9 @@ fn printable(json: &str) -> String {
 /// Migrates, with one line for all the routine steps.
 /// Waits and repairs are still printed as they happen.
 async fn migrate(store: &PostgresStore) -> anyhow::Result<()> {
-    const ROUTINE: [&str; 3] =
-        ["applied migration", "recorded existing migration", "installed functions"];
     let mut migrated = false;
     let report = |line: String| {
-        if ROUTINE.iter().any(|start| line.starts_with(start)) {
+        if super::migrate::is_routine(&line) {
             migrated = true;
         } else {
             print_stderr(line);

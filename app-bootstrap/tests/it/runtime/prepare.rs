@@ -29,6 +29,21 @@ async fn refuses_the_owner_url_of_another_deployment() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn summarizes_a_first_installation_and_lists_the_steps_of_an_upgrade() {
+    let app = TestApp::new().await;
+    let progress = || String::from_utf8(prepare(&app, &app.url).stderr).unwrap();
+
+    let printed = progress();
+    assert!(printed.contains("created the tables of schema version"), "{printed}");
+    assert!(!printed.contains("applied migration"), "{printed}");
+
+    sql(&app, "DELETE FROM countersign.migration WHERE version = 68").await;
+    let printed = progress();
+    assert!(printed.contains("applied migration 0068_command_routes"), "{printed}");
+    assert!(!printed.contains("created the tables"), "{printed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn grants_to_a_noinherit_user_and_prints_only_json() {
     let mut app = TestApp::migrated().await;
     let (owner, user) = (app.url.clone(), &app.topic);

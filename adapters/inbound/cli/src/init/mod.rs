@@ -71,9 +71,8 @@ fn write_files(folder: &Path, broker: Broker) -> anyhow::Result<()> {
 
     print_line(format_args!(
         "\n{introduction}\n\
-         \x20 countersign migrate              # create the tables, functions and roles\n\
-         \x20 countersign contracts publish    # store the contract in the database\n\
-         \x20 countersign serve                # start the relay\n\
+         \x20 countersign prepare    # check the settings, create the tables and store the contract\n\
+         \x20 countersign serve      # start the relay\n\
          \nAppend an event from another terminal:\n\
          \x20 psql \"$DATABASE_URL\" -v ON_ERROR_STOP=1 -f append.sql",
     ))?;

@@ -28,6 +28,8 @@ use testkit::report;
 
 /// Delivered events already in the table during the large drain.
 const RECORDED: u32 = 10_000_000;
+/// The fewest stored events in the part `--large`. Retention never takes it below five million.
+const LARGE: u32 = 5_100_000;
 
 /// The sizes and parts that the command line selects.
 struct Sizes {
@@ -40,7 +42,7 @@ struct Sizes {
     worker: Option<Worker>,
     /// Measure only the cost of running without `TRUNCATE`.
     truncation: bool,
-    /// Measure only this part: `--formats`, `--scheduled` or `--appends`.
+    /// Measure only this part: `--formats`, `--scheduled`, `--large` or `--appends`.
     part: Option<String>,
     /// Measure only live load.
     live: bool,
@@ -88,7 +90,9 @@ impl Sizes {
             };
 
             match argument.as_str() {
-                "--formats" | "--scheduled" | "--appends" => sizes.part = Some(argument),
+                "--formats" | "--scheduled" | "--large" | "--appends" => {
+                    sizes.part = Some(argument)
+                }
                 "--baseline" => {
                     let path = arguments.next().filter(|path| path.starts_with('/'));
                     sizes.baseline =
@@ -145,6 +149,14 @@ async fn main() {
     match sizes.part.as_deref() {
         Some("--formats") => return formats::measure(sizes.events, &mut report).await,
         Some("--scheduled") => return scheduled::measure(&mut report).await,
+        Some("--large") => {
+            let (stored, second) = match sizes.length {
+                Length::Quick => (sizes.recorded, Duration::from_millis(10)),
+                _ => (LARGE.max(sizes.stored), Duration::from_secs(1)),
+            };
+            live::large::measure(stored, second, &mut report).await;
+            return report.write("large");
+        }
         Some(_) => return appends(&sizes, 16, &mut report).await,
         None => {}
     }

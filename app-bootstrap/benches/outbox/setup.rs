@@ -165,7 +165,8 @@ pub(crate) async fn server() -> PgConnection {
     server.expect("PostgreSQL")
 }
 
-async fn maintain(statement: String) {
+/// Runs a statement in the server's maintenance database.
+pub(crate) async fn maintain(statement: String) {
     let mut server = server().await;
     let done = sqlx::raw_sql(AssertSqlSafe(statement)).execute(&mut server);
     done.await.expect("done");
@@ -353,6 +354,11 @@ impl BenchOutbox {
     /// Adds old delivered events: copies of one event, each with its own key.
     /// Ids and sequences ascend, like generated ones.
     pub(crate) async fn add_recorded(&self, events: u32) {
+        self.add_recorded_as(events, "i", "created_at").await;
+    }
+
+    /// The same, with SQL expressions for the sequence and the time of the event `i`.
+    pub(crate) async fn add_recorded_as(&self, events: u32, sequence: &str, created_at: &str) {
         if events == 0 {
             return;
         }
@@ -364,11 +370,14 @@ impl BenchOutbox {
                     WHEN 'position' THEN 'nextval(''countersign.outbox_position'')' \
                     WHEN 'event_id' THEN 'lpad(to_hex(i), 32, ''0'')::uuid::text' \
                     WHEN 'partition_key_text' THEN 'md5(i::text) || md5(i::text)' \
-                    WHEN 'aggregate_sequence' THEN 'i' \
-                    ELSE attname END, ', ' ORDER BY attnum) \
+                    WHEN 'aggregate_sequence' THEN $1 \
+                    WHEN 'created_at' THEN $2 \
+                    ELSE attname::text END, ', ' ORDER BY attnum) \
                FROM pg_attribute WHERE attrelid = 'countersign.outbox_event'::regclass \
                 AND attnum > 0 AND NOT attisdropped",
         )
+        .bind(sequence)
+        .bind(created_at)
         .fetch_one(&mut connection)
         .await
         .expect("columns");
@@ -395,6 +404,9 @@ impl BenchOutbox {
         let mut connection = self.database.connect().await;
         let step = || sqlx::query_scalar::<_, bool>("SELECT countersign.index_history(100)");
         while step().fetch_one(&mut connection).await.expect("an indexing step") {}
+
+        // Autovacuum would otherwise visit the new index rows during the measurement.
+        self.database.run("VACUUM ANALYZE".to_owned()).await;
         self.database.run("CHECKPOINT".to_owned()).await;
     }
 

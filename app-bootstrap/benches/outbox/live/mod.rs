@@ -4,6 +4,7 @@
 //! The systems take turns, with the same writers and consumer, so that a slow minute of the machine
 //! affects both. Only one publisher runs at a time.
 
+pub(crate) mod large;
 mod subject;
 mod traffic;
 mod usage;

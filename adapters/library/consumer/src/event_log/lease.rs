@@ -8,7 +8,6 @@ use application_core::clock::Timer as _;
 use application_core::inbox::ports::{EventLog, LOG_LEASE, LeaseOutcome};
 use application_core::store::StoreError;
 use domain_core::identity::ClaimToken;
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -29,8 +28,7 @@ pub(super) struct Lease<'a> {
 
 impl<'a> Lease<'a> {
     pub(super) fn new(store: &'a dyn EventLog, group: &'a str) -> Self {
-        let random = || u128::from(RandomState::new().hash_one(()));
-        let token = ClaimToken::from_random((random() << 64 | random()).to_le_bytes());
+        let token = ClaimToken::from_random(*uuid::Uuid::new_v4().as_bytes());
         Self { store, group, token }
     }
 

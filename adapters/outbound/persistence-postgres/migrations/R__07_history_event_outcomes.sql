@@ -9,11 +9,13 @@
 -- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
 -- - An envelope is the JSON document that holds an event's payload. Its header, which `head` returns, is the rest.
 -- - A failed event is EXHAUSTED or HOLD.
--- - An event has a delivery row (`outbox_delivery`) only after a failure or an operator action. Its delivery generation
---   rises each time that an operator has it sent again.
+-- - An event has a delivery row (`outbox_delivery`) only after a failure or an operator action, or if it is appended as
+--   unverified. Its delivery generation rises each time that an operator has it sent again.
 -- - A subscription (`consumer_id`) is a named consumer of a topic. `inbox_filter` has the contracts (event types) that
 --   it accepts or once accepted, and `inbox_consumption` the events that it has finished.
 -- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
+--   The view `inbox_stored_record` adds its state.
+-- - An event without a tenant has the `tenant_scope` 'system' in `inbox_consumption`. A receipt without one has ''.
 -- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
 -- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
 --   for each outer row.
@@ -63,7 +65,7 @@ BEGIN
 END $$;
 
 -- Returns everything that consumers have recorded in this database about these events. There can be several rows for an
--- event and consumer, of which the one with the lowest `rank` is current:
+-- event, consumer and effect generation, of which the one with the lowest `rank` is current:
 --
 --   rank  state                     source             at             reason
 --   1     APPLIED, SKIPPED          inbox_consumption  when applied
@@ -151,7 +153,7 @@ AS $$
                AND event_id = event.event_id LIMIT 1) AS receipt
      UNION ALL
     -- Every subscription of the destination gets this row. A former filter counts too, because it may have
-    -- applied to the event.
+    -- applied to the event. Without any filter, `bool_or` is null, and so is the reason.
     SELECT event.position, reader.consumer_id, 0 AS effect_generation, 5 AS rank, 'NOT_RECORDED' AS state, NULL AS at,
            (SELECT 'NOT_SUBSCRIBED' FROM inbox_filter WHERE (consumer_id, topic) = (reader.consumer_id, reader.topic)
             HAVING NOT bool_or(filter_accepts(contracts, event.contract_id))) AS reason,

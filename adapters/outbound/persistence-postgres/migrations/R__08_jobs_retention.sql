@@ -1,4 +1,5 @@
--- Deletes the events that were resolved longer ago than their retention period, and later their history.
+-- Deletes the events that were resolved longer ago than their retention period, and later their history. It
+-- also deletes the inbox rows of retired subscriptions, and old bulk actions and verifications.
 --
 -- A step reads a page before it filters, so its cost does not depend on how many events must be kept. Each
 -- period has a cursor (`outbox_retention_cursor`). The events of contracts without a period of their own have
@@ -10,7 +11,7 @@
 --
 -- Entry points, and their callers:
 -- - `retention_step` and `forget_selections`: the relay's retention job. Start at `retention_step`.
--- - `remove_old`: callers that want several steps at once.
+-- - `remove_old`: `OperatorStore::remove_old` in Rust, which takes several steps in one call.
 -- - `publish_retention`: `countersign contracts publish`.
 --
 -- Terms:
@@ -30,7 +31,7 @@
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Lists the events that were resolved before `cutoff` and that nothing else needs (rule O4). It has no settings, so
--- that it is inlined into its caller's statement. A function call in its own SELECT is evaluated only once.
+-- that it is inlined into its caller's statement. A call that is written as `(SELECT f())` is evaluated only once.
 CREATE OR REPLACE FUNCTION resolved_before(cutoff timestamptz) RETURNS TABLE ("position" bigint, placed_at timestamptz)
     LANGUAGE sql STABLE
 AS $$
@@ -53,7 +54,7 @@ AS $$
            -- An operator has resolved it...
            WHEN delivery.state <> 'READY'
            THEN delivery.state IN ('SKIPPED', 'COMPENSATED', 'LEGACY_ACCEPTED_UNVERIFIED')
-           -- ...or a CDC proof...
+           -- ...or a CDC proof. Its age is not checked, so such an event's period counts from its append...
            WHEN event.lane IS NULL
            THEN event.position < (SELECT cdc_proved_below())
                 AND (SELECT dispatch_authority = 'CDC' FROM outbox_event WHERE position = event.position)
@@ -117,6 +118,10 @@ BEGIN
 
     -- Reconciliation counts the events that are deleted before it has checked them.
     PERFORM note_expiry(positions, cutoff);
+
+    -- `resolved_before` has searched only the queue of the lane that each event is recorded in. Deleting cannot be
+    -- undone, so this statement also keeps an event that is queued in any other lane. It reads each lane's queue once
+    -- for the whole range of positions. INTERSECT reduces that to the candidates, which keeps the NOT IN list short.
     WITH resolved AS MATERIALIZED (
         SELECT * FROM unnest(positions, placed) AS given (position, placed_at)
     ), queued_in_any_lane AS (
@@ -155,10 +160,12 @@ DECLARE
     bound       bigint := least(position_at(cutoff), republish_floor(),
                                 (SELECT coalesce(max(position) + 1, 0) FROM outbox_event));
     start       bigint := progress.next_position;
+    -- The next page of the events that the cursor has passed, and had to keep.
     kept        bigint[] := ARRAY(SELECT position FROM outbox_retention_due
                                    WHERE period = progress.period AND position > progress.rechecked_to
                                    ORDER BY position LIMIT page);
     cheap_until bigint;
+    -- The next page of the events that the cursor has not reached.
     unseen      bigint[];
     deleted     bigint[];
 BEGIN
@@ -166,10 +173,12 @@ BEGIN
     deleted := expire_events(ARRAY(SELECT event FROM unnest(kept) AS event WHERE event < bound), cutoff, most);
     removed := cardinality(deleted);
 
-    -- Forget those that no longer exist. If there were any, the rest of the pass is worth doing at once.
+    -- Forget the kept events that no longer exist.
     DELETE FROM outbox_retention_due due
      WHERE due.period = progress.period AND due.position BETWEEN kept[1] AND kept[cardinality(kept)]
        AND NOT EXISTS (SELECT FROM outbox_event WHERE position = due.position OFFSET 0);
+
+    -- If there were any, and the list has other pages after or before this one, those may have expired events too.
     more := FOUND AND (cardinality(kept) = page OR progress.rechecked_to > 0);
     IF removed >= most THEN
         RETURN;
@@ -177,8 +186,8 @@ BEGIN
 
     progress.rechecked_to := CASE WHEN cardinality(kept) = page THEN kept[page] ELSE 0 END;
 
-    -- A long transaction or an import can commit events below the cursor. So it starts over if that is cheap, because
-    -- at most a tenth of a page lies below it, and otherwise daily.
+    -- A long transaction or an import can commit events below the cursor, so it must sometimes start over. It does so
+    -- here if that is cheap, because at most a tenth of a page lies below it.
     cheap_until := (SELECT position FROM outbox_event ORDER BY position OFFSET page / 10 LIMIT 1);
     IF cheap_until IS NULL OR start <= cheap_until THEN
         start := 0;
@@ -204,6 +213,8 @@ BEGIN
     INSERT INTO outbox_retention_due
     SELECT progress.period, event FROM unnest(positions_except(unseen, deleted)) AS event
      WHERE event < progress.next_position ON CONFLICT DO NOTHING;
+
+    -- With more events below it, the cursor starts over once a day, after it has reached the bound.
     IF progress.next_position >= bound AND progress.started_at < clock_timestamp() - interval '1 day' THEN
         progress.started_at := clock_timestamp();
         progress.next_position := 0;
@@ -265,7 +276,7 @@ AS $$
         RETURNING consumer_id, effect_generation, applied_at
     ), noted AS (
         -- As a consumer's own cleanup does, record before which time it can no longer recognize a duplicate, in case
-        -- the subscription comes back.
+        -- the subscription comes back. The added hour allows for the producers' clocks.
         INSERT INTO inbox_forgotten AS f
         SELECT consumer_id, effect_generation, max(applied_at) + interval '1 hour' FROM gone
          GROUP BY consumer_id, effect_generation
@@ -300,6 +311,8 @@ BEGIN
     SELECT period, '0', 0 FROM (SELECT period FROM outbox_contract_retention UNION SELECT '0') AS periods
         ON CONFLICT DO NOTHING;
     removed := 0;
+
+    -- Delete a page of retired subscriptions' inbox rows, and a page of the superseded records of contracts' last uses.
     more := (trim_retired_inboxes(clock_timestamp() - older_than, page) = page);
     more := (trim_contract_uses(page) = page) OR more;
 

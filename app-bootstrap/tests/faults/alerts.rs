@@ -15,10 +15,11 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_mins(3);
 const RULES: &str = include_str!("../../../config/deploy/prometheus/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../config/deploy/grafana/countersign.json");
-/// Metrics without a value here: there is no consumer, CDC connector or NATS executor, and the
-/// whole backlog is counted.
-const EMPTY: [&str; 5] = [
+/// Metrics without a value here: there is no consumer, CDC connector, client certificate or NATS
+/// executor, and the whole backlog is counted.
+const EMPTY: [&str; 6] = [
     "countersign_cdc_",
+    "countersign_client_certificate_",
     "countersign_nats_",
     "countersign_consumer_",
     "messaging_client_consumed_",

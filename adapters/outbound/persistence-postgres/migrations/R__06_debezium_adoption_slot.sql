@@ -74,15 +74,17 @@ BEGIN
         SELECT FROM pg_class partition JOIN pg_namespace ON pg_namespace.oid = partition.relnamespace
          WHERE partition.oid = ANY (partitions) AND nspname = schema
            AND regexp_replace(partition.relname, '[0-9]+', '0', 'g') = regexp_replace(name, '[0-9]+', '0', 'g'));
+    IF has_name_prefix AND is_named_like_a_partition THEN
+        RETURN true;
+    END IF;
+
     is_only_table_in_publication := EXISTS (
         SELECT FROM pg_publication publication
          WHERE pubname = held.source ->> 'publication' AND NOT puballtables
            AND NOT EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = publication.oid)
            AND NOT EXISTS (SELECT FROM pg_publication_rel
                             WHERE prpubid = publication.oid AND prrelid <> ALL (partitions)));
-    IF has_name_prefix AND is_named_like_a_partition THEN
-        RETURN true;
-    ELSIF has_name_prefix AND schema = table_schema AND is_only_table_in_publication THEN
+    IF has_name_prefix AND schema = table_schema AND is_only_table_in_publication THEN
         RETURN true;
     END IF;
 

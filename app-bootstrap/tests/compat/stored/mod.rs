@@ -14,6 +14,7 @@ mod erasure;
 mod external;
 mod formats;
 mod identities;
+mod log;
 mod missed_rows;
 mod nats;
 mod paused;

@@ -86,7 +86,7 @@ jobs:
           persist-credentials: false
       - run: cargo build --release --locked --package app-bootstrap --no-default-features
       - run: target/release/countersign --version
-      - run: tar -czf "countersign-${GITHUB_REF_NAME#v}-$PLATFORM-untested.tar.gz" README.md docs runbooks -C "$PWD/config/deploy" Dockerfile -C "$PWD/target/release" countersign
+      - run: tar -czf "countersign-${GITHUB_REF_NAME#v}-$PLATFORM-untested.tar.gz" README.md CHANGELOG.md docs runbooks -C "$PWD/config/deploy" Dockerfile -C "$PWD/target/release" countersign
       - uses: actions/upload-artifact@v4
         with:
           name: untested-${{ matrix.platform }}

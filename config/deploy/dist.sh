@@ -31,7 +31,7 @@ glibc=$(readelf --version-info "$binary" | grep -Eo 'GLIBC_[0-9]+\.[0-9]+' | cut
 python3 -m venv "$tools"
 "$tools/bin/pip" install --quiet --disable-pip-version-check build==1.3.0 wheel==0.45.1
 # Copies what every package includes.
-documents() { install -D -m 644 -t "$1" README.md SECURITY.md ${license:+LICENSE*}; }
+documents() { install -D -m 644 -t "$1" README.md CHANGELOG.md SECURITY.md ${license:+LICENSE*}; }
 
 sbom=$dist/countersign-$version.cdx.json
 syft scan --quiet "file:$binary" --source-name countersign --source-version "$version" --output "cyclonedx-json=$sbom"

@@ -133,7 +133,7 @@ fn relative_links(markdown: &str) -> Vec<(usize, String)> {
 }
 
 /// GitHub's anchor for each heading: lower case, no punctuation, hyphens for spaces, and a counter
-/// on repeats. An `<a id>` keeps the anchor of a section that has moved.
+/// on repeats.
 fn anchors(markdown: &str) -> BTreeSet<String> {
     let mut anchors = BTreeSet::new();
     let mut heading = String::new();
@@ -141,10 +141,6 @@ fn anchors(markdown: &str) -> BTreeSet<String> {
         match event {
             Event::Start(Tag::Heading { .. }) => heading.clear(),
             Event::Text(text) | Event::Code(text) => heading.push_str(&text),
-            Event::InlineHtml(tag) => {
-                let id = tag.strip_prefix("<a id=\"").and_then(|rest| rest.strip_suffix("\">"));
-                anchors.extend(id.map(String::from));
-            }
             Event::End(TagEnd::Heading(_)) => {
                 let mut slug = heading.to_lowercase().replace(' ', "-");
                 slug.retain(|c| c.is_alphanumeric() || matches!(c, '-' | '_'));
@@ -245,7 +241,7 @@ fn reports_missing_pages_except_in_frozen_files() {
 
 #[test]
 fn anchors_follow_github() {
-    let page = "# Why `--locked`\n# Python (psycopg 3)\n# STORE_AWAY: *Größe* & more\n# Limits\n# Limits\n# Limits\n<a id=\"moved\"></a>See b.\n";
+    let page = "# Why `--locked`\n# Python (psycopg 3)\n# STORE_AWAY: *Größe* & more\n# Limits\n# Limits\n# Limits\n";
     let expected = [
         "why---locked",
         "python-psycopg-3",
@@ -253,7 +249,6 @@ fn anchors_follow_github() {
         "limits",
         "limits-1",
         "limits-2",
-        "moved",
     ];
     assert_eq!(anchors(page), expected.map(String::from).into());
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"os"
 	"testing"
+	"testing/fstest"
 )
 
 // TestMain has changed to shared-contract.
@@ -22,5 +23,12 @@ func TestSchemaIdentityMatchesTheGoldenVectors(t *testing.T) {
 				t.Error(text, err)
 			}
 		}
+	}
+}
+
+func TestASchemaThatIsNotUTF8IsNamedWithTheRemedy(t *testing.T) {
+	_, err := Load(fstest.MapFS{"a.b.v1.schema.json": {Data: []byte("{\"const\": \"caf\xE9\"}")}})
+	if err == nil || err.Error() != "a.b.v1.schema.json: not valid UTF-8; save the file as UTF-8" {
+		t.Fatal(err)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/santhosh-tekuri/jsonschema/v6"
 	"github.com/santhosh-tekuri/jsonschema/v6/kind"
@@ -45,7 +46,13 @@ func uri(scheme string) func(any) error {
 	}
 }
 
+var errNotUTF8 = errors.New("not valid UTF-8; save the file as UTF-8")
+
 func compile(text []byte) (*schema, error) {
+	if !utf8.Valid(text) {
+		return nil, errNotUTF8
+	}
+
 	text = bytes.TrimPrefix(text, []byte("\uFEFF"))
 	document, err := jsonschema.UnmarshalJSON(bytes.NewReader(text))
 	if err != nil {

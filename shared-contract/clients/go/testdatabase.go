@@ -4,8 +4,10 @@ import (
 	"context"
 	"embed"
 	"encoding/json"
+	"fmt"
 	"io/fs"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -43,6 +45,9 @@ func prepareTestDatabase(ctx context.Context, tx transaction, contracts fs.FS) e
 			text, err := fs.ReadFile(contracts, name)
 			if err != nil {
 				return err
+			}
+			if !utf8.Valid(text) {
+				return fmt.Errorf("%s: %w", name, errNotUTF8)
 			}
 			files[name] = string(text)
 		}

@@ -16,7 +16,7 @@ from os import PathLike
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypedDict, Union
 from uuid import UUID
 
-from ._contracts import ContractMismatch, check_published, check_published_async, contracts_directory
+from ._contracts import ContractMismatch, check_published, check_published_async, contract_text, contracts_directory
 from ._guard import AlreadyInTransaction, TransactionAborted, TransactionEnded
 from ._hints import NOT_JSON, OTHER_RULE, UNDECLARED_RULES, Hint, payload_hint, unknown_contract_hint, with_note
 from ._inbox import Event, IdentityCollision, Inbox, InboxError, MalformedEvent, TooOld, is_permanent_failure
@@ -133,8 +133,9 @@ class Outbox:
         for file in contracts_directory(contracts).iterdir():
             if not file.name.endswith(".schema.json"):
                 continue
+            text = contract_text(file)
             try:
-                schema = Schema(file.read_text("utf-8-sig"))
+                schema = Schema(text)
             except ValueError as error:
                 raise ValueError(f"{file}: {error}") from error
             self._schemas[file.name.removesuffix(".schema.json")] = schema

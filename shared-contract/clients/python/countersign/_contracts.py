@@ -28,6 +28,14 @@ class ContractMismatch(Exception):
         return "\n".join(["the contracts do not match the database:", *self.findings])
 
 
+def contract_text(file: Path) -> str:
+    """The text of a contract's file, without a byte order mark."""
+    try:
+        return file.read_bytes().decode("utf-8-sig")
+    except UnicodeDecodeError:
+        raise ValueError(f"{file}: not valid UTF-8; save the file as UTF-8") from None
+
+
 def contracts_directory(root: str | PathLike[str]) -> Path:
     """`root`, or if it has no contracts, the one directory below it that has."""
     try:

@@ -31,7 +31,7 @@ from . import (
     _text,
     _to_json,
 )
-from ._contracts import contracts_directory
+from ._contracts import contract_text, contracts_directory
 from ._transactions import Prepare, require_atomic_block, run, run_async, sqlstate
 
 if TYPE_CHECKING:
@@ -206,7 +206,7 @@ async def prepare_database_async(connection: AsyncHandle, contracts: str | PathL
 
 def _prepare_statement(contracts: str | PathLike[str] | None) -> Prepare:
     paths = () if contracts is None else contracts_directory(contracts).iterdir()
-    files = {file.name: file.read_bytes().decode() for file in paths if file.name.endswith((".schema.json", ".toml"))}
+    files = {file.name: contract_text(file) for file in paths if file.name.endswith((".schema.json", ".toml"))}
     return lambda: ("SELECT countersign.prepare_test_database(%s::text::json)", [json.dumps(files)])
 
 

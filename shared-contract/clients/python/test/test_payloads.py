@@ -142,6 +142,12 @@ def test_schema_identity_matches_the_golden_vectors() -> None:
         assert {json_sha256(json.loads(text)) for text in vector["texts"]} == {vector["json_sha256"]}
 
 
+def test_a_schema_that_is_not_utf8_is_named_with_the_remedy(tmp_path: Path) -> None:
+    (tmp_path / "a.b.v1.schema.json").write_text("{}", "utf-16")
+    with pytest.raises(ValueError, match=r"a\.b\.v1\.schema\.json: not valid UTF-8; save the file as UTF-8"):
+        Outbox(tmp_path)
+
+
 def test_only_formatting_may_differ_from_the_published_schema(
     url: str, query: Callable[..., list[Any]], tmp_path: Path,
 ) -> None:

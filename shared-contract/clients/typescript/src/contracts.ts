@@ -1,6 +1,6 @@
 /** Finds an application's contract files, and compares them with the published contracts. */
 
-import { readdirSync } from "node:fs";
+import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { recognizeAcrossCopies } from "./copies.js";
 import { runGuarded } from "./guard.js";
@@ -49,6 +49,16 @@ export function contractFiles(directory: string): string[] {
     return readdirSync(directory);
   } catch (error) {
     throw (error as { code?: string }).code === "ENOENT" ? new ContractsNotFound(directory, error) : error;
+  }
+}
+
+/** The text of a contract's file, without a byte order mark. */
+export function contractText(file: string): string {
+  const bytes = readFileSync(file);
+  try {
+    return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
+  } catch (error) {
+    throw new Error(`${file}: not valid UTF-8; save the file as UTF-8`, { cause: error });
   }
 }
 

@@ -4,10 +4,9 @@
  * If an event is rejected, the transaction cannot commit, even if the caller ignores the error.
  */
 
-import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { types } from "node:util";
-import { checkPublished, contractFiles, contractsDirectory } from "./contracts.js";
+import { checkPublished, contractFiles, contractsDirectory, contractText } from "./contracts.js";
 import { recognizeAcrossCopies } from "./copies.js";
 import { addToStack, NOT_JSON, OTHER_RULE, payloadHint, unknownContractHint, withHint } from "./hints.js";
 import { requestId, traceContext } from "./metadata.js";
@@ -120,7 +119,7 @@ export class Outbox {
   constructor(directory: string, { newestVersion = false }: { newestVersion?: boolean } = {}) {
     const contracts = contractsDirectory(directory);
     for (const file of contractFiles(contracts).filter((name) => name.endsWith(SCHEMA))) {
-      const schema = readFileSync(join(contracts, file), "utf8").replace(/^\uFEFF/, "");
+      const schema = contractText(join(contracts, file));
       try {
         this.#schemas.set(file.slice(0, -SCHEMA.length), new Schema(schema));
       } catch (error) {

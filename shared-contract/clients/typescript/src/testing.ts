@@ -1,9 +1,9 @@
 /** Support for an application's tests: an outbox that needs no database, test databases and signed webhooks. */
 
 import { createHmac, randomUUID } from "node:crypto";
-import { readdirSync, readFileSync } from "node:fs";
+import { readdirSync } from "node:fs";
 import { join } from "node:path";
-import { contractsDirectory } from "./contracts.js";
+import { contractsDirectory, contractText } from "./contracts.js";
 import { type NewEvent, type Options, Outbox } from "./countersign.js";
 import { evaluate, type Handle, REFUSE, transactionOf } from "./transactions.js";
 
@@ -121,7 +121,7 @@ export async function prepareDatabase(handle: Handle, contracts?: string): Promi
 
 function readContracts(directory: string): Record<string, string> {
   const names = readdirSync(directory).filter((name) => /\.(schema\.json|toml)$/.test(name));
-  return Object.fromEntries(names.map((name) => [name, readFileSync(join(directory, name), "utf8")]));
+  return Object.fromEntries(names.map((name) => [name, contractText(join(directory, name))]));
 }
 
 /**

@@ -257,6 +257,12 @@ describe("schema identity", () => {
   const { transaction, close } = FRAMEWORKS["pg"]!(url);
   after(() => close().then(drop));
 
+  test("a schema that is not UTF-8 is named with the remedy", (t) => {
+    const directory = temporaryDirectory(t);
+    writeFileSync(join(directory, "a.b.v1.schema.json"), '{"const": "café"}', "latin1");
+    assert.throws(() => new Outbox(directory), /v1\.schema\.json: not valid UTF-8; save the file as UTF-8/);
+  });
+
   test("only formatting may differ from the published schema", async (t) => {
     const [directory, file] = [temporaryDirectory(t), "shop.order.placed.v2.schema.json"];
     const schema = JSON.parse(readFileSync(join(CONTRACTS, file), "utf8")) as object;

@@ -1,6 +1,7 @@
 package countersign;
 
 import java.io.IOException;
+import java.nio.charset.CharacterCodingException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
@@ -19,6 +20,15 @@ final class ContractsDirectory {
             throw new IOException("several directories have contracts; pass one of them: " + found);
         }
         return found.isEmpty() ? root : found.get(0);
+    }
+
+    /** The text of a contract's file, without a byte order mark. */
+    static String text(Path file) throws IOException {
+        try {
+            return Files.readString(file).replaceFirst("^\uFEFF", "");
+        } catch (CharacterCodingException error) {
+            throw new IOException(file + ": not valid UTF-8; save the file as UTF-8", error);
+        }
     }
 
     private static Stream<Path> search(Path directory, int depth) {

@@ -513,7 +513,7 @@ public final class Outbox {
         Map<String, Contract> contracts = new HashMap<>();
         try (var files = Files.newDirectoryStream(ContractsDirectory.find(folder), "*" + ENDING)) {
             for (Path file : files) {
-                String text = Files.readString(file).replaceFirst("^\uFEFF", "");
+                String text = ContractsDirectory.text(file);
                 try {
                     String name = file.getFileName().toString();
                     String stem = name.substring(0, name.length() - ENDING.length());

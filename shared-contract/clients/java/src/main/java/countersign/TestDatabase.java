@@ -21,7 +21,7 @@ public final class TestDatabase {
         var files = new HashMap<String, String>();
         try (var paths = Files.newDirectoryStream(ContractsDirectory.find(contracts), "*.{schema.json,toml}")) {
             for (Path path : paths) {
-                files.put(path.getFileName().toString(), Files.readString(path));
+                files.put(path.getFileName().toString(), ContractsDirectory.text(path));
             }
         }
         Transactions.query(

@@ -7,6 +7,8 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import countersign.Shop.Placed;
 import java.io.File;
+import java.io.IOException;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.sql.Connection;
@@ -66,6 +68,13 @@ class PackagingTest {
             Database.succeed(java);
             database.assertCommitted(List.of(), List.of(7));
         }
+    }
+
+    @Test
+    void aSchemaThatIsNotUtf8IsNamedWithTheRemedy(@TempDir Path contracts) throws Exception {
+        Path file = Files.writeString(contracts.resolve("a.b.v1.schema.json"), "{}", StandardCharsets.UTF_16);
+        var error = assertThrows(IOException.class, () -> new Outbox(contracts));
+        assertEquals(file + ": not valid UTF-8; save the file as UTF-8", error.getMessage());
     }
 
     @Test

@@ -126,7 +126,7 @@ async fn a_relay_audits_its_settings_and_reloads_and_nothing_else() {
 async fn migrate_restores_the_settings_of_functions() {
     let app = TestApp::ready().await;
     for change in ["SET search_path = countersign", "SECURITY DEFINER"] {
-        sql(&app, &format!("ALTER FUNCTION countersign.relay_events {change}")).await;
+        sql(&app, &format!("ALTER FUNCTION countersign.resolved_before {change}")).await;
         assert!(
             app.run(&["preflight"]).contains("? schema: functions or privileges differ"),
             "{change}"

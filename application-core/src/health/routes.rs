@@ -31,14 +31,6 @@ pub(crate) fn finding(problem: &RouteProblem) -> Finding {
                 accept(active)
             ),
         ),
-        RouteProblemKind::ClusterSplit { active, other } => (
-            code::CLUSTER_CHANGED,
-            &[Role::Relay],
-            format!(
-                "this destination is served on Kafka cluster {active}, but a relay of an earlier release sends some of \
-                 its events to cluster {other}. Stop that relay, then find those events with `countersign outbox verify`"
-            ),
-        ),
         // Readiness is unaffected, because the destination may belong to another service.
         RouteProblemKind::Unserved => (
             FailureClass::DestinationMissing.as_str(),

@@ -364,8 +364,8 @@ AS $$
     SELECT CASE WHEN failure IS NOT NULL
                 THEN 'a due event cannot enter the outbox, and blocks the later schedules of its aggregate'
                 WHEN due_at < statement_timestamp() - interval '2 minutes'
-                THEN 'an event is more than two minutes overdue. Relays up to 0.1.3 do not move scheduled events, '
-                     'and an open transaction that has cancelled or replaced one holds it' END
+                THEN 'an event is more than two minutes overdue. An open transaction that has cancelled or replaced '
+                     'one holds it' END
       FROM oldest_due()
 $$;
 

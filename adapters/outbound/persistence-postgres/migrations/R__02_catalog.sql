@@ -140,17 +140,8 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Raises CS001 while a relay is running that would send every event as a plain envelope.
-CREATE OR REPLACE FUNCTION require_format_support(subject text) RETURNS void
-    LANGUAGE plpgsql SET search_path FROM CURRENT
-AS $$
-BEGIN
-    IF EXISTS (SELECT FROM outbox_worker WHERE lease_until > clock_timestamp() AND NOT knows_formats) THEN
-        RAISE EXCEPTION 'cannot publish the wire format' USING ERRCODE = 'CS001', DETAIL =
-            format('%s: a relay of an earlier release is running and can send only envelopes; upgrade it first',
-                   subject);
-    END IF;
-END $$;
+-- A function of earlier releases, whose `publish_binding` calls it until this file replaces that.
+DROP FUNCTION IF EXISTS require_format_support;
 
 -- Returns whether a relay has begun to send a batch of a destination, under this binding revision or a later one.
 -- `OFFSET 0` keeps the subquery apart, which forces an index lookup for each lane.
@@ -298,7 +289,6 @@ BEGIN
     IF (wanted.format, wanted.key_source)
        <> (coalesce(bound.format, 'envelope'), coalesce(bound.key_source, 'hash')) THEN
         details := details::jsonb || jsonb_build_object('format', wanted.format, 'key', wanted.key_source);
-        PERFORM require_format_support(destination);
     END IF;
 
     IF (wanted.partitioner, wanted.header_revision, wanted.normalizes_request_ids)
@@ -375,9 +365,6 @@ BEGIN
     VALUES (contract, version, destination, aggregate_type, ordered, requeue_horizon, sensitivity, hash, schema,
             event_type, tombstone)
     ON CONFLICT DO NOTHING;
-    IF FOUND AND tombstone THEN
-        PERFORM require_format_support(contract);
-    END IF;
 
     -- Whether it was inserted now or earlier, the stored version must equal the arguments.
     IF NOT EXISTS (

@@ -120,16 +120,6 @@ CREATE OR REPLACE VIEW outbox_relay_event WITH (security_invoker) AS
                   WHERE c.contract_id = e.contract_id AND c.payload_version = e.payload_version), false) AS tombstone
       FROM countersign.outbox_event e;
 
--- Returns the view's rows, for relays of 0.1.7, which read it through this function.
-CREATE OR REPLACE FUNCTION relay_events()
-    RETURNS TABLE ("position" bigint, event_id text, ordering_key text, envelope_bytes bytea, envelope_sha256 bytea,
-                   traceparent text, tracestate text, prevalidated boolean, created_micros bigint, blocked boolean,
-                   wire_format text, has_own_key boolean, event_type text, tombstone boolean)
-    LANGUAGE sql STABLE
-AS $$
-    SELECT * FROM countersign.outbox_relay_event
-$$;
-
 -- Finds and loads pending events in one call. It returns a row for each event that `read_lanes` finds, except those in
 -- flight, which are given as pairs of a lane and a position. If they exceed `max_events` or `max_bytes`, no event is
 -- loaded: `is_loaded` is false and the view's columns are null. `now_micros` is the database's clock.

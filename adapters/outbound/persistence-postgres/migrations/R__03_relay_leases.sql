@@ -9,8 +9,7 @@
 -- - A lane is the queue of one topic partition. One relay worker owns it at a time.
 -- - A worker is the relay of one process. Its one lease (`outbox_worker`) covers all its lanes, and its token
 --   identifies it. `lease_until - lease_duration` is when it last renewed. A worker that is `leaving` takes no lanes.
--- - A worker of an earlier release leaves `lease_duration`, `destinations` and `cluster_id` null. The last two then
---   mean every destination, on its active cluster.
+-- - A worker's null `destinations` means every destination, and a null `cluster_id` means their active clusters.
 -- - A destination is a name for a topic. Its active cluster (`outbox_cluster`) is the only Kafka cluster that may
 --   receive its events. `previous_cluster_id` and `changed_at` describe a move that no operator has accepted yet.
 -- - A capability level says which wire options a release can render, or a destination needs.
@@ -67,11 +66,11 @@ BEGIN
     END IF;
 
     -- An unexpired lease may belong to a worker that was killed, or come from a backup. Only a renewal proves that the
-    -- worker is alive. The lease of an earlier release does not show when it was renewed, and counts as renewed.
+    -- worker is alive.
     -- - Null: no worker has a lease on the active cluster, so the destination moves.
     -- - True: one has renewed since this worker arrived, so this cluster is refused.
     -- - False: it is too early to tell, and the next call decides.
-    SELECT bool_or(coalesce(w.lease_until - w.lease_duration > since, true)) INTO renewed FROM outbox_worker w
+    SELECT bool_or(w.lease_until - w.lease_duration > since) INTO renewed FROM outbox_worker w
      WHERE w.token <> own_token AND w.lease_until > clock_timestamp() AND can_serve(w.destinations, name)
        AND coalesce(w.cluster_id = active.cluster_id, true);
 
@@ -167,7 +166,6 @@ DROP FUNCTION IF EXISTS renew_worker(bytea, text, smallint, interval, boolean, t
 -- Returns a row for each problem that the worker should report, by `kind`:
 -- - REFUSED: the worker may not serve the destination, because its own cluster (the other one) is not the active one.
 -- - CHANGED: the destination moved from the other cluster in the last hour, and no operator has accepted that.
--- - SPLIT: a relay of an earlier release is running, and the topic was seen on the other cluster in the last minute.
 -- - UNSERVED: the destination has pending events, and no worker has had a lease for it in the last minute.
 CREATE OR REPLACE FUNCTION renew_worker(
     own_token bytea, own_name text, worker_count smallint, duration interval, is_leaving boolean, configured text[],
@@ -202,12 +200,10 @@ BEGIN
         END LOOP;
     END IF;
 
-    -- Save the lease. A worker without destinations is marked as leaving, so that a relay of an earlier release
-    -- reserves no lanes for it.
-    INSERT INTO outbox_worker (token, worker, workers, lease_until, leaving, knows_formats,
-                               lease_duration, destinations, cluster_id, cluster_since, capability_level)
-    VALUES (own_token, own_name, worker_count, clock_timestamp() + duration,
-            is_leaving OR (admitted = '{}') IS TRUE, true, duration, admitted, cluster, since, level)
+    INSERT INTO outbox_worker (token, worker, workers, lease_until, leaving, lease_duration, destinations, cluster_id,
+                               cluster_since, capability_level)
+    VALUES (own_token, own_name, worker_count, clock_timestamp() + duration, is_leaving, duration, admitted, cluster,
+            since, level)
     ON CONFLICT (token) DO UPDATE
        SET lease_until = excluded.lease_until, leaving = excluded.leaving, lease_duration = excluded.lease_duration,
            destinations = excluded.destinations, cluster_id = excluded.cluster_id,
@@ -223,16 +219,6 @@ BEGIN
     SELECT 'CHANGED', c.destination, c.cluster_id, c.previous_cluster_id FROM outbox_cluster c
      WHERE c.destination = ANY (admitted) AND c.changed_at > clock_timestamp() - interval '1 hour'
     UNION ALL
-    -- A relay of an earlier release cannot be refused, but it records the topics that it sees every five seconds.
-    SELECT 'SPLIT', c.destination, c.cluster_id, seen.cluster_id FROM outbox_cluster c
-     CROSS JOIN LATERAL (
-            SELECT t.cluster_id FROM (SELECT * FROM outbox_topic t WHERE t.destination = c.destination
-                                       ORDER BY t.incarnation DESC LIMIT 2) AS t
-             WHERE t.cluster_id <> c.cluster_id
-               AND t.last_seen_at > clock_timestamp() - interval '1 minute' LIMIT 1) AS seen
-     WHERE c.destination = ANY (admitted)
-       AND EXISTS (SELECT FROM outbox_worker w WHERE w.lease_duration IS NULL AND w.lease_until > clock_timestamp())
-    UNION ALL
     -- The minute lets another service restart its relay.
     SELECT 'UNSERVED', d.destination, NULL, NULL
       FROM (SELECT destination FROM outbox_destination d
@@ -244,19 +230,3 @@ BEGIN
                       AND EXISTS (SELECT FROM outbox_waiting q WHERE q.lane = l.lane OFFSET 0))
      ORDER BY 2, 1;
 END $$;
-
--- Rejects the lease of a worker that serves every destination, if it cannot render one of them (SQLSTATE CS001). Relays
--- of 0.1.0 and 0.1.1 write their leases themselves and cannot leave a destination out, so they can only be refused.
-CREATE OR REPLACE FUNCTION refuse_outdated_worker() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT
-AS $$
-DECLARE
-    name text := (SELECT min(destination) FROM outbox_destination WHERE capability_level > new.capability_level);
-BEGIN
-    IF name IS NOT NULL THEN
-        RAISE EXCEPTION 'this relay cannot send the records of destination %; upgrade it', name USING ERRCODE = 'CS001';
-    END IF;
-    RETURN new;
-END $$;
-CREATE OR REPLACE TRIGGER refuse_outdated_worker BEFORE INSERT ON outbox_worker
-    FOR EACH ROW WHEN (new.destinations IS NULL)
-    EXECUTE FUNCTION refuse_outdated_worker();

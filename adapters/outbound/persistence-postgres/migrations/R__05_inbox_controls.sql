@@ -3,7 +3,7 @@
 -- Entry points, and their callers:
 -- - `set_subscription_pause` and `hold_record`: operator actions.
 -- - `keep_operator_hold`, `schedule_reopened_record` and `discard_skipped_record`: triggers on `inbox_hold`. The rules
---   are triggers so that they also bind consumers of older versions, which write that table too.
+--   are triggers so that they also bind consumers, which write that table with their own statements.
 --
 -- The states of a stored record (`inbox_stored_record.state`), of which the first match counts:
 -- - RELEASED: `released`. An operator has asked to retry a held record. It keeps its `trouble`.

@@ -82,7 +82,7 @@ $$;
 
 -- Deletes all of a partition's decisions when its offsets lose their meaning. That happens when its row is deleted,
 -- because the topic was replaced or the subscription retired, and when a truncation of its log is reported or cleared.
--- These are triggers so that they also cover members of older versions.
+-- These are triggers, because members make those changes with their own statements.
 CREATE OR REPLACE FUNCTION forget_partition_decisions() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$

@@ -64,20 +64,6 @@ BEGIN
          WHERE (f.consumer_id, f.topic) = (consumer, topic_name) AND f.until_offsets IS NULL
            AND (f.cluster_id = cluster) IS NOT FALSE AND (f.topic_id = id) IS NOT FALSE
            AND seconds_from_now(f.last_seen_at) > 60;
-
-        -- A replica of version 0.1.2 or older does not wait, so reconciliation may have reported the events that it
-        -- filtered out as NOT_CONSUMED. Withdraw such a report if a filter at its offset rejected the event, and no
-        -- open filter accepts it.
-        IF FOUND THEN
-            DELETE FROM outbox_discrepancy d USING outbox_event e
-             WHERE (d.consumer_id, d.kind, d.topic, d.position) = (consumer, 'NOT_CONSUMED', topic_name, e.position)
-               AND (SELECT bool_or(NOT filter_accepts(f.contracts, e.contract_id)
-                                   AND filter_covers(f.from_offsets, f.until_offsets, d.partition, d.record_offset))
-                           AND NOT bool_or(filter_accepts(f.contracts, e.contract_id) AND f.until_offsets IS NULL)
-                      FROM inbox_filter f
-                     WHERE (f.consumer_id, f.topic) = (consumer, topic_name)
-                       AND (f.cluster_id = cluster) IS NOT FALSE AND (f.topic_id = id) IS NOT FALSE);
-        END IF;
     END IF;
 END $$;
 

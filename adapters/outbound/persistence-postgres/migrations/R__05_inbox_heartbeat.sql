@@ -40,7 +40,7 @@ BEGIN
 END $$;
 
 -- Counts a statement's changes to `inbox_hold`: minus its old rows, and plus its new ones. These are triggers because
--- older versions write that table too.
+-- consumers write that table with their own statements.
 CREATE OR REPLACE FUNCTION count_holds() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET jit = off
 AS $$

@@ -22,7 +22,7 @@
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns why a destination cannot change from its settings `bound` to `wanted`, or null if it can. It checks only the
--- rules for logs. They are in SQL so that older versions obey them too.
+-- rules for logs.
 CREATE OR REPLACE FUNCTION broker_obstacle(bound outbox_destination, wanted outbox_destination) RETURNS text
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$

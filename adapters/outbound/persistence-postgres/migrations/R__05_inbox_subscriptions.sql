@@ -1,7 +1,7 @@
 -- Starts a subscription, protects its stored records, and shows them to operators.
 --
 -- Entry points, and their callers:
--- - `start_subscription`, `audit_offset_change` and `are_twins`: a member. `pin_id_rule`: a member of version 0.1.4.
+-- - `start_subscription`, `audit_offset_change` and `are_twins`: a member.
 -- - `retry_details` and `failed_attempts`: the operator API.
 -- - `record_header`: `retry_details`, and erasures.
 -- - `free_reused_offset`: a trigger on `inbox_hold`.
@@ -144,22 +144,3 @@ BEGIN
                                 json_build_object('topic', topic_name, 'topicId', id, 'offsets', offsets));
     RETURN true;
 END $$;
-
--- Stores a subscription's id rule, and returns the one in force. Another rule would give the same records other ids, so
--- it can change only while the subscription has neither applied nor stored an event.
---
--- Only version 0.1.4 calls it; newer ones run the query `pin_id_rule.sql`. That version does not record when it uses
--- the rule, so a false `id_rule_used` becomes null, for "unknown".
-CREATE OR REPLACE FUNCTION pin_id_rule(consumer text, topic_name text, rule text) RETURNS text
-    LANGUAGE sql SET search_path FROM CURRENT
-AS $$
-    UPDATE inbox_subscription SET id_rule_used = NULL
-     WHERE (consumer_id, topic) = (consumer, topic_name) AND NOT id_rule_used;
-    UPDATE inbox_subscription SET id_rule = rule
-     WHERE (consumer_id, topic) = (consumer, topic_name)
-       AND (id_rule IS NULL
-            OR id_rule <> rule
-               AND NOT EXISTS (SELECT FROM inbox_consumption WHERE consumer_id = consumer)
-               AND NOT EXISTS (SELECT FROM inbox_hold WHERE consumer_id = consumer AND event_id IS NOT NULL));
-    SELECT id_rule FROM inbox_subscription WHERE (consumer_id, topic) = (consumer, topic_name);
-$$;

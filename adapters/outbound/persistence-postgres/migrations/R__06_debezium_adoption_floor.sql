@@ -106,8 +106,8 @@ BEGIN
     END IF;
 END $$;
 
--- Lowers the floor for a row that becomes WAITING again. It is a trigger, because earlier releases return rows to the
--- queue with their own statements.
+-- Lowers the floor for a row that becomes WAITING again. It is a trigger, because the binary returns rows to the
+-- queue with its own statements.
 CREATE OR REPLACE FUNCTION note_requeued_row() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$

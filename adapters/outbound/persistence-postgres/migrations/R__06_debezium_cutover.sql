@@ -49,7 +49,7 @@ BEGIN
     END IF;
 END $$;
 
--- Rejects changes to the gate that would corrupt a cutover (CS010). It is a trigger, so it also binds earlier releases.
+-- Rejects changes to the gate that would corrupt a cutover (CS010). It is a trigger, so it binds every statement.
 -- Unfreezing is allowed once the runner has died, because a resumed run freezes again.
 CREATE OR REPLACE FUNCTION guard_gate() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$

@@ -39,8 +39,8 @@ AS $$
                 ELSE d.failures END
 $$;
 
--- Saves the current failure in `failures` before an operator action overwrites it. It is a trigger so that it also
--- covers the actions of older versions.
+-- Saves the current failure in `failures` before an operator action overwrites it. It is a trigger so that it covers
+-- every action.
 CREATE OR REPLACE FUNCTION remember_failure() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$

@@ -3,7 +3,6 @@
 --
 -- Entry points, and their callers:
 -- - `judge_consumption`: the reconciliation job. Start there.
--- - `inbox_missed_event`: operators, after a topic was replaced.
 --
 -- Terms:
 -- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
@@ -62,26 +61,6 @@ AS $$
                                  WHERE (d.position, d.consumer_id, d.effect_generation) = (e.position, consumer, 0)
                                 OFFSET 0) END)
 $$;
-
--- The events that were sent to a replaced incarnation, and that a consumer of the topic has neither applied nor stored.
--- It looks up both tenants as `unconsumed_events` does. `OFFSET 0` keeps each inbox lookup on its whole primary key,
--- whatever the statistics say.
-CREATE OR REPLACE VIEW inbox_missed_event AS
-SELECT DISTINCT s.consumer_id, s.topic, e.position, e.event_id, e.contract_id
-  FROM outbox_acknowledgement a
-  JOIN inbox_subscription s ON s.topic = a.topic
-  JOIN outbox_event e ON e.position = a.position
- WHERE a.replaced
-   -- Records from before the subscription's start were never meant for it.
-   AND (a.topic_id = s.start_topic_id AND a.record_offset < s.start_offsets[a.partition + 1]) IS NOT TRUE
-   AND NOT EXISTS (SELECT FROM inbox_consumption c
-                    WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id)
-                        = (s.consumer_id, 0, 'system', e.event_id) OFFSET 0)
-   AND NOT EXISTS (SELECT FROM inbox_consumption c
-                    WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id)
-                        = (s.consumer_id, 0, envelope_tenant(e.envelope_bytes), e.event_id) OFFSET 0)
-   AND (s.consumer_id, e.event_id) NOT IN (SELECT h.consumer_id, h.event_id COLLATE "C" FROM inbox_hold h
-                                            WHERE h.event_id IS NOT NULL);
 
 -- Returns those of the events for which the consumer has a stored record.
 CREATE OR REPLACE FUNCTION stored_events(consumer text, wanted bigint[]) RETURNS bigint[]

@@ -288,12 +288,6 @@ AS $$
         ON CONFLICT DO NOTHING
 $$;
 
--- Calls `record_unexplained_contents` without fingerprints, for relays up to version 0.1.4.
-CREATE OR REPLACE FUNCTION record_unexplained(
-    report text, destinations text[], ids text[], partitions integer[], offsets bigint[], timestamps bigint[]
-) RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
-AS $$ SELECT record_unexplained_contents(report, destinations, ids, partitions, offsets, timestamps, NULL) $$;
-
 -- Rechecks the next `most` unexplained records, after the event id `unexplained_to`, and deletes the unacknowledged
 -- ones that an event now explains. Returns the next value of that cursor, which is empty after the last page.
 CREATE OR REPLACE FUNCTION clear_unexplained(account outbox_account, most integer) RETURNS text

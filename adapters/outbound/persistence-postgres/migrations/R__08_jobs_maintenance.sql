@@ -250,10 +250,6 @@ BEGIN
     END IF;
 END $$;
 
--- `maintain` with its default policy.
-CREATE OR REPLACE FUNCTION tidy() RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
-AS $$ SELECT maintain(NULL) $$;
-
 -- Deletes the queue and delivery rows in a range of positions whose events are gone, and releases the events parked
 -- behind them. Returns the positions of those that were unresolved.
 CREATE OR REPLACE FUNCTION remove_orphans(first bigint, last bigint) RETURNS bigint[]

@@ -11,7 +11,6 @@
 -- Entry points, and their callers:
 -- - `admit_command`, `unlease_command`, `claim_commands` and `finish_command`: a service that hosts sessions.
 -- - `read_session`: its requests and followers. `dequeue_command`: a cancellation.
--- - `settle_command` and `has_pending_command`: legacy, kept for hosts up to 0.1.8.
 --
 -- Terms:
 -- - A session is a numbered history of updates: admissions, progress and outcomes. `head` is the last number, and
@@ -55,51 +54,6 @@ BEGIN
        AND NOT isfinite(due_at);
 END $$;
 
--- Legacy: hosts up to 0.1.8 call this instead of `finish_command`. It has the same parameters and effect, and returns
--- only the `result` code.
-CREATE OR REPLACE FUNCTION settle_command(of_session text, command text, worker bytea, cancellable boolean,
-                                          kinds text[], names text[], documents text[], new_state text) RETURNS text
-    LANGUAGE plpgsql SET search_path = countersign, pg_temp SET enable_seqscan = off
-    SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
-AS $$
-DECLARE
-    room      integer := cardinality(kinds) - 1;
-    last      bigint;
-    free      bigint;
-    cancelled boolean;
-BEGIN
-    -- The session is locked before the command, as in a cancellation.
-    SELECT head, capacity - taken INTO last, free FROM command_session WHERE session = of_session FOR NO KEY UPDATE;
-    SELECT cancel_requested INTO cancelled FROM command_pending
-     WHERE command_id = command AND session = of_session AND owner = worker FOR UPDATE;
-    IF NOT FOUND THEN
-        RETURN 'LOST';
-    ELSIF cancelled AND cancellable THEN
-        RETURN 'CANCEL_REQUESTED';
-    ELSIF room > free THEN
-        RETURN 'FULL';
-    END IF;
-
-    INSERT INTO command_update (session, sequence, command_id, kind, name, data)
-    SELECT of_session, last + place, command, kind, name, data
-      FROM unnest(kinds, names, documents) WITH ORDINALITY AS saved (kind, name, data, place);
-    UPDATE command_session
-       SET head = head + cardinality(kinds), taken = taken + room, state = coalesce(new_state, state)
-     WHERE session = of_session;
-    PERFORM dequeue_command(of_session, command);
-    RETURN 'SAVED';
-END $$;
-
--- Legacy: hosts up to 0.1.8 use this instead of `finish_command`'s `has_next`. Returns whether a session has a queued
--- command. It is volatile, so a call after `settle_command` in the same statement sees an admission that
--- `settle_command` waited for.
-CREATE OR REPLACE FUNCTION has_pending_command(of_session text) RETURNS boolean
-    LANGUAGE plpgsql VOLATILE SET search_path = countersign, pg_temp SET enable_seqscan = off
-AS $$
-BEGIN
-    RETURN EXISTS (SELECT FROM command_pending WHERE session = of_session);
-END $$;
-
 -- Returns the host's id and a session, in one row for each of up to `max_updates` updates after `after_sequence`, or in
 -- one row without an update. Only the first row has the state, which can be large. The session's columns are null if it
 -- does not exist, and there is no row if the host's id is missing. A function keeps its plan even behind a pooler.
@@ -141,7 +95,7 @@ CREATE OR REPLACE FUNCTION command_route(actor text, name text, profile text) RE
     LANGUAGE sql STABLE PARALLEL SAFE
     RETURN sha256(convert_to(actor || ' ' || name || ' ' || profile, 'UTF8'));
 
--- Fills in the route of a command that is queued without `admit_command`, as hosts up to 0.1.8 do. It is a trigger.
+-- Fills in the route of a command that is queued without `admit_command`. It is a trigger.
 CREATE OR REPLACE FUNCTION set_command_route() RETURNS trigger
     LANGUAGE plpgsql SET search_path = countersign, pg_temp SET enable_seqscan = off
 AS $$

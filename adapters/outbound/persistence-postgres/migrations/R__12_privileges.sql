@@ -52,8 +52,8 @@ GRANT SELECT, DELETE ON outbox_waiting TO countersign_relay;
 GRANT SELECT, INSERT ON outbox_window, outbox_parked TO countersign_relay;
 GRANT SELECT, INSERT, UPDATE ON outbox_worker, outbox_delivery TO countersign_relay;
 GRANT SELECT, UPDATE (owner, owned_since) ON outbox_lane TO countersign_relay;
-GRANT EXECUTE ON FUNCTION tidy, maintain, head, revision_here, any_pending, read_lanes, relay_events, fetch_short_queue,
-    lock_lanes, write_batches
+GRANT EXECUTE ON FUNCTION maintain, head, revision_here, any_pending, read_lanes, fetch_short_queue, lock_lanes,
+    write_batches
    TO countersign_relay;
 GRANT EXECUTE ON FUNCTION remove_old, retention_step, forget_selections, check_consistency
    TO countersign_relay, countersign_operator;
@@ -131,9 +131,7 @@ GRANT SELECT (contract_id, payload_version, requires_sequence) ON outbox_route
 GRANT EXECUTE ON FUNCTION require_sequence, require_validation TO countersign_operator;
 
 -- Wire formats.
-GRANT SELECT (knows_formats) ON outbox_worker TO countersign_operator;
-GRANT EXECUTE ON FUNCTION publish_binding, publish_contract_as, require_format_support, partition_of_event, murmur2
-   TO countersign_operator;
+GRANT EXECUTE ON FUNCTION publish_binding, publish_contract_as, partition_of_event, murmur2 TO countersign_operator;
 GRANT SELECT ON outbox_header_set, outbox_schema_pin TO countersign_relay, countersign_reader, countersign_operator;
 GRANT INSERT ON outbox_header_set, outbox_schema_pin TO countersign_operator;
 GRANT EXECUTE ON FUNCTION wanted_binding, binding_obstacle TO countersign_operator;
@@ -151,8 +149,8 @@ BEGIN
         GRANT SELECT, INSERT, UPDATE (head, taken, state) ON command_session TO countersign_session;
         GRANT SELECT, INSERT ON command_update TO countersign_session;
         GRANT SELECT, INSERT, UPDATE, DELETE ON command_pending TO countersign_session;
-        GRANT EXECUTE ON FUNCTION settle_command, dequeue_command, has_pending_command, read_session,
-            command_route, admit_command, unlease_command, claim_commands, finish_command
+        GRANT EXECUTE ON FUNCTION dequeue_command, read_session, command_route, admit_command, unlease_command,
+            claim_commands, finish_command
            TO countersign_session;
     END IF;
 END $$;
@@ -180,7 +178,7 @@ GRANT SELECT, INSERT, UPDATE ON inbox_subscription TO countersign_consumer;
 GRANT SELECT, INSERT, UPDATE, DELETE ON inbox_partition TO countersign_consumer;
 GRANT SELECT, INSERT, DELETE ON inbox_awaited_topic TO countersign_consumer;
 GRANT UPDATE (cluster_id, topic_id) ON inbox_replay TO countersign_consumer;
-GRANT EXECUTE ON FUNCTION audit_offset_change, start_subscription, pin_id_rule TO countersign_consumer;
+GRANT EXECUTE ON FUNCTION audit_offset_change, start_subscription TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION inbox_epoch, inbox_lost_progress, require_inbox_epoch, track_skipped_range, resume_partition,
                           resume_replay_partition, save_checkpoints, previous_topics, complete_topic_move
    TO countersign_consumer;
@@ -189,10 +187,8 @@ GRANT SELECT, INSERT, UPDATE, DELETE ON inbox_skipped_range TO countersign_consu
 GRANT SELECT ON inbox_skipped_range TO countersign_reader, countersign_operator;
 GRANT SELECT (original_topic) ON inbox_hold TO countersign_reader, countersign_operator;
 GRANT SELECT ON outbox_topic, outbox_acknowledgement, outbox_handover, inbox_subscription, inbox_partition,
-                inbox_missed_event, inbox_bulk_item
+                inbox_bulk_item
    TO countersign_reader, countersign_operator;
--- `inbox_missed_event` calls it with the privileges of the view's reader. It reads only its argument.
-GRANT EXECUTE ON FUNCTION envelope_tenant TO countersign_reader, countersign_operator;
 GRANT SELECT (attempts, retry_at, original_cluster_id, original_topic_id, original_partition, original_offset)
    ON inbox_hold TO countersign_reader, countersign_operator;
 GRANT INSERT, DELETE ON outbox_handover TO countersign_operator;
@@ -303,8 +299,7 @@ GRANT SELECT ON outbox_acknowledged_batch TO countersign_relay, countersign_read
 GRANT SELECT ON outbox_discrepancy, inbox_filter TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION reconciliation_status, stalled_accounts
    TO countersign_relay, countersign_reader, countersign_operator;
-GRANT EXECUTE ON FUNCTION reconcile, observe_log, record_unexplained, record_cleanup_rules, cleanup_rules, journal_end
-   TO countersign_relay;
+GRANT EXECUTE ON FUNCTION reconcile, observe_log, record_cleanup_rules, cleanup_rules, journal_end TO countersign_relay;
 GRANT EXECUTE ON FUNCTION record_unexplained_contents TO countersign_relay;
 GRANT EXECUTE ON FUNCTION record_filter, peer_contracts TO countersign_consumer;
 GRANT USAGE ON SEQUENCE logical_clock TO countersign_relay, countersign_consumer, countersign_operator;

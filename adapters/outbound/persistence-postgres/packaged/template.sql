@@ -23,6 +23,7 @@ BEGIN
         RAISE EXCEPTION 'schema countersign holds a layout 1 outbox; run `countersign migrate` for the next step';
     END IF;
     EXECUTE substr(files ->> 'begin', strpos(files ->> 'begin', E'\nSET LOCAL'));
+    EXECUTE files ->> 'old_relays';
     -- As in `src/migrate/roles.rs`: a grant to a role that could not be created goes to the schema's owner.
     SELECT coalesce('(?<=TO|,)[[:space:]]+countersign_(' || string_agg(name, '|') || ')(?=[,;])', '^all roles exist')
       INTO missing_grantee FROM unnest(ARRAY['business', 'relay', 'consumer', 'operator', 'reader']) AS name

@@ -1,8 +1,7 @@
 -- The name of a running relay that sends to a broker, if there is one. Such a relay lists its
--- destinations, while `dev` serves them all and lists none. 0.1.0 and 0.1.1 list none either, and
--- have no `lease_duration`.
+-- destinations, while `dev` serves them all and lists none.
 SELECT worker FROM countersign.outbox_worker
- WHERE lease_until > clock_timestamp() AND (destinations <> '{}' OR lease_duration IS NULL)
+ WHERE lease_until > clock_timestamp() AND destinations <> '{}'
  UNION ALL
 -- A relay has no lease while it cannot reach its broker, but its events must wait for it.
 SELECT name FROM countersign.outbox_process p LEFT JOIN countersign.outbox_worker w USING (token)

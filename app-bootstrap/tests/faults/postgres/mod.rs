@@ -5,6 +5,7 @@ mod citus;
 mod hardening;
 mod messages;
 mod migrate;
+mod old_relays;
 mod preflight;
 mod receipts;
 mod replication;

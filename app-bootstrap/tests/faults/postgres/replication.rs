@@ -158,7 +158,7 @@ async fn detects_a_lagging_sequence_after_retention_emptied_the_outbox() {
 }
 
 /// Truncating a queue table takes an exclusive lock, which a standby cannot replay while a dump
-/// reads that table. Queue maintenance (`tidy`) must therefore not truncate while a standby is
+/// reads that table. Queue maintenance (`maintain`) must therefore not truncate while a standby is
 /// connected.
 #[tokio::test(flavor = "multi_thread")]
 async fn dump_on_a_standby_neither_stalls_replay_nor_is_cancelled() {
@@ -196,7 +196,7 @@ async fn dump_on_a_standby_neither_stalls_replay_nor_is_cancelled() {
     wait_until(&admin, NOTHING_PENDING).await;
     assert_eq!(relay.stop().await, Some(0));
 
-    execute(&admin, "SELECT countersign.tidy() FROM generate_series(1, 3)").await;
+    execute(&admin, "SELECT countersign.maintain(NULL) FROM generate_series(1, 3)").await;
     append_numbered(&admin, 7_001, 7_001).await;
     wait_until(&replica, "SELECT count(*) = 7001 FROM countersign.outbox_event").await;
 

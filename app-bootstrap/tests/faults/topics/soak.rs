@@ -2,13 +2,14 @@
 //! and the receiver fails at intervals.
 //!
 //! Invariant checked: every committed event reaches the webhook receiver in its aggregate's order,
-//! or was deleted with its topic and is listed as missed. The runbook's resend delivers the rest.
+//! or was deleted with its topic. The runbook's resend delivers the rest.
 
 use crate::app::{TestApp, within};
 use crate::writers::{Writers, prepare};
 use crate::{Random, RunSettings};
 use fixture::{
-    Billing, await_row_count, await_subscription, grow, query_column, recreate, resend_missed,
+    Billing, await_row_count, await_subscription, grow, missed_events, query_column, recreate,
+    resend_missed,
 };
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -88,12 +89,9 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
     writers.stop().await;
     billing.respond(|_| 200);
 
-    let ids = async |from: &str| {
-        BTreeSet::from_iter(query_column(&app, &format!("SELECT event_id FROM {from}")).await)
-    };
-    let written = ids("written").await;
-    let missed = within(DEADLINE, "every event is received or listed as missed", async || {
-        let missed = ids("countersign.inbox_missed_event").await;
+    let written = BTreeSet::from_iter(query_column(&app, "SELECT event_id FROM written").await);
+    let missed = within(DEADLINE, "every event is received or was lost with a topic", async || {
+        let missed = missed_events(&app).await;
         (&missed | &billing.ids() == written).then_some(missed.len())
     })
     .await;

@@ -4,7 +4,7 @@
 
 use super::rust_consumer::{Revenue, configuration};
 use super::topics::fixture::{
-    Billing, await_row_count, await_subscription, query_column, recreate, run_audited,
+    Billing, await_row_count, await_subscription, query_column, recreate,
 };
 use crate::EXIT_UNHEALTHY;
 use crate::app::{TestApp, eventually};
@@ -95,66 +95,29 @@ async fn rust_consumer_waits_for_a_peer_until_it_has_stopped() {
     let line = await_subscription(&app, json!({"state": "STALLED", "unread": 2})).await;
     assert!(line["reason"].to_string().contains(PAID), "{line}");
     assert_eq!(app.output(&["status"]).status.code(), Some(EXIT_UNHEALTHY));
-    assert_eq!(revenue.status.reasons(), [""; 0], "it stays ready");
+    assert_eq!(revenue.status.stall_reasons(), [""; 0], "it stays ready");
 
     sql(&app, EXPIRE).await;
     revenue.await_applied(2).await;
     await_healthy(&app).await;
 }
 
-/// Lets a replica skip `paid` beside a peer that accepts it, as one of 0.1.2 does, and waits for
-/// the discrepancy.
-async fn skip_beside_a_peer() -> (TestApp, Billing) {
+/// If both filters are stale, all replicas were down, so the wide filter stays open. If only the
+/// wide filter is stale, the deploy was rolled back, so that filter is closed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_closes_a_filter_but_an_outage_does_not() {
     let app = app(1).await;
-    let billing = Billing::subscribe(&app, "").await;
-    let ignore_peers = "CREATE OR REPLACE FUNCTION countersign.peer_contracts(consumer text, topic_name text, cluster text, \
-                        id text, accepted text[], OUT contracts text[], OUT is_overdue boolean) \
-                        LANGUAGE sql AS $$ SELECT '{}'::text[], false $$";
-    sql(&app, ignore_peers).await;
-    append(&app, PAID, "before-the-deploy", "b", "{}").await;
-
+    let _billing = Billing::subscribe(&app, "").await;
     let old = app.serve_fast();
-    await_row_count(&app, "inbox_partition WHERE next_offset = 1", 1).await;
-    renew_wide_filter(&app).await;
-    append(&app, PAID, "paid", "a", "{}").await;
-
-    let missing = eventually("a discrepancy", async || {
-        renew_wide_filter(&app).await;
-        let missing = query_column(
-            &app,
-            "SELECT kind || ' ' || event_id FROM countersign.outbox_discrepancy",
-        )
-        .await;
-        (!missing.is_empty()).then_some(missing)
-    });
-    assert_eq!(missing.await, ["NOT_CONSUMED paid"]);
+    await_row_count(&app, "inbox_filter", 1).await;
     assert_eq!(old.stop().await, Some(0));
+    renew_wide_filter(&app).await;
 
-    (app, billing)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn repairs_events_that_a_replica_skipped_without_waiting() {
-    let (app, billing) = skip_beside_a_peer().await;
-    app.edit(NARROW, WIDE);
-    let _new = app.serve_fast();
-    run_audited(&app, "reconciliation repair");
-    billing.receives(1).await;
-    await_healthy(&app).await;
-}
-
-/// If both filters are stale, all replicas were down, so the wide filter stays open and `paid` is
-/// still missing. If only the wide filter is stale, the deploy was rolled back, so that filter is
-/// closed and `paid` is no longer expected.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_rollback_ends_the_discrepancies_but_an_outage_does_not() {
-    let (app, _billing) = skip_beside_a_peer().await;
     let outage = "UPDATE countersign.inbox_filter SET last_seen_at = now() - interval '2 min'";
-    for (change, open_filters, discrepancies) in [(outage, 2, 1), (EXPIRE, 1, 0)] {
+    for (change, open_filters) in [(outage, 2), (EXPIRE, 1)] {
         sql(&app, &format!("{AGE}; {change}")).await;
         renew_filter(&app, "shop.order.placed").await;
         await_row_count(&app, "inbox_filter WHERE until_offsets IS NULL", open_filters).await;
-        await_row_count(&app, "outbox_discrepancy", discrepancies).await;
     }
 }
 

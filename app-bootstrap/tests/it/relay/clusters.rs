@@ -147,34 +147,3 @@ async fn accepting_a_cluster_takes_the_lanes_from_the_previous_one() {
     assert_eq!(old.renew().await, refused("b", "a"));
     assert_eq!(new.renew().await, (6, vec![]));
 }
-
-/// A relay of an earlier release does not register its cluster, so it is assumed to use the
-/// recorded one, `a`. A worker on `b` is refused, and one on `a` gets half of the lanes. If the
-/// older relay then observes cluster `c`, the worker reports a split.
-#[tokio::test(flavor = "multi_thread")]
-async fn counts_a_released_relay_as_serving_the_recorded_cluster() {
-    let app = TestApp::ready().await;
-    // The rows that a released relay leaves, and the one that the migration derives from them.
-    let released = "SET search_path = countersign;
-        INSERT INTO outbox_worker (token, worker, workers, lease_until, leaving, knows_formats)
-        VALUES ('released', 'released', 1, now() + interval '5 minutes', false, true);
-        INSERT INTO outbox_topic (destination, incarnation, topic, cluster_id) VALUES ('shop-events', 1, 'shop', 'a');
-        INSERT INTO outbox_cluster (destination, cluster_id) VALUES ('shop-events', 'a')";
-    execute(&app, released).await;
-    assert_eq!(Worker::new(&app, 2, "b").renew().await, refused("a", "b"));
-
-    // A released relay reserves lanes for every worker that is not leaving.
-    await_row_count(&app, "outbox_worker WHERE NOT leaving", 1).await;
-    let upgraded = Worker::new(&app, 1, "a");
-    assert_eq!(upgraded.renew().await, (3, vec![]));
-
-    let sees_another_cluster =
-        "INSERT INTO countersign.outbox_topic (destination, incarnation, topic, cluster_id)
-                                VALUES ('shop-events', 2, 'shop', 'c')";
-    execute(&app, sees_another_cluster).await;
-    let (active, other) = ("a".to_owned(), "c".to_owned());
-    assert_eq!(upgraded.renew().await, (3, vec![RouteProblemKind::ClusterSplit { active, other }]));
-
-    expire_lease(&app, "released").await;
-    assert_eq!(upgraded.renew().await, (6, vec![]));
-}

@@ -97,9 +97,8 @@ async fn a_payload_cannot_start_another_nats_header() {
 }
 
 /// A relay of an earlier release would send events without their declared headers, so headers
-/// cannot be published while one runs. If it starts later, it gets only the destination `other`, or
-/// is rejected if it registers with a plain `INSERT`. The earlier release's publishing function,
-/// `publish_binding`, is rejected too.
+/// cannot be published while one runs. If it starts later, it gets only the destination `other`.
+/// Its call of `publish_binding` is rejected too.
 #[tokio::test(flavor = "multi_thread")]
 async fn older_releases_can_neither_serve_nor_change_the_destination() {
     let app = TestApp::ready().await;
@@ -136,19 +135,11 @@ async fn older_releases_can_neither_serve_nor_change_the_destination() {
 
     let (healthy, status) = run_as(&app, "operator", &["status"]);
     assert!(!healthy && status.contains("No relay serves destination shop-events"), "{status}");
-    for (statement, expected) in [
-        (
-            "INSERT INTO countersign.outbox_worker VALUES ('older', 'older', 1, now() + '1 hour', false)",
-            "upgrade it",
-        ),
-        (
-            "SELECT countersign.publish_binding(destination, topic, partitions, 9, tenants, format, key_source) FROM countersign.outbox_destination",
-            "publish with the latest release",
-        ),
-    ] {
-        let error = format!("{:?}", connection.execute(statement).await.unwrap_err());
-        assert!(error.contains(expected), "{error}");
-    }
+
+    let publish = "SELECT countersign.publish_binding(destination, topic, partitions, 9, tenants, \
+                   format, key_source) FROM countersign.outbox_destination";
+    let error = format!("{:?}", connection.execute(publish).await.unwrap_err());
+    assert!(error.contains("publish with the latest release"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

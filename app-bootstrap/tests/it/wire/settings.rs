@@ -28,13 +28,6 @@ async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() 
     assert_fails(&app, &publish, "pending, parked or failed");
     app.run(&[&["events", "skip", "bad"][..], &REASON].concat());
 
-    // This is how a relay of the previous release registers.
-    let old_relay = "INSERT INTO countersign.outbox_worker (token, worker, workers, lease_until, leaving) \
-                     VALUES ('old', 'old', 1, now() + interval '1 hour', false)";
-    sql(&app, old_relay).await;
-    assert_fails(&app, &publish, "a relay of an earlier release");
-
-    sql(&app, "DELETE FROM countersign.outbox_worker WHERE worker = 'old'").await;
     app.run(&publish);
     assert_eq!(relay.stop().await, Some(0));
 

@@ -44,13 +44,6 @@ pub enum RouteProblemKind {
         /// The cluster that earlier events were sent to.
         previous: String,
     },
-    /// A relay of an earlier release, which cannot be refused, is connected to another cluster.
-    ClusterSplit {
-        /// The destination's cluster.
-        active: String,
-        /// The other relay's cluster.
-        other: String,
-    },
     /// The destination has pending events, and no worker serves it.
     Unserved,
 }

@@ -182,11 +182,18 @@ pub async fn audit_details(app: &TestApp, action: &str) -> Vec<Value> {
         .collect()
 }
 
+/// The events that were sent to a replaced topic, and that the subscription has not applied.
+pub async fn missed_events(app: &TestApp) -> BTreeSet<String> {
+    let missed = "SELECT event_id FROM countersign.outbox_acknowledgement \
+                    JOIN countersign.outbox_event USING (position) WHERE replaced \
+                  EXCEPT SELECT event_id FROM countersign.inbox_consumption";
+    BTreeSet::from_iter(query_column(app, missed).await)
+}
+
 /// Repairs reconciliation's discrepancies, until the subscription has every event of its replaced
 /// topics.
 pub async fn resend_missed(app: &TestApp) {
     let unsent = "SELECT event_id FROM countersign.outbox_discrepancy WHERE consumer_id = 'billing' AND resent_at IS NULL";
-    let missed = "SELECT event_id FROM countersign.inbox_missed_event";
     eventually("the missed events are repaired", async || {
         if !query_column(app, unsent).await.is_empty() {
             // It is rejected if the events have arrived meanwhile.
@@ -194,7 +201,7 @@ pub async fn resend_missed(app: &TestApp) {
                 &[&["reconciliation", "repair", "--subscription", "billing"][..], &REASON].concat(),
             );
         }
-        query_column(app, missed).await.is_empty().then_some(())
+        missed_events(app).await.is_empty().then_some(())
     })
     .await;
 }

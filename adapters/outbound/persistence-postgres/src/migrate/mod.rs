@@ -35,6 +35,7 @@ use tokio::time::Instant;
 const LOCK_RETRIES: Duration = Duration::from_secs(60);
 
 const LAGGING_SEQUENCES: &str = include_str!("lagging_sequences.sql");
+const OLD_RELAYS: &str = include_str!("old_relays.sql");
 
 /// The result of one step, with a description of each change.
 enum Step {
@@ -48,7 +49,10 @@ enum Step {
 
 #[derive(Clone, Copy)]
 enum Task<'a> {
-    Schema,
+    /// The first step also checks for relays that the new schema would break.
+    Schema {
+        is_first: bool,
+    },
     Layout1(&'a Layout1),
 }
 
@@ -60,26 +64,15 @@ impl PostgresStore {
     /// [`StoreError`]. Completed steps stay applied; an unsupported server is rejected before the
     /// first one.
     pub async fn migrate(&self) -> Result<(), StoreError> {
-        self.migrate_reporting(|_| ()).await
-    }
-
-    /// Like [`migrate`](Self::migrate), and passes a description of each committed change and long
-    /// wait to `report`.
-    ///
-    /// # Errors
-    /// As [`migrate`](Self::migrate).
-    pub async fn migrate_reporting(
-        &self,
-        mut report: impl FnMut(String) + Send,
-    ) -> Result<(), StoreError> {
-        self.migrate_schema(&mut report).await?;
-        match self.import_layout1(&Layout1::Detect, report).await? {
+        self.migrate_schema(&mut |_| ()).await?;
+        match self.import_layout1(&Layout1::Detect, |_| ()).await? {
             Layout1Import::Complete => Ok(()),
             Layout1Import::NeedsContracts(reason) => Err(Fault::Unready(reason).into()),
         }
     }
 
-    /// Like [`migrate_reporting`](Self::migrate_reporting), without the import of layout 1.
+    /// Like [`migrate`](Self::migrate), without the import of layout 1. It passes a description of
+    /// each committed change and long wait to `report`.
     ///
     /// # Errors
     /// As [`migrate`](Self::migrate).
@@ -88,8 +81,9 @@ impl PostgresStore {
         mut report: impl FnMut(String) + Send,
     ) -> Result<(), StoreError> {
         let mut connection = self.connect_to_migrate().await?;
+        let mut task = Task::Schema { is_first: true };
         loop {
-            match step_with_retries(self, &mut connection, Task::Schema, &mut report).await {
+            match step_with_retries(self, &mut connection, task, &mut report).await {
                 Ok(Step::More(changes)) => changes.into_iter().for_each(&mut report),
                 Ok(Step::Last(changes)) => break changes.into_iter().for_each(report),
                 Ok(
@@ -102,6 +96,7 @@ impl PostgresStore {
                     return Err(self.explain_to_owner(fault).await);
                 }
             }
+            task = Task::Schema { is_first: false };
         }
 
         connection.close().await;
@@ -193,6 +188,10 @@ async fn step(connection: &mut Connection, task: Task<'_>, may_queue: bool) -> s
              and run `countersign migrate` again"
                 .to_owned(),
         ));
+    }
+
+    if let Task::Schema { is_first: true } = task {
+        connection.run(OLD_RELAYS).await?;
     }
 
     let history = "SELECT version, encode(checksum, 'hex') FROM countersign.migration";

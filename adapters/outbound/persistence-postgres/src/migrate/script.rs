@@ -13,7 +13,7 @@ pub const SCHEMA_VERSION: i64 = LATEST_VERSION;
 /// A `DO` statement that brings an empty database, or the schema of any earlier release, up to
 /// date.
 pub fn migration_script() -> String {
-    let mut steps = prelude();
+    let mut steps = format!("{}\n{}", prelude(), execute(super::OLD_RELAYS));
     for (migration, version) in VERSIONED.iter().zip(1..) {
         let name = migration.name;
         let description = migration.description();

@@ -179,7 +179,9 @@ mod tests {
         let current = functions(REPEATABLE, "CREATE OR REPLACE FUNCTION ");
         let versioned: String = VERSIONED.iter().map(|migration| migration.sql).collect();
         for name in functions(&versioned, "CREATE FUNCTION ").iter().chain(&current) {
-            let dropped = versioned.contains(&format!("DROP FUNCTION {name};"));
+            let dropped = ["DROP FUNCTION", "DROP FUNCTION IF EXISTS"]
+                .iter()
+                .any(|drop| versioned.contains(&format!("{drop} {name};")));
             let definitions = current.iter().filter(|other| *other == name).count();
             // These are overloaded for text and jsonb payloads.
             let expected = usize::from(!dropped)

@@ -257,10 +257,6 @@ async fn create(
     let mut filter = filter.facts();
     filter["toVersion"] = target.into();
 
-    // Release 0.1.1 would reject every item of this action.
-    // It skips a bulk action whose filter has `republish`.
-    filter["republish"] = Value::Null;
-
     let create = sqlx::query(bulk::CREATE)
         .bind(id.as_str())
         .bind(Disposition::Compensate.as_str())

@@ -94,7 +94,6 @@ fn problem(row: ProblemRow) -> Result<Option<RouteProblem>, Fault> {
         ("CHANGED", Some((active, previous))) => {
             RouteProblemKind::ClusterChanged { active, previous }
         }
-        ("SPLIT", Some((active, other))) => RouteProblemKind::ClusterSplit { active, other },
         ("UNSERVED", _) => RouteProblemKind::Unserved,
         _ => return Ok(None),
     };

@@ -103,37 +103,3 @@ async fn reports_a_moved_offset_until_the_events_arrive_late() {
     billing.receives(10).await;
     await_reconciled(&app, 2).await;
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn missed_events_cost_the_same_with_a_larger_inbox() {
-    let app = app().await;
-    let _billing = Billing::subscribe(&app, "").await;
-    let of_tenant =
-        append_events_sql(11, 20).replace("event_id =>", "tenant_id => 'acme', event_id =>");
-    sql(&app, &format!("{}; {of_tenant}", append_events_sql(1, 10))).await;
-
-    let serving = app.serve_fast();
-    await_row_count(&app, "inbox_consumption", 20).await;
-    await_row_count(&app, "outbox_acknowledgement", 20).await;
-    assert_eq!(serving.stop().await, Some(0));
-
-    // Simulate a replaced topic with two unapplied events, which `inbox_missed_event` must list.
-    let replace = "INSERT INTO countersign.outbox_topic (destination, incarnation, topic) VALUES ('shop-events', 2, 'other'); \
-                   DELETE FROM countersign.inbox_consumption WHERE event_id IN ('e-1', 'e-11')";
-    sql(&app, replace).await;
-
-    let missed = "SELECT event_id FROM countersign.inbox_missed_event ORDER BY 1";
-    let mut costs = Vec::new();
-    for range in ["1, 5000", "5001, 50000"] {
-        let grow = format!(
-            "INSERT INTO countersign.inbox_consumption SELECT 'billing', 0, 'other', 'x-' || n, sha256('') FROM generate_series({range}) AS n; \
-             ANALYZE countersign.inbox_consumption"
-        );
-        sql(&app, &grow).await;
-        let mut reader = app.connect().await;
-        sqlx::raw_sql("SET ROLE countersign_reader").execute(&mut reader).await.unwrap();
-        costs.push(testkit::postgres::buffers(&mut reader, missed).await);
-    }
-    assert!(costs[1] <= 2 * costs[0], "{costs:?}");
-    assert_eq!(query_column(&app, missed).await, ["e-1", "e-11"]);
-}

@@ -145,10 +145,9 @@ async fn lists_events_lost_with_a_topic_and_ignores_a_stale_commit() {
     let _serving = app.serve_fast();
     billing.receives(13).await;
     await_row_count(&app, "inbox_consumption", 13).await;
-    await_row_count(&app, "inbox_missed_event", 10).await;
+    await_row_count(&app, "outbox_discrepancy WHERE consumer_id = 'billing'", 10).await;
     resend_missed(&app).await;
     billing.receives(23).await;
-    await_row_count(&app, "inbox_missed_event", 0).await;
 }
 
 /// Both invalid records have the same content and offset 0, but in different topics of one name, so

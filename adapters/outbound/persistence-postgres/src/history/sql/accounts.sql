@@ -1,5 +1,4 @@
--- The reconciliation status of each destination and subscription. `is_behind` is joined here
--- because release 0.1.2 also calls `reconciliation_status`, and cannot decode that kind of stall.
+-- The reconciliation status of each destination and subscription.
 WITH stalled AS MATERIALIZED (SELECT * FROM countersign.stalled_accounts())
 SELECT a.*, s.writers, s.destination IS NOT NULL AS is_behind
   FROM countersign.reconciliation_status() WITH ORDINALITY AS a

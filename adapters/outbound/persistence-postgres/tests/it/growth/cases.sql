@@ -97,7 +97,3 @@ SELECT resent = 20 AND past_horizon > 0 FROM repair_discrepancies('{}', 'repair'
 ANALYZE outbox_discrepancy;
 -- step
 SELECT reconcile('shop-events', false, 20)
--- case: fetching an event after a security advisor's change
-ALTER FUNCTION relay_events SET search_path = countersign;
--- step
-SELECT bool_and(is_loaded) FROM fetch_short_queue(ARRAY[(SELECT min(lane) FROM outbox_waiting)], '{1}', '{0}', '{0}', '{}', '{}', 10, 1000000)

@@ -1,0 +1,102 @@
+//! A migration changes nothing while a relay of 0.1.8 or older is running. The rows of a stopped
+//! one do not keep it from running.
+
+use super::{assert_fails, execute, value};
+use crate::app::TestApp;
+use crate::pass;
+use outbound_persistence_postgres::migration_script;
+use sqlx::{AssertSqlSafe, Executor as _};
+use std::time::Duration;
+use tokio::task::JoinHandle;
+
+/// The schemas of 0.1.2 and 0.1.9.
+const OLDEST: &str =
+    include_str!("../../../../adapters/outbound/persistence-postgres/packaged/0035.sql");
+const PREVIOUS: &str =
+    include_str!("../../../../adapters/outbound/persistence-postgres/packaged/0068.sql");
+
+const LATEST_MIGRATION: &str = "SELECT max(version) FROM countersign.migration";
+const REMEDY: &str = "Stop all relays, consumers and session hosts of those versions first, \
+                      or upgrade them to 0.1.9";
+
+/// The longest lease that a profile allows.
+const RENEW: &str = "SELECT countersign.renew_worker('token', 'web-1', 1::smallint, '10 minutes', \
+                     false, '{}', NULL)";
+
+fn report(version: &str, is_blocked: bool) -> String {
+    format!(
+        "SELECT countersign.report_process('token', 'web-1', '{version}', {is_blocked}, '[]', '{{}}')"
+    )
+}
+
+async fn app_with(schema: &str) -> TestApp {
+    let app = TestApp::new().await;
+    execute(&app.url, schema).await;
+    app
+}
+
+/// Runs a relay's statements now, and then repeats them until the task is aborted.
+async fn run_relay(app: &TestApp, statements: String) -> JoinHandle<()> {
+    let mut connection = app.connect().await;
+    connection.execute(AssertSqlSafe(statements.as_str())).await.unwrap();
+
+    tokio::spawn(async move {
+        loop {
+            pass(Duration::from_millis(100)).await;
+            connection.execute(AssertSqlSafe(statements.as_str())).await.unwrap();
+        }
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refuses_to_migrate_beside_a_running_relay() {
+    let app = app_with(OLDEST).await;
+    let without_report = "INSERT INTO countersign.outbox_worker \
+                          VALUES ('token', 'web-1', 1, now() + '5 s', false) \
+                          ON CONFLICT (token) DO UPDATE SET lease_until = excluded.lease_until";
+
+    for (statements, name) in [
+        (without_report.to_owned(), "web-1"),
+        (format!("{RENEW}; {}", report("0.1.8", false)), "web-1 (0.1.8)"),
+        // A relay that cannot reach its broker has no lease.
+        (
+            format!("DELETE FROM countersign.outbox_worker; {}", report("0.1.8", true)),
+            "web-1 (0.1.8)",
+        ),
+    ] {
+        let relay = run_relay(&app, statements).await;
+        let expected = format!("a relay of 0.1.8 or older is running: {name}. {REMEDY}");
+
+        assert_fails(&app, &["migrate"], &expected);
+        assert_fails(&app, &["prepare"], &expected);
+        for isolation in ["READ COMMITTED", "REPEATABLE READ"] {
+            let script = format!("BEGIN ISOLATION LEVEL {isolation}; {}", migration_script());
+            let error = app.connect().await.execute(AssertSqlSafe(script)).await.unwrap_err();
+            assert!(error.to_string().contains(&expected), "{error}");
+        }
+
+        assert_eq!(value(&app.url, LATEST_MIGRATION).await, "35");
+        relay.abort();
+        assert!(relay.await.unwrap_err().is_cancelled());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn migrates_despite_the_lease_of_a_killed_relay() {
+    let app = app_with(PREVIOUS).await;
+    execute(&app.url, &format!("{RENEW}; {}", report("0.1.8", false))).await;
+
+    assert!(app.run(&["migrate"]).contains("installed functions"));
+}
+
+/// The relay's functions must work after each step, also before the last one replaces them.
+#[tokio::test(flavor = "multi_thread")]
+async fn migrates_beside_a_relay_of_0_1_9() {
+    let app = app_with(PREVIOUS).await;
+    let relay = run_relay(&app, format!("{RENEW}; {}", report("0.1.9", false))).await;
+
+    assert!(app.run(&["migrate"]).contains("installed functions"));
+
+    relay.abort();
+    assert!(relay.await.unwrap_err().is_cancelled());
+}

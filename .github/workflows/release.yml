@@ -1,7 +1,7 @@
 name: Release
 on:
   push:
-    tags: ["v0.1.*"]
+    tags: ["v[0-9]*"]
 permissions:
   contents: read
 concurrency:

@@ -67,7 +67,7 @@ enum Task {
         /// does.
         #[arg(long, conflicts_with = "suite")]
         all: bool,
-        /// Run the release tier instead: soaks, older releases, benchmarks and the version matrix.
+        /// Run the release tier instead: soaks, the last release, benchmarks and the version matrix.
         #[arg(long, conflicts_with_all = ["all", "suite"])]
         release_tier: bool,
         /// Run only the release tier's extended part: the tests that are too slow for CI, and the

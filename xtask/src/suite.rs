@@ -54,7 +54,7 @@ pub(crate) enum Suite {
     /// The tests that are too slow for CI, the cards' required scenarios, and the stored data of
     /// every release.
     Extended,
-    /// Soak tests, older releases and their client suites, and the NATS tests on every server
+    /// Soak tests, the last release and its client suites, and the NATS tests on every server
     /// version.
     Releases,
     /// The type generators of the recipes page, and a copy of the orders example outside the

@@ -9,21 +9,22 @@ const FIRST_JOURNAL: &str = "13cdc63";
 
 #[test]
 fn released_migrations_are_unchanged() {
-    for release in releases() {
-        let changed = run(git().args([
-            "diff",
-            "--name-status",
-            "--no-renames",
-            "--diff-filter=a",
-            &release.commit,
-            "--",
-            "adapters/*/migrations/[0-9]*",
-            "adapters/*/packaged/[0-9]*",
-        ]));
+    // A release's packaged script is committed after the release, so each file is compared with
+    // the commit that added it.
+    let scripts = "adapters/*/packaged/[0-9]*";
+    let additions = run(git().args(["log", "--format=%h", "--diff-filter=A", "--", scripts]));
+    let scripts = additions.lines().map(|commit| (commit.to_owned(), scripts));
+    let migrations = releases().into_iter().flat_map(|release| {
+        ["adapters/*/migrations/[0-9]*", "adapters/*/migrations/*/[0-9]*"]
+            .map(|files| (release.commit.clone(), files))
+    });
+
+    for (commit, files) in migrations.chain(scripts) {
+        let diff = ["diff", "--name-status", "--no-renames", "--diff-filter=a"];
+        let changed = run(git().args(diff).args([&commit, "--", files]));
         assert!(
             changed.is_empty(),
-            "databases of {} have applied these; add a new migration instead:\n{changed}",
-            release.commit
+            "databases have applied these as of {commit}; add a new migration instead:\n{changed}"
         );
     }
 }

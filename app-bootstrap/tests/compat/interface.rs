@@ -16,6 +16,10 @@ impl Interface {
         self.0.entry(subject.to_owned()).or_default().insert(fact.to_string());
     }
 
+    pub(crate) fn retain(&mut self, keep: impl Fn(&str) -> bool) {
+        self.0.retain(|subject, _| keep(subject));
+    }
+
     /// Adds the path and type of every field in `documents`.
     pub(crate) fn add_json(&mut self, source: &str, documents: &[Value]) {
         assert!(!documents.is_empty(), "{source} returned no JSON");

@@ -81,25 +81,19 @@ impl Libraries {
             let index = files.iter().position(is_linked).unwrap_or(0);
             (name, files.swap_remove(index))
         };
-        let mut files: BTreeMap<_, _> = built.into_iter().map(choose).collect();
-
-        // Recorded programs name `BoxFuture` through this facade, which the build does not have.
-        files.insert("futures".to_owned(), files["futures_util"].clone());
-        Self { files, search_paths }
+        Self { files: built.into_iter().map(choose).collect(), search_paths }
     }
 
     /// Replaces crates with released ones, which must be in dependency order.
-    /// `emit` is `metadata` or `link`.
-    pub(crate) fn with_released(&self, packages: &[Package], emit: &str) -> Self {
+    pub(crate) fn with_released(&self, packages: &[Package]) -> Self {
         let mut libraries = self.clone();
         for package in packages {
             let output = package.directory.join("out");
             run(libraries
                 .library("rustc", package)
-                .args(["-Cmetadata=released", "--emit", emit, "--out-dir"])
+                .args(["-Cmetadata=released", "--out-dir"])
                 .arg(&output));
-            let extension = if emit == "link" { "rlib" } else { "rmeta" };
-            let file = output.join(format!("lib{}.{extension}", package.name));
+            let file = output.join(format!("lib{}.rlib", package.name));
             libraries.files.insert(package.name.clone(), file);
             let search_path = format!("-Ldependency={}", output.display());
             libraries.search_paths.push(search_path);
@@ -107,41 +101,10 @@ impl Libraries {
         libraries
     }
 
-    /// Adds `#[derive(FromRow)]` to sqlx.
-    /// Some releases use it, and the test build does not have sqlx's macros.
-    pub(crate) fn with_sqlx_derive(mut self, output: &Path) -> Self {
-        let sources = root().join("app-bootstrap/tests/compat/sqlx_derive");
-        for (name, kind) in [("derive", "proc-macro"), ("facade", "lib")] {
-            run(self
-                .tool("rustc")
-                .arg(sources.join(name).with_extension("rs"))
-                .args(["--crate-type", kind, "--extern=derive", "-L."])
-                .args(self.link("sqlx"))
-                .current_dir(output));
-        }
-
-        let search_path = format!("-Ldependency={}", output.display());
-        self.search_paths.push(search_path);
-        let facade = output.join("libfacade.rlib");
-        self.files.insert("sqlx".to_owned(), facade);
-        self
-    }
-
     /// The `--extern` option for a crate.
     pub(crate) fn link(&self, name: &str) -> Option<String> {
         let file = self.files.get(name)?;
         Some(format!("--extern={name}={}", file.display()))
-    }
-
-    /// Type-checks a program that may use any library.
-    pub(crate) fn check(&self, program: &Path, output: &Path) -> Command {
-        let mut rustc = self.tool("rustc");
-        rustc
-            .arg(program)
-            .args(["--crate-type=lib", "--emit=metadata", "--out-dir"])
-            .arg(output)
-            .args(self.files.keys().filter_map(|name| self.link(name)));
-        rustc
     }
 
     /// Compiles one source of a package with the dependencies in its manifest.

@@ -25,12 +25,13 @@ pub(crate) const ROLES: &str = "
         END LOOP;
     END $$";
 /// One query per table, which renders the columns that exist now. `migrate` has to rewrite its
-/// digests of the schema, and counts the discrepancies again.
+/// digests of the schema, counts the discrepancies again, and drops the unused `offset_base`.
 const ROW_QUERIES: &str = "
     SELECT format('SELECT %L || ROW(%s)::text COLLATE \"C\" FROM countersign.%1$I', relname, string_agg(quote_ident(attname), ', ' ORDER BY attnum))
       FROM pg_class t JOIN pg_attribute ON attrelid = t.oid AND attnum > 0 AND NOT attisdropped
      WHERE relnamespace = 'countersign'::regnamespace AND relkind IN ('r', 'p') AND NOT relispartition
-       AND (relname, attname) NOT IN (('installation', 'source_digest'), ('installation', 'catalog_digest'))
+       AND (relname, attname) NOT IN (('installation', 'source_digest'), ('installation', 'catalog_digest'),
+                                      ('outbox_development', 'offset_base'))
        AND relname <> 'outbox_discrepancy_count'
      GROUP BY relname";
 
@@ -87,7 +88,10 @@ async fn resume(app: &TestApp) {
     // The release selected `failed-1` for a bulk requeue.
     run_action(app, &format!("bulk apply {}", field(app, "bulk list", "bulkId")));
     run_action(app, "events requeue held-1");
-    run_action(app, &format!("scopes release {}", field(app, "events show paused-1", "recordKey")));
+    run_action(
+        app,
+        &format!("aggregates unpause {}", field(app, "events show paused-1", "recordKey")),
+    );
     run_action(app, &format!("inbox retry {}", field(app, "inbox list", "record")));
     run_action(app, &format!("replay cancel {}", field(app, "replay list", "id")));
 

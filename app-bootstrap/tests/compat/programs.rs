@@ -1,36 +1,60 @@
-//! The newest release's Rust examples and client tests must compile unchanged against the current
-//! crates, and pass. `release_tier.rs` applies the same macro to older releases.
+//! The last release's documented Rust programs compile unchanged against the current crates, and
+//! their tests pass on the current schema.
 
-pub(crate) const NEWEST: &str = "fc547777";
-/// 0.1.8, the last release whose `app-bootstrap` must compile against the current crates.
-/// Later ones use hidden items that may change.
-pub(crate) const LAST_APPLICATION: &str = "fc547777";
-
-/// One test per Rust program of a release, so that they run in parallel.
-macro_rules! tests {
-    ($commit:expr) => {
-        crate::programs::tests! { $commit;
-            rust_orders_example_passes = rust::run_example("orders", "tests/orders.rs"),
-            rust_printing_example_passes = rust::run_example("printing", "tests/printing.rs"),
-            rust_portfolio_example_passes = rust::run_example("portfolio", "tests/input.rs"),
-            rust_append_client_passes = rust::run_client("rust", ""),
-            // The consumer's remaining tests take minutes, so they are only compiled.
-            // Each release has one of these two names.
-            rust_consumer_client_passes = rust::run_client("consumer", "applying::a_repetition applying::duplicates")
-        }
-    };
-    ($commit:expr; $($name:ident = $module:ident::$check:ident($($argument:literal),*)),+) => {
-        $(#[test]
-        fn $name() {
-            crate::$module::$check($commit, $($argument),*);
-        })+
-    };
-}
-pub(crate) use tests;
-
-tests!(NEWEST);
+use crate::clients::checkout_with_current_schema;
+use crate::libraries::{Libraries, Package};
+use crate::release::{checkout, last_release, root, run};
+use std::path::PathBuf;
+use std::process::Command;
 
 #[test]
-fn rust_application_compiles() {
-    crate::rust::check_application(LAST_APPLICATION);
+fn rust_orders_example_passes() {
+    run_example(example("orders"));
+}
+
+#[test]
+fn rust_printing_example_passes() {
+    let example = example("printing");
+    // The release's test uses internal crates, so the current one tests the released service.
+    for file in ["Cargo.toml", "tests/printing.rs"] {
+        std::fs::copy(root().join("examples/printing").join(file), example.join(file)).unwrap();
+    }
+
+    run_example(example);
+}
+
+#[test]
+fn nats_worker_and_journal_examples_compile() {
+    let libraries = Libraries::current();
+    let tree = checkout(&last_release(), "examples");
+
+    for (directory, source) in [
+        ("adapters/outbound/messaging-nats", "../../../examples/plant-workers/worker.rs"),
+        ("adapters/outbound/journal", "examples/append_numbers.rs"),
+        ("adapters/outbound/journal", "examples/owners.rs"),
+    ] {
+        let package = Package::at(tree.join(directory));
+        let mut rustc = libraries.rustc(&package, source);
+        run(rustc.args(libraries.link(&package.name)).arg("--emit=metadata"));
+    }
+}
+
+fn example(name: &str) -> PathBuf {
+    checkout_with_current_schema(&last_release(), name).join("examples").join(name)
+}
+
+fn run_example(directory: PathBuf) {
+    let libraries = Libraries::current();
+    let package = Package::at(directory);
+    let name = &package.name;
+
+    run(&mut libraries.library("rustc", &package));
+    let library = format!("--extern={name}=lib{name}.rlib");
+    run(libraries.rustc(&package, "src/main.rs").args([&library, "--emit=metadata"]));
+
+    let mut rustc = libraries.rustc(&package, &format!("tests/{name}.rs"));
+    run(rustc.args([&library, "--test", "-o", "released-tests"]));
+    let mut tests = Command::new(package.directory.join("released-tests"));
+    let report = run(tests.current_dir(&package.directory));
+    assert!(!report.contains(" 0 passed"), "no test ran in {}", package.directory.display());
 }

@@ -31,6 +31,11 @@ pub(crate) fn releases() -> Vec<Release> {
     releases
 }
 
+/// The commit of the newest recorded release, whose documented programs must keep working.
+pub(crate) fn last_release() -> String {
+    releases().pop().unwrap().commit
+}
+
 /// Keeps the first and the last item, unless `COUNTERSIGN_TEST_RELEASES` is `all`.
 pub(crate) fn oldest_and_newest<T>(mut items: Vec<T>) -> Vec<T> {
     if items.len() > 2 && std::env::var("COUNTERSIGN_TEST_RELEASES").as_deref() != Ok("all") {
@@ -39,20 +44,14 @@ pub(crate) fn oldest_and_newest<T>(mut items: Vec<T>) -> Vec<T> {
     items
 }
 
-/// The [`requested`] release, for a test that records by running this build.
-/// It must have that release's product code.
+/// The release that `COUNTERSIGN_RECORD_RELEASE` asks to record. This build must have its product
+/// code.
 pub(crate) fn recording() -> Option<Release> {
-    let release = requested()?;
-    let commit = &release.commit;
-    let changes = run(git().args(["diff", "--name-only", commit, "--"]).args(PRODUCT));
-    assert!(changes.is_empty(), "changed since {commit}:\n{changes}");
-    Some(release)
-}
-
-/// The commit that `COUNTERSIGN_RECORD_RELEASE` asks to record.
-pub(crate) fn requested() -> Option<Release> {
     let name = std::env::var("COUNTERSIGN_RECORD_RELEASE").ok()?;
     let commit = run(git().args(["rev-parse", "--short", &name])).trim().to_owned();
+    let changes = run(git().args(["diff", "--name-only", &commit, "--"]).args(PRODUCT));
+    assert!(changes.is_empty(), "changed since {commit}:\n{changes}");
+
     let fixtures = root().join(FIXTURES).join(&commit);
     let committed = run(git().arg("ls-files").arg(&fixtures));
     assert!(committed.is_empty(), "{commit} is already recorded");

@@ -7,11 +7,11 @@ use domain_core::identity::OperatorId;
 use inbound_operator_http::{Caller, api::BASE};
 use outbound_persistence_sqlite::SqliteStore;
 use serde_json::{Value, json};
-use std::io::{BufRead as _, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
+use testkit::http::{header, read_request, respond};
 
 /// The receiver's address in recorded profiles. Tests replace it before they run anything.
 pub(crate) const WEBHOOK_URL: &str = "http://localhost/events";
@@ -94,31 +94,6 @@ impl Receiver {
         let event = accepted.iter().find(|it| it.id == id).unwrap();
         header(&event.head, name).map(str::to_owned)
     }
-}
-
-/// The head and body of one HTTP request; `None` if the client disconnects first.
-pub(crate) fn read_request(stream: impl Read) -> Option<(String, Vec<u8>)> {
-    let (mut reader, mut head) = (BufReader::new(stream), String::new());
-    while !head.ends_with("\r\n\r\n") {
-        reader.read_line(&mut head).ok().filter(|length| *length > 0)?;
-    }
-    let mut body =
-        vec![0; header(&head, "content-length").map_or(0, |length| length.parse().unwrap())];
-    reader.read_exact(&mut body).ok()?;
-    Some((head, body))
-}
-
-pub(crate) fn respond(mut stream: impl Write, status: u16, body: &str) {
-    let response = format!(
-        "HTTP/1.1 {status} Any\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    // A client that has disconnected needs no response.
-    let _ = stream.write_all(response.as_bytes()).and_then(|()| stream.flush());
-}
-
-fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
-    head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
 }
 
 /// The binary, run in `directory` with space-separated arguments.

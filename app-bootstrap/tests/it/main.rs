@@ -6,6 +6,7 @@
 mod catalog;
 mod commands;
 mod debezium;
+mod environment;
 mod health;
 mod help;
 mod history;

@@ -16,14 +16,14 @@ expect() {
     fi
 }
 
-# Only the hooks' annotations differ from 0.1.7. That also holds with its defaults, which --reuse-values keeps.
-git -C ../../.. archive --prefix released/ e14dafd9:config/deploy/helm/countersign | tar -x -C "$work"
+# The last release's values give the same manifests. That also holds with its defaults, which --reuse-values keeps.
+git -C ../../.. archive --prefix released/ 74346a99:config/deploy/helm/countersign | tar -x -C "$work"
 cp --remove-destination countersign/alerts.yml "$work/released"
 cp -r "$work/current" "$work/reused"
 cp "$work/released/values.yaml" "$work/reused"
 for chart in "$work"/{released,reused,current}; do
-    helm template outbox "$chart" --values "$work/released/ci/example-values.yaml" --values "$work/released/ci/pod-values.yaml" |
-        grep -v helm.sh/hook > "$chart.yaml"
+    helm template outbox "$chart" --values "$work/released/ci/example-values.yaml" \
+        --values "$work/released/ci/pod-values.yaml" > "$chart.yaml"
     diff "$work/released.yaml" "$chart.yaml"
 done
 

@@ -11,6 +11,7 @@ pub mod authority;
 pub mod cancellation;
 #[cfg(feature = "product")]
 pub mod debezium;
+pub mod http;
 #[cfg(feature = "kafka")]
 pub mod kafka;
 #[cfg(feature = "kafka")]

@@ -267,7 +267,7 @@ async fn imports_every_state_and_resumes_delivery() {
     assert_eq!(old.show("failed-2")["state"], "READY");
 
     run_action(&old.app, "events requeue failed-1");
-    run_action(&old.app, &format!("aggregates release {}", Event::named("paused-1").key()));
+    run_action(&old.app, &format!("aggregates unpause {}", Event::named("paused-1").key()));
     let mut later = old.delivered(9).await;
     later.retain(|id| !first.contains(&id.as_str()));
     assert_eq!(later, ["failed-1", "failed-2", "paused-1"]);

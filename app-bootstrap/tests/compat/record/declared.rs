@@ -1,6 +1,6 @@
 //! Lists the interface that this build declares: command line, profile keys, metrics, codes,
 //! packages and OpenAPI. Each item becomes a fact in an [`Interface`], and the test in `mod.rs`
-//! fails if a fact of any release is missing.
+//! fails if a fact of the last release is missing.
 
 use crate::interface::Interface;
 use crate::release::{current_files, read, root};
@@ -8,8 +8,17 @@ use crate::service::documents;
 use clap::CommandFactory as _;
 use serde_json::Value;
 
+/// The manifests of the crates that the manual shows, as Git pathspecs.
+const DOCUMENTED_CRATES: [&str; 5] = [
+    "shared-contract/clients/*/Cargo.toml",
+    "app-bootstrap/Cargo.toml",
+    "application-core/Cargo.toml",
+    "adapters/outbound/journal/Cargo.toml",
+    "adapters/outbound/messaging-nats/Cargo.toml",
+];
+
 pub(super) fn record(interface: &mut Interface) {
-    let mut cli = app_bootstrap::cli::Cli::command().disable_help_subcommand(true);
+    let mut cli = app_bootstrap::commands::Cli::command().disable_help_subcommand(true);
     cli.build();
     command_line("command", &cli, interface);
     registries(interface);
@@ -108,8 +117,8 @@ fn table(page: &str) -> Vec<Vec<String>> {
 
 /// Users install by path from a checkout, so a package's location is as public as its name.
 fn packages(interface: &mut Interface) {
-    for file in current_files("*/Cargo.toml").iter().filter(|file| !file.starts_with("xtask/")) {
-        let manifest: toml::Table = read(root().join(file)).parse().unwrap();
+    for file in DOCUMENTED_CRATES.into_iter().flat_map(current_files) {
+        let manifest: toml::Table = read(root().join(&file)).parse().unwrap();
         let subject = format!("package {file}");
         interface.add(&subject, &manifest["package"]["name"]);
         for (feature, _) in

@@ -1,7 +1,7 @@
-//! Every command, flag, JSON field, route and SQL object of a release must still exist. The test
-//! runs a fixed scenario on the current build, and compares the interface that it captures with
-//! each release's. With `COUNTERSIGN_RECORD_RELEASE`, it also saves that interface and the data as
-//! a new release's fixtures.
+//! Every command, flag, JSON field, route and SQL object that the last release documents must still
+//! exist. The test runs a fixed scenario on the current build, and compares the interface that it
+//! captures with `interface.txt`. With `COUNTERSIGN_RECORD_RELEASE`, it replaces that file, and
+//! saves the data as a new release's fixtures.
 //!
 //! Invariant: the same code records a release and inspects later builds, so every test run
 //! exercises it.
@@ -11,9 +11,11 @@ mod postgres;
 mod sqlite;
 
 use crate::interface::Interface;
-use crate::release::{read, recording, releases};
+use crate::release::{current_files, read, recording, root};
 use outbound_persistence_postgres::{SCHEMA_VERSION, migration_script};
 pub(crate) use postgres::dump;
+
+const RECORD: &str = "app-bootstrap/tests/compat/interface.txt";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_interface_still_exists() {
@@ -26,21 +28,37 @@ async fn released_interface_still_exists() {
     let app = postgres::record(&scratch.path().join("postgres"), &mut interface).await;
     if let Some(release) = recording {
         std::fs::write(scratch.path().join("postgres/dump.sql"), postgres::dump(&app)).unwrap();
-        std::fs::write(scratch.path().join("interface.txt"), interface.to_string()).unwrap();
+        let manual = manual();
+        interface.retain(|subject| is_documented(subject, &manual));
+        std::fs::write(root().join(RECORD), interface.to_string()).unwrap();
         crate::release::copy_directory(scratch.path(), &release.fixtures);
         // Applications' migrations will keep asking the client packages for this version.
         let script =
             format!("adapters/outbound/persistence-postgres/packaged/{SCHEMA_VERSION:04}.sql");
-        std::fs::write(crate::release::root().join(script), migration_script()).unwrap();
+        std::fs::write(root().join(script), migration_script()).unwrap();
     }
 
-    for release in releases() {
-        let missing = interface.missing(&read(release.fixtures.join("interface.txt")));
-        assert!(
-            missing.is_empty(),
-            "removed or changed since {}:\n{}",
-            release.commit,
-            missing.join("\n")
-        );
-    }
+    let missing = interface.missing(&read(root().join(RECORD))).join("\n");
+    assert!(
+        missing.is_empty(),
+        "removed or changed since the last release; if that is intended, edit {RECORD} and add \
+         the upgrade step to CHANGELOG.md:\n{missing}"
+    );
+}
+
+/// The text of the pages for users.
+fn manual() -> String {
+    let pages = ["README.md", "docs/guides", "docs/reference", "runbooks"];
+    pages.into_iter().flat_map(current_files).map(|page| read(root().join(page))).collect()
+}
+
+/// Most SQL objects serve only the binary and the client libraries.
+fn is_documented(subject: &str, manual: &str) -> bool {
+    let Some(("function" | "relation", name)) = subject.split_once(' ') else {
+        return true;
+    };
+
+    let qualified = [' ', '(', '`', ';', '\n'].map(|next| format!("countersign.{name}{next}"));
+    let quoted = ['`', '('].map(|next| format!("`{name}{next}"));
+    qualified.iter().chain(&quoted).any(|mention| manual.contains(mention))
 }

@@ -39,7 +39,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
     for (epoch, id) in [("--expected 1 CDC", "cdc-1"), ("--expected 2 POLLING_V2", "delivered-1")] {
         action("outbox freeze", "");
         action("outbox epoch", &format!("{epoch} --approval CHG-1"));
-        action("outbox resume", "");
+        action("outbox unfreeze", "");
         append(&app, id).await;
     }
 
@@ -57,8 +57,11 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
     let mut database = app.connect().await;
     sqlx::query(age).execute(&mut database).await.unwrap();
     action("events hold", "held-1");
-    action("events keep", "delivered-1");
-    action("scopes hold", query(&app, "events show paused-1")[0]["recordKey"].as_str().unwrap());
+    action("events place-legal-hold", "delivered-1");
+    action(
+        "aggregates pause",
+        query(&app, "events show paused-1")[0]["recordKey"].as_str().unwrap(),
+    );
 
     let relay = app.serve();
     eventually("every event reaches its state", async || {
@@ -134,7 +137,7 @@ async fn inspect(app: &TestApp, relay: &Serving, interface: &mut Interface) {
         "inbox list",
         "outbox status",
         "replay list",
-        "scopes list",
+        "aggregates list",
     ] {
         interface.add_json(command, &query(app, command));
     }

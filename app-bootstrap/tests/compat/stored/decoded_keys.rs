@@ -8,13 +8,12 @@ use super::snapshot::{restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
 use crate::app::TestApp;
 use crate::postgres::{column, produce, wait_for_sql_value};
-use crate::service::{
-    REGISTRY_URL, Receiver, WEBHOOK_URL, query, read_request, respond, run_action,
-};
+use crate::service::{REGISTRY_URL, Receiver, WEBHOOK_URL, query, run_action};
 use serde_json::{Value, json};
 use std::fs;
 use std::net::TcpListener;
 use std::path::Path;
+use testkit::http::{read_request, respond};
 
 const HELD: &str = "SELECT concat(string_agg(event_id, ' ' ORDER BY event_id)) FROM countersign.inbox_hold WHERE trouble IS NOT NULL";
 const REPORTS: [&str; 1] = ["inbox list"];

@@ -1,5 +1,6 @@
 //! The store on a real PostgreSQL: the conformance suites, and behaviour specific to PostgreSQL.
 
+mod aggregate_locks;
 mod append;
 mod bounded;
 mod bulk;

@@ -1,12 +1,11 @@
 //! The binary follows the standard proxy and OpenTelemetry variables.
 
 use crate::app::{TestApp, eventually};
-use crate::release::run;
-use crate::service::{read_request, respond};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
+use testkit::http::{read_request, respond};
 
 /// A proxy that answers as `https://service.test` itself, a name that only it knows.
 struct Proxy {
@@ -46,7 +45,8 @@ async fn webhooks_jwks_traces_and_remote_commands_use_https_proxy() {
         command.envs(proxy.variables()).env("COUNTERSIGN_TOKEN", token);
         command
     };
-    run(&mut remote("https://service.test"));
+    let proxied = remote("https://service.test").output().unwrap();
+    assert!(proxied.status.success(), "{proxied:?}");
     let direct = remote(&format!("http://{address}")).output().unwrap();
     assert!(String::from_utf8_lossy(&direct.stderr).contains("NO_TOKEN"), "{direct:?}");
 

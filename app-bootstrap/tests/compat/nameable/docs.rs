@@ -1,9 +1,4 @@
-//! Reads the rustdoc JSON of a release's crates, and finds the public path of each item that it
-//! mentions. `program.rs` uses the paths in a program that must still compile against the current
-//! crates.
-//!
-//! Invariant: where an item is defined only identifies it here.
-//! The generated program sees public paths alone.
+//! Reads the crates' rustdoc JSON, and finds the public paths of their items.
 
 use crate::libraries::{Libraries, Package};
 use crate::release::{read, run};
@@ -21,9 +16,6 @@ pub(super) type Definition<'a> = (&'a Crate, &'a Value);
 /// A public path. It has no definition if it re-exports another project's item.
 pub(super) type Export<'a> = (String, Option<Definition<'a>>);
 
-/// One public path for each item, by [`Crate::key`].
-pub(super) struct Names(BTreeMap<String, String>);
-
 impl Crate {
     /// The JSON format is unstable, so rustdoc alone runs with `RUSTC_BOOTSTRAP`.
     /// Hidden items are left out.
@@ -38,17 +30,12 @@ impl Crate {
         Self { name: package.name.clone(), json: serde_json::from_str(&json).unwrap() }
     }
 
-    pub(super) fn item(&self, id: &Value) -> &Value {
+    fn item(&self, id: &Value) -> &Value {
         &self.json["index"][id.to_string()]
     }
 
     pub(super) fn items<'a>(&'a self, ids: &'a Value) -> impl Iterator<Item = &'a Value> {
         list(ids).map(|id| self.item(id))
-    }
-
-    /// The crate's `impl` blocks and auto traits, without the instances of blanket implementations.
-    pub(super) fn impls(&self) -> impl Iterator<Item = &Value> {
-        self.own_items().filter_map(|item| item["inner"].get("impl"))
     }
 
     fn own_items(&self) -> impl Iterator<Item = &Value> {
@@ -97,7 +84,7 @@ pub(super) fn exports(crates: &[Crate]) -> Vec<Export<'_>> {
                 }
                 None => (text(&item["name"]), Some((home, item))),
             };
-            let path = format!("{prefix}::{}", identifier(name));
+            let path = format!("{prefix}::{name}");
 
             if let Some((home, item)) = definition
                 && variant(&item["inner"]).0 == "module"
@@ -112,46 +99,6 @@ pub(super) fn exports(crates: &[Crate]) -> Vec<Export<'_>> {
     exports
 }
 
-impl Names {
-    pub(super) fn new(crates: &[Crate], exports: &[Export<'_>], libraries: &Libraries) -> Self {
-        let mut own: Vec<_> =
-            exports.iter().filter_map(|(path, it)| Some((path, (*it)?))).collect();
-        own.sort_by_key(|(path, (home, _))| {
-            (!path.starts_with(&format!("{}::", home.name)), path.len())
-        });
-
-        let mut names = BTreeMap::new();
-        for (path, (home, item)) in own {
-            if let Some(key) = home.key(&item["id"]) {
-                names.entry(key).or_insert_with(|| path.clone());
-            }
-        }
-
-        // For a dependency's item, rustdoc gives the definition, which is often private.
-        // The compiler finds the path.
-        let mut mentioned = BTreeSet::new();
-        for home in crates {
-            for item in home.own_items() {
-                mentions(home, &item["inner"], &mut mentioned);
-            }
-        }
-
-        mentioned.retain(|key| !names.contains_key(key));
-        let import = |path: &str| format!("use {path} as _;");
-        let imports = mentioned.iter().flat_map(|key| candidates(key));
-        let valid = super::compiling(libraries, imports.map(|path| import(&path)).collect());
-        for key in mentioned {
-            let path = candidates(&key).into_iter().find(|path| valid.contains(&import(path)));
-            names.extend(path.map(|path| (key, path)));
-        }
-        Self(names)
-    }
-
-    pub(super) fn of(&self, home: &Crate, id: &Value) -> Option<&str> {
-        self.0.get(&home.key(id)?).map(String::as_str)
-    }
-}
-
 pub(super) fn mentions(home: &Crate, value: &Value, keys: &mut BTreeSet<String>) {
     if value.get("path").is_some() {
         keys.extend(home.key(&value["id"]));
@@ -159,37 +106,6 @@ pub(super) fn mentions(home: &Crate, value: &Value, keys: &mut BTreeSet<String>)
     let fields = value.as_object().into_iter().flat_map(|it| it.values());
     for child in fields.chain(list(value)) {
         mentions(home, child, keys);
-    }
-}
-
-/// The paths under which a definition may be exported: in its module or a parent, and preferably in
-/// a facade crate.
-fn candidates(key: &str) -> Vec<String> {
-    let segments: Vec<_> = key.split_once(' ').unwrap().1.split("::").collect();
-    let [home, modules @ .., name] = &segments[..] else {
-        return Vec::new();
-    };
-
-    let facade = match home.split_once('_') {
-        _ if ["core", "alloc"].contains(home) => "std".to_owned(),
-        Some((facade, "core" | "builder")) => facade.to_owned(),
-        _ => home.replace("sqlx_", "sqlx::"),
-    };
-
-    let mut paths = Vec::new();
-    for root in [facade.as_str(), home] {
-        for depth in (0..=modules.len()).rev() {
-            paths.push([&[root], &modules[..depth], &[*name]].concat().join("::"));
-        }
-    }
-    paths
-}
-
-/// Escapes the keywords that are common as names.
-pub(super) fn identifier(name: &str) -> String {
-    match name {
-        "type" | "match" | "ref" | "gen" => format!("r#{name}"),
-        _ => name.to_owned(),
     }
 }
 
@@ -201,10 +117,10 @@ pub(super) fn variant(value: &Value) -> (&str, &Value) {
     }
 }
 
-pub(super) fn list(value: &Value) -> impl Iterator<Item = &Value> {
+fn list(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-pub(super) fn text(value: &Value) -> &str {
+fn text(value: &Value) -> &str {
     value.as_str().unwrap()
 }

@@ -1,9 +1,11 @@
 //! A user of a client crate can name every type that its signatures mention, without an internal
 //! crate.
 
-use super::docs::{Crate, Definition, exports, mentions, variant};
+mod docs;
+
 use crate::libraries::{Libraries, Package};
 use crate::release::{root, run};
+use docs::{Crate, Definition, exports, mentions, variant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 

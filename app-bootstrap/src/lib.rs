@@ -7,10 +7,7 @@ mod brokers;
 #[doc(hidden)]
 pub mod commands;
 pub mod config;
-mod deprecated;
 mod release;
 mod runtime;
-
-pub use deprecated::{cards, cli, health};
 
 use application_core::error_chain as chain;

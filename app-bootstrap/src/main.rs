@@ -2,7 +2,7 @@
 //! A closed pipe is not a failure.
 #![forbid(unsafe_code)]
 
-use app_bootstrap::cli::{Cli, run};
+use app_bootstrap::commands::{Cli, run};
 use std::io;
 use std::process::ExitCode;
 use std::time::Duration;

@@ -12,7 +12,6 @@ mod borrowing;
 pub mod catalog;
 pub mod clock;
 pub mod debezium;
-mod deprecated;
 pub mod health;
 pub mod history;
 pub mod inbox;
@@ -35,7 +34,6 @@ pub mod wire;
 pub use advice::{BrokerKind, DEVELOPMENT_PAYLOAD_ADVICE, advice};
 #[doc(hidden)]
 pub use borrowing::SendHandler;
-pub use deprecated::*;
 
 /// The cause of a technical error, as its adapter saw it. Adapters keep secrets and payloads out.
 pub type Cause = Box<dyn std::error::Error + Send + Sync + 'static>;

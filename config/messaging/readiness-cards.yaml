@@ -177,7 +177,7 @@ cards:
       - "a batch is recorded in the database before its first record is sent"
     explicitNonGuarantees:
       - "that a worker stops sending as soon as its lease expires"
-    resourceBounds: ["relay.window-records"]
+    resourceBounds: ["relay.batch-size"]
     requiredScenarios:
       - "app-bootstrap/tests/it/relay/serve.rs::a_killed_relay_is_replaced_within_seconds"
       - "adapters/outbound/persistence-postgres/tests/it/relay.rs::a_transaction_with_many_events_is_relayed_in_order"

@@ -151,12 +151,7 @@ impl Cleanup {
     }
 }
 
-impl Absence {
-    /// Whether the event should be sent again.
-    pub fn is_problem(self) -> bool {
-        matches!(self, Self::Missing | Self::Different)
-    }
-}
+impl Absence {}
 
 impl TopicRead<'_> {
     /// Whether a missing event is old enough for another producer's tombstone to have deleted its

@@ -82,7 +82,6 @@ impl Describer {
     fn unexpected(&self, parent: &str, name: &str) -> String {
         // A closed object is not a map, so a word in any script is a field name.
         let name = self.show(name, char::is_alphabetic);
-        // Released programs match on "at the top: ".
         let level = if parent.is_empty() { " at the top" } else { "" };
         explain_hidden(format!(
             "{parent}/{name}: unexpected property{level}: not declared in the schema"

@@ -34,7 +34,6 @@ const DEFAULT_VARIABLE: &str = "DATABASE_URL";
 /// It is not a profile key, because `plan` runs before there is a profile.
 const AUTH_VARIABLE: &str = "COUNTERSIGN_CONNECT_AUTH";
 
-// Replaces `inbound_cli::AdoptCommand`, whose released enum cannot gain subcommands.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "If Kafka Connect requires Basic authentication, set COUNTERSIGN_CONNECT_AUTH to user:password."

@@ -56,7 +56,7 @@ pub(super) async fn bundle(command: Bundle, json: bool) -> io::Result<Exit> {
 }
 
 async fn provision(resources: ResourceArgs, server: ProvisionArgs) -> io::Result<Exit> {
-    let (resources, warnings, version) = match resources.resolve_with_version() {
+    let (resources, warnings, version) = match resources.resolve() {
         Ok(resolved) => resolved,
         Err(ResourcesError::Refused(Refused::Findings(findings))) => {
             return print(&Report::of_findings(&findings, false));
@@ -72,7 +72,7 @@ async fn provision(resources: ResourceArgs, server: ProvisionArgs) -> io::Result
         config: resource.config,
     });
 
-    let outcome = server.run_on_version(&version, wanted, print_line).await?;
+    let outcome = server.run(&version, wanted, print_line).await?;
     let mut exit = if outcome.differs { Exit::Failed } else { Exit::Done };
     for error in outcome.errors {
         exit = match error {

@@ -101,9 +101,10 @@ pub(super) async fn apply(
     if let Layout1Import::NeedsContracts(reason) = store.import_layout1(from, &mut report).await? {
         let profile = &config::load(file).context(reason.clone())?;
         let save = async |contracts: &[contracts::Contract]| {
-            publish::publish(profile, store, contracts, publish::PublishMode::Online).await
+            let mode = publish::PublishMode::Online;
+            Ok((publish::publish(profile, store, contracts, mode).await?, Vec::new()))
         };
-        let published = publish::project(profile).publish(save).await;
+        let published = publish::project(profile).publish(true, save).await;
         published.context(reason)?;
         if let Layout1Import::NeedsContracts(reason) = store.import_layout1(from, report).await? {
             bail!(reason);

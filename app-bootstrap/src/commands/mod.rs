@@ -179,7 +179,7 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         RootCommand::Outbox(Command::Contracts(ContractsCommand::Check)) => {
             let profile = config::load(profile)?;
             contracts(ContractsCommand::Check, &profile, Online).await?;
-            cli.compatibility.enforce_with(&profile.contracts, Some(incompatibilities))?;
+            cli.compatibility.enforce(&profile.contracts, Some(incompatibilities))?;
             Ok(ExitCode::SUCCESS)
         }
         RootCommand::Outbox(Command::Contracts(command)) if cli.compatibility.registers() => {
@@ -286,7 +286,7 @@ async fn contracts(
         }
         // A profile that only reads has nothing to check or publish.
         _ if profile.destinations.is_empty() => Ok(Tuple::of(profile).admit(profile.environment)?),
-        ContractsCommand::Check => project.check_with(Some(incompatibilities), || {
+        ContractsCommand::Check => project.check(Some(incompatibilities), || {
             registry::registrations(profile, &contracts::load(&profile.contracts)?)?;
             Ok(Tuple::of(profile).admit(profile.environment)?)
         }),
@@ -301,7 +301,7 @@ async fn contracts(
                 incompatible::warn(profile, &earlier, Some(&store)).await;
                 Ok((bindings, existing))
             };
-            project.publish_changes(!no_lock, store).await
+            project.publish(!no_lock, store).await
         }
     }
 }

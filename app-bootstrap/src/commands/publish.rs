@@ -102,7 +102,7 @@ pub(super) async fn partition_counts(
     } else if let Some(counts) = kafka::cdc::partitions(profile, store).await? {
         counts
     } else {
-        let producer = Kafka::start_with(kafka::configuration(profile)?, profile.kafka_options())?;
+        let producer = Kafka::start(kafka::configuration(profile)?, profile.kafka_options())?;
         producer.partitions().await.map_err(UnknownPartitions)?
     };
 

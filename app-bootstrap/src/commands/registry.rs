@@ -46,7 +46,7 @@ pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<(
     let mut schema = match (&add.proto, &add.subject) {
         (Some(file), _) => read_protobuf(file).map_err(Error::msg)?,
         (_, Some(subject)) => {
-            let latest = client(profile)?.latest_with_rules(subject).await;
+            let latest = client(profile)?.latest(subject).await;
             let (schema, rules) = latest.with_context(|| format!("subject {subject}"))?;
             Rules(rules.for_writing()).require_none(subject)?;
             schema
@@ -98,9 +98,7 @@ fn original_json_schema(profile: &Profile, add: &AddContract) -> Option<Registry
         return None;
     }
 
-    let text =
-        String::from_utf8(contracts::to_utf8(&library_input::SCHEMA.read(file).ok()?).to_vec())
-            .ok()?;
+    let text = library_input::SCHEMA.read_to_string(file).ok()?;
     is_self_contained(&serde_json::from_str(&text).ok()?)
         .then(|| RegistrySchema::new(SchemaType::Json, text))
 }

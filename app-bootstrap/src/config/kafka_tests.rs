@@ -22,7 +22,7 @@ fn infers_the_login_without_a_mechanism() {
     assert!(released.kafka.protection.is_some() && !released.relay_login().uses_system_cas());
     let mutual = profile("certificate=$;key=$", "").unwrap().relay_login();
     assert_eq!(mutual.kind, LoginKind::MutualTls);
-    assert!(mutual.uses_system_cas() && mutual.has_client_certificate());
+    assert!(mutual.uses_system_cas() && mutual.secrets().any(|(key, ..)| key == "certificate"));
 }
 
 #[test]

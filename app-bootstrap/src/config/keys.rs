@@ -21,22 +21,6 @@ const DECLARED: &str = "A [declared setting](../guides/kafka.md#declared-topic-s
 const CONSUMER_LOGIN: &str = "Overrides `[kafka]` for this subscription.";
 const DEAD_LETTER_LOGIN: &str = "Overrides the subscription's login for dead letters.";
 
-/// The former and the current name of each renamed key. A profile may use either.
-///
-/// [`KEYS`] and `Profile::settings` keep the former names, because programs and the profile digest
-/// depend on them.
-pub(super) const RENAMED: [(&str, &str); 3] = [
-    (RELAY_BATCH_SIZE.name, "relay.batch-size"),
-    (RELAY_POLL_INTERVAL.name, "relay.poll-interval"),
-    (RETENTION_PERIOD.name, "retention.period"),
-];
-
-/// The name that messages and the manual use for a key.
-pub(super) fn current_name(name: &str) -> &str {
-    let renamed = RENAMED.iter().find(|(former, _)| *former == name);
-    renamed.map_or(name, |(_, current)| current)
-}
-
 keys! {
     ENVIRONMENT = ("environment", Kind::Word(&["production", "development"]), Default::Required,
         "`production` requires TLS, secret references instead of literal secrets, and a [qualified build](evidence.md)."),
@@ -156,9 +140,9 @@ keys! {
     POSTGRES_TRUNCATE = ("postgres.truncate", Kind::Word(&["auto", "always", "never"]), Default::Is("auto"),
         "Whether drained queue partitions are truncated; `auto` does so unless the server has a [standby](../guides/postgresql.md#standbys)."),
 
-    RELAY_BATCH_SIZE = ("relay.window-records", Kind::Count(1, 10_000), Default::Is("1000"),
+    RELAY_BATCH_SIZE = ("relay.batch-size", Kind::Count(1, 10_000), Default::Is("1000"),
         "The maximum number of events of one partition that are sent and recorded together. 1 disables batching."),
-    RELAY_POLL_INTERVAL = ("relay.look-every", Kind::Span(Duration::from_millis(1), seconds(60)), Default::Is("4ms"),
+    RELAY_POLL_INTERVAL = ("relay.poll-interval", Kind::Span(Duration::from_millis(1), seconds(60)), Default::Is("4ms"),
         "Setting this makes the relay poll at a fixed interval and send at once. Otherwise it [adapts to the load](../guides/sizing.md#latency-and-polling)."),
     RELAY_LEASE = ("relay.lease", Kind::Span(seconds(1), seconds(600)), Default::Is("5s"),
         "How long an unresponsive relay keeps its partitions before another relay takes over."),
@@ -243,7 +227,7 @@ keys! {
     _ = ("subscriptions.*.dead-letter-declared.max.message.bytes", Kind::Count(1, 1 << 31), Default::Nothing, DECLARED),
     _ = ("subscriptions.*.dead-letter-declared.retention.ms", Kind::Count(1, 36_500 * DAY * 1_000), Default::Nothing, DECLARED),
 
-    RETENTION_PERIOD = ("retention.keep", Kind::Span(seconds(60), seconds(3650 * DAY)), Default::Is("30d"),
+    RETENTION_PERIOD = ("retention.period", Kind::Span(seconds(60), seconds(3650 * DAY)), Default::Is("30d"),
         "How long an event is kept after it was delivered or otherwise resolved. Unresolved events and those under a legal hold are kept longer."),
 
     BACKLOG_MAXIMUM_EVENTS = ("backlog.maximum-events", Kind::Count(1, 1_000_000_000_000), Default::Is("1000000"),

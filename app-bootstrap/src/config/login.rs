@@ -135,11 +135,6 @@ impl Login {
         Some(tls.ok()?.cas_digest())
     }
 
-    /// Whether the client presents a certificate, alone or in addition to SASL.
-    pub fn has_client_certificate(&self) -> bool {
-        self.settings.contains_key(CERTIFICATE)
-    }
-
     pub(crate) fn is_the_relays(&self) -> bool {
         self.table == ROOT
     }

@@ -186,8 +186,7 @@ impl Profile {
             for Setting { name, value, .. } in &this.settings {
                 if value.is_some() && values.get(name) != Some(&value) {
                     let table = tables.iter().find(|table| name.starts_with(*table));
-                    let name =
-                        table.map_or(keys::current_name(name), |table| table.trim_end_matches('.'));
+                    let name = table.map_or(name.as_str(), |table| table.trim_end_matches('.'));
                     names.insert(name.to_owned());
                 }
             }

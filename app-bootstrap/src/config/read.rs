@@ -2,7 +2,7 @@
 //!
 //! Invariant: one pass finds every invalid, missing and unknown key, each with its line.
 
-use super::keys::{ENVIRONMENT, KEYS, current_name};
+use super::keys::{ENVIRONMENT, KEYS};
 use super::schema::{Default, Key};
 use super::suggest;
 use super::value::Value;
@@ -43,8 +43,7 @@ impl fmt::Display for Problem {
 /// A key with its value.
 #[derive(Debug, Clone)]
 pub struct Setting {
-    /// The key's full name. A renamed key has its former name here, whichever name the profile
-    /// uses.
+    /// The key's full name.
     pub name: String,
     /// Its value, if it has one.
     pub value: Option<Value>,
@@ -144,8 +143,7 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
         });
     }
 
-    let names = settings.iter().map(|setting| setting.name.as_str());
-    let known: BTreeSet<&str> = names.flat_map(|name| [name, current_name(name)]).collect();
+    let known: BTreeSet<&str> = settings.iter().map(|setting| setting.name.as_str()).collect();
     let mut unknown_keys = 0;
     for leaf in leaves.iter().filter(|leaf| leaf.value.is_some()) {
         let name = leaf.path.join(".");
@@ -214,25 +212,9 @@ fn setting(
     let name = place.join(".");
     // `"min.insync.replicas"` in quotes is one TOML key and without them three; both name the same
     // setting.
-    let spellings = |name: &str| leaves.get(name).into_iter().flatten();
-    let find = |name: &str| spellings(name).next();
-    let exact = spellings(&name).find(|leaf| leaf.path == place);
-    let original = exact.or_else(|| find(&name));
+    let spellings = || leaves.get(&name).into_iter().flatten();
+    let written = spellings().find(|leaf| leaf.path == place).or_else(|| spellings().next());
 
-    let current = current_name(&name);
-    let renamed = (current != name).then(|| find(current)).flatten();
-    if let (Some(former), Some(renamed)) = (original, renamed) {
-        problems.push(Problem {
-            line: Some(line(renamed.span.clone())),
-            key: current.to_owned(),
-            what: format!(
-                "also set under its former name {name} on line {}; remove one of them",
-                line(former.span.clone())
-            ),
-        });
-    }
-
-    let written = renamed.or(original);
     let at = written.map(|leaf| line(leaf.span.clone()));
     let default = match key.default {
         Default::Is(text) => Some(text),
@@ -257,11 +239,7 @@ fn setting(
         }
     };
     let value = value.unwrap_or_else(|allowed| {
-        let mut what = format!("must be {allowed}");
-        if current != name && renamed.is_none() {
-            what = format!("{what} (set here under its former name {name})");
-        }
-        problems.push(Problem { line: at, key: current.to_owned(), what });
+        problems.push(Problem { line: at, key: name.clone(), what: format!("must be {allowed}") });
         None
     });
     Setting { name, value, line: at }

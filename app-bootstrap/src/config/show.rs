@@ -2,7 +2,7 @@
 //!
 //! Invariant: a secret is shown as its reference, never as its value.
 
-use super::keys::{DESTINATION_HEADERS, RELAY_POLL_INTERVAL, RENAMED, current_name};
+use super::keys::{DESTINATION_HEADERS, RELAY_POLL_INTERVAL};
 use super::{Default, KEYS, Key, Kind, Profile, Setting, Value};
 use serde_json::json;
 use std::fmt::Write as _;
@@ -14,8 +14,7 @@ impl Profile {
         settings_as_text(&self.file, &self.shown_settings())
     }
 
-    /// The same as JSON. `key` never changes; `name` is the documented name, which differs for a
-    /// renamed key.
+    /// The same as JSON.
     pub fn as_json(&self) -> serde_json::Value {
         settings_as_json(&self.file, &self.shown_settings())
     }
@@ -25,7 +24,7 @@ pub(crate) fn settings_as_text(file: &Path, settings: &[Setting]) -> String {
     let file = file.display();
     let mut text = String::new();
     for setting in settings {
-        let name = current_name(&setting.name);
+        let name = &setting.name;
         let line = match &setting.value {
             // Copying this default into a profile would turn adaptive polling off.
             Some(_) if RELAY_POLL_INTERVAL.matches(&setting.name) && setting.line.is_none() => {
@@ -51,7 +50,7 @@ pub(crate) fn settings_as_json(file: &Path, settings: &[Setting]) -> serde_json:
     let settings = settings.iter().map(|setting| {
         json!({
             "key": setting.name,
-            "name": current_name(&setting.name),
+            "name": setting.name,
             "value": setting.value.as_ref().map(ToString::to_string),
             "line": setting.line,
         })
@@ -63,29 +62,16 @@ pub(crate) fn settings_as_json(file: &Path, settings: &[Setting]) -> serde_json:
 pub fn reference() -> String {
     let mut text = "| Key | Value | Default | Description |\n|---|---|---|---|\n".to_owned();
     for key in KEYS {
-        let _ = writeln!(text, "{}", row(current_name(key.name), key, key.about));
-    }
-
-    text.push_str(
-        "\n## Former names\n\nThese names are still accepted. \
-         Setting a key under both of its names is an error.\n\
-         `config show --json` reports the former name as `key` and the current one as \
-         `name`.\n\n\
-         | Former name | Value | Default | Current name |\n|---|---|---|---|\n",
-    );
-
-    for (former, current) in RENAMED {
-        let key = KEYS.iter().find(|key| key.name == former).expect("a renamed key is in KEYS");
-        let _ = writeln!(text, "{}", row(former, key, &format!("`{current}`")));
+        let _ = writeln!(text, "{}", row(key));
     }
     text
 }
 
 /// A key whose default is applied by the code that reads it ends its description with "Defaults to
 /// VALUE."
-fn row(name: &str, key: &Key, description: &str) -> String {
+fn row(key: &Key) -> String {
     let (description, fallback) =
-        description.split_once(" Defaults to ").unwrap_or((description, "none"));
+        key.about.split_once(" Defaults to ").unwrap_or((key.about, "none"));
     let default = match key.default {
         Default::Required => "required".to_owned(),
         Default::Nothing => fallback.trim_end_matches('.').to_owned(),
@@ -107,5 +93,5 @@ fn row(name: &str, key: &Key, description: &str) -> String {
         Kind::Names if key.allowed() == key.kind.allowed() => "a list".to_owned(),
         _ => key.allowed(),
     };
-    format!("| `{name}` | {value} | {default} | {description} |")
+    format!("| `{}` | {value} | {default} | {description} |", key.name)
 }

@@ -1,6 +1,5 @@
 //! Suggests a declared key for an unknown one.
 
-use super::keys::current_name;
 use super::read::Setting;
 
 /// The similarity from which a declared key is suggested.
@@ -40,15 +39,14 @@ pub(super) fn unknown_key(name: &str, settings: &[Setting]) -> String {
     let dotted = name.to_lowercase().replace(['-', '_'], ".");
     let property = CLIENT_PROPERTIES.iter().find(|(property, _)| dotted.ends_with(property));
     match property.map(|(_, key)| *key).or_else(|| nearest(name, settings)) {
-        Some(known) => format!("unknown key; did you mean {}?", current_name(known)),
+        Some(known) => format!("unknown key; did you mean {known}?"),
         None => "unknown key; see docs/reference/configuration.md for the valid keys".to_owned(),
     }
 }
 
 /// A key with a similar name, or else with the same name at the top level or in one other table.
 fn nearest<'s>(name: &str, settings: &'s [Setting]) -> Option<&'s str> {
-    let known =
-        || settings.iter().flat_map(|setting| [setting.name.as_str(), current_name(&setting.name)]);
+    let known = || settings.iter().map(|setting| setting.name.as_str());
     let similar = known()
         .map(|known| (resemblance(name, known), known))
         .filter(|(resemblance, _)| *resemblance >= RESEMBLANCE)
@@ -59,7 +57,7 @@ fn nearest<'s>(name: &str, settings: &'s [Setting]) -> Option<&'s str> {
         let mut misplaced =
             known().filter(|known| known.split_once('.').map_or(*known, |(_, key)| key) == last);
         let first = misplaced.next()?;
-        (first == last || misplaced.all(|other| other == first)).then_some(first)
+        (first == last || misplaced.next().is_none()).then_some(first)
     })
 }
 

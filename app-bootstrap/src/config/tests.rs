@@ -72,7 +72,7 @@ fn reports_all_errors_at_once_with_line_key_and_limit() {
     let text = r#"environment = "production"
 database = "postgres://u:hunter2@db/x"
 relay.lease = "5"
-relay.window-record = 10
+relay.batch-sizes = 10
 [kafka]
 brokers = ["kafka-1"]
 username = "secret://env/KAFKA_USER"
@@ -81,14 +81,14 @@ acks = 0
 topic = "shop events"
 [destinations.b]
 [retention]
-keep = 30
+period = 30
 "#;
     let rejections = rejections(text);
 
     for (line, key, what) in [
         (Some(2), "database", "literal secrets are not allowed"),
         (Some(3), "relay.lease", "must be a duration from \"1s\" to \"10m\""),
-        (Some(4), "relay.window-record", "did you mean relay.batch-size?"),
+        (Some(4), "relay.batch-sizes", "did you mean relay.batch-size?"),
         (Some(6), "kafka.brokers", "\"host:port\""),
         (None, "kafka.password", "missing; the SCRAM-SHA-512 login"),
         (Some(8), "kafka.acks", "unknown key"),
@@ -121,41 +121,18 @@ fn every_default_is_a_valid_value_of_its_key() {
 }
 
 #[test]
-fn renamed_keys_are_read_under_either_name() {
-    for [batch, poll, period] in
-        [["batch-size", "poll-interval", "period"], ["window-records", "look-every", "keep"]]
-    {
-        let keys =
-            format!("[relay]\n{batch} = 7\n{poll} = \"9ms\"\n[retention]\n{period} = \"2h\"");
-        let profile = read(&format!("{PRODUCTION_PROFILE}{keys}")).unwrap();
-        assert_eq!(profile.relay.window_records, 7);
-        assert_eq!(profile.relay.look_every, Duration::from_millis(9));
-        assert_eq!(profile.keep, Duration::from_hours(2));
-        assert!(profile.as_text().contains("\nrelay.batch-size = 7 "));
+fn reads_and_shows_the_relay_and_retention_keys() {
+    let keys = "[relay]\nbatch-size = 7\npoll-interval = \"9ms\"\n[retention]\nperiod = \"2h\"";
+    let profile = read(&format!("{PRODUCTION_PROFILE}{keys}")).unwrap();
+    assert_eq!(profile.relay.window_records, 7);
+    assert_eq!(profile.relay.look_every, Duration::from_millis(9));
+    assert_eq!(profile.keep, Duration::from_hours(2));
+    assert!(profile.as_text().contains("\nrelay.batch-size = 7 "));
 
-        let shown = serde_json::json!(
-            {"key": "relay.window-records", "name": "relay.batch-size", "value": "7", "line": 15}
-        );
-        assert!(profile.as_json()["settings"].as_array().unwrap().contains(&shown));
-    }
-}
-
-#[test]
-fn errors_about_renamed_keys_name_both_spellings() {
-    for (keys, expected) in [
-        (
-            "keep = \"1h\"\nperiod = \"1h\"",
-            "retention.period: also set under its former name retention.keep on line 15; remove one of them",
-        ),
-        (
-            "keep = 1",
-            "retention.period: must be a duration from \"1m\" to \"3650d\" (set here under its former name retention.keep)",
-        ),
-    ] {
-        let problems = read(&format!("{PRODUCTION_PROFILE}[retention]\n{keys}")).unwrap_err();
-        let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();
-        assert_eq!(problems, [expected]);
-    }
+    let shown = serde_json::json!(
+        {"key": "relay.batch-size", "name": "relay.batch-size", "value": "7", "line": 15}
+    );
+    assert!(profile.as_json()["settings"].as_array().unwrap().contains(&shown));
 }
 
 #[test]
@@ -172,7 +149,7 @@ fn reports_the_line_of_invalid_utf8() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), b"environment = \"development\"\n# caf\xE9\n").unwrap();
     let error = super::load(file.path()).unwrap_err().to_string();
-    assert!(error.contains(":2: the file is not valid UTF-8"), "{error}");
+    assert!(error.contains(": line 2 is not valid UTF-8; save the file as UTF-8"), "{error}");
 }
 
 #[test]

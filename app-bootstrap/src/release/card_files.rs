@@ -10,12 +10,12 @@ const CARDS: &str = include_str!("../../../config/messaging/readiness-cards.yaml
 const TUPLES: &str = include_str!("../../../config/messaging/profile-compatibility.yaml");
 
 /// Whether this build runs unqualified cards in production mode, for tests that qualify them.
-pub const QUALIFICATION: bool = cfg!(feature = "qualification");
+pub(crate) const QUALIFICATION: bool = cfg!(feature = "qualification");
 
 /// A card's qualification level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Maturity {
+pub(crate) enum Maturity {
     /// Declared but not implemented.
     NotImplemented,
     /// Implemented, with incomplete evidence.
@@ -27,7 +27,7 @@ pub enum Maturity {
 /// One capability.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Card {
+pub(crate) struct Card {
     /// Its name with its version.
     pub card_id: String,
     /// Its qualification level.
@@ -74,7 +74,7 @@ pub(crate) fn written() -> Vec<Card> {
 }
 
 /// Every test that a card or a tuple needs.
-pub fn scenarios() -> BTreeSet<String> {
+pub(crate) fn scenarios() -> BTreeSet<String> {
     let cards = written().into_iter().flat_map(|card| card.required_scenarios);
     let tuples = listed().into_iter();
     cards.chain(tuples.flat_map(|tuple| tuple.interaction_scenarios)).collect()

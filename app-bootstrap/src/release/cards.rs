@@ -7,7 +7,7 @@
 //! versions. The only bypass is the feature `qualification`, which no deployable build has, and
 //! under which a process never reports itself production-ready.
 
-pub use crate::release::card_files::{Card, Maturity, QUALIFICATION, scenarios};
+pub(crate) use crate::release::card_files::{Card, Maturity, QUALIFICATION, scenarios};
 
 use crate::config::{Environment, LoginKind, Profile};
 use crate::release::card_files::{listed, written};
@@ -22,7 +22,7 @@ const INBOX_CARDS: [&str; 2] = ["messaging-inbox-consume.v1", "postgresql-inbox.
 
 impl Card {
     /// The pages in `runbooks/` that cover this capability's failures.
-    pub fn runbook_ids(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn runbook_ids(&self) -> impl Iterator<Item = &str> {
         let ids = self.more.get("runbookIds").and_then(|ids| ids.as_array());
         ids.into_iter().flatten().filter_map(|id| id.as_str())
     }
@@ -42,7 +42,7 @@ impl Card {
 /// Cards that were qualified together.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Tuple {
+pub(crate) struct Tuple {
     /// Its name.
     pub tuple_id: String,
     /// Its cards.
@@ -57,14 +57,14 @@ pub struct Tuple {
     "this build is not qualified for production ({tuple} is not promoted): {why}. Build a released commit with \
      `--locked`, or qualify these versions with `cargo xtask evidence` and rebuild"
 )]
-pub struct NotPromoted {
+pub(crate) struct NotPromoted {
     tuple: String,
     why: String,
 }
 
 impl Tuple {
     /// The tuple that a profile selects.
-    pub fn of(profile: &Profile) -> Self {
+    pub(crate) fn of(profile: &Profile) -> Self {
         let selected = match profile.broker() {
             BrokerKind::JetStream => BTreeSet::from(["nats-jetstream-acknowledged.v1"]),
             BrokerKind::PostgreSql => Self::log_cards(profile),
@@ -146,7 +146,7 @@ impl Tuple {
     ///
     /// # Errors
     /// [`NotPromoted`], with the unqualified cards or the reason why there is no evidence.
-    pub fn admit(&self, environment: Environment) -> Result<(), NotPromoted> {
+    pub(crate) fn admit(&self, environment: Environment) -> Result<(), NotPromoted> {
         match environment {
             Environment::Production if !QUALIFICATION => {
                 self.promoted(Evidence::of_this_build().as_ref())
@@ -190,7 +190,7 @@ fn login_card(kind: LoginKind) -> &'static str {
 }
 
 /// Every card of this build.
-pub fn cards() -> Vec<Card> {
+pub(crate) fn cards() -> Vec<Card> {
     let mut cards = written();
     if let Ok(evidence) = Evidence::of_this_build() {
         cards.iter_mut().for_each(|card| card.promote(&evidence));

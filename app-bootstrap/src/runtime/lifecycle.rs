@@ -264,7 +264,7 @@ impl Runtime {
 
         // Findings that disappear with the process have not cleared.
         let mut last = self.health.take_log_entries();
-        last.retain(|entry| entry.line.level != application_core::health::Level::Info);
+        last.retain(|entry| entry.level != application_core::health::Level::Info);
         log_entries(last);
         result.and(drained.map_err(Into::into))
     }

@@ -61,11 +61,11 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
     run_operator_command(&app, &["events", "skip", "bad", "--approval", "CHG-1"]);
     prometheus.wait_for_no_alerts().await;
 
-    run_operator_command(&app, &["outbox", "fence", "--everything"]);
+    run_operator_command(&app, &["outbox", "pause", "--all"]);
     prometheus.wait_for_alert("CountersignHeldBack", "FENCED").await;
     app.append(0..1).await;
     prometheus.wait_for_alert("CountersignBacklog", "BACKLOG_AGE").await;
-    run_operator_command(&app, &["outbox", "lift", "--everything"]);
+    run_operator_command(&app, &["outbox", "unpause", "--all"]);
     prometheus.wait_for_no_alerts().await;
 
     // A relay that was suspended for longer than its lease has its next write rejected.

@@ -1,5 +1,5 @@
-//! An aggregate's events stay in order when an operator pauses and resumes it (`scopes hold` and
-//! `scopes release`) while more keep arriving.
+//! An aggregate's events stay in order when an operator pauses and resumes it (`aggregates pause` and
+//! `aggregates unpause`) while more keep arriving.
 
 use crate::account::find_violations;
 use crate::app::{TestApp, eventually};
@@ -32,12 +32,12 @@ async fn resuming_an_aggregate_under_load_keeps_its_order() {
     };
 
     let operate =
-        |action| app.run(&["scopes", action, &key, "--reference=INC-1", "--reason=a test"]);
+        |action| app.run(&["aggregates", action, &key, "--reference=INC-1", "--reason=a test"]);
     for _ in 0..2 {
-        operate("hold");
+        operate("pause");
         // More parked events than one release batch.
         until(PARKED, |parked| parked > 300).await;
-        operate("release");
+        operate("unpause");
         until(PARKED, |parked| parked == 0).await;
     }
 

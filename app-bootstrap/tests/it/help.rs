@@ -1,7 +1,7 @@
 //! Every `--help` page has short lines and at most ten options under a heading. The examples of the
 //! main commands are still valid command lines when the page is wrapped at 80 columns.
 
-use app_bootstrap::cli::Cli;
+use app_bootstrap::commands::Cli;
 use clap::{CommandFactory as _, Parser as _};
 use std::process::Command;
 

@@ -27,7 +27,7 @@ pub use finding::{About, Finding};
 #[doc(hidden)]
 pub use progress::{DELIVERY_LIMIT, LaneHead};
 pub use readiness::Role;
-pub use report::{LaneReport, Level, Line, LogEntry, Reason, Report};
+pub use report::{LaneReport, Level, LogEntry, Reason, Report};
 pub use state::HealthState;
 #[doc(hidden)]
 pub use subscription::SubscriptionHealth;
@@ -181,22 +181,8 @@ impl HealthMonitor {
     }
 
     /// The changes since the last call. Call it about once a second.
-    pub fn take_log_lines(&self) -> Vec<Line> {
-        self.state().take_log_lines(self.clock.now())
-    }
-
-    /// Like [`take_log_lines`](Self::take_log_lines), with structured fields.
-    #[doc(hidden)]
     pub fn take_log_entries(&self) -> Vec<LogEntry> {
         self.state().take_log_entries(self.clock.now())
-    }
-
-    /// The changes to log at shutdown.
-    /// Recovery lines are omitted: findings that disappear with the process have not cleared.
-    pub fn take_final_log_lines(&self) -> Vec<Line> {
-        let mut lines = self.take_log_lines();
-        lines.retain(|line| line.level != Level::Info);
-        lines
     }
 }
 

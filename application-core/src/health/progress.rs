@@ -4,7 +4,7 @@
 //! Invariant: these findings never affect readiness.
 //! Time during an outage that is already reported does not count.
 
-use super::{About, Finding, Level, Line, Role};
+use super::{About, Finding, Level, LogEntry, Role};
 use domain_core::failure::FailureClass;
 use domain_core::identity::LogicalDestinationId;
 use domain_core::instant::MonotonicInstant;
@@ -129,7 +129,7 @@ impl Progress {
 
     /// One line for each job that has begun to fail although another has succeeded since.
     /// Not for use during an outage.
-    pub(super) fn take_log_lines(&mut self) -> Vec<Line> {
+    pub(super) fn take_log_entries(&mut self) -> Vec<LogEntry> {
         let answered = self.jobs.values().map(|job| job.attempts.since).max();
         let is_own_failure = |at: MonotonicInstant| Some(at.plus(OUTAGE_DELAY)) <= answered;
         let jobs = self.jobs.values_mut();
@@ -139,7 +139,9 @@ impl Progress {
                 job.logged = true;
                 let name = job.name;
                 let error = job.attempts.error.as_deref().unwrap_or_default();
-                Line {
+                LogEntry {
+                    about: None,
+                    event_id: None,
                     level: Level::Warn,
                     code: code::STORE_REFUSED,
                     text: format!("{name}: a background job failed and will be retried: {error}"),

@@ -70,37 +70,22 @@ pub enum Level {
 
 /// A change in health, for the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Line {
+pub struct LogEntry {
     /// The severity.
     pub level: Level,
     /// The finding's code.
     pub code: &'static str,
     /// The message.
     pub text: String,
-}
-
-/// A [`Line`] with the values of its structured fields.
-#[doc(hidden)]
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct LogEntry {
-    /// The level, code and message.
-    pub line: Line,
     /// The destination, subscription or component.
     pub about: Option<About>,
     /// The event that failed, or the first of several.
     pub event_id: Option<String>,
 }
 
-impl From<Line> for LogEntry {
-    fn from(line: Line) -> Self {
-        Self { line, about: None, event_id: None }
-    }
-}
-
 impl LogEntry {
     pub(super) fn new(level: Level, code: &'static str, about: &About, text: &str) -> Self {
         let text = format!("{about}: {text}");
-        Self { about: Some(about.clone()), ..Line { level, code, text }.into() }
+        Self { level, code, text, about: Some(about.clone()), event_id: None }
     }
 }

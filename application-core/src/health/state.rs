@@ -8,7 +8,7 @@
 use super::progress::{LaneHead, Progress};
 use super::readiness::{Debounce, Readiness};
 use super::successes::Successes;
-use super::{About, Finding, LaneReport, Level, Line, LogEntry, Reason, Report, Role};
+use super::{About, Finding, LaneReport, Level, LogEntry, Reason, Report, Role};
 use crate::relay::Observation;
 use crate::{BrokerKind, DEVELOPMENT_PAYLOAD_ADVICE, advice};
 use domain_core::diagnosis::{Step, without_addresses};
@@ -374,17 +374,13 @@ impl HealthState {
     }
 
     /// The changes since the last call.
-    pub fn take_log_lines(&mut self, now: MonotonicInstant) -> Vec<Line> {
-        self.take_log_entries(now).into_iter().map(|entry| entry.line).collect()
-    }
-
     pub(super) fn take_log_entries(&mut self, now: MonotonicInstant) -> Vec<LogEntry> {
         let mut lines = Vec::new();
         let before = std::mem::take(&mut self.logged);
         let reasons = self.reasons(now);
         self.update_readiness(now, &reasons);
         if reasons.iter().all(|reason| reason.finding.code != code::STORE_AWAY) {
-            lines.extend(self.progress.take_log_lines().into_iter().map(LogEntry::from));
+            lines.extend(self.progress.take_log_entries());
         }
 
         for Reason { finding, since, .. } in reasons {

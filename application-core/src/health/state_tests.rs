@@ -29,7 +29,7 @@ fn with_lanes(count: i32) -> HealthState {
 }
 
 fn logged(state: &mut HealthState, second: u64) -> Vec<(Level, &'static str)> {
-    let lines = state.take_log_lines(at(second));
+    let lines = state.take_log_entries(at(second));
     lines.into_iter().map(|line| (line.level, line.code)).collect()
 }
 
@@ -185,7 +185,7 @@ fn logs_each_cause_of_a_database_outage_once() {
     let mut lines_after = |observation| {
         second += 2;
         state.observe(observation, at(second));
-        state.take_log_lines(at(second + 1)).len()
+        state.take_log_entries(at(second + 1)).len()
     };
     let fails = |cause: &str| Observation::StoreAway(cause.to_owned());
 
@@ -209,7 +209,7 @@ fn logs_few_failed_events_singly_and_many_together() {
     };
     state.observe(failed_event(1), at(1));
     state.observe(failed_event(2), at(1));
-    let lines = state.take_log_lines(at(1));
+    let lines = state.take_log_entries(at(1));
     assert_eq!(lines.len(), 2);
 
     for (line, event) in lines.iter().zip(1..) {
@@ -221,7 +221,7 @@ fn logs_few_failed_events_singly_and_many_together() {
     }
 
     (0..3_810).for_each(|event| state.observe(failed_event(event), at(2)));
-    let lines = state.take_log_lines(at(2));
+    let lines = state.take_log_entries(at(2));
     assert_eq!(lines.len(), 1);
     assert!(lines[0].text.contains("3810 events"), "{lines:?}");
 
@@ -317,7 +317,7 @@ fn logs_each_new_step_of_a_failed_connection_with_its_address() {
     let mut probe = |second, reason: &str| {
         let failure = failure(FailureClass::BrokerUnavailable, reason);
         state.probe(at(second), Err(failure), |_| Ok(()));
-        let lines = state.take_log_lines(at(second + 1));
+        let lines = state.take_log_entries(at(second + 1));
         (lines.into_iter().map(|line| line.text).collect::<String>(), state.report(at(second + 1)))
     };
     let diagnosis = |step| Diagnosis::new(Service::Kafka, step, "kafka:9092", "").to_string();

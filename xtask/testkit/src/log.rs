@@ -65,9 +65,6 @@ pub fn captured() -> String {
     String::from_utf8_lossy(&lines).into_owned()
 }
 
-/// The name that released tests use.
-pub use captured as said;
-
 /// How often a text was logged so far.
 pub fn count(text: &str) -> usize {
     captured().matches(text).count()

@@ -68,7 +68,7 @@ fn assert_none(violations: &[String]) {
 fn feature_violations(core: &Graph) -> Vec<String> {
     let between: Vec<_> = imports(core)
         .map(|(from, to)| (module_of(from), module_of(to), format!("{from} -> {to}")))
-        .filter(|(from, to, _)| from != to && *from != "deprecated" && FEATURES.contains(to))
+        .filter(|(from, to, _)| from != to && FEATURES.contains(to))
         .collect();
     let mut features = Graph::new();
     for (from, to, _) in &between {
@@ -106,35 +106,6 @@ fn no_import_cycle_has_more_than_three_files() {
                 let within = graph[*file].iter().filter(|to| cycle.contains(to.as_str()));
                 format!("    {file} -> {}", within.cloned().collect::<Vec<_>>().join(" "))
             }));
-        }
-    }
-    assert_none(&violations);
-}
-
-#[test]
-fn working_code_never_imports_deprecated_items() {
-    let mut violations = Vec::new();
-    for (folder, graph) in CRATES.iter() {
-        let found = imports(graph)
-            .filter(|(from, to)| module_of(to) == "deprecated" && module_of(from) != "deprecated");
-        violations.extend(found.map(|(from, to)| format!("{folder}: {from} -> {to}")));
-    }
-    assert_none(&violations);
-}
-
-#[test]
-fn other_crates_never_import_the_cores_deprecated_modules() {
-    let sources = sources();
-    let deprecated = graph::exports(&sources["application-core"]["deprecated/mod.rs"]);
-    assert!(deprecated.contains("ports") && deprecated.contains("interaction"));
-
-    let mut violations = Vec::new();
-    for (folder, files) in &sources {
-        for (file, text) in files.iter().filter(|(file, _)| module_of(file) != "deprecated") {
-            let paths = text.split("application_core::").skip(1);
-            let modules = paths.filter_map(|path| path.split([':', ';']).next());
-            let found = modules.filter(|module| deprecated.contains(*module));
-            violations.extend(found.map(|module| format!("{folder}: {file} -> {module}")));
         }
     }
     assert_none(&violations);

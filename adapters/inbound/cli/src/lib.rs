@@ -23,8 +23,8 @@ mod status;
 pub use command::{Command, ConfigCommand, Database, GlobalOptions, SecretRef};
 pub use convert::ConvertedProfile;
 pub use debezium::adopt::{
-    AdoptAction, AdoptCommand, AdoptFiles, AdoptHandover, AdoptPlan, AdoptRepair, NewProfile,
-    adopt_status, discard_quarantined, retry_quarantined,
+    AdoptAction, AdoptFiles, AdoptHandover, AdoptPlan, AdoptRepair, NewProfile, adopt_status,
+    discard_quarantined, retry_quarantined,
 };
 pub use debezium::cdc::{CdcCommand, CdcSession};
 pub use debezium::cutover::{CutoverCommand, CutoverJustification, CutoverPrinter, CutoverSession};
@@ -52,10 +52,3 @@ pub use relay::contract::Add as AddContract;
 pub use relay::contract::{Binding, ContractsCommand, Project};
 #[doc(hidden)]
 pub use status::StatusCommand;
-
-#[doc(hidden)]
-#[deprecated = "renamed to `print_line`"]
-pub use output::print_line as say;
-#[doc(hidden)]
-#[deprecated = "renamed to `print_stderr`"]
-pub use output::print_stderr as complain;

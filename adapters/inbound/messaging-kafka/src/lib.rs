@@ -13,7 +13,6 @@
 mod configuration;
 mod consumer;
 mod dead_letters;
-mod deprecated;
 mod expiry;
 mod inspector;
 mod member;
@@ -30,8 +29,6 @@ mod threads;
 
 pub use configuration::Configuration;
 pub use consumer::KafkaConsumer;
-#[expect(deprecated, reason = "released names stay exported")]
-pub use deprecated::Standing;
 pub use inspector::{Inspector, PartitionOffsets};
 pub use library_consumer::{
     ConfigurationError, ConsumerError, ConsumerStatus, Progress, Start, TopicIncident,

@@ -175,7 +175,7 @@ test("an approver sees who requested a bulk action and why, and approves it", as
 
 test("an erasure needs a second operator, keeps a legal hold and leaves a marker", async () => {
   const [kept, erased] = events["order-3"];
-  run("events", "keep", kept, ...why);
+  run("events", "place-legal-hold", kept, ...why);
   await search("order-3");
   await link("Preview an erasure").click();
   await checkBothWidths(page, "erasure-form");

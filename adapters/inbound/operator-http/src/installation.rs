@@ -21,12 +21,6 @@ impl Installation {
         Self { environment: environment.map(str::to_owned), broker, development: None }
     }
 
-    /// Replaces the broker's name.
-    #[must_use]
-    pub fn with_broker(self, broker: &'static str) -> Self {
-        Self { broker, ..self }
-    }
-
     /// While the database is marked for development, the console asks for no tickets and shows
     /// payloads without an audit entry. The API does not change.
     #[must_use]

@@ -10,7 +10,6 @@ pub mod api;
 mod caller;
 mod client;
 mod console;
-mod deprecated;
 mod guard;
 mod history;
 mod identity;
@@ -29,14 +28,16 @@ mod status;
 pub use application_core::advice;
 pub use caller::Caller;
 pub use client::{fetch, sockets};
-pub use deprecated::root::*;
 pub use identity::{Authenticator, Issuer, KeySource, Tokens};
 #[doc(hidden)]
 pub use identity::{SignIn, SsoClient};
 #[doc(hidden)]
 pub use installation::Installation;
 pub use library_operator_api::CallError;
+#[doc(hidden)]
+pub use limits::{REQUESTS_PER_SECOND, SessionLimits};
 pub use listener::OperatorServer;
+pub use operator::api::findings::{About, Finding, Findings};
 #[doc(hidden)]
 pub use request_scope::is_handling_request;
 pub use routers::{local, sessions, surface};
@@ -44,8 +45,3 @@ pub use server::{Answer, Body, LocalServer, Page, pages};
 #[doc(hidden)]
 pub use sessions::REPLY_SCHEMA;
 pub use sessions::{SESSIONS, work};
-#[doc(hidden)]
-pub use {
-    limits::{REQUESTS_PER_SECOND, SessionLimits},
-    routers::{sessions_with_limits, sessions_with_rate},
-};

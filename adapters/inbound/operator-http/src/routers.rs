@@ -31,22 +31,7 @@ pub fn surface(
 }
 
 /// A service's own sessions, open to any valid token.
-pub fn sessions(host: Host, authenticator: Authenticator) -> Router {
-    sessions_with_rate(host, authenticator, REQUESTS_PER_SECOND)
-}
-
-/// Like [`sessions`], with another rate limit for each principal and each WebSocket.
-pub fn sessions_with_rate(host: Host, authenticator: Authenticator, per_second: u32) -> Router {
-    let limits = SessionLimits { requests_per_second: per_second, ..SessionLimits::default() };
-    sessions_with_limits(host, authenticator, limits)
-}
-
-/// Like [`sessions`], with other limits.
-pub fn sessions_with_limits(
-    host: Host,
-    authenticator: Authenticator,
-    limits: SessionLimits,
-) -> Router {
+pub fn sessions(host: Host, authenticator: Authenticator, limits: SessionLimits) -> Router {
     let guard = Guard::new(authenticator, false, limits.requests_per_second);
     behind(guard, crate::sessions::sessions(host, limits))
 }

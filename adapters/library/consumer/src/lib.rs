@@ -24,7 +24,6 @@ pub mod changes;
 pub mod checkpoints;
 mod cleanup;
 mod delivery_counts;
-mod deprecated;
 mod error;
 #[doc(hidden)]
 pub mod event_log;

@@ -24,21 +24,12 @@ pub enum Origin<'a> {
     NoSchema,
 }
 
-/// Writes the contract of a Rust type that has `#[event(…)]`:
-/// `contracts add src/events.rs OrderPlaced`.
+/// Writes the contract of a Rust type that has `#[event(…)]`. `to` and `aggregate` apply if the
+/// attribute omits them.
 ///
 /// # Errors
 /// Lists every problem.
-pub fn add_type(folder: &Path, source: &Path, type_name: &str) -> Result<String, Findings> {
-    add_type_to(folder, source, type_name, None, None)
-}
-
-/// Like [`add_type`], with a destination and an aggregate type for a type whose attribute omits
-/// them.
-///
-/// # Errors
-/// Those of [`add_type`].
-pub fn add_type_to(
+pub fn add_type(
     folder: &Path,
     source: &Path,
     type_name: &str,
@@ -81,22 +72,6 @@ pub fn add_sample(
     add(folder, origin, name, version, to, aggregate)
 }
 
-/// Writes a contract from a JSON Schema that another tool exported, and reports what it changed.
-///
-/// # Errors
-/// The file cannot be read or converted, or the version is locked with another schema.
-pub fn add_schema(
-    folder: &Path,
-    file: &Path,
-    name: &str,
-    version: u32,
-    to: Option<&str>,
-    aggregate: Option<&str>,
-) -> Result<String, Findings> {
-    let origin = Origin::Schema { file, open: false };
-    add(folder, origin, name, version, to, aggregate)
-}
-
 /// Writes a contract, and reports what needs a review.
 ///
 /// # Errors
@@ -113,9 +88,10 @@ pub fn add(
     let stem = format!("{name}.v{version}");
     let mut draft = match origin {
         Origin::Schema { file, open } => {
-            let bytes =
-                library_input::SCHEMA.read(file).map_err(|error| file_error(file, error))?;
-            from_schema(stem, file, &bytes, open).map_err(|Findings(found)| {
+            let text = library_input::SCHEMA
+                .read_to_string(file)
+                .map_err(|error| file_error(file, error))?;
+            from_schema(stem, file, &text, open).map_err(|Findings(found)| {
                 let located = found.iter().map(|finding| format!("{}: {finding}", file.display()));
                 Findings(located.collect())
             })?
@@ -153,7 +129,7 @@ pub fn add_registered(
     let file = folder.join(format!("{stem}{REGISTRY}"));
     let mut draft = match derived {
         Some(schema) => Draft { schema: format!("{schema:#}\n"), ..Draft::without_schema(stem) },
-        None => from_schema(stem, &file, registry.schema.as_bytes(), open)?,
+        None => from_schema(stem, &file, &registry.schema, open)?,
     };
     (draft.destination, draft.aggregate) = (to, aggregate);
 
@@ -161,7 +137,7 @@ pub fn add_registered(
     let stem = &draft.stem;
     let changes_openness = || {
         derived.is_none()
-            && from_schema(stem.clone(), &file, registry.schema.as_bytes(), !open)
+            && from_schema(stem.clone(), &file, &registry.schema, !open)
                 .is_ok_and(|other| lock.has_schema(stem, &other.schema))
     };
 
@@ -237,20 +213,12 @@ pub fn list(folder: &Path) -> Result<Vec<ListedVersion>, Findings> {
     Ok(versions)
 }
 
-/// Checks every contract in the folder, and reports its status.
+/// Checks every contract in the folder, and reports its status. Registry schemas are compared by
+/// `rules`.
 ///
 /// # Errors
 /// Lists every problem in every contract.
-pub fn check(folder: &Path) -> Result<String, Findings> {
-    check_with(folder, None)
-}
-
-/// Like [`check`], and compares registry schemas by `rules`.
-///
-/// # Errors
-/// Those of [`check`].
-#[doc(hidden)]
-pub fn check_with(folder: &Path, rules: Option<EncodingRules>) -> Result<String, Findings> {
+pub fn check(folder: &Path, rules: Option<EncodingRules>) -> Result<String, Findings> {
     let contracts = load(folder)?;
     let lock = Lock::read(folder)?;
     let changed =
@@ -277,26 +245,12 @@ pub fn check_with(folder: &Path, rules: Option<EncodingRules>) -> Result<String,
 }
 
 /// Requires every version, except those in `allowed` (`NAME.vN`), to be compatible with the
-/// previous one.
+/// previous one. Registry schemas are compared by `rules`.
 ///
 /// # Errors
 /// Each version and direction that is not compatible, and each of `allowed` that is not in the
 /// folder.
-#[doc(hidden)]
 pub fn require_compatibility(
-    folder: &Path,
-    directions: &[Direction],
-    allowed: &[String],
-) -> Result<(), Findings> {
-    require_compatibility_with(folder, directions, allowed, None)
-}
-
-/// Like [`require_compatibility`], and compares registry schemas by `rules`.
-///
-/// # Errors
-/// Those of [`require_compatibility`].
-#[doc(hidden)]
-pub fn require_compatibility_with(
     folder: &Path,
     directions: &[Direction],
     allowed: &[String],
@@ -354,7 +308,7 @@ pub fn incompatible<'c>(
 /// # Errors
 /// Lists every problem, including changes to locked versions. The lock is then unchanged.
 pub fn lock(folder: &Path) -> Result<String, Findings> {
-    check(folder)?;
+    check(folder, None)?;
     let mut lock = Lock::read(folder)?;
     let added = lock.add(folder, &load(folder)?)?;
     if added.is_empty() {

@@ -87,7 +87,9 @@ impl Evidence {
             return Err(EvidenceError::Untrusted);
         }
 
-        let document: Document = serde_json::from_slice(document)
+        let text = library_input::decode(document)
+            .map_err(|error| EvidenceError::Document(error.to_string()))?;
+        let document: Document = serde_json::from_str(&text)
             .map_err(|error| EvidenceError::Document(error.to_string()))?;
         let expires_at = OffsetDateTime::parse(&document.expires_at, &Rfc3339).map_err(|_| {
             EvidenceError::Document("expiresAt must be an RFC 3339 timestamp".to_owned())
@@ -111,11 +113,6 @@ impl Evidence {
         } else {
             Err(EvidenceError::Refused(findings))
         }
-    }
-
-    /// The issuer and the expiry time.
-    pub fn provenance(&self) -> (&str, &str) {
-        (&self.document.issuer, &self.document.expires_at)
     }
 
     /// Checks that the evidence has not expired and matches the observed cluster and topics.
@@ -208,7 +205,7 @@ mod tests {
     fn requires_a_trusted_signature_and_the_right_environment() {
         let evidence = Evidence::verify(DOCUMENT, SIGNATURE, &trusted(), "production");
         assert_eq!(
-            evidence.expect("signed by openssl").provenance().0,
+            evidence.expect("signed by openssl").document.issuer,
             "platform team, change 4711"
         );
 

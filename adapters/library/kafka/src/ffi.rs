@@ -55,14 +55,6 @@ pub fn message_status(message: &BorrowedMessage<'_>) -> MessageStatus {
     }
 }
 
-/// Always `None`: the broker's message about a rejected record cannot be read safely.
-///
-/// `rd_kafka_message_produce_errstr` points into the produce result, which librdkafka 2.16 frees on
-/// the broker thread as soon as it has queued the delivery report.
-pub fn broker_words(_: &BorrowedMessage<'_>) -> Option<String> {
-    None
-}
-
 /// The cluster id from the client's latest metadata.
 pub fn cluster_id<C: ClientContext>(client: &Client<C>, timeout: Duration) -> Option<String> {
     let timeout = c_int::try_from(timeout.as_millis()).unwrap_or(c_int::MAX);

@@ -45,7 +45,7 @@ pub use durability::Durability;
 pub use evidence::{Evidence, EvidenceError};
 #[doc(hidden)]
 pub use ffi::{FetchQueue, Fetched, MessageRef, Position, tune_allocator};
-pub use ffi::{MessageStatus, all_headers, broker_words, cluster_id, last_header, message_status};
+pub use ffi::{MessageStatus, all_headers, cluster_id, last_header, message_status};
 pub use identity::identify;
 pub use login::LoginError;
 pub use metadata::{Access, Partition, Topic};

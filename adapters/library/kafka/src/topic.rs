@@ -128,19 +128,12 @@ impl TopicBinding {
     /// Kafka's default `max.message.bytes`.
     pub const MESSAGE_BYTES: u32 = 1_048_588;
 
-    /// Checks the topic's settings and the Write ACL.
+    /// Checks the topic's settings and the Write ACL. The options may allow compaction or a missing
+    /// ACL.
     ///
     /// # Errors
     /// The missing ACL, or all unsuitable settings under their Kafka names.
-    pub fn check(&self, topic: &Topic) -> Result<(), Failure> {
-        self.check_with(topic, &Options::default())
-    }
-
-    /// Like [`Self::check`], but accepts compaction or a missing Write ACL if the options allow it.
-    ///
-    /// # Errors
-    /// Those of [`Self::check`].
-    pub fn check_with(&self, topic: &Topic, options: &Options) -> Result<(), Failure> {
+    pub fn check(&self, topic: &Topic, options: &Options) -> Result<(), Failure> {
         let name = &self.topic;
         if !topic.may_write && !options.write_optional {
             let reason = format!("topic {name}: the principal lacks the Write ACL");
@@ -268,14 +261,14 @@ mod tests {
 
     #[test]
     fn reports_every_setting_of_a_topic_that_differs() {
-        assert_eq!(BINDING().check(&topic(&[])), Ok(()));
+        assert_eq!(BINDING().check(&topic(&[]), &Options::default()), Ok(()));
         let changed = topic(&[
             ("max.message.bytes", "1000"),
             ("min.insync.replicas", "1"),
             ("cleanup.policy", "compact,delete"),
             ("unclean.leader.election.enable", "true"),
         ]);
-        let failure = BINDING().check(&changed).expect_err("it differs");
+        let failure = BINDING().check(&changed, &Options::default()).expect_err("it differs");
         assert_eq!(failure.class, FailureClass::DestinationChanged);
 
         for name in changed.settings.keys() {
@@ -291,15 +284,15 @@ mod tests {
             let mut unreported = topic(&[]);
             unreported.settings.remove(name);
             options.fill_unreported("another", &mut unreported);
-            let reason = BINDING().check(&unreported).unwrap_err().reason;
+            let reason = BINDING().check(&unreported, &Options::default()).unwrap_err().reason;
             assert!(reason.contains(&format!("do not report {name};")), "{reason}");
 
             options.fill_unreported("t", &mut unreported);
-            assert_eq!(BINDING().check(&unreported), Ok(()));
+            assert_eq!(BINDING().check(&unreported, &Options::default()), Ok(()));
 
             let mut reported = topic(&[(name, "1")]);
             options.fill_unreported("t", &mut reported);
-            let reason = BINDING().check(&reported).unwrap_err().reason;
+            let reason = BINDING().check(&reported, &Options::default()).unwrap_err().reason;
             assert!(reason.contains(&format!("{name} is 1,")), "{reason}");
         }
     }

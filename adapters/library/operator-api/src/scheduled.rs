@@ -71,7 +71,7 @@ pub struct ScheduledLine {
     pub failure: Option<String>,
     /// The key that it was scheduled under.
     pub schedule_key: Option<String>,
-    /// Its destination. A server of release 0.1.4 omits this and the following members.
+    /// Its destination.
     pub destination: Option<String>,
     /// The data classification declared by its contract.
     pub sensitivity: Option<String>,

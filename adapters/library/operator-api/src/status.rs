@@ -54,7 +54,7 @@ pub struct DeploymentStatus {
 pub struct StatusProblem {
     /// A stable code.
     pub code: String,
-    /// `page`, `ticket` or `notice`. A server of release 0.1.3 or earlier omits it.
+    /// `page`, `ticket` or `notice`.
     pub severity: Option<String>,
     /// The problem in one sentence.
     pub summary: String,

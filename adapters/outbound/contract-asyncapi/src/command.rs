@@ -228,24 +228,13 @@ impl CheckArgs {
 }
 
 impl ResourceArgs {
-    /// Verifies the bundle and lists its streams and consumers, with the warnings about them.
-    ///
-    /// # Errors
-    /// See [`ResourcesError`].
-    pub fn resolve(self) -> Result<(Vec<Resource>, Vec<Finding>), ResourcesError> {
-        let (resources, warnings, _) = self.resolve_with_version()?;
-        Ok((resources, warnings))
-    }
-
-    /// Like [`resolve`](Self::resolve), with the oldest server version that the binding's contracts
-    /// allow.
+    /// Verifies the bundle and lists its streams and consumers, the warnings about them, and the
+    /// oldest server version that the binding's contracts allow.
     ///
     /// # Errors
     /// See [`ResourcesError`].
     #[doc(hidden)]
-    pub fn resolve_with_version(
-        self,
-    ) -> Result<(Vec<Resource>, Vec<Finding>, String), ResourcesError> {
+    pub fn resolve(self) -> Result<(Vec<Resource>, Vec<Finding>, String), ResourcesError> {
         let mut values: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (name, value) in self.value {
             values.entry(name).or_default().push(value);

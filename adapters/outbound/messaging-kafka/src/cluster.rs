@@ -335,7 +335,7 @@ fn partitions(
     topic: &Topic,
     options: &Options,
 ) -> Result<Partitions, Failure> {
-    binding.check_with(topic, options)?;
+    binding.check(topic, options)?;
     let numbers = topic.partitions.keys();
     Ok(numbers.map(|number| (*number, binding.check_partition(topic, *number))).collect())
 }

@@ -11,7 +11,7 @@ mod producers;
 use crate::buffer::Buffer;
 use crate::cluster::{ClusterStatus, View, unbound};
 use crate::configuration::{Configuration, ConfigurationError, Role, Setup};
-use crate::producer::{Producer, Record, headers_of};
+use crate::producer::{Producer, Record};
 use crate::reports::{RecordError, SendOutcome};
 use crate::usage::{Told, Usage};
 use application_core::relay::ports::{
@@ -62,15 +62,7 @@ impl Kafka {
     ///
     /// # Errors
     /// Every problem in the configuration.
-    pub fn start(configuration: Configuration) -> Result<Self, ConfigurationError> {
-        Self::start_with(configuration, Options::default())
-    }
-
-    /// Like [`Self::start`], with compression and declared topic settings.
-    ///
-    /// # Errors
-    /// Every problem in the configuration.
-    pub fn start_with(
+    pub fn start(
         configuration: Configuration,
         options: Options,
     ) -> Result<Self, ConfigurationError> {
@@ -198,22 +190,13 @@ impl Kafka {
         self.parts.cluster.throttle.recent(Instant::now())
     }
 
-    /// Switches to new credentials, CAs or topic bindings.
+    /// Switches to new credentials, CAs, topic bindings or options.
     /// Batches in flight finish with the old configuration.
     ///
     /// # Errors
     /// The configuration is invalid, or the brokers deny it access that the current one has. The
     /// current configuration then stays in use. Unavailable brokers do not count as a denial.
-    pub async fn renew(&self, configuration: Configuration) -> Result<(), Failure> {
-        let options = self.parts.setup().options.clone();
-        self.renew_with(configuration, options).await
-    }
-
-    /// Like [`Self::renew`], and replaces the options too.
-    ///
-    /// # Errors
-    /// Those of [`Self::renew`].
-    pub async fn renew_with(
+    pub async fn renew(
         &self,
         configuration: Configuration,
         options: Options,
@@ -235,37 +218,6 @@ impl Kafka {
         parts.cluster.update(view);
         parts.cluster.set_destinations(&parts.setup().configuration);
         Ok(())
-    }
-
-    /// Sends one record without the outbox. Returns its offset, or -1 if the broker reported none.
-    ///
-    /// # Errors
-    /// The record was not acknowledged.
-    /// The failure's certainty tells whether the broker may have stored it.
-    pub async fn publish_best_effort(
-        &self,
-        destination: &LogicalDestinationId,
-        key: &[u8],
-        value: &[u8],
-        headers: &[(&str, &str)],
-    ) -> Result<i64, Failure> {
-        let topic = self.parts.topic(destination)?;
-        let producer = self.parts.producer(Role::Isolated)?;
-        let record = Record {
-            topic: &topic,
-            partition: None,
-            key: Some(key),
-            value: Some(value),
-            timestamp: None,
-            headers: headers_of(headers.iter().copied()),
-        };
-        let outcome = self.parts.send_one(&producer, record).await?;
-
-        match (outcome.offsets.first(), outcome.record_error) {
-            (Some(offset), _) => Ok(*offset),
-            (None, Some(record_error)) => Err(record_error.failure),
-            (None, None) => Err(closed()),
-        }
     }
 }
 

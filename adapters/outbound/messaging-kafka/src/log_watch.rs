@@ -33,14 +33,9 @@ impl LogWatch {
         Self::new(connection)
     }
 
-    /// Blocks for a few requests. `None` if the topic or one of its leaders is unavailable.
-    pub fn bounds(&self, name: &str) -> Option<LogBounds> {
-        self.bounds_with(name, &Options::default())
-    }
-
-    /// Like [`Self::bounds`], and assumes the declared settings where the brokers report none.
-    #[doc(hidden)]
-    pub fn bounds_with(&self, name: &str, options: &Options) -> Option<LogBounds> {
+    /// Blocks for a few requests, and assumes the declared settings where the brokers report none.
+    /// `None` if the topic or one of its leaders is unavailable.
+    pub fn bounds(&self, name: &str, options: &Options) -> Option<LogBounds> {
         let read_at = Instant::now();
         let client = self.consumer.client();
         // The client queues its connection errors until it is polled.

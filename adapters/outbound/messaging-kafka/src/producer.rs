@@ -337,7 +337,7 @@ pub(crate) fn formatted_record<'r>(
     }
 }
 
-pub(crate) fn headers_of<'h>(headers: impl Iterator<Item = (&'h str, &'h str)>) -> OwnedHeaders {
+fn headers_of<'h>(headers: impl Iterator<Item = (&'h str, &'h str)>) -> OwnedHeaders {
     headers.fold(OwnedHeaders::new_with_capacity(5), |headers, (key, value)| {
         headers.insert(Header { key, value: Some(value) })
     })

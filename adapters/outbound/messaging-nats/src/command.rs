@@ -62,23 +62,11 @@ pub struct Outcome {
 impl ProvisionArgs {
     /// Compares or creates each resource and prints its state.
     /// A failed request does not stop the others.
+    /// It changes nothing on a server older than `minimum_version`.
     ///
     /// # Errors
     /// The first error of `print`.
     pub async fn run(
-        self,
-        resources: impl IntoIterator<Item = Wanted>,
-        print: impl Fn(String) -> io::Result<()>,
-    ) -> io::Result<Outcome> {
-        self.run_on_version("2.11.0", resources, print).await
-    }
-
-    /// Like [`run`](Self::run), but changes nothing on a server older than `minimum_version`.
-    ///
-    /// # Errors
-    /// The first error of `print`.
-    #[doc(hidden)]
-    pub async fn run_on_version(
         self,
         minimum_version: &str,
         resources: impl IntoIterator<Item = Wanted>,

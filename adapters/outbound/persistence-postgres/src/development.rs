@@ -80,21 +80,6 @@ impl PostgresStore {
         Ok(self.run_query(find).await?.optional_scalar()?)
     }
 
-    /// The number to add to a journal's record numbers.
-    /// An empty journal starts after every stored record.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    #[deprecated(note = "`countersign dev` no longer writes a journal")]
-    pub async fn journal_offset_base(&self, journal_is_empty: bool) -> Result<i64, StoreError> {
-        let base = "UPDATE countersign.outbox_development \
-                    SET offset_base = greatest(offset_base, \
-                    (SELECT max(record_offset) FROM countersign.inbox_hold WHERE $1)) \
-                    RETURNING offset_base";
-        let base = || sqlx::query(base).bind(journal_is_empty);
-        Ok(self.run_query(base).await?.scalar()?)
-    }
-
     /// Records that `dev` has taken the events up to a position, so that a later `serve` does not
     /// miss them in a topic.
     ///

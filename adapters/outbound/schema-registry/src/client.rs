@@ -198,10 +198,7 @@ impl Registry {
     /// # Errors
     /// [`RegistryError`].
     #[doc(hidden)]
-    pub async fn latest_with_rules(
-        &self,
-        subject: &str,
-    ) -> Result<(RegistrySchema, RuleSet), RegistryError> {
+    pub async fn latest(&self, subject: &str) -> Result<(RegistrySchema, RuleSet), RegistryError> {
         let path = format!("{}/versions/latest", subject_path(subject));
         let (mut schema, rules) = self.fetch(&path).await?;
         schema.subject = Some(subject.to_owned());
@@ -214,7 +211,7 @@ impl Registry {
     /// # Errors
     /// [`RegistryError`].
     #[doc(hidden)]
-    pub async fn by_id_with_rules(
+    pub async fn by_id(
         &self,
         id: SchemaId,
         subject: Option<&str>,
@@ -229,38 +226,6 @@ impl Registry {
             _ => return Err(RegistryError::NotFound),
         };
         self.fetch(&path).await
-    }
-
-    /// [`Self::id_and_rules`] without the rules, as release 0.1.4 offered it.
-    ///
-    /// # Errors
-    /// [`RegistryError`].
-    #[doc(hidden)]
-    pub async fn id_of(
-        &self,
-        subject: &str,
-        schema: &RegistrySchema,
-        register: bool,
-    ) -> Result<u32, RegistryError> {
-        Ok(self.id_and_rules(subject, schema, register).await?.0)
-    }
-
-    /// [`Self::latest_with_rules`] without the rules, as release 0.1.4 offered it.
-    ///
-    /// # Errors
-    /// [`RegistryError`].
-    #[doc(hidden)]
-    pub async fn latest(&self, subject: &str) -> Result<RegistrySchema, RegistryError> {
-        Ok(self.latest_with_rules(subject).await?.0)
-    }
-
-    /// The schema that an id names in the default context.
-    ///
-    /// # Errors
-    /// [`RegistryError`].
-    #[doc(hidden)]
-    pub async fn by_id(&self, id: SchemaId) -> Result<RegistrySchema, RegistryError> {
-        Ok(self.by_id_with_rules(id, None).await?.0)
     }
 
     /// Whether `version` of `subject` has this reference's content.

@@ -110,7 +110,7 @@ impl Cache {
     async fn fetch(self, key: Key, is_new: bool) {
         let id = key.0;
         let subject = key.1.as_deref();
-        let look_up = || self.registry.by_id_with_rules(id, subject);
+        let look_up = || self.registry.by_id(id, subject);
         let found = if is_new { despite_lag(look_up).await } else { look_up().await };
 
         let unreadable = |reason: String| DecodeError::Unreadable(format!("schema {id}: {reason}"));

@@ -23,14 +23,14 @@ impl SchemaRegistry for Registry {
         subject: &str,
         schema: &RegistrySchema,
     ) -> Result<Option<u32>, RegistryError> {
-        optional(self.id_of(subject, schema, false).await)
+        optional(self.id_and_rules(subject, schema, false).await.map(|(id, _)| id))
     }
 
     async fn pinned_schema(
         &self,
         pin: &SchemaPin,
     ) -> Result<Option<(RegistrySchema, Rules)>, RegistryError> {
-        let found = self.by_id_with_rules(SchemaId::Number(pin.id), pin.schema.subject.as_deref());
+        let found = self.by_id(SchemaId::Number(pin.id), pin.schema.subject.as_deref());
         Ok(optional(found.await)?.map(|(schema, rules)| (schema, Rules(rules.for_writing()))))
     }
 }

@@ -6,5 +6,5 @@
 mod log;
 mod metrics;
 
-pub use log::{log_entries, log_health};
+pub use log::log_entries;
 pub use metrics::{CdcSample, ConsumerMetrics, Metrics, NatsMetrics, ProducerUsage};

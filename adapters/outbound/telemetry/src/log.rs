@@ -1,21 +1,13 @@
 //! Writes health changes and the results of background jobs to the log.
 
-use application_core::health::{About, Level, Line, LogEntry};
+use application_core::health::{About, Level, LogEntry};
 use application_core::jobs::Observation;
 use domain_core::severity::code;
 
-/// Logs lines taken from a health monitor.
-pub fn log_health(lines: Vec<Line>) {
-    log_entries(lines.into_iter().map(LogEntry::from).collect());
-}
-
-/// Like [`log_health`], with the destination, subscription and event id as structured fields.
-#[doc(hidden)]
+/// Logs health changes, with the destination, subscription and event id as structured fields.
 pub fn log_entries(entries: Vec<LogEntry>) {
-    for entry in entries {
-        let Line { level, code, text } = entry.line;
-        let event_id = entry.event_id;
-        let (destination, subscription) = match &entry.about {
+    for LogEntry { level, code, text, about, event_id } in entries {
+        let (destination, subscription) = match &about {
             Some(About::Destination(name)) => (Some(name.as_str()), None),
             Some(About::Subscription(name)) => (None, Some(name.as_str())),
             _ => (None, None),

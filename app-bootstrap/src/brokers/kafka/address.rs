@@ -20,7 +20,7 @@ pub(super) async fn check(
     current: &Kafka,
     store: &PostgresStore,
 ) -> anyhow::Result<()> {
-    let candidate = Kafka::start_with(configuration, profile.kafka_options())?;
+    let candidate = Kafka::start(configuration, profile.kafka_options())?;
     if candidate.look().await.is_err() {
         // A probe after a failed one has a longer timeout. `reachable` reports its result.
         let _ = candidate.look().await;

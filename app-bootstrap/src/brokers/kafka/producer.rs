@@ -37,7 +37,7 @@ impl KafkaBroker {
         configuration: Configuration,
         store: Arc<PostgresStore>,
     ) -> anyhow::Result<Self> {
-        let producer = Arc::new(Kafka::start_with(configuration, profile.kafka_options())?);
+        let producer = Arc::new(Kafka::start(configuration, profile.kafka_options())?);
         // The producer keeps a failure, and reports it to the relay and the health probe.
         let _ = producer.look().await;
         Ok(Self {
@@ -95,7 +95,7 @@ impl ManagedBroker for KafkaBroker {
             address::check(profile, configuration.clone(), &self.producer, &self.store).await?;
         }
         let logins = in_use.logins.verify_changes(profile).await?;
-        self.producer.renew_with(configuration, profile.kafka_options()).await?;
+        self.producer.renew(configuration, profile.kafka_options()).await?;
         *in_use = InUse { brokers, logins };
         Ok(())
     }

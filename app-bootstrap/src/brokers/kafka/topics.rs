@@ -193,7 +193,7 @@ impl TopicInspector for KafkaInspector {
                 Some((known, watch)) if known == generation => watch,
                 _ => LogWatch::new(&connection(&profile, &profile.relay_login()).ok()?)?,
             };
-            Some((watch.bounds_with(&topic, &profile.kafka_options())?, watch))
+            Some((watch.bounds(&topic, &profile.kafka_options())?, watch))
         });
         let (bounds, watch) = read.await.ok()??;
         *slot = Some((generation, watch));

@@ -66,8 +66,6 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     migrate(&store).await?;
     real_relay::require_none(&store).await?;
 
-    mention_old_journals(&profile);
-
     let mut reloader = Reloader::new(profile.file.clone(), store.clone());
     reloader.poll().await;
 
@@ -105,17 +103,6 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     runtime.supervisor.spawn_background("blocked aggregates", blocked);
     print_stderr("waiting for events; press Ctrl-C to stop");
     runtime.run_until(signals, SHUTDOWN_TIMEOUT, || (), real_relay::appears(&store)).await
-}
-
-/// Up to 0.1.8, `dev` kept its events in files beside the profile.
-fn mention_old_journals(profile: &Profile) {
-    let directory = profile.file.with_file_name(".countersign");
-    if directory.is_dir() {
-        print_stderr(format_args!(
-            "{} is no longer used. It holds payloads, and you can delete it",
-            directory.display()
-        ));
-    }
 }
 
 /// Prints a summary with the payload and a console link, or the envelope as one line of JSON.

@@ -93,7 +93,7 @@ impl Reloader {
             contracts::load(&folder).map_err(|Findings(all)| anyhow::anyhow!(all.join("\n")))?;
         self.publish(&profile, &loaded).await?;
 
-        if let Err(Findings(locked)) = contracts::command::check(&folder) {
+        if let Err(Findings(locked)) = contracts::command::check(&folder, None) {
             print_stderr(format_args!(
                 "`countersign contracts check` will fail: {}",
                 locked.join("\n")

@@ -96,7 +96,7 @@ async fn destinations(
     let mut options = profile.kafka_options();
     options.write_optional = under_cdc;
     let started = kafka::configuration(profile)
-        .and_then(|configuration| Ok(Kafka::start_with(configuration, options)?));
+        .and_then(|configuration| Ok(Kafka::start(configuration, options)?));
     let kafka = match started {
         Ok(kafka) => kafka,
         Err(error) => return findings.fail("brokers", format!("{error:#}")),
@@ -216,7 +216,7 @@ async fn dead_letters(
         // Provisioning evidence covers destinations only.
         evidence: None,
     };
-    let kafka = Kafka::start_with(configuration, profile.kafka_options())?;
+    let kafka = Kafka::start(configuration, profile.kafka_options())?;
     let _ = kafka.partitions().await;
 
     if let Some(warning) = kafka.topic_warnings().remove(&id) {

@@ -55,7 +55,7 @@ async fn run(
 
     // A profile that only reads has no pins, so any id tests its address and login.
     if pins.is_empty()
-        && let Err(error) = registry.by_id(SchemaId::Number(0)).await
+        && let Err(error) = registry.by_id(SchemaId::Number(0), None).await
         && !matches!(error, RegistryError::NotFound)
     {
         return Err(error.into());

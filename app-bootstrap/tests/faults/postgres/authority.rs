@@ -15,7 +15,7 @@ fn with_audit_flags(command: &str) -> Vec<&str> {
 #[tokio::test(flavor = "multi_thread")]
 async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
     let app = TestApp::ready().await;
-    for command in ["outbox freeze", "outbox epoch --expected 1 CDC", "outbox resume"] {
+    for command in ["outbox freeze", "outbox epoch --expected 1 CDC", "outbox unfreeze"] {
         app.run(&with_audit_flags(command));
     }
 
@@ -47,7 +47,7 @@ async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
         "outbox freeze",
         "outbox epoch --expected 2 POLLING_V2",
         "events requeue --all --state LEGACY_RECORDED_UNVERIFIED --no-input",
-        "outbox resume",
+        "outbox unfreeze",
     ] {
         app.run(&with_audit_flags(command));
     }

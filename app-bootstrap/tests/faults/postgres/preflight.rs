@@ -48,7 +48,7 @@ async fn accepts_fsync_off_on_storage_declared_durable() {
 async fn warns_about_short_retention_and_missing_production_safeguards() {
     let app = TestApp::ready().await;
     assert!(!app.run(&["preflight"]).contains("? "));
-    app.edit("[kafka]", "[retention]\nkeep = \"1h\"\n[kafka]");
+    app.edit("[kafka]", "[retention]\nperiod = \"1h\"\n[kafka]");
     let report = app.run(&["preflight"]);
     assert!(report.contains("? retention.period: \"1h\" is shorter"), "{report}");
 

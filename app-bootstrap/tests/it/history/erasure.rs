@@ -184,8 +184,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
                     FROM generate_series(1, 2400) AS n";
     sql(&app, events).await;
 
-    // `events keep` places a legal hold, and `events release` removes it.
-    run_audited(&app, "events keep e-2");
+    run_audited(&app, "events place-legal-hold e-2");
     // Simulates a relay that has opened a batch with e-1000.
     let open = "INSERT INTO countersign.outbox_worker (token, worker, workers, lease_until, leaving) \
                 VALUES ('w', 'test', 1, now() + interval '1 hour', false); \
@@ -234,7 +233,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
         "{offsets}"
     );
 
-    run_audited(&app, "events release e-2");
+    run_audited(&app, "events remove-legal-hold e-2");
     assert_eq!(erase(&app, "--tenant acme").await["erased"]["events"], 1);
     assert!(!dump_contains(&app, "Secret Name"));
 }
@@ -253,7 +252,7 @@ async fn keeps_events_for_their_contracts_own_period() {
     }
 
     append(&app, "clinic.short", "held", "a", "{}").await;
-    run_audited(&app, "events keep held");
+    run_audited(&app, "events place-legal-hold held");
     wait_until_delivered(&app).await;
     relay.stop().await;
 
@@ -270,7 +269,7 @@ async fn keeps_events_for_their_contracts_own_period() {
     assert_eq!(after_days(1).await, ["usual", "long", "held"]);
     assert_eq!(after_days(30).await, ["long", "held"]);
 
-    run_audited(&app, "events release held");
+    run_audited(&app, "events remove-legal-hold held");
     assert_eq!(after_days(70).await, ["long"]);
 
     // The period is not locked, and removing it restores the profile's.

@@ -388,7 +388,7 @@ async fn audit_finds_an_action_by_the_command_that_was_typed() {
     let commands = [
         (format!("bulk cancel {bulk}"), "cancel_bulk"),
         (format!("events retry {event}"), "remediate_and_requeue"),
-        ("outbox fence --all".to_owned(), "raise_fence"),
+        ("outbox pause --all".to_owned(), "raise_fence"),
         (format!("scheduled send-now {later}"), "send_scheduled_now"),
     ];
 

@@ -78,7 +78,7 @@ impl Revenue {
             (incidents.first()?.code == "DATABASE_COPY").then_some(())
         })
         .await;
-        assert!(self.status.reasons()[0].contains("countersign outbox detach"));
+        assert!(self.status.stall_reasons()[0].contains("countersign outbox detach"));
         assert!(self.status.partitions().is_empty());
     }
 

@@ -95,7 +95,7 @@ async fn diagnoses_and_resolves_oversized_events() {
     let listed = listed.await;
     assert!(listed.starts_with(&first) && listed.contains("RECORD_TOO_LARGE"), "{listed}");
 
-    let scopes = run_remote(&app, &api, &["scopes", "list"]);
+    let scopes = run_remote(&app, &api, &["aggregates", "list"]);
     assert!(
         scopes.starts_with("order order-1  blocked behind a failed event (EXHAUSTED)  3 parked"),
         "{scopes}"
@@ -169,7 +169,7 @@ async fn pauses_and_resumes_an_aggregate() {
         serde_json::from_str(&app.run(&["--json", "events", "show", &event])).unwrap();
     let key = details["recordKey"].as_str().unwrap();
     let audit_flags = ["--reference", "INC-1", "--reason", "wrong prices"];
-    run_remote(&app, &api, &[&["scopes", "hold", key][..], &audit_flags].concat());
+    run_remote(&app, &api, &[&["aggregates", "pause", key][..], &audit_flags].concat());
 
     let mut event_ids = vec![event];
     for _ in 0..2 {
@@ -179,19 +179,19 @@ async fn pauses_and_resumes_an_aggregate() {
     append(&app, "order-2", false).await;
     app.records(2).await;
     let held = eventually("both events are pending", async || {
-        let held = run_remote(&app, &api, &["scopes", "list"]);
+        let held = run_remote(&app, &api, &["aggregates", "list"]);
         held.contains("  2 pending").then_some(held)
     });
     let held = held.await;
     assert!(held.starts_with("order order-1  paused by an operator"), "{held}");
     assert!(held.contains(&format!("countersign aggregates unpause {key}")), "{held}");
 
-    run_remote(&app, &api, &[&["scopes", "release", key][..], &audit_flags].concat());
+    run_remote(&app, &api, &[&["aggregates", "unpause", key][..], &audit_flags].concat());
     let records = app.records(4).await;
     let sent = records.iter().filter(|record| record["aggregate"]["id"] == "order-1");
     let sent: Vec<_> = sent.map(|record| record["eventId"].as_str().unwrap()).collect();
     assert_eq!(sent, event_ids);
-    assert!(run_remote(&app, &api, &["scopes", "list"]).is_empty());
+    assert!(run_remote(&app, &api, &["aggregates", "list"]).is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -325,13 +325,19 @@ async fn bulk_requeue_is_audited_and_tampering_is_detected() {
         std::fs::write(&file, app.run(&["audit", "export"])).unwrap();
     };
     export("old.jsonl");
-    run_remote(&app, &api, &[&["outbox", "fence", "--everything"][..], &audit_flags].concat());
+    run_remote(&app, &api, &[&["outbox", "pause", "--all"][..], &audit_flags].concat());
     export("new.jsonl");
 
     // A failed export leaves an empty file, which must not verify.
     std::fs::write(app.path().join("none.jsonl"), "").unwrap();
     let nothing = app.output(&["audit", "verify", "none.jsonl", "new.jsonl"]);
     assert_eq!(nothing.status.code(), Some(1));
+
+    // Windows PowerShell redirects output in UTF-16, and an editor may add a blank line.
+    let saved = format!("\u{feff}{}\n", app.run(&["audit", "export"])).replace('\n', "\r\n");
+    let saved = Vec::from_iter(saved.encode_utf16().flat_map(u16::to_le_bytes));
+    std::fs::write(app.path().join("windows.jsonl"), saved).unwrap();
+    assert!(app.run(&["audit", "verify", "new.jsonl", "windows.jsonl"]).contains("is intact"));
 
     let verify = ["audit", "verify", "old.jsonl", "new.jsonl"];
     assert!(app.run(&verify).contains("is intact"));

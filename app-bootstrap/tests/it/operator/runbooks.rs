@@ -2,7 +2,7 @@
 //! safe to paste whole.
 
 use crate::app::{TestApp, eventually};
-use app_bootstrap::cli::Cli;
+use app_bootstrap::commands::Cli;
 use clap::Parser as _;
 use clap::error::ErrorKind;
 

@@ -186,10 +186,8 @@ async fn continues_on_a_development_database_of_0_1_8() {
         app.topic
     );
     sql(&app, &downgrade).await;
-    let journals = app.path().join(".countersign");
-    std::fs::create_dir(&journals).unwrap();
 
-    let process = dev(&app).await;
+    let _process = dev(&app).await;
     receiver.accepts(4).await;
     append(&app, "bad", 1, 1).await;
     await_subscription(&app, json!({"held": 1, "unread": 0})).await;
@@ -199,5 +197,4 @@ async fn continues_on_a_development_database_of_0_1_8() {
     receiver.accepts(7).await;
     await_row_count(&app, "inbox_hold", 0).await;
     receiver.assert_each_once_in_order();
-    assert!(process.log().contains("holds payloads, and you can delete it") && journals.is_dir());
 }

@@ -112,12 +112,6 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
         assert!(page.contains(part), "{part}: {page}");
     }
 
-    // `release` is the released name of `remove-legal-hold`, which does not resolve an event.
-    let release =
-        app.output(&["events", "release", "bad", "--reference", "#4711", "--reason", "a test"]);
-    let message = String::from_utf8(release.stderr).unwrap();
-    assert!(message.contains("use `countersign events requeue`"), "{message}");
-
     let url = "https://tickets.example.com/browse/CHG-12?focus=7#comment";
     app.run(&[
         "events",
@@ -194,7 +188,7 @@ fn help_groups_every_command_and_starts_with_the_first_four() {
 
     let (_, other) = commands.split_once("\nOther:").unwrap();
     assert_eq!(names(other), ["journal", "cards", "completions", "manual"]);
-    let cli = <app_bootstrap::cli::Cli as clap::CommandFactory>::command();
+    let cli = <app_bootstrap::commands::Cli as clap::CommandFactory>::command();
     let mut all: Vec<_> = cli.get_subcommands().map(clap::Command::get_name).collect();
     all.sort_unstable();
     listed.sort_unstable();

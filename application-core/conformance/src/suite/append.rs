@@ -111,12 +111,3 @@ pub async fn enforces_the_published_tenant_mode(subject: &dyn StoreSubject) {
         }
     }
 }
-
-// The released names of these cases.
-#[doc(hidden)]
-pub use self::{
-    enforces_the_published_tenant_mode as tenants_are_named_as_it_was_published,
-    invalid_append_lists_every_error_and_aborts_the_transaction as a_refusal_names_everything_and_spoils,
-    rejects_a_duplicate_id_or_sequence as a_duplicate_is_refused,
-    sequence_defaults_to_the_position as the_position_is_the_sequence_by_default,
-};

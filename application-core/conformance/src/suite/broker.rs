@@ -247,13 +247,3 @@ pub async fn lane_can_switch_to_its_own_producer(subject: &dyn BrokerSubject) {
     assert_eq!(arrived(subject, 0).await, sent);
     assert_eq!(arrived(subject, 1).await, sent);
 }
-
-// The released names of these cases.
-#[doc(hidden)]
-pub use self::{
-    batches_arrive_intact_and_in_order as windows_arrive_whole_and_in_order,
-    isolates_a_rejected_event as a_refusal_is_found_alone,
-    lane_can_switch_to_its_own_producer as a_lane_may_send_alone,
-    pipelined_batches_keep_their_order as a_window_may_follow_another,
-    sends_no_batch_after_an_incomplete_one as nothing_follows_a_gap,
-};

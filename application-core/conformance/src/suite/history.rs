@@ -124,10 +124,3 @@ pub async fn counts_deliveries_per_minute_for_the_last_hour(subject: &dyn StoreS
     subject.pass(Duration::from_secs(3_600)).await;
     assert_eq!(last_hour().await, quiet);
 }
-
-// The released names of these cases.
-#[doc(hidden)]
-pub use self::{
-    counts_deliveries_per_minute_for_the_last_hour as the_last_hour_is_told_by_the_minute,
-    history_lists_attempts_and_decisions as it_tells_every_attempt_and_decision,
-};

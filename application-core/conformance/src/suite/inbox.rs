@@ -436,19 +436,3 @@ pub async fn reused_offset_does_not_replace_a_stored_record(subject: &dyn InboxS
     let ids: Vec<_> = stored.iter().map(|record| record.headers.id.as_deref()).collect();
     assert_eq!(ids, [Some("old"), Some("new")]);
 }
-
-// The released names of these cases.
-#[doc(hidden)]
-pub use self::{
-    bounds_the_stored_records as storing_is_bounded,
-    commits_effects_and_inbox_rows_atomically as an_effect_and_its_row_are_one,
-    concurrent_deliveries_apply_once as who_comes_at_once_applies_once,
-    deduplicates_by_consumer_generation_tenant_and_id as an_identity_has_four_parts,
-    does_not_apply_events_older_than_the_purge_horizon as what_may_be_forgotten_is_not_applied_again,
-    held_key_keeps_its_order_across_partitions as a_held_key_keeps_its_order_in_another_partition,
-    held_record_blocks_only_its_key as a_hold_keeps_its_key_back_alone,
-    purges_old_rows_in_steps as old_rows_are_forgotten,
-    reused_offset_does_not_replace_a_stored_record as a_reused_offset_replaces_no_stored_record,
-    same_id_with_different_content_collides as another_document_collides,
-    skip_needs_approval_and_removes_duplicates as a_skipped_record_leaves_a_gap,
-};

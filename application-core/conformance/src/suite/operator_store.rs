@@ -429,24 +429,3 @@ pub async fn retention_deletes_only_old_resolved_events(subject: &dyn StoreSubje
     assert_eq!(hold(&events[0].id, false).await, Ok(()));
     assert_eq!((remove().await, remove().await), (1, 0));
 }
-
-// The released names of these cases.
-#[doc(hidden)]
-pub use self::{
-    allows_only_valid_state_transitions as every_step_and_no_other,
-    audit_log_is_an_unbroken_chain as the_audit_is_one_unbroken_chain,
-    audits_every_payload_read as who_reads_a_payload_is_written_down,
-    backlog_counts_unresolved_events as the_backlog_counts_what_is_unresolved,
-    bulk_action_has_preview_approval_and_canary as a_bulk_act_is_seen_before_it_is_done,
-    bulk_rate_limit_holds_after_idle_time as a_rate_is_kept_after_a_pause_too,
-    concurrent_identical_commands_act_once as fifty_equal_commands_act_once,
-    details_show_state_failure_and_blocked_count as a_story_says_why_and_who_waits,
-    filters_and_pages_failed_events as events_in_trouble_are_found_by_what_they_are,
-    freeze_waits_for_open_transactions as a_freeze_waits_for_open_transactions,
-    lists_blocked_keys_by_their_first_event as scopes_that_stand_still_are_told_by_their_first_event,
-    pause_stops_only_the_matching_events as fences_keep_back_what_they_name,
-    rejected_action_changes_nothing as a_refused_act_leaves_no_trace,
-    rejects_actions_on_in_flight_events as an_event_in_flight_is_left_alone,
-    retention_deletes_only_old_resolved_events as retention_takes_only_what_is_done,
-    switches_authority_only_when_drained as an_epoch_gives_publication_away,
-};

@@ -440,29 +440,3 @@ pub async fn write_entries_have_separate_outcomes(subject: &dyn StoreSubject) {
     assert_eq!(worker.write(&entries).await, expected);
     assert_eq!(positions(&worker.read(read.lane).await), [at(1)]);
 }
-
-// The released names of these cases.
-#[doc(hidden)]
-pub use self::{
-    does_not_reassign_a_busy_lane as a_busy_lane_is_not_given_away,
-    failed_event_blocks_only_its_key as trouble_blocks_its_scope_alone,
-    failed_unordered_event_blocks_no_other as without_ordering_nobody_is_blocked,
-    fences_writes_after_the_lease_expires as a_lapsed_lease_changes_nothing,
-    fetch_is_bounded_in_bytes as a_reading_is_bounded_in_bytes,
-    fetch_is_stale_after_another_worker_held_the_lane as a_reading_from_before_another_had_the_lane_is_stale,
-    fetch_returns_the_exact_envelope as a_reading_holds_the_exact_document,
-    fetch_skips_in_flight_events_and_obeys_its_limit as a_reading_keeps_to_what_was_asked,
-    fetches_a_late_commit as a_late_commit_is_read_from_the_beginning,
-    late_acknowledgement_changes_no_state as a_late_acknowledgement_changes_no_state,
-    leaving_worker_keeps_only_busy_lanes as who_leaves_keeps_only_what_is_busy,
-    never_fetches_a_rolled_back_event as a_rollback_leaves_nothing,
-    operator_action_invalidates_earlier_fetches as an_act_makes_earlier_readings_stale,
-    repeated_failure_write_does_not_undo_a_requeue as a_repeated_trouble_does_not_undo_a_requeue,
-    requeued_event_keeps_its_horizon as a_requeued_event_is_given_up_at_its_horizon,
-    requeued_key_is_sent_first_and_in_order as a_requeued_scope_goes_first_and_in_order,
-    settles_only_acknowledged_events as a_settlement_is_exact,
-    shares_lanes_fairly as lanes_are_shared_fairly,
-    unopened_batch_settles_no_event as a_window_that_was_never_opened_settles_nothing,
-    write_entries_have_separate_outcomes as each_entry_has_its_answer,
-    writes_are_idempotent as a_repeated_write_changes_nothing,
-};

@@ -168,6 +168,6 @@ impl Configuration {
             evidence: None,
         };
         options.compression = self.compression;
-        Kafka::start_with(configuration, options)
+        Kafka::start(configuration, options)
     }
 }

@@ -61,7 +61,6 @@
 //! To test handlers without Kafka, see [`testing`].
 #![forbid(unsafe_code)]
 
-mod deprecated;
 mod handlers;
 pub mod testing;
 pub mod types;
@@ -82,8 +81,6 @@ use std::time::Duration;
 pub use application_core::inbox::consume::{Observation, Observer};
 pub use application_core::inbox::ports::Later;
 pub use contracts::{Findings, Mapping};
-#[expect(deprecated, reason = "released names stay exported")]
-pub use deprecated::Standing;
 pub use domain_core::inbox::schedule::Policy;
 pub use domain_core::instant::DatabaseInstant;
 pub use inbound_messaging_kafka::{

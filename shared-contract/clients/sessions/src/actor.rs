@@ -7,10 +7,8 @@
 
 use crate::calls::RunningCalls;
 use crate::error::{Declined, classify};
-use crate::step::UserStep;
-use crate::{
-    Command, Effect, Error, Evidence, Failure, OperatorId, Principal, StoreError, Transaction,
-};
+use crate::step::{Evidence, UserStep};
+use crate::{Command, Effect, Error, Failure, OperatorId, Principal, StoreError, Transaction};
 use application_core::sessions::ports::CommandRoute;
 use application_core::sessions::{CANCEL, CommandHandler, Refusal};
 use application_core::{SendHandler, sessions};
@@ -175,24 +173,6 @@ impl Actor {
         self.add::<I>(name, true, completing(handler))
     }
 
-    /// Like [`check_effect`](Self::check_effect), for a hook that takes the transaction and returns
-    /// it.
-    #[deprecated(
-        note = "use `check_effect`: if this hook ignores a failed lookup and returns `NoEffect`, \
-                the effect is repeated"
-    )]
-    #[must_use]
-    pub fn reconcile<I, O, F, R>(mut self, name: &str, hook: F) -> Self
-    where
-        I: DeserializeOwned + Send + 'static,
-        O: Serialize,
-        F: Fn(Transaction, Command<I>) -> R + Send + Sync + 'static,
-        R: Future<Output = Result<Evidence<O>, Error>> + Send + 'static,
-    {
-        self.hooks.push((name.to_owned(), UserStep::owning(hook)));
-        self
-    }
-
     /// Decides who may use a session. It is called for every request and for every poll of a
     /// follower, so it should be fast. By default any authenticated caller may create a session,
     /// and only its creator may use it.
@@ -280,7 +260,7 @@ impl Actor {
         }
 
         findings.extend(hooks.iter().map(|(name, _)| {
-            format!("each `reconcile` hook for `{name}` needs its own `on_external` handler")
+            format!("each `check_effect` hook for `{name}` needs its own `handle_external` or `on_external` handler")
         }));
         let (Ok(id), true) = (id, findings.is_empty()) else {
             let findings = findings.iter();

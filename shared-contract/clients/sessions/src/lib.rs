@@ -73,7 +73,3 @@ pub use step::Effect;
 
 /// A handler's transaction. The service commits it with the outcome.
 pub type Transaction = sqlx::Transaction<'static, sqlx::Postgres>;
-
-/// The result of a [reconciliation hook](Actor::reconcile).
-pub type Evidence<Output = serde_json::Value> =
-    application_core::sessions::Evidence<Transaction, Output>;

@@ -202,7 +202,7 @@ impl Service {
 
     /// The routes under [`PATH`](crate::PATH), to merge into your own server.
     pub fn router(&self, authenticator: Authenticator) -> axum::Router {
-        inbound_operator_http::sessions_with_limits(self.host.clone(), authenticator, self.limits)
+        inbound_operator_http::sessions(self.host.clone(), authenticator, self.limits)
     }
 
     /// Serves the routes over plain HTTP until the server is dropped.

@@ -8,7 +8,7 @@
 use crate::calls::RunningCalls;
 use crate::command::to_value;
 use crate::error::classify;
-use crate::{Command, Error, Evidence, Transaction};
+use crate::{Command, Error, Transaction};
 use application_core::SendHandler;
 use application_core::sessions::{Execution, HandlerError, Step};
 use futures_util::future::BoxFuture;
@@ -33,6 +33,9 @@ pub enum Effect<Output = serde_json::Value> {
     /// Its effect cannot be established. The outcome is `uncertain`.
     Unknown,
 }
+
+pub(crate) type Evidence<Output = serde_json::Value> =
+    application_core::sessions::Evidence<Transaction, Output>;
 
 type Call = dyn Fn(Transaction, Arc<Execution>) -> BoxFuture<'static, Result<Evidence, Error>>
     + Send

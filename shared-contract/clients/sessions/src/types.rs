@@ -1,7 +1,6 @@
 //! The further types that appear in this crate's signatures.
 
 pub use application_core::Cause;
-pub use application_core::sessions::Evidence;
 pub use domain_core::hashing::{DigestError, Sha256Digest};
 pub use domain_core::identity::{IdentityError, LogicalDestinationId};
 pub use domain_core::trouble::Disposition;

@@ -40,9 +40,6 @@ pub enum Listener {
     Safe,
 }
 
-/// The name that released tests use.
-pub use Listener as Door;
-
 pub struct Brokers {
     listeners: BTreeMap<(Listener, i32), SocketAddr>,
     cutter: Arc<ConnectionCutter>,

@@ -27,17 +27,8 @@ fn definitions_are_consistent() {
 }
 
 #[test]
-fn released_spellings_parse_to_the_same_commands() {
-    for (released, current) in [
-        ("outbox fence --everything WHY", "outbox pause --all WHY"),
-        ("outbox lift --everything WHY", "outbox unpause --all WHY"),
-        ("outbox fence --destination d WHY", "outbox pause --destination d WHY"),
-        ("outbox resume WHY", "outbox unfreeze WHY"),
-        ("scopes list", "aggregates list"),
-        ("scopes hold key WHY", "aggregates pause key WHY"),
-        ("scopes release key WHY", "aggregates unpause key WHY"),
-        ("events keep e WHY", "events place-legal-hold e WHY"),
-        ("events release e WHY", "events remove-legal-hold e WHY"),
+fn aliases_parse_to_the_same_commands() {
+    for (command, alias) in [
         ("events requeue e WHY", "events unhold e WHY"),
         ("events requeue e WHY", "events retry e WHY"),
         ("events accept e WHY", "events mark-published e WHY"),
@@ -47,26 +38,8 @@ fn released_spellings_parse_to_the_same_commands() {
         ("replay count c --topic t WHY", "replay preview c --topic t WHY"),
         ("outbox rebind --destination d WHY", "outbox reassign --destination d WHY"),
         ("outbox epoch --expected 1 CDC WHY", "outbox switch-authority --expected 1 CDC WHY"),
-        ("replay count c --topic t --anew WHY", "replay count c --topic t --reprocess WHY"),
     ] {
-        assert_eq!(parse(released).unwrap(), parse(current).unwrap());
-    }
-}
-
-#[test]
-fn help_shows_only_the_current_spellings() {
-    for (command, current, released) in [
-        ("--help", "aggregates", "scopes"),
-        ("outbox --help", "pause", "fence"),
-        ("outbox --help", "unpause", "lift"),
-        ("outbox --help", "unfreeze", "resume"),
-        ("events --help", "remove-legal-hold", "release"),
-        ("aggregates --help", "unpause", "release"),
-        ("outbox pause --help", "--all", "--everything"),
-        ("replay count --help", "--reprocess", "--anew"),
-    ] {
-        let help = parse(command).unwrap_err().to_string();
-        assert!(help.contains(current) && !help.contains(released), "{help}");
+        assert_eq!(parse(command).unwrap(), parse(alias).unwrap());
     }
 }
 

@@ -8,7 +8,6 @@ use crate::{Exit, print_line, print_stderr};
 use anyhow::bail;
 use clap::Args;
 use domain_core::identity::CommandId;
-use library_operator_api::CallError;
 use library_operator_api::reconciliation::{DiscrepancyQuery, ReconciliationStatus};
 use library_operator_api::verification::{
     PageQuery, Verification, VerificationDetails, VerificationItem, VerifyRequest,
@@ -97,11 +96,7 @@ async fn list_unexplained(
     destination: &str,
     limit: usize,
 ) -> anyhow::Result<Exit> {
-    let status: ReconciliationStatus = match session.get("reconciliation").await {
-        // An earlier release has no such route.
-        Err(CallError::Refused(problem)) if problem.status == 404 => return Ok(Exit::Done),
-        status => status?,
-    };
+    let status: ReconciliationStatus = session.get("reconciliation").await?;
 
     let accounts = status
         .accounts

@@ -240,8 +240,7 @@ async fn retrying(session: &Session, id: &str) -> Result<Option<RetryLine>, Call
         return Ok(None);
     }
     let list: RetryList = session.get(&format!("inbox/retries?record={}", segment(id))).await?;
-    // An earlier release ignores the filter.
-    Ok(list.records.into_iter().find(|record| record.record == id))
+    Ok(list.records.into_iter().next())
 }
 
 async fn attempts(session: &Session, record: &str, why: &Justification) -> anyhow::Result<Exit> {

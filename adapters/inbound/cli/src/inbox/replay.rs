@@ -68,7 +68,7 @@ pub struct Count {
     #[arg(long, value_name = "NUMBER", requires = "contract")]
     payload_version: Option<u32>,
     /// Also apply events that the consumer has already applied. Needs another operator's approval
-    #[arg(long, alias = "anew")]
+    #[arg(long)]
     reprocess: bool,
     /// Maximum records per second for each consumer process; 0 is unlimited
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]

@@ -17,10 +17,10 @@ pub enum Aggregates {
         limit: usize,
     },
     /// Pause delivery of an aggregate's events; appends continue
-    #[command(name = "pause", alias = "hold")]
+    #[command(name = "pause")]
     Hold(Aggregate),
     /// Unpause an aggregate; its pending events are delivered in order
-    #[command(name = "unpause", alias = "release")]
+    #[command(name = "unpause")]
     Release(Aggregate),
 }
 

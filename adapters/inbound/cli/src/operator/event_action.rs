@@ -217,14 +217,7 @@ impl ById {
             Change::LegalHold(held) => {
                 let request = LegalHoldRequest { held, ..self.why.request() };
                 let path = path(id) + "/legal-hold";
-                let mut outcome = session.post(&path, key, &request).await;
-                if let Err(CallError::Refused(problem)) = &mut outcome
-                    && !held
-                    && problem.code == "UNCHANGED"
-                {
-                    problem.detail += " The event has no legal hold. To undo `events hold`, use `countersign events requeue`.";
-                }
-                with_retry_hint(outcome, Some(id), key)?
+                with_retry_hint(session.post(&path, key, &request).await, Some(id), key)?
             }
         };
 

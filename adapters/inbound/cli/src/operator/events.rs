@@ -76,10 +76,10 @@ pub enum Events {
     /// Needs a second operator
     Erase(crate::history::erasures::Erase),
     /// Place a legal hold on events, so that retention does not delete them
-    #[command(name = "place-legal-hold", alias = "keep")]
+    #[command(name = "place-legal-hold")]
     Keep(ById),
     /// Remove the legal hold from events; to send an event in HOLD, use `requeue`
-    #[command(name = "remove-legal-hold", alias = "release")]
+    #[command(name = "remove-legal-hold")]
     Release(ById),
 }
 

@@ -37,7 +37,6 @@ pub enum OperatorCommand<S: SecretRef> {
     /// Inspect events, and requeue, skip or compensate failed ones
     Events(Group<events::Events, S>),
     /// List blocked or paused aggregates, and pause or unpause one
-    #[command(alias = "scopes")]
     Aggregates(Group<aggregates::Aggregates, S>),
     /// Show the outbox's status, pause delivery, or freeze appends
     Outbox(Group<outbox::Outbox, S>),

@@ -16,10 +16,8 @@ pub enum Outbox {
     Status,
     /// Pause delivery to one destination or all; appends continue.
     /// For one aggregate, use `aggregates pause`
-    #[command(alias = "fence")]
     Pause(Pause),
     /// Remove a pause set by `outbox pause`
-    #[command(alias = "lift")]
     Unpause(Pause),
     /// Read a topic and report delivered events that are missing or different; exits with 7 if
     /// there are any
@@ -36,7 +34,6 @@ pub enum Outbox {
     /// Reject all appends; delivery and transactions that append no event continue
     Freeze(Wait),
     /// Accept appends again after `outbox freeze`
-    #[command(alias = "resume")]
     Unfreeze(Wait),
     /// Hand publishing over to another system, starting a new epoch; requires `outbox freeze` first
     ///
@@ -66,7 +63,7 @@ pub struct Pause {
 #[group(required = true, multiple = false)]
 struct PauseTarget {
     /// The whole outbox; independent of pauses on single destinations and aggregates
-    #[arg(long, alias = "everything")]
+    #[arg(long)]
     all: bool,
     /// One destination
     #[arg(long, value_name = "NAME")]
@@ -101,12 +98,12 @@ impl Outbox {
 
 async fn status(session: &Session) -> anyhow::Result<Exit> {
     let mut status: Value = session.get("standing").await?;
-    // A server of an earlier release has only its own findings.
+
     // A problem has every member of a finding.
-    if let Ok(deployment) = session.get::<Value>("status").await {
-        let lists = ["problems", "notices"].map(|list| deployment[list].as_array());
-        status["findings"] = lists.into_iter().flatten().flatten().cloned().collect();
-    }
+    let deployment: Value = session.get("status").await?;
+    let lists = ["problems", "notices"].map(|list| deployment[list].as_array());
+    status["findings"] = lists.into_iter().flatten().flatten().cloned().collect();
+
     let typed = serde_json::from_value(status.clone())?;
     session.print(&status, |_| render::outbox_status(&typed))?;
     Ok(Exit::Done)

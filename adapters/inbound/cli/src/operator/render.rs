@@ -17,7 +17,7 @@ use library_operator_api::event_actions::EventActions;
 use library_operator_api::history::{EventTimeline, HistoryLine, TimelineEntry};
 use library_operator_api::inbox::HeldRecords;
 use library_operator_api::shell::quoted;
-use library_operator_api::view::{EventDetails, EventLine, HistoryEntry, OutboxStatus};
+use library_operator_api::view::{EventDetails, EventLine, OutboxStatus};
 use std::fmt::Write as _;
 
 /// The API stops counting parked events, the events of a cause, and blocked aggregates at this
@@ -169,15 +169,6 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventTimelin
 
     for step in &event.extra.timeline {
         let _ = write!(text, "{INDENT}{}", timeline_entry(step));
-    }
-
-    // A server of an earlier release sends no timeline.
-    if event.extra.timeline.is_empty() {
-        for HistoryEntry { at, what, by, why } in &event.history {
-            let by = prefixed(" by ", by.as_ref());
-            let why = prefixed(": ", why.as_ref());
-            let _ = write!(text, "{INDENT}{at}  {what}{by}{why}");
-        }
     }
 
     for delivery in &event.extra.subscriptions {

@@ -4,7 +4,7 @@
 //! command parses these options, and `contracts publish --register` too.
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches, ValueEnum};
-use contracts::command::{Direction, EncodingRules, require_compatibility_with};
+use contracts::command::{Direction, EncodingRules, require_compatibility};
 use std::path::Path;
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -56,27 +56,19 @@ impl RequiredCompatibility {
         self.register
     }
 
-    /// Checks the contracts in `folder`, if a compatibility is required.
+    /// Checks the contracts in `folder`, if a compatibility is required. Registry schemas are
+    /// compared by `rules`.
     ///
     /// # Errors
     /// One line for each version and direction that is not compatible.
-    pub fn enforce(&self, folder: &Path) -> anyhow::Result<()> {
-        self.enforce_with(folder, None)
-    }
-
-    /// Like [`Self::enforce`], and compares registry schemas by `rules`.
-    ///
-    /// # Errors
-    /// Those of [`Self::enforce`].
-    #[doc(hidden)]
-    pub fn enforce_with(&self, folder: &Path, rules: Option<EncodingRules>) -> anyhow::Result<()> {
+    pub fn enforce(&self, folder: &Path, rules: Option<EncodingRules>) -> anyhow::Result<()> {
         let directions: &[Direction] = match self.options.require {
             None => return Ok(()),
             Some(Level::Backward) => &[Direction::Backward],
             Some(Level::Forward) => &[Direction::Forward],
             Some(Level::Full) => &[Direction::Backward, Direction::Forward],
         };
-        require_compatibility_with(folder, directions, &self.options.allow_breaking, rules)
+        require_compatibility(folder, directions, &self.options.allow_breaking, rules)
             .map_err(super::contract::one_per_line)
     }
 }

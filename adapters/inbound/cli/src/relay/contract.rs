@@ -8,11 +8,11 @@ use application_core::wire::RegistrySchema;
 use clap::{ArgGroup, Args, Subcommand};
 use contracts::command::{EncodingRules, ListedVersion, Origin};
 use contracts::{Contract, Findings, command, load, locked, retention_periods};
+use domain_core::duration::WithUnit;
 use domain_core::identity::LogicalDestinationId;
 use serde_json::json;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// A subcommand of `contracts`.
 #[derive(Debug, Subcommand)]
@@ -134,7 +134,7 @@ impl Project<'_> {
 
         self.validate_destination(&add)?;
         let report = match (add.source.zip(add.type_name), add.name) {
-            (Some((source, type_name)), _) => command::add_type_to(
+            (Some((source, type_name)), _) => command::add_type(
                 self.contracts,
                 &source,
                 &type_name,
@@ -262,63 +262,29 @@ impl Project<'_> {
         Ok(print_line(command::lock(self.contracts).map_err(one_per_line)?)?)
     }
 
-    /// Runs `contracts check` or `config check`.
+    /// Runs `contracts check` or `config check`, and compares registry schemas by `rules`.
     /// `check_build` verifies that this build supports the profile.
     ///
     /// # Errors
     /// The problems found by the first check that fails.
-    pub fn check(&self, check_build: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
-        self.check_with(None, check_build)
-    }
-
-    /// Like [`Self::check`], and compares registry schemas by `rules`.
-    ///
-    /// # Errors
-    /// Those of [`Self::check`].
-    #[doc(hidden)]
-    pub fn check_with(
+    pub fn check(
         &self,
         rules: Option<EncodingRules>,
         check_build: impl FnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let report = command::check_with(self.contracts, rules).map_err(one_per_line)?;
+        let report = command::check(self.contracts, rules).map_err(one_per_line)?;
         self.check_destinations(&load(self.contracts).map_err(one_per_line)?)?;
         print_line(report)?;
         check_build()?;
         Ok(print_line(format_args!("{} is valid", self.profile.display()))?)
     }
 
-    /// Runs `contracts publish`. `store` writes the contracts to the database.
-    ///
-    /// # Errors
-    /// A contract is invalid or, in production, not locked; or `store` fails.
-    pub async fn publish(
-        &self,
-        store: impl AsyncFnOnce(&[Contract]) -> anyhow::Result<Vec<Binding>>,
-    ) -> anyhow::Result<()> {
-        self.publish_changes(true, async |contracts| Ok((store(contracts).await?, Vec::new())))
-            .await
-    }
-
-    /// Runs `contracts publish --no-lock`.
-    ///
-    /// # Errors
-    /// The same as for [`Self::publish`].
-    pub async fn publish_without_locking(
-        &self,
-        store: impl AsyncFnOnce(&[Contract]) -> anyhow::Result<Vec<Binding>>,
-    ) -> anyhow::Result<()> {
-        self.publish_changes(false, async |contracts| Ok((store(contracts).await?, Vec::new())))
-            .await
-    }
-
     /// Runs `contracts publish`, and reports which versions are new. `store` also returns the
     /// versions that the database had before, each with whether it is retired.
     ///
     /// # Errors
-    /// The same as for [`Self::publish`].
-    #[doc(hidden)]
-    pub async fn publish_changes(
+    /// A contract is invalid or, in production, not locked; or `store` fails.
+    pub async fn publish(
         &self,
         lock: bool,
         store: impl AsyncFnOnce(&[Contract]) -> anyhow::Result<(Vec<Binding>, Vec<(String, bool)>)>,
@@ -338,7 +304,7 @@ impl Project<'_> {
         for contract in contracts {
             let period = periods.get(&(contract.id.to_string(), contract.version.value()));
             let retention = period.copied().flatten().map_or_else(String::new, |period| {
-                format!(", with a retention period of {}", largest_unit(period))
+                format!(", with a retention period of {}", WithUnit(period))
             });
             let (action, state) = match is_retired.get(&contract.stem()) {
                 None => ("published", ""),
@@ -383,16 +349,6 @@ impl Project<'_> {
 
         Ok(())
     }
-}
-
-/// A period in its largest whole unit, as contract files write it.
-fn largest_unit(period: Duration) -> String {
-    let seconds = period.as_secs();
-    let (size, unit) = [(86_400, 'd'), (3_600, 'h'), (60, 'm')]
-        .into_iter()
-        .find(|(size, _)| seconds.is_multiple_of(*size))
-        .unwrap_or((1, 's'));
-    format!("{}{unit}", seconds / size)
 }
 
 pub(super) fn one_per_line(Findings(findings): Findings) -> anyhow::Error {

@@ -91,10 +91,6 @@ impl<S: SecretRef> StatusCommand<S> {
 async fn read(session: &Session) -> anyhow::Result<Value> {
     session.get("status").await.map_err(|error| {
         let context = match &error {
-            CallError::Refused(problem) if problem.status == 404 => {
-                "this server is of an earlier release; \
-                 upgrade it, or use `countersign outbox status`"
-            }
             CallError::Refused(problem) if problem.code == code::STORE_AWAY => {
                 "the database is unavailable (runbook: runbooks/STORE_AWAY.md)"
             }

@@ -2,10 +2,10 @@
 //! Parts common to all routes are added here.
 
 use super::paths;
-use super::view::{EventFilter, ScopeQuery};
-use super::wire::{Current, Problem};
 use crate::history::api::search::{HistoryQuery, TailQuery};
 use library_operator_api::approvals::AuditSearch;
+use library_operator_api::view::{EventFilter, ScopeQuery};
+use library_operator_api::wire::{Current, Problem};
 use utoipa::ToSchema;
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::schema::Type;

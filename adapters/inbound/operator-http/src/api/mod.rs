@@ -10,19 +10,6 @@ pub(crate) mod request;
 mod routes;
 pub(crate) mod validate;
 
-/// Events and the status of the outbox.
-pub mod view {
-    pub use crate::deprecated::view::*;
-    pub use library_operator_api::view::*;
-}
-
-/// Request bodies, and the error response.
-pub mod wire {
-    pub use crate::deprecated::wire::*;
-    pub use library_operator_api::wire::*;
-}
-
-pub use crate::deprecated::api::*;
 pub use description::description;
 pub use library_operator_api::BASE;
 pub use problem::{ApiError, Code};

@@ -4,7 +4,6 @@
 //! driver. An object that the principal may not see is indistinguishable from one that does not
 //! exist.
 
-use super::wire::{Current, Problem};
 use application_core::operator::Denial;
 use application_core::operator::ports::Refusal;
 use application_core::operator::ports::verification::VerificationRequest;
@@ -20,6 +19,7 @@ use domain_core::identity::IdentityError;
 use domain_core::severity::code;
 use domain_core::trouble::{Disposition, State};
 use library_operator_api::timestamp;
+use library_operator_api::wire::{Current, Problem};
 use shared_contract::findings::Findings;
 
 /// Declares the error codes, each with its HTTP status and default message.

@@ -3,7 +3,6 @@
 use super::Api;
 use super::problem::{ApiError, Code};
 use super::validate::{self, TIMESTAMP};
-use super::wire::Reasons;
 use application_core::operator::ports::OperatorAction;
 use application_core::operator::{ActionRequest, Justification, Principal};
 use axum::body::Bytes;
@@ -13,6 +12,7 @@ use axum::http::request::Parts;
 use domain_core::identity::{ActReference, CommandId, IdentityError, ReasonCode, ReasonText};
 use domain_core::instant::DatabaseInstant;
 use library_operator_api::timestamp;
+use library_operator_api::wire::Reasons;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use shared_contract::json;

@@ -4,8 +4,8 @@
 use super::context::{Context, Params, segment, url};
 use super::page::{ErrorPage, page};
 use super::table::table;
-use crate::api::view::Events;
 use axum::response::{IntoResponse as _, Redirect, Response};
+use library_operator_api::view::Events;
 use maud::html;
 use serde_json::Value;
 

@@ -17,7 +17,7 @@ use domain_core::identity::{
 };
 use domain_core::permission::Permission;
 use domain_core::trouble::State;
-use inbound_operator_http::api::findings::{About, Finding};
+use inbound_operator_http::{About, Finding};
 use inbound_operator_http::{Authenticator, local, surface};
 use serde_json::Value;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! `contracts add --schema` on schemas that refer to other files.
 
-use contracts::command::add_schema;
+use contracts::command::{Origin, add};
 use serde_json::{Value, json};
 use shared_contract::schema::Schema;
 use std::fs;
@@ -19,7 +19,14 @@ fn import(files: &[(&str, Value)]) -> Result<(String, Schema), String> {
     }
 
     let (contracts, root) = (folder.path().join("contracts"), folder.path().join(files[0].0));
-    let added = add_schema(&contracts, &root, "shop.order.paid", 1, Some("shop"), Some("order"));
+    let added = add(
+        &contracts,
+        Origin::Schema { file: &root, open: false },
+        "shop.order.paid",
+        1,
+        Some("shop"),
+        Some("order"),
+    );
     assert_eq!(contracts.exists(), added.is_ok());
 
     let report = added.map_err(|error| error.to_string())?;

@@ -63,9 +63,9 @@ fn adds_and_locks_a_type_and_rejects_later_changes() {
     let folder = Folder::new();
     let source = folder.file("events.rs", SOURCE);
     let contracts = folder.contracts();
-    let report = add_type(&contracts, &source, "OrderPlaced").expect("written");
+    let report = add_type(&contracts, &source, "OrderPlaced", None, None).expect("written");
     assert!(!report.contains("Review"), "{report}");
-    assert!(check(&contracts).expect("right").contains("not locked yet"));
+    assert!(check(&contracts, None).expect("right").contains("not locked yet"));
     assert!(locked(&contracts).expect_err("not locked").to_string().contains("contracts lock"));
 
     assert_eq!(lock(&contracts).expect("locked"), "Locked: shop.order.placed.v1");
@@ -87,10 +87,12 @@ fn adds_and_locks_a_type_and_rejects_later_changes() {
     // Adding the type again cannot overwrite a locked version, but can create the next one.
     let changed = SOURCE.replace("coupon", "voucher");
     let source = folder.file("events.rs", &changed);
-    assert!(refusal(add_type(&contracts, &source, "OrderPlaced")).contains("version 2"));
+    assert!(
+        refusal(add_type(&contracts, &source, "OrderPlaced", None, None)).contains("version 2")
+    );
 
     let source = folder.file("events.rs", &changed.replace("placed\",", "placed\", version = 2,"));
-    add_type(&contracts, &source, "OrderPlaced").expect("a new version");
+    add_type(&contracts, &source, "OrderPlaced", None, None).expect("a new version");
     assert!(contracts.join("shop.order.placed.v2.toml").is_file());
 }
 
@@ -98,7 +100,7 @@ fn adds_and_locks_a_type_and_rejects_later_changes() {
 fn generates_a_readable_schema() {
     let folder = Folder::new();
     let source = folder.file("events.rs", SOURCE);
-    add_type(&folder.contracts(), &source, "OrderPlaced").expect("written");
+    add_type(&folder.contracts(), &source, "OrderPlaced", None, None).expect("written");
 
     let schema = fs::read_to_string(folder.contracts().join("shop.order.placed.v1.schema.json"))
         .expect("read");
@@ -151,13 +153,14 @@ fn reports_types_that_cannot_be_inferred() {
         .replace("#[serde(with = \"time::serde::rfc3339\")]", "");
 
     let source = folder.file("events.rs", &text);
-    let report = add_type(&folder.contracts(), &source, "OrderPlaced").expect("written");
+    let report =
+        add_type(&folder.contracts(), &source, "OrderPlaced", None, None).expect("written");
     assert!(
         report.contains("OrderPlaced.total: cannot infer the JSON form of `Money`"),
         "{report}"
     );
     assert!(report.contains("time::serde::rfc3339"), "{report}");
-    assert!(refusal(check(&folder.contracts())).contains("/properties/total: empty schema"));
+    assert!(refusal(check(&folder.contracts(), None)).contains("/properties/total: empty schema"));
 }
 
 #[test]
@@ -184,7 +187,7 @@ fn adds_a_contract_from_a_sample() {
 
     let plain = sample("\u{feff}{\"id\":\"7b0e3c52-6d0f-4a53-9b59-0f6f5b1f6a11\"}");
     add(&plain, None).expect("the contract file is there already");
-    check(&contracts).expect("right");
+    check(&contracts, None).expect("right");
     let schema =
         fs::read_to_string(contracts.join("shop.order.placed.v1.schema.json")).expect("read");
     assert!(schema.contains("\"format\": \"uuid\""), "{schema}");
@@ -233,14 +236,14 @@ fn new_version_keeps_its_destination_and_aggregate() {
 
     add(4, Some("shop-events"), Some("order")).expect("the same is said again");
     assert_eq!(terms(4), terms(1));
-    check(&contracts).expect("right");
+    check(&contracts, None).expect("right");
     add(5, Some("other-events"), None).expect("written");
-    let message = refusal(check(&contracts));
+    let message = refusal(check(&contracts, None));
     let moved = "shop.order.placed.v5.toml: destination is other-events, but shop-events in shop.order.placed.v1";
     assert!(message.contains(moved), "{message}");
 
     folder.change("shop.order.placed.v3.toml", "\"order\"", "\"basket\"");
-    let message = refusal(check(&contracts));
+    let message = refusal(check(&contracts, None));
     let differs =
         "shop.order.placed.v3.toml: aggregate is basket, but order in shop.order.placed.v1";
     assert!(message.contains(differs), "{message}");
@@ -283,16 +286,16 @@ fn fields_missing_from_a_sample_are_optional() {
 fn reports_all_problems_in_a_directory() {
     let folder = Folder::new();
     let contracts = folder.contracts();
-    assert!(refusal(check(&contracts)).contains("messaging/contracts"));
+    assert!(refusal(check(&contracts, None)).contains("messaging/contracts"));
 
     fs::create_dir_all(&contracts).expect("made");
-    assert!(check(&contracts).expect("empty").contains("no contracts yet"));
+    assert!(check(&contracts, None).expect("empty").contains("no contracts yet"));
     folder.file("messaging/contracts/a.b.v1.toml", "destination = \"A\"\naggregate = \"a\"");
     folder.file("messaging/contracts/a.c.v1.schema.json", "{}");
     folder.file("messaging/contracts/lone.toml", "");
     folder.file("messaging/contracts/lone.schema.json", "{\"type\":\"object\"}");
 
-    let message = refusal(check(&contracts));
+    let message = refusal(check(&contracts, None));
     for part in [
         "a.b.v1.schema.json is missing",
         "a.c.v1.toml is missing",
@@ -309,7 +312,7 @@ fn windows_checkout_is_the_same_contract() {
     let folder = Folder::new();
     let source = folder.file("events.rs", SOURCE);
     let contracts = folder.contracts();
-    add_type(&contracts, &source, "OrderPlaced").expect("written");
+    add_type(&contracts, &source, "OrderPlaced", None, None).expect("written");
     lock(&contracts).expect("locked");
 
     let before = locked(&contracts).expect("publishable");
@@ -318,16 +321,16 @@ fn windows_checkout_is_the_same_contract() {
     assert_eq!(locked(&contracts).expect("publishable"), before);
 
     folder.change("contracts.lock", "\naggregate =", "\nkind =");
-    assert!(refusal(check(&contracts)).contains("has no `aggregate`"));
+    assert!(refusal(check(&contracts, None)).contains("has no `aggregate`"));
     folder.change("contracts.lock", "[\"shop", "<<<<<<< HEAD\n[\"shop");
-    assert!(refusal(check(&contracts)).starts_with("contracts.lock: line 2: "));
+    assert!(refusal(check(&contracts, None)).starts_with("contracts.lock: line 2: "));
 }
 
 #[test]
 fn golden_contracts_pass_the_checks() {
     let folder =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared-contract/messaging/contracts");
-    let report = check(&folder).expect("right");
+    let report = check(&folder, None).expect("right");
     assert_eq!(report.matches(" → ").count(), 3, "{report}");
 }
 
@@ -336,22 +339,16 @@ fn arguments_supply_what_the_attribute_omits() {
     let folder = Folder::new();
     let source = folder
         .file("events.rs", &SOURCE.replace(r#", to = "shop-events", aggregate = "order""#, ""));
-    contracts::command::add_type_to(
-        &folder.contracts(),
-        &source,
-        "OrderPlaced",
-        Some("sales"),
-        Some("order"),
-    )
-    .expect("added");
-    assert!(check(&folder.contracts()).expect("valid").contains("→ sales"));
+    add_type(&folder.contracts(), &source, "OrderPlaced", Some("sales"), Some("order"))
+        .expect("added");
+    assert!(check(&folder.contracts(), None).expect("valid").contains("→ sales"));
 }
 
 #[test]
 fn adding_a_contract_again_keeps_each_edited_file_in_a_copy() {
     let folder = Folder::new();
     let (source, contracts) = (folder.file("events.rs", SOURCE), folder.contracts());
-    let add = || add_type(&contracts, &source, "OrderPlaced").expect("written");
+    let add = || add_type(&contracts, &source, "OrderPlaced", None, None).expect("written");
     let schema = "shop.order.placed.v1.schema.json";
     let read = |name: &str| fs::read_to_string(contracts.join(name)).expect("read");
     add();

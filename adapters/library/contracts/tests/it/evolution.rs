@@ -92,7 +92,7 @@ fn a_contract_can_start_without_a_schema() {
     project.add(1, Origin::NoSchema);
     assert!(project.accepts(json!({})) && project.accepts(json!({"a": [1, {"b": null}]})));
     project.add_schema(2_000_000_000, &json!({"properties": {"a": {"type": "string"}}}), true);
-    let report = check(&project.contracts()).expect("valid");
+    let report = check(&project.contracts(), None).expect("valid");
     let expected = "\n  not backward compatible with version 1: /a is now restricted, but could be any value before\
                     \n  forward compatible with version 1";
     assert!(report.ends_with(expected), "{report}");
@@ -128,14 +128,15 @@ fn a_wider_version_is_backward_but_not_forward_compatible() {
 
         let (folder, verdict) =
             (project.contracts(), format!("not forward compatible with version 9: {reason}"));
-        let report = check(&folder).expect("compatibility is advice");
+        let report = check(&folder, None).expect("compatibility is advice");
         assert!(
             report.contains(&format!("\n  backward compatible with version 9\n  {verdict}\n")),
             "{report}"
         );
 
-        let require =
-            |direction, allowed: &[String]| require_compatibility(&folder, &[direction], allowed);
+        let require = |direction, allowed: &[String]| {
+            require_compatibility(&folder, &[direction], allowed, None)
+        };
         assert_eq!(require(Direction::Backward, &[]), Ok(()));
 
         let error = require(Direction::Forward, &[]).expect_err(reason).to_string();

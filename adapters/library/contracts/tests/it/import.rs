@@ -1,7 +1,7 @@
 //! `contracts add --schema` on the unedited output of Pydantic and zod, and reformatting of locked
 //! schemas.
 
-use contracts::command::{add_schema, check, lock};
+use contracts::command::{self, Origin, check, lock};
 use contracts::{load, locked};
 use serde_json::{Value, json};
 use shared_contract::schema::{Schema, json_sha256};
@@ -13,8 +13,15 @@ fn add(folder: &Path, version: u32, schema: impl AsRef<[u8]>) -> Result<String, 
     let file = folder.join("exported.json");
     fs::write(&file, schema).expect("written");
     let contracts = folder.join("contracts");
-    add_schema(&contracts, &file, "shop.order.placed", version, Some("shop-events"), Some("order"))
-        .map_err(|error| error.to_string())
+    command::add(
+        &contracts,
+        Origin::Schema { file: &file, open: false },
+        "shop.order.placed",
+        version,
+        Some("shop-events"),
+        Some("order"),
+    )
+    .map_err(|error| error.to_string())
 }
 
 /// Imports a schema and checks which values of the field `x` it accepts. Returns the report.
@@ -187,7 +194,7 @@ fn check_says_whether_a_version_is_backward_compatible() {
         add(folder.path(), version, schema.to_string()).expect("imported");
     }
 
-    let report = check(&folder.path().join("contracts")).expect("compatibility is advice");
+    let report = check(&folder.path().join("contracts"), None).expect("compatibility is advice");
     assert!(report.contains("\n  backward compatible with version 1\n"), "{report}");
     assert!(
         report.contains("\n  not backward compatible with version 2: /b is now required\n"),
@@ -255,8 +262,15 @@ fn an_event_type_given_as_the_name_gets_a_hint() {
     let file = folder.join("AppointmentBooked.v1.schema.json");
     fs::write(&file, r#"{"properties": {"x": {"type": "string"}}}"#).expect("written");
     fs::write(folder.join("AppointmentBooked.v1.toml"), "").expect("written");
-    let added = add_schema(folder, &file, name, 1, Some("clinic"), Some("visit"));
-    for result in [added, check(folder)] {
+    let added = command::add(
+        folder,
+        Origin::Schema { file: &file, open: false },
+        name,
+        1,
+        Some("clinic"),
+        Some("visit"),
+    );
+    for result in [added, check(folder, None)] {
         let error = result.expect_err("an invalid name").to_string();
         assert!(error.contains(r#"`event-type = "AppointmentBooked"`"#), "{error}");
     }

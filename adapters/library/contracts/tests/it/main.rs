@@ -2,6 +2,7 @@
 
 mod bundle;
 mod command;
+mod encodings;
 mod envelope;
 mod evolution;
 mod import;

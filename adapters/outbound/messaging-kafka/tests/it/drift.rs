@@ -8,8 +8,7 @@ use crate::shared_topic::bootstrap;
 use crate::shared_topic::{SharedTopic, batch, lane, probe_until};
 use application_core::relay::ports::{BatchOutcome, Broker as _, TopicCheck};
 use domain_core::failure::FailureClass;
-use outbound_messaging_kafka::{Connection, LogWatch};
-use outbound_messaging_kafka::{Kafka, Security, TopicBinding};
+use outbound_messaging_kafka::{Connection, Kafka, LogWatch, Options, Security, TopicBinding};
 use rdkafka::ClientConfig;
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::{BaseProducer, Producer as _};
@@ -70,7 +69,9 @@ async fn never_asks_the_broker_to_create_a_topic() {
     let cluster = MockCluster::new(1).expect("mock cluster");
     let topics = [("shop-events", "missing", TopicBinding::MESSAGE_BYTES)];
     let brokers = vec![cluster.bootstrap_servers()];
-    let kafka = Kafka::start(configuration(brokers, Security::Plaintext, &topics)).expect("valid");
+    let kafka =
+        Kafka::start(configuration(brokers, Security::Plaintext, &topics), Options::default())
+            .expect("valid");
     assert!(kafka.look().await.is_err());
 
     let published = kafka.publish(batch(0, vec![event(1, 10)])).await;
@@ -107,7 +108,7 @@ async fn the_log_watch_does_not_ask_for_authorized_operations() {
 
     let connection = Connection::plaintext(&[&gateway.address.to_string()]);
     let watch = LogWatch::new(&connection).unwrap();
-    assert_eq!(watch.bounds(&topic.name).unwrap().ends, [0]);
+    assert_eq!(watch.bounds(&topic.name, &Options::default()).unwrap().ends, [0]);
 
     let responses: Vec<_> = responses.try_iter().collect();
     assert!(!responses.is_empty());

@@ -7,7 +7,7 @@ use crate::sending::event;
 use crate::shared_topic::{batch, probe_until};
 use application_core::relay::ports::{BatchOutcome, Broker as _};
 use domain_core::failure::FailureClass;
-use outbound_messaging_kafka::{Evidence, Kafka, Security, TopicBinding};
+use outbound_messaging_kafka::{Evidence, Kafka, Options, Security, TopicBinding};
 use std::time::{Duration, Instant};
 use testkit::kafka::gateway::Gateway;
 
@@ -67,7 +67,7 @@ async fn names_the_advertised_address_of_an_unreachable_leader() {
 
     let topics = [("shop-events", topic.as_str(), TopicBinding::MESSAGE_BYTES)];
     let settings = configuration(vec![listed.address.to_string()], Security::Plaintext, &topics);
-    let kafka = Kafka::start(settings).expect("a configuration");
+    let kafka = Kafka::start(settings, Options::default()).expect("a configuration");
     probe_until(&kafka, None).await;
 
     let end = kafka.publish(batch(0, vec![event(1, 10)])).await.end;
@@ -83,7 +83,8 @@ async fn names_the_advertised_address_of_an_unreachable_leader() {
 async fn acknowledges_nothing_that_the_follower_lacks() {
     let (brokers, _lock) = Brokers::exclusive().await;
     let topic = brokers.topic(1, |_| vec![1, 2]).await;
-    let kafka = Kafka::start(plain(brokers, Listener::Plain, &topic)).expect("a configuration");
+    let kafka = Kafka::start(plain(brokers, Listener::Plain, &topic), Options::default())
+        .expect("a configuration");
     probe_until(&kafka, None).await;
     let replicated = kafka.publish(batch(0, vec![event(1, 10)])).await;
     assert_eq!(replicated.end, BatchOutcome::Complete);
@@ -145,9 +146,11 @@ async fn recovers_from_an_outage_longer_than_every_timeout() {
 async fn a_best_effort_send_to_brokers_that_hang_is_indeterminate() {
     use application_core::relay::best_effort::{BestEffortBroker as _, Outcome};
     let (brokers, _lock, harness) = running_relay(on_all_brokers).await;
-    let kafka =
-        outbound_messaging_kafka::Kafka::start(plain(brokers, Listener::Plain, &harness.topic))
-            .expect("valid");
+    let kafka = outbound_messaging_kafka::Kafka::start(
+        plain(brokers, Listener::Plain, &harness.topic),
+        Options::default(),
+    )
+    .expect("valid");
     kafka.partitions().await.expect("the topic is usable");
 
     let (destination, record) = (harness.lane(0).destination, Default::default());
@@ -170,7 +173,7 @@ async fn reloading_secrets_while_brokers_hang_loses_no_event() {
     harness.append(500);
     harness.becomes_unready(0, FailureClass::BrokerUnavailable).await;
     let renewed = plain(brokers, Listener::Plain, &harness.topic);
-    harness.kafka.renew(renewed).await.expect("accepted without validation");
+    harness.kafka.renew(renewed, Options::default()).await.expect("accepted without validation");
     harness.append(500);
     for broker in [1, 2, 3] {
         brokers.resume(broker);
@@ -304,7 +307,7 @@ async fn checks_provisioning_evidence_against_the_brokers() {
     brokers.create("shop.events", PARTITIONS, on_all_brokers).await;
     let mut attested = plain(brokers, Listener::Plain, "shop.events");
     attested.evidence = Some(evidence.expect("signed"));
-    let kafka = Kafka::start(attested).expect("a configuration");
+    let kafka = Kafka::start(attested, Options::default()).expect("a configuration");
 
     // Polls, because a configuration change reaches the brokers asynchronously.
     let probe_until_class = async |class: Option<FailureClass>| {

@@ -17,7 +17,7 @@ use domain_core::identity::{ClaimToken, LogicalDestinationId, SYSTEM_SCOPE};
 use domain_core::instant::MonotonicInstant;
 use domain_core::lane::{Lane, Limits, partition_of};
 use library_kafka::read_back_topic;
-use outbound_messaging_kafka::{Configuration, Connection, Kafka, Security, TopicBinding};
+use outbound_messaging_kafka::{Configuration, Connection, Kafka, Options, Security, TopicBinding};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -111,7 +111,8 @@ impl RelayHarness {
         let topic = shop.expect("bound").1.topic.clone();
         let time = Arc::new(RealTime(Instant::now()));
         let store = FakeStore::new(time.clone(), None);
-        let kafka = Arc::new(Kafka::start(configuration).expect("a configuration"));
+        let kafka =
+            Arc::new(Kafka::start(configuration, Options::default()).expect("a configuration"));
 
         let observations = Arc::new(Observations::default());
         let relay = Relay {

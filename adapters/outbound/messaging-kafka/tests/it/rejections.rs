@@ -9,7 +9,7 @@ use application_core::relay::best_effort::BestEffortBroker as _;
 use application_core::relay::ports::{Batch, BatchOutcome, Broker as _};
 use application_core::wire::WireRecord;
 use domain_core::failure::{Certainty, Failure, FailureClass};
-use outbound_messaging_kafka::{Connection, Kafka, Security, TopicBinding};
+use outbound_messaging_kafka::{Connection, Kafka, Options, Security, TopicBinding};
 use rdkafka::mocking::MockCluster;
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 
@@ -49,7 +49,7 @@ async fn reports_a_rejected_timestamp_with_its_remedy() {
     let mut configuration = configuration(brokers, Security::Plaintext, &topics);
     configuration.connection.timeout = Connection::TIMEOUT;
 
-    let kafka = Kafka::start(configuration).expect("valid");
+    let kafka = Kafka::start(configuration, Options::default()).expect("valid");
     let expected = Failure::new(
         Certainty::NotAccepted,
         FailureClass::DestinationChanged,

@@ -9,7 +9,7 @@ use crate::shared_topic::probe_until;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::instant::DatabaseInstant;
 use outbound_messaging_kafka::{
-    Authorities, Configuration, Credentials, Kafka, Security, TopicBinding,
+    Authorities, Configuration, Credentials, Kafka, Options, Security, TopicBinding,
 };
 use std::time::Instant;
 
@@ -74,7 +74,7 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
             FailureClass::Unauthorized,
         ),
     ] {
-        let kafka = Kafka::start(wrong).expect("a configuration");
+        let kafka = Kafka::start(wrong, Options::default()).expect("a configuration");
         let failure = rejection(async || kafka.look().await.expect_err(case)).await;
         assert_eq!(failure.class, class, "{case}: {failure}");
     }
@@ -97,11 +97,11 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
 
     // A reload accepts the wrong password if validation times out.
     // In that case, restore the correct one and retry.
-    let renew = async || match harness.kafka.renew(guessed.clone()).await {
+    let renew = async || match harness.kafka.renew(guessed.clone(), Options::default()).await {
         Err(refusal) => refusal,
         Ok(()) => {
             let correct = secure(brokers, &topic, user, password, trusted);
-            let renewed = harness.kafka.renew(correct).await;
+            let renewed = harness.kafka.renew(correct, Options::default()).await;
             renewed.expect("the correct password is accepted");
             Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, "")
         }
@@ -115,7 +115,10 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
         })
         .await;
 
-    let renewed = harness.kafka.renew(secure(brokers, &topic, user, CHANGED, &both)).await;
+    let renewed = harness
+        .kafka
+        .renew(secure(brokers, &topic, user, CHANGED, &both), Options::default())
+        .await;
     renewed.expect("the new password and CA are accepted");
     // Restarting a broker forces new connections, which need the new password and the new CA.
     harness.append(500);
@@ -158,7 +161,8 @@ async fn assert_refused_until_renewed(name: &str, certificate: fn(&Authority) ->
     let deadline = Instant::now() + BROKER_TIMEOUT;
     // An established connection outlives the change, so each attempt needs a new client.
     let kafka = loop {
-        let kafka = Kafka::start(configuration.clone()).expect("a configuration");
+        let kafka =
+            Kafka::start(configuration.clone(), Options::default()).expect("a configuration");
         let failure = kafka.look().await.err();
         if failure.is_some_and(|failure| failure.class == FailureClass::TlsFailed) {
             break Some(kafka);
@@ -182,5 +186,5 @@ async fn restore_certificates(brokers: &Brokers, topic: &str) {
     brokers.reissue("restored.pem", &brokers.authority).await;
     let [(user, password), _] = USERS;
     let original = secure(brokers, topic, user, password, &brokers.authority.pem);
-    probe_until(&Kafka::start(original).expect("a configuration"), None).await;
+    probe_until(&Kafka::start(original, Options::default()).expect("a configuration"), None).await;
 }

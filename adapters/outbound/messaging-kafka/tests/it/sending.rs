@@ -7,15 +7,17 @@
 
 use crate::brokers::{Brokers, Listener};
 use crate::harness::configuration;
+use application_core::relay::best_effort::BestEffortBroker as _;
 use application_core::relay::ports::{
     Batch, BatchOutcome, Broker as _, OutboxEvent, PublishResult, TopicCheck,
 };
+use application_core::wire::WireRecord;
 use domain_core::envelope::Envelope;
 use domain_core::failure::FailureClass;
 use domain_core::identity::LogicalDestinationId;
 use domain_core::lane::Lane;
 use futures_util::future::BoxFuture;
-use outbound_messaging_kafka::{Kafka, Security, TopicBinding};
+use outbound_messaging_kafka::{Kafka, Options, Security, TopicBinding};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::message::{Headers as _, Message as _};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
@@ -91,7 +93,7 @@ async fn spreads_many_lanes_over_producers_and_reloads_them_all() {
     let topic = brokers.topic(17, |_| vec![1, 2]).await;
     let topics = [("shop-events", topic.as_str(), TopicBinding::MESSAGE_BYTES)];
     let plain = configuration(brokers.addresses(Listener::Plain), Security::Plaintext, &topics);
-    let kafka = Kafka::start(plain.clone()).expect("a configuration");
+    let kafka = Kafka::start(plain.clone(), Options::default()).expect("a configuration");
     kafka.partitions().await.expect("a usable topic");
 
     let mut sender = Sender { kafka, partition: 0 };
@@ -109,7 +111,7 @@ async fn spreads_many_lanes_over_producers_and_reloads_them_all() {
     let first = producers(&mut sender).await;
     assert_eq!(first.len(), 2, "{first:?}");
 
-    sender.kafka.renew(plain).await.expect("a reload");
+    sender.kafka.renew(plain, Options::default()).await.expect("a reload");
     let reloaded = producers(&mut sender).await;
     assert!(reloaded.iter().all(|name| !first.contains(name)), "{reloaded:?}");
     assert_eq!(reloaded.len(), 2, "{reloaded:?}");
@@ -123,7 +125,10 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     let mut plain = configuration(brokers.addresses(Listener::Plain), Security::Plaintext, &topics);
     plain.buffer_bytes = 2 << 20;
 
-    let sender = Sender { kafka: Kafka::start(plain).expect("a configuration"), partition: 1 };
+    let sender = Sender {
+        kafka: Kafka::start(plain, Options::default()).expect("a configuration"),
+        partition: 1,
+    };
     let destination = LogicalDestinationId::parse("shop-events").expect("valid");
     let partitions = sender.kafka.partitions().await.expect("a usable topic");
     assert_eq!(partitions, [(destination.clone(), 2)].into());
@@ -184,8 +189,13 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     };
     assert_eq!(sender.kafka.check_topic(&lane).await, TopicCheck::AsBound);
 
-    let best =
-        sender.kafka.publish_best_effort(&destination, b"k", b"hint", &[("id", "h-1")]).await;
+    let hint = WireRecord {
+        key: Some(b"k".into()),
+        value: Some(b"hint".into()),
+        headers: vec![("id".to_owned(), Some("h-1".to_owned()))],
+        timestamp: None,
+    };
+    let best = sender.kafka.send_once(&destination, &hint).await;
     assert!(best.expect("sent") >= 0);
 
     let record =

@@ -8,7 +8,7 @@ use domain_core::failure::{Failure, FailureClass};
 use domain_core::hashing::envelope_sha256;
 use domain_core::lane::Lane;
 use library_kafka::read_back_topic;
-use outbound_messaging_kafka::{Connection, Kafka, Security, TopicBinding};
+use outbound_messaging_kafka::{Connection, Kafka, Options, Security, TopicBinding};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -106,7 +106,7 @@ pub(crate) async fn probe_until(kafka: &Kafka, class: Option<FailureClass>) -> O
 fn start(topics: &[(&str, &str, u32)]) -> Kafka {
     let mut configuration = configuration(vec![bootstrap()], Security::Plaintext, topics);
     configuration.connection.timeout = Connection::TIMEOUT;
-    Kafka::start(configuration).expect("a valid configuration")
+    Kafka::start(configuration, Options::default()).expect("a valid configuration")
 }
 
 pub(crate) fn bootstrap() -> String {

@@ -20,7 +20,11 @@ impl MaintenanceStore for PostgresStore {
             TruncatePolicy::Never => Some(false),
         };
         let maintain = || sqlx::query("SELECT countersign.maintain($1)").bind(may_truncate);
-        self.run_query(maintain).await.map(drop)
+        self.run_query(maintain).await?;
+
+        // A transaction of its own, because an append waits for the deletion of its lock's row.
+        let trim = || sqlx::query("SELECT countersign.trim_aggregate_locks()");
+        self.run_query(trim).await.map(drop)
     }
 
     async fn depth(&self) -> Result<Depth, StoreError> {
@@ -70,12 +74,4 @@ impl MaintenanceStore for PostgresStore {
     }
 }
 
-impl PostgresStore {
-    /// [`MaintenanceStore::maintain`] with the default policy.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    pub async fn tidy(&self) -> Result<(), StoreError> {
-        self.maintain(TruncatePolicy::default()).await
-    }
-}
+impl PostgresStore {}

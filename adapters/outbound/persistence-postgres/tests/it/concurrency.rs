@@ -3,6 +3,7 @@
 use crate::gate::{action_context, freeze, perform};
 use crate::relay::{Worker, append, scalar};
 use crate::test_db::{Login, TestDatabase, run};
+use application_core::jobs::ports::{MaintenanceStore as _, TruncatePolicy};
 use application_core::operator::ports::{
     DispositionRequest, Fence, Filter, OperatorAction, OperatorStore as _, OperatorView as _,
     Refusal, Retention, Selection,
@@ -396,7 +397,7 @@ fn lanes_are_locked_in_one_order() {
                         Ok(())
                     );
                 } else {
-                    relay.tidy().await.expect("a database response");
+                    relay.maintain(TruncatePolicy::default()).await.expect("a database response");
                 }
             };
 

@@ -5,6 +5,7 @@ use crate::connection::apply;
 use crate::relay::{Worker, append};
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::inbox::ports::{Endpoint, FailedAttempt, Handler, Inbox as _, Received};
+use application_core::jobs::ports::MaintenanceStore as _;
 use conformance::suite::inbox::{consumer, event};
 use domain_core::inbox::Answer;
 use outbound_persistence_postgres::PostgresStore;
@@ -28,8 +29,11 @@ fn relays_every_event_through_a_pooler_without_errors() {
         while delivered < 3_000 {
             // Both clients share the backends, and use the same names for different prepared
             // statements.
-            let (delivery, read, maintained) =
-                tokio::join!(worker.deliver_once(), other.read(&lanes), other.store.tidy());
+            let (delivery, read, maintained) = tokio::join!(
+                worker.deliver_once(),
+                other.read(&lanes),
+                other.store.maintain(Default::default())
+            );
             read.expect("a database response");
             maintained.expect("a database response");
             delivered += delivery.concat().len();

@@ -5,6 +5,7 @@ mod plans;
 mod truncation;
 
 use crate::test_db::{Login, TestDatabase, run};
+use application_core::jobs::ports::{MaintenanceStore as _, TruncatePolicy};
 use application_core::operator::ports::{AuditFilter, OperatorView as _};
 use application_core::relay::ports::{
     FetchRequest, FetchedLane, LaneWrite, LeaseRequest, RelayStore as _, WriteOutcome,
@@ -103,7 +104,7 @@ impl Worker {
             assert!(written.iter().all(|written| *written == WriteOutcome::Done));
         }
 
-        self.store.tidy().await.expect("a database response");
+        self.store.maintain(TruncatePolicy::default()).await.expect("a database response");
         (sent, parked)
     }
 

@@ -37,7 +37,7 @@ async fn applies_once_in_order_before_committing_offsets() {
     fixture.await_caught_up().await;
     let progress = second.status.progress();
     assert_eq!((progress.applied + before.unsigned_abs(), progress.duplicates), (500, 0));
-    assert!(second.status.reasons().is_empty());
+    assert!(second.status.stall_reasons().is_empty());
 
     second.stop().await;
     fixture.assert_order().await;
@@ -109,7 +109,7 @@ async fn waits_for_an_unavailable_database() {
 
     fixture.order("a", 2);
     fixture.flush();
-    consumer.await_problem("stands still").await;
+    consumer.await_problem("consumption is stalled").await;
     let offsets = fixture.committed_and_end_offsets().await;
     assert!(
         offsets.values().any(|(committed, end)| committed < end),
@@ -122,7 +122,7 @@ async fn waits_for_an_unavailable_database() {
     assert!(fixture.holds().await.is_empty());
 
     eventually("the consumer is healthy", async || {
-        consumer.status.reasons().is_empty().then_some(())
+        consumer.status.stall_reasons().is_empty().then_some(())
     })
     .await;
     consumer.stop().await;

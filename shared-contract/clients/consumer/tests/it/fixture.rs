@@ -353,14 +353,14 @@ impl RunningConsumer {
 
     /// Waits until the consumer reports no problem.
     pub(crate) async fn await_healthy(&self) {
-        let well = async || self.status.reasons().is_empty().then_some(());
+        let well = async || self.status.stall_reasons().is_empty().then_some(());
         eventually("the consumer is healthy", well).await;
     }
 
     /// Waits until the consumer reports a problem that contains `words`, and returns it.
     pub(crate) async fn await_problem(&self, words: &str) -> String {
         let reported = async || {
-            let reasons = self.status.reasons();
+            let reasons = self.status.stall_reasons();
             reasons.into_iter().find(|reason| reason.contains(words))
         };
         eventually(words, reported).await

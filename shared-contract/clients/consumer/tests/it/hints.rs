@@ -36,7 +36,7 @@ async fn explains_a_database_that_is_not_set_up() {
             .unwrap();
         let status = consumer.status();
         let reported = eventually(remedy, async || {
-            status.reasons().iter().any(|reason| reason.contains(remedy)).then_some(())
+            status.stall_reasons().iter().any(|reason| reason.contains(remedy)).then_some(())
         });
         if let Err(error) = consumer.run(reported).await {
             // `main` and `expect` print this form.

@@ -211,9 +211,7 @@ async fn deleted_offsets_stall_the_partition_and_raise_an_incident() {
     let (partition, (_, end)) = lag.into_iter().find(|(_, (next, end))| next < end).unwrap();
     fixture.kafka().delete_before(partition, end - 2).await;
     let second = fixture.consume(fixture.configuration());
-    second.await_problem("stands still").await;
-    let reason = second.status.stall_reasons().remove(0);
-    assert!(reason.starts_with("consumption is stalled"), "{reason}");
+    second.await_problem("consumption is stalled").await;
 
     let incidents = second.status.topic_incidents();
     let codes: Vec<_> = incidents.iter().map(|incident| incident.code).collect();

@@ -12,8 +12,9 @@ use std::path::Path;
 fn a_drafted_schema_holds_for_every_value_of_its_type() {
     let folder = tempfile::tempdir().expect("a folder");
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let output = add_type(folder.path(), &here.join("tests/it/everything.rs"), "Everything")
-        .expect("drafted");
+    let output =
+        add_type(folder.path(), &here.join("tests/it/everything.rs"), "Everything", None, None)
+            .expect("drafted");
     assert!(!output.contains("Review"), "{output}");
 
     let name = "test.everything.written.v1.schema.json";
@@ -43,7 +44,8 @@ fn warns_about_capped_integers_and_unevaluated_attributes() {
 
     let file = folder.path().join("events.rs");
     fs::write(&file, source).expect("written");
-    let report = add_type(&folder.path().join("contracts"), &file, "Sold").expect("drafted");
+    let report =
+        add_type(&folder.path().join("contracts"), &file, "Sold", None, None).expect("drafted");
     for warning in [
         "Warning: Sold.id: `i64` is limited to 9007199254740991",
         "Sold.count: warning: #[serde_as]",

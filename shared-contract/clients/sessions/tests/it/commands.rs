@@ -5,7 +5,7 @@
 use crate::client::{Client, order};
 use crate::database::{SessionDatabase, service_pool};
 use crate::shop::{PROFILE, Shop, orders};
-use countersign_sessions::{Actor, Command, Evidence, Failure, Service};
+use countersign_sessions::{Actor, Command, Effect, Failure, Service};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -175,7 +175,7 @@ async fn reports_every_configuration_error() {
         .on("cancel", nothing)
         .on("add", nothing)
         .on("add", nothing)
-        .reconcile("add", |_, _: Command<Value>| async { Ok(Evidence::<Value>::Unknown) });
+        .check_effect("add", async |_, _: Command<Value>| Ok(Effect::<Value>::Unknown));
 
     let builder = Service::builder(&service_pool("unused")).concurrency(0).actor(actor);
     let twice = || Actor::new("carts", PROFILE, "1");

@@ -2,7 +2,6 @@
 //! documented roles.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
-#![expect(deprecated, reason = "`Actor::reconcile` is released, so it stays tested")]
 
 mod access;
 mod admission;

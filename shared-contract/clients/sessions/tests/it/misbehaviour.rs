@@ -5,15 +5,14 @@
 use crate::client::Client;
 use crate::database::{SessionDatabase, service_pool};
 use crate::shop::{PROFILE, Shop};
-use countersign_sessions::{Actor, Command, Effect, Error, Evidence, Service, Transaction};
+use countersign_sessions::{Actor, Command, Effect, Error, Service, Transaction};
 use serde_json::{Value, json};
 use sqlx::PgPool;
 use std::time::Duration;
 use testkit::misbehaviour::Misbehaviour;
 
 /// Each is a command. The handlers of the last two fail, so that their hooks run.
-const PLACES: [&str; 6] =
-    ["on", "handle", "on_external", "handle_external", "reconcile", "check_effect"];
+const PLACES: [&str; 5] = ["on", "handle", "on_external", "handle_external", "check_effect"];
 
 async fn perform(
     tx: &mut Transaction,
@@ -32,7 +31,7 @@ async fn perform(
 }
 
 fn actor(pool: PgPool) -> Actor {
-    let [a, b, c] = [(); 3].map(|()| pool.clone());
+    let [a, b] = [(); 2].map(|()| pool.clone());
     let owning = move |mut tx, command| {
         let pool = a.clone();
         async move { perform(&mut tx, command, &pool).await.map(|output| (tx, output)) }
@@ -47,15 +46,7 @@ fn actor(pool: PgPool) -> Actor {
         .on_external("on_external", owning)
         .handle("handle", borrowing.clone())
         .handle_external("handle_external", borrowing)
-        .handle_external("reconcile", interrupted)
         .handle_external("check_effect", interrupted)
-        .reconcile("reconcile", move |mut tx, command| {
-            let pool = c.clone();
-            async move {
-                let output = perform(&mut tx, command, &pool).await?;
-                Ok(Evidence::Completed(tx, output))
-            }
-        })
         .check_effect("check_effect", async move |tx, command| {
             perform(tx, command, &pool).await.map(Effect::Completed)
         })
@@ -65,7 +56,7 @@ fn expected(place: &str, misbehaviour: Misbehaviour) -> &'static str {
     use Misbehaviour::{
         BlocksThread, CommitsAndFails, Hangs, Nothing, Panics, SwallowsError, UsesSavepoint,
     };
-    let owns = matches!(place, "on" | "on_external" | "reconcile");
+    let owns = matches!(place, "on" | "on_external");
     match misbehaviour {
         Nothing | UsesSavepoint | BlocksThread => "completed",
         Hangs if !place.ends_with("external") => "completed",

@@ -3,7 +3,7 @@
 use crate::database::{SessionDatabase, service_pool};
 use countersign::{Contract, Event, Outbox};
 use countersign_sessions::{
-    Actor, Authenticator, Cancelled, Command, Error, Evidence, Failure, Later, Principal, Server,
+    Actor, Authenticator, Cancelled, Command, Effect, Error, Failure, Later, Principal, Server,
     Service, Transaction,
 };
 use serde::{Deserialize, Serialize};
@@ -49,7 +49,7 @@ pub(crate) fn orders(pool: &PgPool) -> Actor {
         .on("place", move |tx, command| place(tx, command, a.clone()))
         .on_external("charge", move |tx, command| charge(tx, command, b.clone()))
         .on_external("ship", move |tx, command| charge(tx, command, c.clone()))
-        .reconcile("charge", move |tx, command| find_charge(tx, command, d.clone()))
+        .check_effect("charge", async move |tx, command| find_charge(tx, command, d).await)
 }
 
 async fn record(tx: &mut Transaction, command: &Command<Order>) -> Result<Value, Error> {
@@ -120,23 +120,23 @@ async fn charge(
 }
 
 async fn find_charge(
-    mut tx: Transaction,
+    tx: &mut Transaction,
     command: Command<Order>,
     pool: PgPool,
-) -> Result<Evidence, Error> {
+) -> Result<Effect, Error> {
     match (command.input.fault.as_str(), command.attempt()) {
-        ("unknown", _) => return Ok(Evidence::Unknown),
+        ("unknown", _) => return Ok(Effect::Unknown),
         ("provider_down", 2) => return Err(Later("simulated".to_owned()).into()),
         _ => {}
     }
 
     let charged = sqlx::query("SELECT FROM external WHERE kind = 'charged' AND command = $1");
     if charged.bind(command.id()).fetch_optional(&pool).await?.is_none() {
-        return Ok(Evidence::NoEffect);
+        return Ok(Effect::None);
     }
 
-    let output = record(&mut tx, &command).await?;
-    Ok(Evidence::Completed(tx, output))
+    let output = record(tx, &command).await?;
+    Ok(Effect::Completed(output))
 }
 
 async fn note(pool: &PgPool, kind: &str, command: &Command<Order>) {

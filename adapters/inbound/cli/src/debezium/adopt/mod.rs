@@ -13,25 +13,10 @@ pub use plan::AdoptPlan;
 pub use repair::AdoptRepair;
 pub use status::{adopt_status, discard_quarantined, retry_quarantined};
 
-use crate::{CutoverJustification, SecretRef};
+use crate::CutoverJustification;
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value};
 use std::time::Duration;
-
-/// The arguments of `adopt`.
-#[derive(Debug, Args)]
-#[command(
-    after_help = "If Kafka Connect requires Basic authentication, set COUNTERSIGN_CONNECT_AUTH to user:password."
-)]
-pub struct AdoptCommand<S: SecretRef> {
-    /// Connect as another database user: secret://env/NAME or secret://file/PATH holding the
-    /// connection URL
-    #[arg(long, global = true, value_name = "SECRET", value_parser = S::parse)]
-    pub database: Option<S>,
-    /// The subcommand.
-    #[command(subcommand)]
-    pub action: AdoptAction,
-}
 
 /// A subcommand of `adopt`.
 #[derive(Debug, Subcommand)]

@@ -4,7 +4,6 @@
 use crate::api::Api;
 use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Body, Key, PathId, Query, Reasoned as _, Who, optional, variant};
-use crate::api::wire::Current;
 use crate::operator::api::actions::respond;
 use application_core::history::ports::erasure::{ErasureStepCommand, ErasureSubject};
 use axum::Json;
@@ -16,13 +15,14 @@ use library_operator_api::erasure::{
     EraseRequest, Erasure, ErasureList, ErasureOffsets, ErasureQuery, ErasureStepRequest,
 };
 use library_operator_api::verification::PageQuery;
+use library_operator_api::wire::Current;
 
 /// Preview the erasure of an aggregate or a tenant
 ///
 /// Counts the matching events and held records. Nothing is deleted until a second operator has approved the erasure and
 /// it is applied.
 #[utoipa::path(post, path = "/internal/operations/messaging/erasures", tag = "events", request_body = EraseRequest,
-    responses((status = OK, description = "Its `erasureId` is the `Idempotency-Key`", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "Its `erasureId` is the `Idempotency-Key`", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn request_erasure(
     State(api): State<Api>,
@@ -40,7 +40,7 @@ pub(crate) async fn request_erasure(
 /// erasure cannot be stopped or undone.
 #[utoipa::path(post, path = "/internal/operations/messaging/erasures/{erasureId}/steps", tag = "events",
     params(("erasureId" = String, Path, description = "The erasure's id")), request_body = ErasureStepRequest,
-    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn step_erasure(
     State(api): State<Api>,

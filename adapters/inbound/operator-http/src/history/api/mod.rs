@@ -2,6 +2,6 @@
 
 pub(crate) mod erasure;
 pub(crate) mod reconciliation;
-pub mod republish;
-pub mod search;
+pub(crate) mod republish;
+pub(crate) mod search;
 pub(crate) mod verification;

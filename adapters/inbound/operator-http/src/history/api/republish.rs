@@ -1,6 +1,6 @@
 //! Republishing. After the preview it uses the routes of [`crate::operator::api::bulk`].
 
-pub use library_operator_api::republish::*;
+pub(crate) use library_operator_api::republish::*;
 
 use crate::api::Api;
 use crate::api::problem::{ApiError, Code};
@@ -18,7 +18,7 @@ use domain_core::identity::{AggregateId, CommandId, LogicalDestinationId, Tenant
 /// Each aggregate is sent again from its first matching event through its latest, with the same ids and bytes. Start it
 /// with `POST /bulk/{bulkId}/steps`. If an event is past its requeue horizon, a second operator must approve it first.
 #[utoipa::path(post, path = "/internal/operations/messaging/republications", tag = "bulk", request_body = RepublishRequest,
-    responses((status = OK, description = "The preview; its `bulkId` is the `Idempotency-Key`", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "The preview; its `bulkId` is the `Idempotency-Key`", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:read", "outbox:disposition"])))]
 pub(crate) async fn republish(
     State(api): State<Api>,

@@ -1,6 +1,6 @@
 //! Event search in all states, and following new events.
 
-pub use library_operator_api::history::*;
+pub(crate) use library_operator_api::history::*;
 
 use crate::api::Api;
 use crate::api::problem::{ApiError, Code};

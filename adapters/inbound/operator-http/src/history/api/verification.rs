@@ -18,7 +18,7 @@ use library_operator_api::verification::{
 ///
 /// A `serve` process reads the whole topic in the background. Poll the verification until it is `DONE` or `FAILED`.
 #[utoipa::path(post, path = "/internal/operations/messaging/verifications", tag = "outbox", request_body = VerifyRequest,
-    responses((status = OK, description = "Its `reportId` is the `Idempotency-Key`", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "Its `reportId` is the `Idempotency-Key`", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:read", "outbox:disposition"])))]
 pub(crate) async fn start_verification(
     State(api): State<Api>,

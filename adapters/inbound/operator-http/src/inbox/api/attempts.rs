@@ -3,19 +3,19 @@
 //!
 //! Invariant: a response excerpt is treated like a payload: audited on each read and never cached.
 
-pub use library_operator_api::attempts::*;
+pub(crate) use library_operator_api::attempts::*;
 
 use super::query::{cursor, search};
 use crate::api::Api;
 use crate::api::problem::ApiError;
 use crate::api::request::{Body, Key, PathId, Query, Reasoned as _, Who};
-use crate::api::wire::ReasonRequest;
 use application_core::operator::ports::HeldRecord;
 use axum::Json;
 use axum::extract::State;
 use axum::http::header::CACHE_CONTROL;
 use axum::response::IntoResponse;
 use library_operator_api::records::RecordQuery;
+use library_operator_api::wire::ReasonRequest;
 
 /// The attempts of each record in a list, which bounds the size of the response.
 const LISTED_ATTEMPTS: usize = 3;

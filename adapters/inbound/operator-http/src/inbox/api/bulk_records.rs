@@ -2,12 +2,11 @@
 //! [`crate::operator::api::bulk`]. `details` assembles the response for every kind of bulk action,
 //! from its filter and the audit entry of its request.
 
-pub use library_operator_api::bulk_records::*;
+pub(crate) use library_operator_api::bulk_records::*;
 
 use crate::api::Api;
 use crate::api::problem::ApiError;
 use crate::api::request::{Body, Key, Reasoned as _, Who, instant, optional, variant};
-use crate::api::wire::RecordSelectionRequest;
 use crate::operator::api::actions::respond;
 use application_core::operator::Principal;
 use application_core::operator::ports::{BulkStatus, HoldSelection, SubscriptionAction};
@@ -17,6 +16,7 @@ use domain_core::identity::{ConsumerId, ContractId, TenantScope};
 use domain_core::inbox::{Resume, TroubleClass};
 use domain_core::instant::DatabaseInstant;
 use library_operator_api::timestamp;
+use library_operator_api::wire::RecordSelectionRequest;
 use serde_json::Value;
 
 pub(crate) async fn details(
@@ -67,7 +67,7 @@ fn stored_filter(stored: &Value) -> RecordFilter {
 ///
 /// Approve and apply it with `POST /bulk/{bulkId}/steps`.
 #[utoipa::path(post, path = "/internal/operations/messaging/inbox/selections", tag = "bulk", request_body = RecordSelectionRequest,
-    responses((status = OK, description = "The preview; its `bulkId` is the `Idempotency-Key`", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "The preview; its `bulkId` is the `Idempotency-Key`", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:read", "outbox:disposition"]), ("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn select_records(
     State(api): State<Api>,

@@ -1,8 +1,8 @@
 //! Routes of the operator API.
 
-pub mod attempts;
-pub mod bulk_records;
+pub(crate) mod attempts;
+pub(crate) mod bulk_records;
 mod query;
-pub mod records;
-pub mod replay;
-pub mod subscriptions;
+pub(crate) mod records;
+pub(crate) mod replay;
+pub(crate) mod subscriptions;

@@ -1,12 +1,11 @@
 //! Held records, and actions on them.
 
-pub use library_operator_api::inbox::*;
+pub(crate) use library_operator_api::inbox::*;
 
 use super::query::{cursor, search};
 use crate::api::Api;
 use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Body, Key, PathId, Query, Reasoned as _, Who, variant};
-use crate::api::wire::RecordActionRequest;
 use crate::operator::api::actions::perform;
 use application_core::operator::Principal;
 use application_core::operator::ports::{HeldRecord, Hold, OperatorAction, ResumeRequest};
@@ -15,6 +14,7 @@ use axum::extract::State;
 use axum::response::Response;
 use domain_core::inbox::Resume;
 use library_operator_api::records::RecordQuery;
+use library_operator_api::wire::RecordActionRequest;
 
 /// List held records
 #[utoipa::path(get, path = "/internal/operations/messaging/inbox", tag = "inbox", params(RecordQuery),
@@ -61,7 +61,7 @@ async fn with_details(
 /// Retry or skip a held record, or skip a record in backoff
 #[utoipa::path(post, path = "/internal/operations/messaging/inbox/{record}/dispositions", tag = "inbox",
     params(("record" = String, Path, description = "The record's id, as `GET /inbox` lists it")), request_body = RecordActionRequest,
-    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:disposition"]), ("token" = ["outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn resume(
     State(api): State<Api>,

@@ -1,12 +1,11 @@
 //! Replays: a consumer first counts part of a topic, then consumes it again when an operator starts
 //! the replay.
 
-pub use library_operator_api::replay::*;
+pub(crate) use library_operator_api::replay::*;
 
 use crate::api::Api;
 use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Body, Key, PathId, Reasoned as _, Who, field, instant, variant};
-use crate::api::wire::StepRequest;
 use crate::operator::api::actions::{perform, respond};
 use application_core::inbox::ports::{ContractFilter, OffsetRange, ReplayRequest, ReplayScope};
 use application_core::operator::Denial;
@@ -16,6 +15,7 @@ use axum::extract::State;
 use axum::response::Response;
 use domain_core::bulk::BulkStep;
 use domain_core::identity::{CommandId, ConsumerId, ContractId, EventId};
+use library_operator_api::wire::StepRequest;
 
 /// The maximum number of replays in a response.
 const MOST: u32 = 100;
@@ -52,7 +52,7 @@ pub(crate) async fn standing(
 ///
 /// The consumer counts the matching records. Nothing is applied until the replay is started.
 #[utoipa::path(post, path = "/internal/operations/messaging/replays", tag = "inbox", request_body = ReplayCount,
-    responses((status = OK, description = "The new replay; its id is the `Idempotency-Key`", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "The new replay; its id is the `Idempotency-Key`", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:disposition"]), ("token" = ["outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn ask(
     State(api): State<Api>,
@@ -105,7 +105,7 @@ pub(crate) async fn ask(
 /// Approve, start (`APPLY`), pause, resume or cancel a replay
 #[utoipa::path(post, path = "/internal/operations/messaging/replays/{id}/steps", tag = "inbox",
     params(("id" = String, Path, description = "The replay's id")), request_body = StepRequest,
-    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:disposition"]), ("token" = ["outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn step(
     State(api): State<Api>,

@@ -1,6 +1,6 @@
 //! Subscriptions: state and lag.
 
-pub use library_operator_api::subscriptions::*;
+pub(crate) use library_operator_api::subscriptions::*;
 
 use crate::api::Api;
 use crate::api::problem::ApiError;

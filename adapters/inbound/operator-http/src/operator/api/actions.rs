@@ -4,9 +4,6 @@
 use crate::api::Api;
 use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Body, Key, PathId, Reasoned as _, Who, field, optional, variant};
-use crate::api::wire::{
-    EpochRequest, EventActionRequest, FreezeRequest, LegalHoldRequest, PauseRequest, RebindRequest,
-};
 use application_core::operator::actions::Rejection;
 use application_core::operator::ports::{
     ActionOutcome, DispositionRequest, FUTILE_REQUEUE, Fence, OperatorAction, Refusal,
@@ -18,12 +15,15 @@ use axum::response::{IntoResponse, Response};
 use domain_core::authority::Authority;
 use domain_core::identity::{EventId, LogicalDestinationId};
 use domain_core::trouble::{Disposition, State as EventState};
+use library_operator_api::wire::{
+    EpochRequest, EventActionRequest, FreezeRequest, LegalHoldRequest, PauseRequest, RebindRequest,
+};
 use std::time::Duration;
 
 /// Requeue, hold, skip, compensate or accept an event
 #[utoipa::path(post, path = "/internal/operations/messaging/outbox/{eventId}/dispositions", tag = "events",
     params(("eventId" = String, Path, description = "The event's id")), request_body = EventActionRequest,
-    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:read", "outbox:disposition"]), ("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn dispose(
     State(api): State<Api>,
@@ -48,7 +48,7 @@ pub(crate) async fn dispose(
 /// Place or remove an event's legal hold, which exempts it from retention
 #[utoipa::path(post, path = "/internal/operations/messaging/outbox/{eventId}/legal-hold", tag = "events",
     params(("eventId" = String, Path, description = "The event's id")), request_body = LegalHoldRequest,
-    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:read", "outbox:control"])))]
 pub(crate) async fn legal_hold(
     State(api): State<Api>,
@@ -64,7 +64,7 @@ pub(crate) async fn legal_hold(
 
 /// Pause or unpause delivery for an aggregate, a destination or the whole outbox
 #[utoipa::path(post, path = "/internal/operations/messaging/fences", tag = "outbox", request_body = PauseRequest,
-    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:control"])))]
 pub(crate) async fn fence(
     State(api): State<Api>,
@@ -88,7 +88,7 @@ pub(crate) async fn fence(
 /// Each request moves a limited number of events. Repeat it with a new `Idempotency-Key` while the result has `more:
 /// true`.
 #[utoipa::path(post, path = "/internal/operations/messaging/rebindings", tag = "outbox", request_body = RebindRequest,
-    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:control"])))]
 pub(crate) async fn rebind(
     State(api): State<Api>,
@@ -103,7 +103,7 @@ pub(crate) async fn rebind(
 
 /// Freeze the outbox so that appends fail, or unfreeze it
 #[utoipa::path(post, path = "/internal/operations/messaging/admission", tag = "outbox", request_body = FreezeRequest,
-    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:control"])))]
 pub(crate) async fn admission(
     State(api): State<Api>,
@@ -120,7 +120,7 @@ pub(crate) async fn admission(
 
 /// Start a new epoch with another publishing authority
 #[utoipa::path(post, path = "/internal/operations/messaging/epoch", tag = "outbox", request_body = EpochRequest,
-    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:control"])))]
 pub(crate) async fn epoch(
     State(api): State<Api>,

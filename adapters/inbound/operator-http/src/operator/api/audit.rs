@@ -1,6 +1,6 @@
 //! The audit log.
 
-pub use library_operator_api::audit::*;
+pub(crate) use library_operator_api::audit::*;
 
 use crate::api::Api;
 use crate::api::problem::ApiError;
@@ -22,14 +22,14 @@ const COMMANDS: &[(&str, &[&str])] = &[
     ("skip_held_record", &["skip"]),
     ("retry_held_record", &["retry", "requeue"]),
     ("accept_legacy", &["accept", "mark-published"]),
-    ("hold_legally", &["place-legal-hold", "keep"]),
-    ("end_legal_hold", &["remove-legal-hold", "release"]),
+    ("hold_legally", &["place-legal-hold"]),
+    ("end_legal_hold", &["remove-legal-hold"]),
     ("switch_epoch", &["epoch", "switch-authority"]),
     ("read_payload", &["payload"]),
     ("export_payload", &["export"]),
     ("read_failed_attempts", &["attempts"]),
-    ("raise_fence", &["pause", "fence"]),
-    ("lift_fence", &["unpause", "lift"]),
+    ("raise_fence", &["pause"]),
+    ("lift_fence", &["unpause"]),
     ("resume", &["unfreeze"]),
     ("rebind", &["reassign"]),
     ("verify_topic", &["verify"]),
@@ -43,7 +43,7 @@ const COMMANDS: &[(&str, &[&str])] = &[
 const WORKFLOWS: [&str; 4] = ["bulk", "replay", "erasure", "cutover"];
 
 /// Commands that are also an action's name in the log.
-/// As filters they mean only that action, as in every release.
+/// As filters they mean only that action.
 const EXACT: [&str; 3] = ["hold", "compensate", "resume"];
 
 /// List audited actions, including denied ones

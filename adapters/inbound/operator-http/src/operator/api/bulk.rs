@@ -1,13 +1,11 @@
 //! Bulk actions: preview, approve, apply and monitor.
 
-pub use crate::deprecated::bulk::*;
-pub use library_operator_api::bulk::*;
+pub(crate) use library_operator_api::bulk::*;
 
 use super::actions;
 use crate::api::Api;
 use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Body, Key, PathId, Reasoned as _, Who, instant, optional, variant};
-use crate::api::wire::{BulkRequest, StepRequest};
 use crate::inbox::api::bulk_records::{BulkDetails, BulkList, details};
 use application_core::operator::ports::{Filter, OperatorAction, Selection};
 use axum::Json;
@@ -19,6 +17,7 @@ use domain_core::identity::{
     AggregateId, CommandId, ContractId, IdentityError, LogicalDestinationId, TenantScope,
 };
 use domain_core::trouble::{Disposition, State as EventState};
+use library_operator_api::wire::{BulkRequest, StepRequest};
 
 /// Validates the filter of an event list or bulk action.
 /// Errors put `prefix` before the name of a field.
@@ -48,7 +47,7 @@ pub(crate) fn filter(prefix: &str, events: EventSelection) -> Result<Filter, Api
 ///
 /// Selects and counts the matching events. Nothing changes until the bulk action is applied.
 #[utoipa::path(post, path = "/internal/operations/messaging/bulk", tag = "bulk", request_body = BulkRequest,
-    responses((status = OK, description = "The preview; its `bulkId` is the `Idempotency-Key`", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "The preview; its `bulkId` is the `Idempotency-Key`", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:read", "outbox:disposition"]), ("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn select(
     State(api): State<Api>,
@@ -70,7 +69,7 @@ pub(crate) async fn select(
 /// A destructive bulk action must be approved by a second operator before it is applied.
 #[utoipa::path(post, path = "/internal/operations/messaging/bulk/{bulkId}/steps", tag = "bulk",
     params(("bulkId" = String, Path, description = "The bulk action's id")), request_body = StepRequest,
-    responses((status = OK, description = "The result, which is also returned for a repeated request", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "The result, which is also returned for a repeated request", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:read", "outbox:disposition"]), ("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn step(
     State(api): State<Api>,

@@ -1,6 +1,6 @@
 //! Failed events, grouped by cause.
 
-pub use library_operator_api::causes::*;
+pub(crate) use library_operator_api::causes::*;
 
 use crate::api::Api;
 use crate::api::problem::ApiError;

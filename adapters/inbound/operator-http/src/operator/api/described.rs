@@ -5,12 +5,12 @@
 use super::actions::{rejected, respond};
 use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Key, PathId, Reasoned as _, Who, read_json};
-use crate::api::wire::{Outcome, ReasonRequest, Reasons};
 use crate::api::{Api, BASE, validate};
 use application_core::operator::actions::{ActionKind, Descriptor, Format, Invocation, Parameter};
 use axum::extract::{FromRequestParts as _, Request, State};
 use axum::response::Response;
 use axum::routing::post;
+use library_operator_api::wire::{Outcome, ReasonRequest, Reasons};
 use serde_json::json;
 use utoipa::openapi::path::{
     HttpMethod, Operation, OperationBuilder, ParameterBuilder, ParameterIn, Paths,

@@ -1,6 +1,6 @@
 //! The actions to offer for an event.
 
-pub use library_operator_api::event_actions::*;
+pub(crate) use library_operator_api::event_actions::*;
 
 use crate::api::Api;
 use crate::api::problem::ApiError;

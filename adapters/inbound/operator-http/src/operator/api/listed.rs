@@ -17,7 +17,7 @@ use library_operator_api::listed::ListedRequest;
 ///
 /// The request is rejected if any of them has changed. Approve and apply it with `POST /bulk/{bulkId}/steps`.
 #[utoipa::path(post, path = "/internal/operations/messaging/selections", tag = "bulk", request_body = ListedRequest,
-    responses((status = OK, description = "The preview; its `bulkId` is the `Idempotency-Key`", body = crate::api::wire::Outcome)),
+    responses((status = OK, description = "The preview; its `bulkId` is the `Idempotency-Key`", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn select_listed(
     State(api): State<Api>,

@@ -1,15 +1,15 @@
 //! Routes of the operator API.
 
 pub(crate) mod actions;
-pub mod audit;
-pub mod bulk;
-pub mod causes;
+pub(crate) mod audit;
+pub(crate) mod bulk;
+pub(crate) mod causes;
 pub(crate) mod described;
-pub mod event_actions;
+pub(crate) mod event_actions;
 pub(crate) mod export;
-pub mod findings;
+pub(crate) mod findings;
 pub(crate) mod listed;
-pub mod payload;
+pub(crate) mod payload;
 pub(crate) mod reads;
 pub(crate) mod scheduled;
-pub mod throughput;
+pub(crate) mod throughput;

@@ -2,17 +2,17 @@
 //!
 //! Invariant: a response with a payload must not be cached.
 
-pub use library_operator_api::payload::*;
+pub(crate) use library_operator_api::payload::*;
 
 use crate::api::Api;
 use crate::api::problem::ApiError;
 use crate::api::request::{Body, Key, PathId, Reasoned as _, Who};
-use crate::api::wire::PayloadRequest;
 use axum::Json;
 use axum::extract::State;
 use axum::http::header::CACHE_CONTROL;
 use axum::response::IntoResponse;
 use domain_core::identity::EventId;
+use library_operator_api::wire::PayloadRequest;
 
 /// Read an event's payload; each read is audited
 #[utoipa::path(post, path = "/internal/operations/messaging/outbox/{eventId}/payload", tag = "events",

@@ -4,7 +4,6 @@ use super::findings::{Findings, visible_to};
 use crate::api::Api;
 use crate::api::problem::ApiError;
 use crate::api::request::{PathId, Query, Who};
-use crate::api::view::{EventFilter, Events, OutboxStatus, ScopeQuery};
 use crate::history::api::search::{EventTimeline, missing_event};
 use crate::inbox::api::records::HeldRecords;
 use application_core::DEVELOPMENT_PAYLOAD_ADVICE;
@@ -13,6 +12,7 @@ use axum::extract::State;
 use axum::{Extension, Json};
 use domain_core::failure::FailureClass;
 use domain_core::identity::EventId;
+use library_operator_api::view::{EventFilter, Events, OutboxStatus, ScopeQuery};
 
 const DEFAULT_LIMIT: u32 = 100;
 

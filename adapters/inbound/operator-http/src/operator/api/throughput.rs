@@ -1,6 +1,6 @@
 //! Throughput and latency over the last hour.
 
-pub use library_operator_api::throughput::*;
+pub(crate) use library_operator_api::throughput::*;
 
 use crate::api::Api;
 use crate::api::problem::ApiError;

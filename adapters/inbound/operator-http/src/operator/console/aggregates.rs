@@ -1,6 +1,5 @@
 //! Aggregates that are blocked by a failed event or paused by an operator.
 
-use crate::api::view::{EventLine, Events, PauseLine};
 use crate::console::context::{Context, Params, url};
 use crate::console::page::{ErrorPage, at_least, badge, command, page};
 use crate::console::runbooks;
@@ -8,6 +7,7 @@ use crate::console::table::{aggregate_link, event_link, pagination, table, time}
 use axum::response::Response;
 use domain_core::severity::code;
 use domain_core::trouble::State;
+use library_operator_api::view::{EventLine, Events, PauseLine};
 use maud::{Markup, html};
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {

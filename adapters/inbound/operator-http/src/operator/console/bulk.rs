@@ -1,6 +1,5 @@
 //! Bulk actions: their list, preview and progress.
 
-use crate::api::view::OutboxStatus;
 use crate::console::action::{
     FILTER, actions_on_matching_events, actions_on_matching_records, bulk_steps,
 };
@@ -15,6 +14,7 @@ use crate::inbox::console::filters::{HELD, RECORD_FILTER, chosen};
 use axum::extract::Path;
 use axum::response::Response;
 use domain_core::bulk::BulkStep;
+use library_operator_api::view::OutboxStatus;
 use maud::{Markup, html};
 use serde_json::json;
 

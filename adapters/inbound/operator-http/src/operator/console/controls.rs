@@ -3,13 +3,13 @@
 
 use super::described::buttons_of;
 use super::outbox_actions::controls;
-use crate::api::view::OutboxStatus;
 use crate::console::context::{Context, Form, Params};
 use crate::console::form::{buttons, handle};
 use crate::console::page::{ErrorPage, page};
 use application_core::operator::actions::ActionKind;
 use axum::http::Uri;
 use axum::response::Response;
+use library_operator_api::view::OutboxStatus;
 use maud::html;
 
 pub(crate) const URL: &str = "/console/controls";

@@ -3,7 +3,6 @@
 use super::aggregates::{aggregate_pause_url, pause_target, pause_url};
 use super::audit::approval;
 use super::{consumers, development};
-use crate::api::view::EventDetails;
 use crate::console::action::{Action, actions_on_event, missing_or_limited};
 use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{handle, linked_buttons};
@@ -17,6 +16,7 @@ use domain_core::permission::Permission;
 use library_operator_api::event_actions::EventActions;
 use library_operator_api::history::{EventTimeline, TimelineEntry};
 use library_operator_api::scheduled::ScheduledLine;
+use library_operator_api::view::EventDetails;
 use maud::{Markup, html};
 
 /// The form of an action on the event.

@@ -2,7 +2,6 @@
 //! `GENERATION.VERSION` that the operator saw, so that the API rejects it if the event has changed
 //! since.
 
-use crate::api::view::EventDetails;
 use crate::console::action::{Action, field, missing};
 use crate::console::context::Params;
 use crate::console::page::at_least;
@@ -11,6 +10,7 @@ use crate::console::words::label;
 use application_core::operator::Principal;
 use domain_core::permission::Permission;
 use domain_core::trouble::{Disposition, State};
+use library_operator_api::view::EventDetails;
 use serde_json::json;
 
 pub(crate) fn actions_on_event(

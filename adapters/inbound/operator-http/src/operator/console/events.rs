@@ -1,7 +1,6 @@
 //! The list of events that need an operator, or that an operator has resolved.
 
 use super::remedy::keep_events;
-use crate::api::view::{EventLine, Events, LISTED, OutboxStatus};
 use crate::console::action::{
     FILTER, actions_on_matching_events, actions_on_selected_events, is_futile, options,
 };
@@ -16,6 +15,7 @@ use crate::console::table::{
 use axum::response::Response;
 use domain_core::failure::FailureClass;
 use domain_core::trouble::{Disposition, State};
+use library_operator_api::view::{EventLine, Events, LISTED, OutboxStatus};
 use maud::{Markup, html};
 
 /// The status does not count the other states, so they are counted by listing up to this many

@@ -1,14 +1,14 @@
 //! Actions on the outbox as a whole: pauses, rebinding, freezes and epoch changes.
 //!
-//! Form URLs and request members keep their released names: `fence` and `lift` pause and unpause,
+//! Form URLs and request members use the API's names: `fence` and `lift` pause and unpause,
 //! and `resume` unfreezes.
 
-use crate::api::view::{OutboxStatus, PauseLine};
 use crate::console::action::{Action, Field, field, missing, missing_or_limited, quoted};
 use crate::console::context::Params;
 use application_core::operator::Principal;
 use domain_core::authority::Authority;
 use domain_core::permission::Permission;
+use library_operator_api::view::{OutboxStatus, PauseLine};
 use serde_json::{Value, json};
 
 /// The actions that the overview offers: pausing, and undoing a pause or a freeze.

@@ -3,7 +3,6 @@
 use super::aggregates::{pause_target, pause_url};
 use super::chart::{deliveries, last_hour};
 use crate::advice;
-use crate::api::view::OutboxStatus;
 use crate::console::action::actions_on_outbox;
 use crate::console::context::{Context, Form, Params};
 use crate::console::form::{buttons, handle};
@@ -18,6 +17,7 @@ use axum::response::Response;
 use domain_core::failure::FailureClass;
 use domain_core::severity::code;
 use library_operator_api::status::DeploymentStatus;
+use library_operator_api::view::OutboxStatus;
 use maud::{Markup, html};
 use url::form_urlencoded::Serializer;
 

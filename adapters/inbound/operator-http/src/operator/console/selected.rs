@@ -6,7 +6,6 @@
 //! changed since the operator saw it is left alone.
 
 use crate::api::Code;
-use crate::api::view::EventDetails;
 use crate::console::action::{
     Action, FILTER, actions_on_selected_events, actions_on_selected_records, quoted,
 };
@@ -20,6 +19,7 @@ use crate::inbox::console::filters::RECORD_FILTER;
 use axum::extract::Path;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use domain_core::trouble::Disposition;
+use library_operator_api::view::EventDetails;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 

@@ -8,7 +8,7 @@ use axum::Router;
 use axum::http::StatusCode;
 use domain_core::audit::AuditCheck;
 use domain_core::permission::Permission;
-use inbound_operator_http::api::audit::AuditPage;
+use library_operator_api::audit::AuditPage;
 use serde_json::{Value, json};
 
 /// Previews a bulk action.

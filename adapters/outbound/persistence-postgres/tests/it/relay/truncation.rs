@@ -7,6 +7,7 @@
 
 use super::{Worker, append, scalar};
 use crate::test_db::{Login, run};
+use application_core::jobs::ports::{MaintenanceStore as _, TruncatePolicy};
 use sqlx::Executor as _;
 
 /// An empty queue partition is truncated, unless a dump or an open writer holds a lock on it.
@@ -31,7 +32,11 @@ fn truncation_does_not_block_open_transactions() {
         ] {
             let mut session = test_db.session(Login::Owner).await;
             session.execute(other).await.expect("locked");
-            worker.store.tidy().await.expect("maintenance does not block");
+            worker
+                .store
+                .maintain(TruncatePolicy::default())
+                .await
+                .expect("maintenance does not block");
             assert!(scalar::<i64>(&mut owner, size).await > 0, "{other}");
             session.execute("ROLLBACK").await.expect("gone");
             let again =
@@ -44,12 +49,12 @@ fn truncation_does_not_block_open_transactions() {
             .execute("INSERT INTO countersign.outbox_waiting VALUES (0, 0, 1, 102)")
             .await
             .expect("queued");
-        worker.store.tidy().await.expect("maintenance");
+        worker.store.maintain(TruncatePolicy::default()).await.expect("maintenance");
         assert!(scalar::<i64>(&mut owner, size).await > 0, "a pending event prevents truncation");
 
         owner.execute("DELETE FROM countersign.outbox_waiting").await.expect("gone");
         append(test_db, 10).await;
-        worker.store.tidy().await.expect("maintenance");
+        worker.store.maintain(TruncatePolicy::default()).await.expect("maintenance");
         assert_eq!(scalar::<i64>(&mut owner, size).await, 0);
         assert_eq!(
             worker.deliver_once().await.concat().len(),
@@ -75,7 +80,7 @@ fn truncates_dead_rows_despite_an_old_snapshot() {
 
         // The first run moves appends to the next partition, and the second truncates this one.
         for _ in 0..2 {
-            worker.store.tidy().await.expect("maintenance");
+            worker.store.maintain(TruncatePolicy::default()).await.expect("maintenance");
         }
 
         let mut owner = test_db.session(Login::Owner).await;
@@ -106,7 +111,7 @@ fn rotation_skips_the_partition_of_an_open_writer() {
 
         // The first run moves appends off the last partition, and the second truncates it.
         for _ in 0..2 {
-            worker.store.tidy().await.expect("maintenance");
+            worker.store.maintain(TruncatePolicy::default()).await.expect("maintenance");
         }
 
         let size = "SELECT pg_relation_size('countersign.outbox_waiting_7')";
@@ -132,7 +137,11 @@ fn rotation_leaves_the_partition_of_an_open_writer() {
         owner.execute(others).await.expect("committed");
 
         let mut parts = async || {
-            test_db.store(Login::Relay).tidy().await.expect("maintenance");
+            test_db
+                .store(Login::Relay)
+                .maintain(TruncatePolicy::default())
+                .await
+                .expect("maintenance");
             append(test_db, 1).await;
             let parts = "SELECT ARRAY(SELECT count(*) FROM countersign.outbox_waiting GROUP BY part ORDER BY part)";
             scalar::<Vec<i64>>(&mut owner, parts).await

@@ -4,6 +4,7 @@
 use super::Administrator;
 use crate::relay::append;
 use crate::test_db::{Login, TestDatabase, run};
+use application_core::jobs::ports::{MaintenanceStore as _, TruncatePolicy};
 use application_core::operator::ports::{OperatorStore as _, OperatorView as _, Retention};
 use application_core::store::StoreError;
 use std::time::Duration;
@@ -94,7 +95,7 @@ fn a_hidden_event_is_neither_counted_as_delivered_nor_removed() {
         administrator.execute(HIDE_FROM_OWNER).await;
 
         let relay = test_db.store(Login::Relay);
-        relay.tidy().await.expect("maintenance");
+        relay.maintain(TruncatePolicy::default()).await.expect("maintenance");
         let retention = Retention { older_than: Duration::ZERO, limit: 100 };
         let refusals = [
             relay.retention_step(&retention).await.map(drop),

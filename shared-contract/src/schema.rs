@@ -132,15 +132,14 @@ pub fn identity(document: &str) -> Option<String> {
     Some(json_sha256(&parse(document).ok()?))
 }
 
-/// A byte order mark is formatting.
+/// A byte order mark is formatting. `include_str!` leaves it in a schema that is compiled in.
 fn parse(document: &str) -> serde_json::Result<Value> {
     let text = document.strip_prefix('\u{feff}').unwrap_or(document);
     json::read(text.as_bytes(), json::MAXIMUM_DEPTH)
 }
 
 fn hex_sha256(bytes: &[u8]) -> String {
-    let digest = Sha256::digest(bytes);
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(bytes))
 }
 
 #[cfg(test)]
@@ -199,6 +198,16 @@ mod tests {
         let [marked, plain] =
             ["\u{feff}{}", "{}"].map(|text| Schema::compile(text).expect("compiles"));
         assert_eq!(marked.json_sha256(), plain.json_sha256());
+    }
+
+    /// ECMA-262, whose patterns JSON Schema uses, has only ASCII word characters.
+    #[test]
+    fn a_word_boundary_lies_between_an_ascii_letter_and_any_other() {
+        let schema = schema(r#"{"a":{"pattern":"^caf\\b"}}"#).expect("compiles");
+
+        for (text, is_valid) in [("caf", true), ("café", true), ("cafe", false)] {
+            assert_eq!(schema.check(&serde_json::json!({ "a": text })).is_ok(), is_valid, "{text}");
+        }
     }
 
     #[test]

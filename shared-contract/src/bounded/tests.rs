@@ -64,9 +64,13 @@ fn exceeding_the_limit_states_the_limit_and_the_remedy() {
 
 #[test]
 fn exceeding_the_limit_under_not_does_not_accept_the_payload() {
-    let mut schema = table()["schemas"]["doubling"].take();
-    schema["properties"]["value"] = json!({"not": {"$ref": "#/$defs/node"}});
-    assert!(findings_of(&schema, "1").concat().contains("too complex"));
+    // Each 2999 takes at least 3,000 steps, and only the last item matches no branch.
+    let branches: Vec<_> = (0..3_000).map(|n| json!({"maximum": n})).collect();
+    let schema = json!({"properties": {"value": {"not": {"items": {"anyOf": branches}}}}});
+    let items = |count| format!("[{}3000]", "2999,".repeat(count));
+
+    assert_eq!(findings_of(&schema, &items(10)), [""; 0]);
+    assert!(findings_of(&schema, &items(1_000)).concat().contains("too complex"));
 }
 
 #[test]

@@ -117,7 +117,7 @@ impl Authorities {
         for (index, block) in blocks.iter().enumerate() {
             let certificate =
                 Certificate::from_pem(block).map_err(|_| MaterialError::Malformed(index + 1))?;
-            let validity = certificate.tbs_certificate.validity;
+            let validity = *certificate.tbs_certificate().validity();
             let from = instant(&validity.not_before);
             let until = instant(&validity.not_after);
             if from <= now.plus(Self::CLOCK_BOUND) && now <= until {

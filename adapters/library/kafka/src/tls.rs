@@ -138,7 +138,7 @@ impl ClientCertificate {
     #[doc(hidden)]
     pub fn validity(pem: &str) -> Option<(std::ops::Range<u64>, String)> {
         let (_, first) = library_input::pem::certificates(pem).next()?;
-        let validity = Certificate::from_pem(first).ok()?.tbs_certificate.validity;
+        let validity = *Certificate::from_pem(first).ok()?.tbs_certificate().validity();
         let [start, end] =
             [validity.not_before, validity.not_after].map(|time| time.to_unix_duration().as_secs());
         Some((start..end, validity.not_after.to_string()))
@@ -166,7 +166,7 @@ impl ClientCertificate {
     pub fn parse(chain: &str, key: SecretString, now: DatabaseInstant) -> Result<Self, LoginError> {
         let blocks = certificates(chain).unwrap_or_default();
         let leaf = blocks.first().and_then(|pem| Certificate::from_pem(pem).ok());
-        let validity = leaf.ok_or(LoginError::Certificate)?.tbs_certificate.validity;
+        let validity = *leaf.ok_or(LoginError::Certificate)?.tbs_certificate().validity();
         if now.plus(Authorities::CLOCK_BOUND) < instant(&validity.not_before)
             || instant(&validity.not_after) < now
         {

@@ -98,7 +98,7 @@ impl<'a> Reader<'a> {
                 place: (error.marker().line(), error.marker().col() + 1),
                 reason: format!("Invalid YAML: {}.", error.info()),
             }),
-            None => Ok((Event::StreamEnd, (1, 1))),
+            None => Ok((Event::stream_end(), (1, 1))),
         }
     }
 
@@ -106,15 +106,15 @@ impl<'a> Reader<'a> {
         loop {
             let (event, place) = self.next()?;
             match event {
-                Event::StreamStart | Event::DocumentStart(..) => {}
-                Event::StreamEnd => return Err(refusal(place, "The file is empty.")),
+                Event::StreamStart { .. } | Event::DocumentStart { .. } => {}
+                Event::StreamEnd { .. } => return Err(refusal(place, "The file is empty.")),
                 first => {
                     let value = self.value(first, place)?;
                     loop {
                         let (event, place) = self.next()?;
                         match event {
-                            Event::DocumentEnd => {}
-                            Event::StreamEnd => return Ok(value),
+                            Event::DocumentEnd { .. } => {}
+                            Event::StreamEnd { .. } => return Ok(value),
                             _ => {
                                 return Err(refusal(
                                     place,
@@ -129,7 +129,7 @@ impl<'a> Reader<'a> {
     }
 
     fn value(&mut self, event: Event<'a>, place: (usize, usize)) -> Result<Value, Refusal> {
-        let cost = if matches!(event, Event::MappingStart(..)) { MAP } else { 1 };
+        let cost = if matches!(event, Event::MappingStart { .. }) { MAP } else { 1 };
         // The checks keep a copy of a value's pointer.
         let cost = cost + self.pointer.len().saturating_sub(128) / 32;
         self.budget = self.budget.checked_sub(cost).ok_or_else(|| {
@@ -153,10 +153,12 @@ impl<'a> Reader<'a> {
 
         self.depth += 1;
         let value = match event {
-            Event::Scalar(text, ScalarStyle::Plain, ..) => self.plain(&text, place),
-            Event::Scalar(text, ..) => Value::String(text.into_owned()),
-            Event::SequenceStart(..) => self.list()?,
-            Event::MappingStart(..) => self.map()?,
+            Event::Scalar { value: text, style: ScalarStyle::Plain { .. }, .. } => {
+                self.plain(&text, place)
+            }
+            Event::Scalar { value: text, .. } => Value::String(text.into_owned()),
+            Event::SequenceStart { .. } => self.list()?,
+            Event::MappingStart { .. } => self.map()?,
             _ => Value::Null,
         };
 
@@ -168,7 +170,7 @@ impl<'a> Reader<'a> {
         let mut values = Vec::new();
         loop {
             let (event, place) = self.next()?;
-            if event == Event::SequenceEnd {
+            if matches!(event, Event::SequenceEnd { .. }) {
                 return Ok(Value::Array(values));
             }
             let end = self.enter(&values.len().to_string());
@@ -182,8 +184,8 @@ impl<'a> Reader<'a> {
         loop {
             let (event, place) = self.next()?;
             let key = match event {
-                Event::MappingEnd => return Ok(Value::Object(members)),
-                Event::Scalar(ref text, _, 0, None) => text.clone().into_owned(),
+                Event::MappingEnd { .. } => return Ok(Value::Object(members)),
+                Event::Scalar { value, anchor_id: 0, tag: None, .. } => value.into_owned(),
                 _ => return Err(refusal(place, "A key must be a plain string.")),
             };
             if key == "<<" {

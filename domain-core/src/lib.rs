@@ -14,6 +14,7 @@ pub mod consumption;
 pub mod cutover;
 #[doc(hidden)]
 pub mod diagnosis;
+pub mod duration;
 pub mod envelope;
 pub mod erasure;
 pub mod failure;

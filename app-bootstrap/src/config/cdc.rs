@@ -87,7 +87,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
 /// Parses one `key=value` per line.
 /// Errors name the line only, because any part of it may be a secret.
 fn properties(text: &str) -> Result<ConnectorConfig, String> {
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..);
+    let lines = text.lines().map(str::trim).zip(1..);
     let property = |(line, number): (&str, u32)| match line.split_once('=') {
         Some((key, value)) if is_extra_property(key.trim()) => {
             Ok((key.trim().to_owned(), value.trim().to_owned()))

@@ -4,9 +4,9 @@
 //! key is either carried over or named in the notes, and the result has passed the current checks.
 
 use super::Problem;
-use super::value::duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use contracts::Contract;
+use domain_core::duration;
 use inbound_cli::ConvertedProfile;
 use library_input::{CONTRACT, Limit, PROFILE, SCHEMA};
 use serde::Deserialize;
@@ -175,8 +175,9 @@ fn current_keys(old: &mut Keys, folder: &Path, notes: &mut Vec<String>) -> anyho
         .into_iter()
         .filter_map(|key| old.remove(&format!("outbox.retention.{key}")));
 
-    let period =
-        periods.max_by_key(|period| period.as_str().and_then(duration)).unwrap_or_else(|| {
+    let period = periods
+        .max_by_key(|period| period.as_str().and_then(duration::parse))
+        .unwrap_or_else(|| {
             notes.push(
                 "The old profile deleted no events, so retention.period is the maximum.".to_owned(),
             );
@@ -248,6 +249,5 @@ fn flatten(prefix: &str, table: Table, keys: &mut Keys) {
 }
 
 fn read(file: &Path, limit: Limit) -> anyhow::Result<String> {
-    let read = || anyhow::Ok(String::from_utf8(contracts::to_utf8(&limit.read(file)?))?);
-    read().with_context(|| format!("cannot read {}", file.display()))
+    limit.read_to_string(file).with_context(|| format!("cannot read {}", file.display()))
 }

@@ -63,7 +63,7 @@ impl fmt::Display for Problems {
 /// # Errors
 /// [`ProfileError`].
 pub fn load(file: &Path) -> Result<Profile, ProfileError> {
-    decode(read_file(file)?, file, Needs::Everything)
+    parse_file(&read_file(file)?, file, Needs::Everything)
 }
 
 /// Reads a profile for a command that uses only the database, so brokers and destinations may be
@@ -73,11 +73,11 @@ pub(crate) fn load_for_database(
     url: Option<&Secret>,
 ) -> Result<Profile, ProfileError> {
     let is_optional = url.is_some() && file == Path::new(DEFAULT_FILE);
-    let bytes = match file.try_exists() {
-        Ok(false) if is_optional => b"environment = 'development'".to_vec(),
+    let text = match file.try_exists() {
+        Ok(false) if is_optional => "environment = 'development'".to_owned(),
         _ => read_file(file)?,
     };
-    decode(bytes, file, Needs::Database(url))
+    parse_file(&text, file, Needs::Database(url))
 }
 
 /// The settings that a command cannot do without.
@@ -87,22 +87,14 @@ enum Needs<'a> {
     Database(Option<&'a Secret>),
 }
 
-fn decode(bytes: Vec<u8>, file: &Path, needs: Needs<'_>) -> Result<Profile, ProfileError> {
-    let text = String::from_utf8(bytes).map_err(|error| {
-        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        vec![Problem {
-            line: Some(valid.split(|byte| *byte == b'\n').count()),
-            key: String::new(),
-            what: "the file is not valid UTF-8; save it as UTF-8".to_owned(),
-        }]
-    });
-    text.and_then(|text| parse_for(&text, file, needs))
+fn parse_file(text: &str, file: &Path, needs: Needs<'_>) -> Result<Profile, ProfileError> {
+    parse_for(text, file, needs)
         .map_err(|problems| ProfileError::Refused(Problems { file: file.to_owned(), problems }))
 }
 
-/// The bytes of a profile, within its size limit.
-pub(super) fn read_file(file: &Path) -> Result<Vec<u8>, ProfileError> {
-    library_input::PROFILE.read(file).map_err(|source| {
+/// The text of a profile, within its size limit.
+pub(super) fn read_file(file: &Path) -> Result<String, ProfileError> {
+    library_input::PROFILE.read_to_string(file).map_err(|source| {
         let file = file.to_owned();
         if !library_input::is_refusal(&source) {
             return ProfileError::Unreadable { file, source };

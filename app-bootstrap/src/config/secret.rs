@@ -2,7 +2,7 @@
 //!
 //! Invariant: neither an error nor `Debug` nor `Display` shows a secret.
 
-use library_input::SECRET;
+use library_input::{NotText, SECRET};
 use secrecy::{ExposeSecret as _, SecretString};
 use std::fmt;
 use std::io::ErrorKind;
@@ -33,7 +33,15 @@ pub enum SecretError {
         /// The I/O error.
         kind: ErrorKind,
     },
-    /// The variable is not set, or is not UTF-8.
+    /// The file or the variable is not text.
+    #[error("cannot read the secret {reference}: {problem}")]
+    Encoding {
+        /// The `secret://` reference.
+        reference: String,
+        /// The line and the remedy.
+        problem: NotText,
+    },
+    /// The variable is not set.
     #[error("the environment variable {0} is not set{hint}", hint = variable_hint(.0))]
     NotSet(String),
     /// The secret is empty or too large.
@@ -60,10 +68,6 @@ fn cause(kind: ErrorKind) -> String {
         ErrorKind::TimedOut => {
             "timed out; if it is a pipe, check the command that writes to it".to_owned()
         }
-        ErrorKind::InvalidData => "it is not UTF-8 text; save a UTF-16 file as UTF-8, \
-                                   and convert a DER or PKCS #12 file to PEM, \
-                                   for example with `openssl x509 -inform der -in FILE`"
-            .to_owned(),
         kind => kind.to_string(),
     }
 }
@@ -99,21 +103,28 @@ impl Secret {
     /// # Errors
     /// [`SecretError`].
     pub fn read(&self) -> Result<SecretString, SecretError> {
+        let encoding = |problem| SecretError::Encoding { reference: self.to_string(), problem };
         let text = match self {
             Self::File(path) => {
-                SECRET.read_to_string(path).map_err(|error| match error.kind() {
-                    ErrorKind::FileTooLarge => SecretError::NoText(self.to_string()),
-                    kind => SecretError::Unreadable { path: path.clone(), kind },
+                SECRET.read_to_string(path).map_err(|error| match error.downcast::<NotText>() {
+                    Ok(problem) => encoding(problem),
+                    Err(error) if error.kind() == ErrorKind::FileTooLarge => {
+                        SecretError::NoText(self.to_string())
+                    }
+                    Err(error) => {
+                        SecretError::Unreadable { path: path.clone(), kind: error.kind() }
+                    }
                 })?
             }
+            // A variable often holds a file's content, with its byte order mark.
             Self::Variable(name) => {
-                std::env::var(name).map_err(|_| SecretError::NotSet(name.clone()))?
+                let value =
+                    std::env::var_os(name).ok_or_else(|| SecretError::NotSet(name.clone()))?;
+                library_input::decode(value.as_encoded_bytes()).map_err(encoding)?.into_owned()
             }
             Self::Literal(secret) => return Ok(secret.clone()),
         };
 
-        // Some Windows editors start a file with a byte order mark.
-        let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
         let text = SecretString::from(text.trim_end_matches(['\r', '\n']));
         if (1..=MAXIMUM_BYTES).contains(&text.expose_secret().len()) {
             Ok(text)
@@ -185,6 +196,8 @@ mod tests {
         assert_eq!(secret.read().unwrap().expose_secret(), " hunter2 ");
         std::fs::write(file.path(), "\u{feff}hunter2\r\n").unwrap();
         assert_eq!(secret.read().unwrap().expose_secret(), "hunter2");
+        std::fs::write(file.path(), b"\xFF\xFEp\0\xE4\0\r\0\n\0").unwrap();
+        assert_eq!(secret.read().unwrap().expose_secret(), "pä");
         let unset = Secret::Variable("COUNTERSIGN_NO_SUCH_VARIABLE".to_owned());
         assert!(matches!(unset.read(), Err(SecretError::NotSet(_))));
     }

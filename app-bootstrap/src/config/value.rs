@@ -3,6 +3,7 @@
 //! Invariant: an error names the bounds and never repeats the value, which may be a secret.
 
 use super::secret::Secret;
+use domain_core::duration::{self, WithUnit};
 use domain_core::identity::ContractId;
 use std::fmt;
 use std::net::SocketAddr;
@@ -97,7 +98,7 @@ impl Kind {
                 text.parse().ok().filter(|count| (min..=max).contains(count)).map(Value::Count)
             }
             Self::Span(min, max) => {
-                duration(text).filter(|span| (min..=max).contains(span)).map(Value::Span)
+                duration::parse(text).filter(|span| (min..=max).contains(span)).map(Value::Span)
             }
             Self::Address => text.parse::<SocketAddr>().ok().map(|_| Value::Text(text.to_owned())),
             Self::Addresses | Self::Contracts | Self::Names => None,
@@ -161,35 +162,12 @@ fn without_credentials(text: &str) -> String {
 }
 
 pub(super) fn delay(text: &str) -> Option<Duration> {
-    duration(text)
+    duration::parse(text)
         .filter(|delay| (Duration::from_millis(10)..=Duration::from_hours(7 * 24)).contains(delay))
 }
 
 fn quoted(text: &str) -> toml::Value {
     toml::Value::String(text.to_owned())
-}
-
-/// Displays a duration in the largest unit that divides it evenly.
-struct WithUnit(Duration);
-
-const UNITS: [(&str, u64); 5] =
-    [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
-
-impl fmt::Display for WithUnit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let milliseconds = u64::try_from(self.0.as_millis()).unwrap_or(u64::MAX);
-        let whole = |unit: &&(&str, u64)| milliseconds.is_multiple_of(unit.1);
-        let (unit, length) = UNITS.iter().find(whole).unwrap_or(&("ms", 1));
-        write!(f, "{}{unit}", milliseconds / length)
-    }
-}
-
-/// Reads `500ms`, `90s`, `15m`, `2h` or `7d`.
-pub(super) fn duration(text: &str) -> Option<Duration> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (count, unit) = text.split_at(digits);
-    let (_, length) = UNITS.iter().find(|(name, _)| *name == unit)?;
-    count.parse::<u64>().ok()?.checked_mul(*length).map(Duration::from_millis)
 }
 
 fn is_name(text: &str, max: usize) -> bool {
@@ -208,30 +186,6 @@ fn is_address(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn durations_have_a_unit_and_are_shown_in_the_largest_whole_one() {
-        for (text, milliseconds) in [("500ms", 500), ("90s", 90_000), ("7d", 604_800_000)] {
-            let read = duration(text);
-            assert_eq!(read, Some(Duration::from_millis(milliseconds)));
-            assert_eq!(WithUnit(read.unwrap()).to_string(), text);
-        }
-
-        for bad in [
-            "",
-            "5",
-            "s",
-            "-5s",
-            "1.5s",
-            "5 s",
-            "5S",
-            "+5s",
-            "99999999999999999999s",
-            "18446744073709551615d",
-        ] {
-            assert_eq!(duration(bad), None, "{bad}");
-        }
-    }
 
     #[test]
     fn addresses_have_a_host_and_a_port() {

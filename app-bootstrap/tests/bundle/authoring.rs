@@ -62,7 +62,8 @@ fn init_adds_a_profile_to_an_existing_document() {
         assert!(out.contains("1 contract: verified offline"), "{out}");
         assert!(out.contains("responders of `askPrice`"), "{out}");
         let written = read_to_string(&path).unwrap();
-        assert!(written.starts_with(&text.replace("3.0.0", "3.1.0")), "{written}");
+        let kept = text.trim_start_matches('\u{feff}').replace("3.0.0", "3.1.0");
+        assert!(written.starts_with(&kept), "{written}");
         assert!(written.contains("id: urn:app:price-service"), "{written}");
         assert!(written.contains(r#"["eu","us"]"#), "{written}");
     }

@@ -114,6 +114,7 @@ async fn explains_unusable_files_without_quoting_them() {
 async fn judges_each_setting_as_debezium_does() {
     let app = app_with_outbox_table().await;
     std::fs::write(app.path().join("values"), "topic=from-file").unwrap();
+    std::fs::write(app.path().join("latin"), b"password=hunter2\ntopic=caf\xE9").unwrap();
 
     // The exit code, the added settings and a part of the output.
     // `@` stands for the router's prefix.
@@ -122,6 +123,7 @@ async fn judges_each_setting_as_debezium_does() {
         (0, "internal.key.converter=x", "? internal.key.converter"),
         (0, "@route.topic.replacement=${env:STAGE}.${routedByValue}", "topic    live.Order"),
         (0, "@route.topic.replacement=${file:values:topic}", "topic    from-file"),
+        (1, "slot.name=${file:latin:topic}", "cannot read latin: line 2 is not valid UTF-8"),
         (1, "slot.name=${vault:shop:slot}", "--set slot.name=VALUE"),
         (1, "table.include.list=${env:NOT_SET}", "--set table.include.list=VALUE"),
         (1, "@table.field.event.key=${env:PASSWORD}", "has no column ${...}"),

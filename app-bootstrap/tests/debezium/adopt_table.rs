@@ -317,6 +317,9 @@ async fn plan_reads_files_saved_on_windows_and_locates_syntax_errors() {
         assert_eq!(std::fs::read_to_string(&written).unwrap(), expected);
     }
 
+    let printed = plan(1, b"topic.prefix=caf\xE9");
+    assert!(printed.contains("connector.json: line 1 is not valid UTF-8; save"), "{printed}");
+
     for (file, cause) in [
         (r#"{"database.password": "hunter2",}"#, "trailing comma at line 1 column 33"),
         (r#""hunter2""#, "expected a JSON object"),

@@ -63,8 +63,8 @@ impl Client {
         Self { app, ca: Authority::create("right"), profile }
     }
 
-    fn write(&self, name: &str, text: &str) {
-        fs::write(self.app.path().join(name), text).unwrap();
+    fn write(&self, name: &str, content: &(impl AsRef<[u8]> + ?Sized)) {
+        fs::write(self.app.path().join(name), content).unwrap();
     }
 
     async fn assert_reads_every_form(&self) {
@@ -79,6 +79,16 @@ impl Client {
             self.write("key", &form(&key));
             wrong.extend((!self.connects().await).then_some(name));
         }
+
+        for (name, pem) in [("ca", &self.ca.pem), ("certificate", &certificate), ("key", &key)] {
+            let marked = format!("\u{feff}{pem}");
+            self.write(name, &Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes)));
+        }
+        wrong.extend((!self.connects().await).then_some("UTF-16"));
+
+        // The cases below vary only the CA.
+        self.write("certificate", &certificate);
+        self.write("key", &key);
 
         // A client that fell back to the system's CAs would connect where it must not.
         let has_ca = self.profile.contains("ca'") || self.profile.contains("sslrootcert");

@@ -161,9 +161,7 @@ impl Encoding {
 }
 
 fn decode_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: &u8| u8::try_from(char::from(*byte).to_digit(16)?).ok();
-    let byte = |pair: &[u8]| Some(digit(pair.first()?)? << 4 | digit(pair.get(1)?)?);
-    text.strip_prefix(r"\x")?.as_bytes().chunks(2).map(byte).collect()
+    hex::decode(text.strip_prefix(r"\x")?).ok()
 }
 
 #[cfg(test)]

@@ -117,14 +117,11 @@ pub(crate) fn read(folder: &Path, stem: &str, ending: &str) -> Result<String, St
     };
     let text = limit.read_to_string(folder.join(&name));
 
-    // Normalize the byte order mark and line endings, so that the published text does not depend on
-    // the checkout.
-    text.map(|text| text.trim_start_matches('\u{feff}').replace("\r\n", "\n")).map_err(|error| {
-        match error.kind() {
-            std::io::ErrorKind::NotFound => {
-                format!("{name} is missing; create it with `countersign contracts add`")
-            }
-            _ => format!("{name}: {error}"),
+    // Normalize the line endings, so that the published text does not depend on the checkout.
+    text.map(|text| text.replace("\r\n", "\n")).map_err(|error| match error.kind() {
+        std::io::ErrorKind::NotFound => {
+            format!("{name} is missing; create it with `countersign contracts add`")
         }
+        _ => format!("{name}: {error}"),
     })
 }

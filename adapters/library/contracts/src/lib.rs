@@ -11,7 +11,6 @@ mod capture;
 pub mod command;
 mod compatibility;
 mod contract;
-mod encoding;
 mod envelope;
 mod external;
 mod folder;
@@ -29,7 +28,6 @@ pub use capture::capture;
 #[doc(hidden)]
 pub use capture::names_contract;
 pub use contract::{Contract, Sensitivity};
-pub use encoding::to_utf8;
 pub use envelope::{Event, decode};
 #[doc(hidden)]
 pub use folder::registry_schema;
@@ -39,9 +37,8 @@ pub use lock::locked;
 pub use published::{Published, Source};
 #[doc(hidden)]
 pub use reading::Preparation;
-#[doc(hidden)]
-pub use retention::required_sequences;
 pub use retention::retention_periods;
+pub use retention::{aggregate_locks, required_sequences};
 pub use shared_contract::findings::Findings;
 #[doc(hidden)]
 pub use shared_contract::schema::identity as schema_identity;

@@ -1,6 +1,6 @@
-//! Bounded reading of files and streams. Internal to the workspace.
+//! Bounded reading and decoding of files and streams. Internal to the workspace.
 //!
-//! Invariant: a read holds at most its limit plus one byte, and never waits indefinitely for a
+//! Invariant: a read takes at most its limit plus one byte, and never waits indefinitely for a
 //! path. Errors contain neither the path, which callers add, nor the content.
 #![forbid(unsafe_code)]
 #![doc(hidden)]
@@ -9,7 +9,11 @@ pub mod pem;
 mod source;
 #[cfg(test)]
 mod tests;
+mod text;
 
+pub use text::{NotText, decode};
+
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use source::Source;
 use std::fs;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read};
@@ -21,12 +25,19 @@ pub struct Limit {
     name: &'static str,
     mebibytes: usize,
     remedy: &'static str,
+    /// What to do about a file that is not text, other than saving it as UTF-8.
+    conversions: &'static [&'static str],
 }
 
 macro_rules! limits {
-    ($($constant:ident = ($name:literal, $mebibytes:literal, $remedy:expr),)+) => {
+    ($($constant:ident = ($name:literal, $mebibytes:literal, $remedy:expr $(, $conversion:expr)?),)+) => {
         $(#[doc = concat!("The limit for ", $name, ".")]
-        pub const $constant: Limit = Limit { name: $name, mebibytes: $mebibytes, remedy: $remedy };)+
+        pub const $constant: Limit = Limit {
+            name: $name,
+            mebibytes: $mebibytes,
+            remedy: $remedy,
+            conversions: &[$($conversion)?],
+        };)+
 
         #[cfg(test)]
         const ALL: &[Limit] = &[$($constant),+];
@@ -34,13 +45,15 @@ macro_rules! limits {
 }
 
 const WRONG_FILE: &str = "check that this is the right file";
+const TO_PEM: &str = "convert a DER or PKCS #12 file to PEM, \
+                      for example with `openssl x509 -inform der -in FILE`";
 
 // `docs/reference/limits.md` has a row for each.
 // Parsed JSON and TOML can take over 100 times the size of their text.
 limits! {
     PROFILE = ("a profile", 2, "check the path, or split the destinations between profiles"),
-    SECRET = ("a secret", 1, WRONG_FILE),
-    CERTIFICATES = ("a certificate or key file", 4, WRONG_FILE),
+    SECRET = ("a secret", 1, WRONG_FILE, TO_PEM),
+    CERTIFICATES = ("a certificate or key file", 4, WRONG_FILE, TO_PEM),
     REVOCATION_LIST = ("a certificate revocation list", 64, WRONG_FILE),
     CREDENTIALS = ("a credentials file", 4, WRONG_FILE),
     KEY_SET = ("a key set", 1, WRONG_FILE),
@@ -79,31 +92,31 @@ impl Limit {
         Err(io::Error::new(ErrorKind::FileTooLarge, message))
     }
 
-    /// Reads a file, device or pipe to its end.
+    /// Reads the bytes of a file, device or pipe to its end.
     ///
     /// # Errors
     /// Those of [`fs::read`] and [`Self::admit`], or [`ErrorKind::TimedOut`] for a pipe that
     /// delivers nothing.
     pub fn read(self, path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+        self.read_bytes(Source::open(path.as_ref())?)
+    }
+
+    /// Like [`Self::read`], for text; see [`decode`].
+    ///
+    /// # Errors
+    /// Those of [`Self::read`], or [`ErrorKind::InvalidData`] with a [`NotText`].
+    pub fn read_to_string(self, path: impl AsRef<Path>) -> io::Result<String> {
         self.read_from(Source::open(path.as_ref())?)
     }
 
-    /// Like [`Self::read`], for UTF-8 text.
+    /// Reads the text of a stream, such as standard input, to its end. It waits as long as the
+    /// stream does.
     ///
     /// # Errors
-    /// Those of [`Self::read`], or [`ErrorKind::InvalidData`].
-    pub fn read_to_string(self, path: impl AsRef<Path>) -> io::Result<String> {
-        text(self.read(path)?)
-    }
-
-    /// Reads a stream, such as standard input, to its end. It waits as long as the stream does.
-    ///
-    /// # Errors
-    /// Those of the stream and of [`Self::admit`].
-    pub fn read_from(self, stream: impl Read) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        stream.take(self.bytes() as u64 + 1).read_to_end(&mut bytes)?;
-        self.admit(bytes.len()).map(|()| bytes)
+    /// Those of the stream and of [`Self::admit`], or [`ErrorKind::InvalidData`] with a
+    /// [`NotText`].
+    pub fn read_from(self, stream: impl Read) -> io::Result<String> {
+        self.text(&self.read_bytes(stream)?, 0)
     }
 
     /// Streams the lines of a file of any size, each with its line break. The limit applies to each
@@ -115,14 +128,23 @@ impl Limit {
         self,
         path: &Path,
     ) -> io::Result<impl Iterator<Item = io::Result<String>> + use<>> {
-        let mut open = Some(BufReader::new(Source::open(path)?));
+        // This converts UTF-16 and leaves other bytes alone, so that `decode` checks each line.
+        let mut decoder = DecodeReaderBytesBuilder::new();
+        let source = decoder.utf8_passthru(true).build(Source::open(path)?);
+
+        let mut open = Some(BufReader::new(source));
+        let mut lines_read = 0;
         Ok(std::iter::from_fn(move || {
             let mut line = Vec::new();
             let mut limited = open.as_mut()?.take(self.bytes() as u64 + 1);
             let line = match limited.read_until(b'\n', &mut line) {
                 Ok(0) => return None,
-                read => read.and_then(|bytes| self.admit(bytes)).and(text(line)),
+                read => read
+                    .and_then(|bytes| self.admit(bytes))
+                    .and_then(|()| self.text(&line, lines_read)),
             };
+
+            lines_read += 1;
             if line.is_err() {
                 open = None;
             }
@@ -146,27 +168,28 @@ impl Limit {
             _ => Ok(()),
         }
     }
-}
 
-/// Whether an error is a refusal at a limit, as opposed to a missing or unreadable file.
-pub fn is_refusal(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::FileTooLarge | ErrorKind::TimedOut)
-}
-
-fn text(bytes: Vec<u8>) -> io::Result<String> {
-    let invalid = |problem: &str| io::Error::new(ErrorKind::InvalidData, problem);
-    match bytes[..] {
-        // Without a byte order mark, ASCII text in UTF-16 is also valid UTF-8.
-        [0xFF, 0xFE, ..]
-        | [0xFE, 0xFF, ..]
-        | [1..=0x7F, 0, 1..=0x7F, 0, ..]
-        | [0, 1..=0x7F, 0, 1..=0x7F, ..] => {
-            Err(invalid("not valid UTF-8, but UTF-16; save it as UTF-8"))
-        }
-        // An ASN.1 sequence of more than 127 bytes.
-        [0x30, 0x81..=0x84, ..] => Err(invalid(
-            "not text, but DER or PKCS #12; convert it to PEM, for example with `openssl x509 -inform der -in FILE`",
-        )),
-        _ => String::from_utf8(bytes).map_err(|_| invalid("not valid UTF-8; save it as UTF-8")),
+    fn read_bytes(self, stream: impl Read) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        stream.take(self.bytes() as u64 + 1).read_to_end(&mut bytes)?;
+        self.admit(bytes.len()).map(|()| bytes)
     }
+
+    /// Decodes the part of a file that follows `lines_before` lines.
+    fn text(self, bytes: &[u8], lines_before: usize) -> io::Result<String> {
+        let text = decode(bytes).map_err(|mut error| {
+            error.line += lines_before;
+            error.remedies = self.conversions;
+            error
+        })?;
+
+        // UTF-16 can grow when it is decoded.
+        self.admit(text.len()).map(|()| text.into_owned())
+    }
+}
+
+/// Whether an error is a refusal of a file's size, pace or encoding, as opposed to a missing or
+/// unreadable file.
+pub fn is_refusal(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::FileTooLarge | ErrorKind::TimedOut | ErrorKind::InvalidData)
 }

@@ -1,9 +1,12 @@
 //! Reads the blocks of every PEM file that Countersign uses, and rewrites them in the standard form.
 //!
-//! TLS libraries need each boundary at the start of a line. `cat a.pem b.pem`, a byte order mark,
-//! YAML indentation and a variable without line breaks all put it elsewhere.
+//! TLS libraries need each boundary at the start of a line. `cat a.pem b.pem`, YAML indentation and
+//! a variable without line breaks all put it elsewhere.
 //!
 //! Invariant: a block that was commented out is never returned, so its CA stays untrusted.
+
+use crate::{CERTIFICATES, decode};
+use std::path::Path;
 
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
@@ -66,6 +69,14 @@ pub fn needs_separating(text: &str) -> bool {
     blocks.len() > at_line_start || blocks.iter().any(|block| !block.is_plain)
 }
 
+/// Whether a TLS library that opens this file would miss a block, because it does not decode the
+/// file or [`separate`] its blocks. A file that cannot be read is left to that library.
+pub fn needs_own_reader(file: &Path) -> bool {
+    CERTIFICATES.read(file).is_ok_and(|bytes| {
+        !decode(&bytes).is_ok_and(|text| text.as_bytes() == bytes && !needs_separating(&text))
+    })
+}
+
 /// An indented spare must not take the place of the block that other tools use.
 fn from_first_plain(mut blocks: Vec<Block>) -> Vec<Block> {
     let first = blocks.iter().position(|block| block.is_plain).unwrap_or(0);
@@ -75,6 +86,7 @@ fn from_first_plain(mut blocks: Vec<Block>) -> Vec<Block> {
 /// Whether a line is a BEGIN boundary that was commented out. A whole bundle on one line can start
 /// with a comment of its own, and is then still read.
 fn is_comment(line: &str) -> bool {
+    // `cat` leaves the byte order marks of later files in the middle of the text.
     let Some(comment) =
         line.trim_start_matches([' ', '\t', '\u{feff}']).strip_prefix(COMMENT_MARKS)
     else {

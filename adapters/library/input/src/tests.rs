@@ -52,7 +52,7 @@ fn reads_a_pipe_whose_writer_comes_later() {
     source.writer_timeout = SILENCE_TIMEOUT;
     // More than the pipe's buffer holds.
     let writer = std::thread::spawn(move || fs::write(pipe, vec![7; 300_000]));
-    assert!(SECRET.read_from(source).unwrap() == vec![7; 300_000]);
+    assert!(SECRET.read_from(source).unwrap().into_bytes() == vec![7; 300_000]);
     writer.join().unwrap().unwrap();
 }
 
@@ -99,15 +99,72 @@ fn the_reference_states_every_limit() {
     }
 }
 
+fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    text.encode_utf16().flat_map(unit).collect()
+}
+
+fn lines_of(bytes: &[u8]) -> Vec<Result<String, String>> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, bytes).unwrap();
+    let lines = AUDIT_LINE.lines(file.path()).unwrap();
+    lines.map(|line| line.map_err(|error| error.to_string())).collect()
+}
+
 #[test]
-fn names_the_format_of_a_file_that_is_not_utf8() {
-    for (bytes, expected) in [
-        (&b"\xFF\xFEa\0"[..], "UTF-16"),
-        (b"\0a\0b", "UTF-16"),
-        (b"\x30\x82\x01\x0A", "DER"),
-        (b"caf\xE9", "not valid UTF-8; save"),
+fn reads_the_same_text_from_every_marked_encoding() {
+    let lines = ["Größe \u{fffd}\r\n", "\u{10a} 🚚\n"];
+    let text = lines.concat();
+    let marked = format!("\u{feff}{text}");
+
+    for bytes in [
+        text.clone().into_bytes(),
+        marked.clone().into_bytes(),
+        utf16(&marked, u16::to_le_bytes),
+        utf16(&marked, u16::to_be_bytes),
     ] {
-        let error = crate::text(bytes.to_vec()).unwrap_err().to_string();
-        assert!(error.contains(expected), "{error}");
+        assert_eq!(PROFILE.read_from(&bytes[..]).unwrap(), text);
+        assert_eq!(lines_of(&bytes), lines.map(|line| Ok(line.to_owned())));
     }
+}
+
+#[test]
+fn refuses_bytes_that_are_not_text_with_the_line_and_the_remedy() {
+    const NUL: &str =
+        "line 1 has a NUL byte, as binary data and UTF-16 without a byte order mark do";
+    let utf32 = "\u{feff}hunter2".chars().flat_map(|letter| u32::from(letter).to_le_bytes());
+
+    for (bytes, problem) in [
+        (b"hunter2\ncaf\xE9".to_vec(), "line 2 is not valid UTF-8"),
+        (b"\xEF\xBB\xBFhunter2\xE9".to_vec(), "line 1 is not valid UTF-8"),
+        (utf16("hunter2", u16::to_le_bytes), NUL),
+        (utf16("hunter2", u16::to_be_bytes), NUL),
+        (utf16("é", u16::to_le_bytes), NUL),
+        (utf32.collect(), NUL),
+    ] {
+        let expected = format!("{problem}; save the file as UTF-8");
+        let error = PROFILE.read_from(&bytes[..]).unwrap_err();
+
+        assert!(is_refusal(&error));
+        assert_eq!(error.to_string(), expected);
+        assert_eq!(lines_of(&bytes).pop(), Some(Err(expected)));
+    }
+}
+
+#[test]
+fn refuses_truncated_utf16() {
+    let error = SECRET.read_from(&b"\xFF\xFEa\0b"[..]).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::InvalidData);
+}
+
+#[test]
+fn says_how_to_convert_a_binary_certificate() {
+    let error = CERTIFICATES.read_from(&b"\x30\x82\x01\x0A"[..]).unwrap_err().to_string();
+    assert!(error.contains("as UTF-8, or convert a DER or PKCS #12 file to PEM"), "{error}");
+}
+
+#[test]
+fn the_limit_also_applies_to_the_decoded_text() {
+    let bytes = utf16(&format!("\u{feff}{}", "語".repeat(400_000)), u16::to_le_bytes);
+    assert!(bytes.len() < SECRET.bytes());
+    assert_eq!(SECRET.read_from(&bytes[..]).unwrap_err().kind(), ErrorKind::FileTooLarge);
 }

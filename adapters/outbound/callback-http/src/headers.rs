@@ -59,11 +59,7 @@ pub(crate) fn parse(text: &str) -> Result<HeaderMap, HeaderError> {
         let name: HeaderName = name.trim().parse().ok()?;
         (!RESERVED.contains(&name.as_str())).then_some((name, secret(value.trim())?))
     };
-    let lines = text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .zip(1..)
-        .filter(|(text, _)| !text.trim().is_empty());
+    let lines = text.lines().zip(1..).filter(|(text, _)| !text.trim().is_empty());
     lines.map(|(text, line)| header(text).ok_or(HeaderError::Line(line))).collect()
 }
 
@@ -89,7 +85,7 @@ mod tests {
 
     #[test]
     fn parses_header_lines_and_names_a_bad_one() {
-        let headers = parse("\u{feff}X-Key: a:b \r\n\r\nAuthorization: Bearer t\r\n").unwrap();
+        let headers = parse("X-Key: a:b \r\n\r\nAuthorization: Bearer t\r\n").unwrap();
         assert_eq!([&headers["x-key"], &headers["authorization"]], ["a:b", "Bearer t"]);
         for bad in ["hunter2", "Webhook-Id: 1", "a b: c"] {
             assert_eq!(parse(&format!("A: b\n{bad}")), Err(HeaderError::Line(2)));

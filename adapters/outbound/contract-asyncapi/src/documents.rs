@@ -51,16 +51,16 @@ impl Documents {
             if !json && !path.ends_with(".yaml") && !path.ends_with(".yml") {
                 continue;
             }
-            let Ok(text) = std::str::from_utf8(bytes) else {
-                findings.add(
-                    READ_SYNTAX,
-                    (path, ""),
-                    "The file is not valid UTF-8; save it as UTF-8.",
-                );
-                continue;
+            let text = match library_input::decode(bytes) {
+                Ok(text) => text,
+                Err(error) => {
+                    let reason = format!("The file is not text: {error}.");
+                    findings.add(READ_SYNTAX, (path, ""), reason);
+                    continue;
+                }
             };
 
-            match strict::read(text, json, &mut budget) {
+            match strict::read(&text, json, &mut budget) {
                 Ok(value) => {
                     documents.0.insert(path.clone(), value);
                 }

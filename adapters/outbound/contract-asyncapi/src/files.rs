@@ -7,6 +7,7 @@
 use crate::code::{LOCK_PATH, READ_SYNTAX};
 use crate::finding::Findings;
 use domain_core::hashing::Sha256Digest;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::path::Path;
@@ -99,9 +100,9 @@ impl Files {
         Ok(files)
     }
 
-    /// A file's text, if it exists and is UTF-8.
-    pub(crate) fn text(&self, path: &str) -> Option<&str> {
-        std::str::from_utf8(self.0.get(path)?).ok()
+    /// A file's text, if it exists and is text.
+    pub(crate) fn text(&self, path: &str) -> Option<Cow<'_, str>> {
+        library_input::decode(self.0.get(path)?).ok()
     }
 
     /// Hex SHA-256 of a file's bytes.

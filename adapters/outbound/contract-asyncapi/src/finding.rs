@@ -6,6 +6,7 @@
 use crate::code::Code;
 use crate::strict;
 use serde::Serialize;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -79,7 +80,10 @@ impl Findings {
     }
 
     /// Adds lines and columns from the files' text, and sorts by location.
-    pub(crate) fn located<'a>(mut self, text: impl Fn(&str) -> Option<&'a str>) -> Vec<Finding> {
+    pub(crate) fn located<'a>(
+        mut self,
+        text: impl Fn(&str) -> Option<Cow<'a, str>>,
+    ) -> Vec<Finding> {
         // If a pointer does not exist, use the location of its nearest ancestor.
         let above = |pointer: &str| {
             let ends: Vec<usize> = pointer.match_indices('/').map(|(end, _)| end).collect();
@@ -95,7 +99,7 @@ impl Findings {
 
         for (file, places) in &mut files {
             if let Some(text) = text(file) {
-                strict::locate(text, places);
+                strict::locate(&text, places);
             }
         }
 

@@ -38,7 +38,7 @@ pub fn update_imports(folder: &Path) -> Result<Vec<String>, Refused> {
     let mut pins = BTreeMap::new();
     let mut versions = BTreeMap::new();
     for path in files.0.keys().filter(|path| is_application(path)) {
-        if let Some(document) = files.text(path).and_then(edit::parse) {
+        if let Some(document) = files.text(path).as_deref().and_then(edit::parse) {
             let version = document.pointer("/info/version").and_then(Value::as_str);
             versions.extend(version.map(|version| (path.clone(), version.to_owned())));
             pins.insert(path.clone(), pins_of(&document));
@@ -67,7 +67,8 @@ pub fn update_imports(folder: &Path) -> Result<Vec<String>, Refused> {
             continue;
         };
 
-        if let Some(text) = files.text(path).and_then(|text| edit::replace(text, &changes)) {
+        let edited = files.text(path).and_then(|text| edit::replace(&text, &changes));
+        if let Some(text) = edited {
             files.0.insert(path.to_owned(), text.into_bytes());
             changed.push(path.to_owned());
         } else {

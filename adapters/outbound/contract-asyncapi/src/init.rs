@@ -108,7 +108,7 @@ fn extend<'a>(files: &'a Files, findings: &mut Findings) -> Vec<(&'a str, String
                  {ids}."
             );
             findings.add(READ_PROFILE, (path, ""), reason);
-        } else if let Some(text) = with_profile(&root, &ignored, text) {
+        } else if let Some(text) = with_profile(&root, &ignored, &text) {
             if text.len() as u64 > MAX_FILE_BYTES {
                 let reason = format!(
                     "With its profile, the document would exceed the limit of {} MiB per file; move its schemas to \

@@ -51,8 +51,9 @@ pub(crate) fn check(bundle: &Bundle, expected: Option<&str>, findings: &mut Find
         findings.add(LOCK_DIGEST, (LOCK, ""), reason);
     }
 
-    let lock = match serde_json::from_slice::<Lock>(bytes) {
-        Ok(lock) if lock.version == VERSION => lock,
+    let lock = bundle.files.text(LOCK).and_then(|text| serde_json::from_str::<Lock>(&text).ok());
+    let lock = match lock {
+        Some(lock) if lock.version == VERSION => lock,
         _ => {
             let reason = format!(
                 "The file is not a valid version {VERSION} lock file; run `countersign bundle lock`."
@@ -88,7 +89,7 @@ pub(crate) fn check(bundle: &Bundle, expected: Option<&str>, findings: &mut Find
     }
 
     for (path, text) in validate::carried(bundle.profiles.values()) {
-        if bundle.files.text(path) != Some(text) {
+        if bundle.files.text(path).as_deref() != Some(text) {
             let reason = "The file differs from the one in this version of countersign; run `countersign bundle \
                 lock`.";
             findings.add(LOCK_PROFILE, (path, ""), reason);
@@ -119,7 +120,9 @@ pub(crate) fn contents(bundle: &Bundle, previous: Option<&Bundle>, findings: &mu
     }
 
     for (path, bytes) in &bundle.files.0 {
-        if let Some(what) = credential(&String::from_utf8_lossy(bytes)) {
+        // A binary file, such as a key store, can contain a credential too.
+        let text = bundle.files.text(path).unwrap_or_else(|| String::from_utf8_lossy(bytes));
+        if let Some(what) = credential(&text) {
             // Report no position, because tools may quote the line and so the secret.
             let reason = format!("The file contains {what}; remove the secret and rotate it.");
             findings.add(LOCK_CREDENTIAL, (path, ""), reason);

@@ -241,10 +241,9 @@ impl Settings {
     #[doc(hidden)]
     pub fn preloaded_tls_files(&self) -> Option<[Option<String>; 3]> {
         let files = [&self.ca_file, &self.certificate_file, &self.key_file];
-        let texts = files.map(|file| CERTIFICATES.read_to_string(file.as_ref()?).ok());
         let is_needed =
-            texts.iter().flatten().any(|text| library_input::pem::needs_separating(text));
-        is_needed.then_some(texts)
+            files.into_iter().flatten().any(|file| library_input::pem::needs_own_reader(file));
+        is_needed.then(|| files.map(|file| CERTIFICATES.read_to_string(file.as_ref()?).ok()))
     }
 
     fn with_tls(&self, mut options: ConnectOptions) -> io::Result<ConnectOptions> {

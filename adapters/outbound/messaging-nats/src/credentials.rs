@@ -123,8 +123,7 @@ impl PartialEq for User {
 /// Finds the JWT and the seed, each after a line such as `-----BEGIN NATS USER JWT-----`. White
 /// space does not matter.
 fn parse_credentials(text: &str) -> Option<User> {
-    let lines: Vec<_> =
-        text.trim_start_matches('\u{feff}').split(['\r', '\n']).map(str::trim).collect();
+    let lines: Vec<_> = text.split(['\r', '\n']).map(str::trim).collect();
     let is_marker = |line: &&str| line.starts_with("---") && line.ends_with("---");
     let blocks: Vec<_> = lines.split(is_marker).skip(1).map(<[_]>::concat).collect();
 

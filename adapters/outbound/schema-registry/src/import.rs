@@ -169,5 +169,5 @@ fn read(file: &Path) -> Result<String, SchemaError> {
             _ => format!("{}: {error}", file.display()),
         })
         .map_err(SchemaError)?;
-    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
+    Ok(text.replace("\r\n", "\n"))
 }

@@ -97,7 +97,7 @@ fn consumer() -> anyhow::Result<Consumer> {
 /// Commits each line's business rows and event. Returns the errors of the rejected lines.
 async fn commit(business: &Business, input: &str) -> anyhow::Result<Vec<String>> {
     let mut refused = Vec::new();
-    for (line, number) in input.trim_start_matches('\u{feff}').lines().zip(1..) {
+    for (line, number) in input.lines().zip(1..) {
         if line.trim().is_empty() {
             continue;
         }

@@ -41,12 +41,9 @@ impl Nats {
 
     /// The settings are validated only if the profile has no outbox.
     fn read(file: &Path) -> Result<Option<Self>, ProfileError> {
-        let bytes = match super::load::read_file(file) {
+        let text = match super::load::read_file(file) {
             Err(ProfileError::Unreadable { .. }) => return Ok(None),
-            bytes => bytes?,
-        };
-        let Ok(text) = String::from_utf8(bytes) else {
-            return Ok(None);
+            text => text?,
         };
 
         let (mut settings, mut problems) = read::read(&text).map_err(|problems| {

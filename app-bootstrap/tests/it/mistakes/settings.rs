@@ -41,8 +41,8 @@ fn an_unusable_secret_names_its_cause() {
 
     let utf16: Vec<u8> = URL.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (content, expected) in [
-        ([&[0xFF, 0xFE], &utf16[..]].concat(), "save a UTF-16 file as UTF-8"),
-        (utf16, "save a UTF-16 file as UTF-8"),
+        (utf16, "/url: line 1 has a NUL byte, as binary data and UTF-16 without a byte order"),
+        (b"postgres://a:caf\xE9@127.0.0.1:1/none".into(), "not valid UTF-8; save the file as"),
         (vec![0x30, 0x82, 0x01, 0x0A], "openssl x509 -inform der"),
         (format!("\"{URL}\"").into(), "the URL is in quotes"),
         (format!("'{URL}'").into(), "the URL is in quotes"),

@@ -30,6 +30,8 @@ async fn delivers_only_if_the_signed_evidence_matches_the_cluster() {
             "topics": { &app.topic: { "partitions": partitions, "replicationFactor": 1, "settings": {} } },
         });
         let evidence = evidence.to_string();
+        // The signature covers the file's bytes, including a Windows editor's byte order mark.
+        let evidence = format!("\u{feff}{evidence}");
         let signature = owner.sign(evidence.as_bytes());
         testkit::replace_file(app.path().join("kafka.json.sig"), signature);
         testkit::replace_file(app.path().join("kafka.json"), evidence);

@@ -64,8 +64,8 @@ fn body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> {
              countersign contracts add {source} {name}"
         ))
     })?;
-    let text = std::fs::read_to_string(&settings)
-        .map_err(|error| contract_error(format!("{}: {error}", settings.display())))?;
+    read(&schema).map_err(contract_error)?;
+    let text = read(&settings).map_err(contract_error)?;
 
     for (key, argument) in [("destination", &declared.to), ("aggregate", &declared.aggregate)] {
         if let (Some(argument), Some(in_file)) = (argument, value(&text, key))
@@ -89,6 +89,17 @@ fn body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> {
             ::countersign::Contract::new(#contract, #version, include_str!(#schema));
         &CONTRACT
     })
+}
+
+/// The text of a file that `include_str!` will embed, which accepts only UTF-8.
+fn read(file: &Path) -> Result<String, String> {
+    match std::fs::read_to_string(file) {
+        Ok(text) => Ok(text.trim_start_matches('\u{feff}').to_owned()),
+        Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+            Err(format!("{}: not valid UTF-8; save the file as UTF-8", file.display()))
+        }
+        Err(error) => Err(format!("{}: {error}", file.display())),
+    }
 }
 
 /// Finds the contract's schema and `.toml` file, in the crate's directory or the nearest parent
@@ -138,6 +149,13 @@ mod tests {
         let input = syn::parse2(quote!(#attribute struct OrderPlaced;)).expect("a type");
         let expanded = body(&input, "src/events.rs");
         expanded.map_or_else(|error| error.to_string(), |tokens| tokens.to_string())
+    }
+
+    #[test]
+    fn a_file_that_is_not_utf8_is_named_with_the_remedy() {
+        let binary = std::env::current_exe().expect("the test's path");
+        let expected = format!("{}: not valid UTF-8; save the file as UTF-8", binary.display());
+        assert_eq!(read(&binary), Err(expected));
     }
 
     #[test]

@@ -74,7 +74,8 @@ fn read_contracts(directory: &Path) -> Result<Value, DatabaseError> {
         if path.is_dir() {
             subdirectory = Some(path);
         } else if name.ends_with(".schema.json") || name.ends_with(".toml") {
-            files.insert(name, fs::read_to_string(path).map_err(unreadable)?.into());
+            let text = library_input::SCHEMA.read_to_string(&path);
+            files.insert(name, text.map_err(|error| DatabaseError::Contracts(path, error))?.into());
         }
     }
 

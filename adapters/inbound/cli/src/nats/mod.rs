@@ -133,11 +133,11 @@ impl StartArgs {
                 .read_from(io::stdin())
                 .context("--input: cannot read standard input")?,
             (_, Some(file)) => OPERATION_INPUT
-                .read(file)
+                .read_to_string(file)
                 .with_context(|| format!("--input: cannot read {file}"))?,
-            _ => self.input.into_bytes(),
+            _ => OPERATION_INPUT.read_from(self.input.as_bytes()).context("--input")?,
         };
-        let input = serde_json::from_slice(&contracts::to_utf8(&text))
+        let input = serde_json::from_str(&text)
             .map_err(|error| Error::Input(format!("--input is not JSON: {error}")))?;
 
         if self.no_wait && !executor.is_durable(&self.name) {

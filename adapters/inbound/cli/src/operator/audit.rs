@@ -140,12 +140,14 @@ fn rows(path: &Path) -> anyhow::Result<impl Iterator<Item = anyhow::Result<Audit
     let lines = library_input::AUDIT_LINE
         .lines(path)
         .with_context(|| format!("cannot read {}", path.display()))?;
+    let is_blank = |line: &String| line.trim().is_empty();
+    let lines = lines.zip(1..).filter(move |(line, _)| !line.as_ref().is_ok_and(is_blank));
+
     let path = path.to_owned();
-    Ok(lines.zip(1..).map(move |(line, number)| {
+    Ok(lines.map(move |(line, number)| {
         let place = || format!("{}:{number}: not a row of `audit export`", path.display());
         let line = line.with_context(|| format!("cannot read {}:{number}", path.display()))?;
-        let line = line.trim_start_matches('\u{feff}').trim_end();
-        let line: AuditLine = serde_json::from_str(line).with_context(place)?;
+        let line: AuditLine = serde_json::from_str(line.trim_end()).with_context(place)?;
         line.row().context("`actedAt` or `seal` is malformed").with_context(place)
     }))
 }

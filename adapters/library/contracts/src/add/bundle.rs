@@ -4,7 +4,6 @@
 //! Invariant: only relative paths are opened and nothing is fetched. Each target is copied once, so
 //! cycles end, and all files together stay within the limit of one schema.
 
-use crate::to_utf8;
 use library_input::SCHEMA;
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
@@ -166,11 +165,11 @@ impl Bundle {
         }
 
         let about = |error: std::io::Error| format!("{}: {error}", path.display());
-        let bytes = SCHEMA.read(&path).map_err(about)?;
-        self.bytes += bytes.len();
+        let text = SCHEMA.read_to_string(&path).map_err(about)?;
+        self.bytes += text.len();
         SCHEMA.admit(self.bytes).map_err(|error| format!("the total of all files {error}"))?;
 
-        let schema = json::read(&to_utf8(&bytes), json::MAXIMUM_DEPTH)
+        let schema = json::read(text.as_bytes(), json::MAXIMUM_DEPTH)
             .map_err(|error| format!("{} is not strict JSON: {error}", path.display()))?;
         self.opened.insert(identity, self.documents.len());
         self.documents.push(Document { path, schema });

@@ -7,8 +7,8 @@
 use super::Draft;
 use super::bundle::{Bundle, Target};
 use super::notes::Notes;
+use crate::Findings;
 use crate::review::{DIALECT, LIST, NAMED, ONE, is_known, nearest_keyword, review};
-use crate::{Findings, to_utf8};
 use serde_json::{Map, Value, json};
 use shared_contract::json;
 use shared_contract::schema::Schema;
@@ -28,21 +28,21 @@ const USE_SAMPLE: &str = "if the file is a sample event, pass it with --sample i
 
 type Keywords = Map<String, Value>;
 
-/// Imports the bytes of the schema file at `path`. With `open`, no object is closed.
+/// Imports the text of the schema file at `path`. With `open`, no object is closed.
 pub(crate) fn from_schema(
     stem: String,
     path: &Path,
-    file: &[u8],
+    text: &str,
     open: bool,
 ) -> Result<Draft, Findings> {
-    let schema = json::read(&to_utf8(file), json::MAXIMUM_DEPTH)
+    let schema = json::read(text.as_bytes(), json::MAXIMUM_DEPTH)
         .map_err(|error| Findings::from(format!("the schema is not strict JSON: {error}")))?;
     let import = |bundle| Import { open, bundle, ..Import::default() };
 
     // A reference that looks like a file can name an `$id` within the schema, so other files are
     // the second choice.
     let drafted = draft(&stem, schema.clone(), import(None)).or_else(|_| {
-        let bundle = Bundle::new(path, file.len(), schema.clone());
+        let bundle = Bundle::new(path, text.len(), schema.clone());
         draft(&stem, schema.clone(), import(Some(bundle)))
     });
     let Some(root) = schema.as_object().filter(|root| !declares_fields(root)) else {

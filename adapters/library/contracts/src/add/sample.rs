@@ -3,7 +3,7 @@
 use super::notes::Notes;
 use super::written::{Fields, Json, decimal, kind, nullable, object, text_of, unknown};
 use super::{Draft, document};
-use crate::{Findings, to_utf8};
+use crate::Findings;
 use library_input::SAMPLES;
 use serde_json::Value;
 use shared_contract::json::{self, MAXIMUM_DEPTH};
@@ -37,13 +37,13 @@ pub(crate) fn from_samples(stem: String, files: &[PathBuf], open: bool) -> Resul
     let mut total = 0;
     let read = |file: &PathBuf| {
         let file_error = |problem: String| Findings::from(format!("{}: {problem}", file.display()));
-        let sample = SAMPLES.read(file).map_err(|error| file_error(error.to_string()))?;
+        let sample = SAMPLES.read_to_string(file).map_err(|error| file_error(error.to_string()))?;
         total += sample.len();
         SAMPLES
             .admit(total)
             .map_err(|error| file_error(format!("the total of all files {error}")))?;
 
-        let sample = json::read(&to_utf8(&sample), MAXIMUM_DEPTH)
+        let sample = json::read(sample.as_bytes(), MAXIMUM_DEPTH)
             .map_err(|error| file_error(format!("the sample is not strict JSON: {error}")))?;
         if sample.is_object() {
             Ok(sample)

@@ -28,7 +28,7 @@ pub(super) fn from_environment() -> Context {
 
 impl FileRead for Host {
     async fn file_read(&self, path: &str) -> Result<Vec<u8>> {
-        Ok(CREDENTIALS.read(path)?)
+        Ok(CREDENTIALS.read_to_string(path)?.into_bytes())
     }
 }
 

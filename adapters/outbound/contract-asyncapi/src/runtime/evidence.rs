@@ -110,7 +110,9 @@ impl Runtime {
             return Err(EvidenceError::Untrusted);
         }
 
-        let document: Document = serde_json::from_slice(document)
+        let text = library_input::decode(document)
+            .map_err(|error| EvidenceError::Document(error.to_string()))?;
+        let document: Document = serde_json::from_str(&text)
             .map_err(|error| EvidenceError::Document(error.to_string()))?;
         let expires_at = OffsetDateTime::parse(&document.expires_at, &Rfc3339).map_err(|_| {
             EvidenceError::Document("expiresAt must be an RFC 3339 timestamp".to_owned())

@@ -58,13 +58,37 @@ fn extends_a_json_document_and_keeps_it_json() {
         assert_eq!(folder.init(), "", "{text}");
 
         let written = folder.read(FILE);
-        let members = text.trim_end().strip_suffix('}').unwrap().trim_end();
+        let members = text.trim_start_matches('\u{feff}');
+        let members = members.trim_end().strip_suffix('}').unwrap().trim_end();
         assert!(written.starts_with(&members.replace("3.0.0", "3.1.0")), "{written}");
 
-        let extended: Value = serde_json::from_str(written.trim_start_matches('\u{feff}')).unwrap();
+        let extended: Value = serde_json::from_str(&written).unwrap();
         assert_eq!(extended["id"], "urn:app:library");
         assert_eq!(extended["x-nats-contract"]["operations"]["sendLent"]["publish"]["api"], "core");
     }
+}
+
+#[test]
+fn reads_utf16_and_finds_credentials_in_it() {
+    let folder = library(&[]);
+    let save_as_utf16 = |file: &str, text: &str| {
+        let bytes = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+        std::fs::write(folder.path().join(file), bytes).unwrap();
+    };
+    save_as_utf16(FILE, &format!("\u{feff}{LIBRARY}"));
+    assert_eq!(folder.init(), "");
+
+    let extended = folder.read(FILE);
+    save_as_utf16(FILE, &format!("\u{feff}{extended}"));
+    folder.lock();
+    save_as_utf16("bundle.lock.json", &format!("\u{feff}{}", folder.read("bundle.lock.json")));
+    assert_eq!(folder.check(), "");
+
+    save_as_utf16(FILE, &format!("\u{feff}{extended}\n# nats://desk:hunter2@example.org\n"));
+    assert!(folder.check().contains("LOCK_CREDENTIAL"), "{}", folder.check());
+
+    save_as_utf16(FILE, &extended);
+    assert!(folder.check().contains("line 1 has a NUL byte"), "{}", folder.check());
 }
 
 #[test]

@@ -29,11 +29,13 @@ fn to_json(value: Stored<'_>) -> Result<Value, Error> {
             Some(Float::Four(number)) => float(number.into()),
             Some(Float::Eight(number)) => float(number),
         },
-        Stored::Bytes(value) => value.map_or(Value::Null, |bytes| json!({ "bytes": hex(bytes) })),
+        Stored::Bytes(value) => {
+            value.map_or(Value::Null, |bytes| json!({ "bytes": hex::encode(bytes) }))
+        }
         Stored::Ascii(value) => json!(value.map(|text| text.as_str())),
         Stored::Utf8(value) => json!(value),
         Stored::Utc(value) => {
-            value.map_or(Value::Null, |time| json!({ "utc": hex(time.as_bytes()) }))
+            value.map_or(Value::Null, |time| json!({ "utc": hex::encode(time.as_bytes()) }))
         }
         Stored::Object(None) => Value::Null,
         Stored::Object(Some(object)) => {
@@ -50,10 +52,6 @@ fn to_json(value: Stored<'_>) -> Result<Value, Error> {
 /// JSON has no NaN or infinity, and `serde_json` would print null.
 fn float(number: f64) -> Value {
     if number.is_finite() { json!(number) } else { json!({ "float": number.to_string() }) }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! One host of a URL, and the sqlx options that reach it.
 
-use super::tls::Tls;
+use super::tls::{Pem, Tls};
 use super::tunnel::{Tunnel, Upstream};
-use library_input::{CERTIFICATES, pem};
+use library_input::CERTIFICATES;
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use std::net::IpAddr;
@@ -43,8 +43,8 @@ impl Endpoint {
             || hostaddr.is_some()
             // sqlx panics in this mode if the program enables two rustls providers.
             || matches!(tls.mode, PgSslMode::VerifyCa);
-        let identity = [tls.client_certificate(), tls.client_key()];
-        let needs_own_reader = identity.iter().flatten().any(|text| pem::needs_separating(text));
+        let identity = [&tls.certificate, &tls.key];
+        let needs_own_reader = identity.into_iter().flatten().any(Pem::needs_own_reader);
         let needs_tunnel = is_misdirected
             || (tls.is_required() && needs_own_tls)
             || (tls.is_tried() && needs_own_reader);

@@ -229,7 +229,9 @@ impl Tls {
                 .add_lookup(X509Lookup::file())
                 .map_err(failed("load sslcrl"))?
                 .load_crl_file(file, SslFiletype::PEM)
-                .map_err(|_| "sslcrl is not a readable PEM certificate revocation list")?;
+                .map_err(
+                    |_| "sslcrl is not a readable PEM revocation list; save it as PEM in UTF-8",
+                )?;
 
             store
                 .set_flags(X509VerifyFlags::CRL_CHECK | X509VerifyFlags::CRL_CHECK_ALL)
@@ -240,13 +242,20 @@ impl Tls {
 }
 
 impl Pem {
+    /// Whether sqlx would miss one of its blocks.
+    pub(super) fn needs_own_reader(&self) -> bool {
+        match self {
+            Self::Inline(text) => pem::needs_separating(text),
+            Self::File(path) => pem::needs_own_reader(path),
+        }
+    }
+
     /// Errors omit the path, in case a key was pasted in its place.
     fn read(&self, parameter: &str) -> Result<String, Cause> {
         match self {
             Self::Inline(text) => Ok(text.clone()),
             Self::File(path) => library_input::CERTIFICATES
-                .read(path)
-                .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+                .read_to_string(path)
                 .map_err(|error| format!("cannot read the {parameter} file: {error}").into()),
         }
     }
@@ -275,7 +284,10 @@ impl Pem {
         }
 
         if certificates.is_empty() {
-            Err(format!("{parameter} does not contain PEM certificates; convert a DER file with `openssl x509 -inform der`, and save a UTF-16 file as UTF-8").into())
+            Err(format!(
+                "{parameter} does not contain PEM certificates; check that this is the right file"
+            )
+            .into())
         } else {
             Ok(certificates)
         }

@@ -17,10 +17,10 @@ const EXPECTED: &str = "expected a JSON object that registers the connector, its
                         KafkaConnector or Debezium Server's application.properties";
 
 pub(super) fn read(file: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
-    let bytes = library_input::CONNECTOR
-        .read(file)
+    let text = library_input::CONNECTOR
+        .read_to_string(file)
         .with_context(|| format!("--connector: cannot read {file}"))?;
-    parse(&file.to_lowercase(), &properties::decode(&bytes)).with_context(|| file.to_owned())
+    parse(&file.to_lowercase(), &text).with_context(|| file.to_owned())
 }
 
 fn parse(name: &str, text: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {

@@ -164,11 +164,11 @@ impl NewProfile<'_> {
 }
 
 fn read<T: serde::de::DeserializeOwned>(file: &Path) -> anyhow::Result<Option<T>> {
-    let text = match library_input::PLAN.read(file) {
+    let text = match library_input::PLAN.read_to_string(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         text => text.with_context(|| format!("cannot read {}", file.display()))?,
     };
-    let value = serde_json::from_slice(&contracts::to_utf8(&text)).with_context(|| {
+    let value = serde_json::from_str(&text).with_context(|| {
         format!("{} is not a valid plan; delete it and plan again", file.display())
     })?;
     Ok(Some(value))

@@ -116,7 +116,7 @@ impl AdoptPlan {
         }
 
         request.config.0.extend(self.set);
-        let resolved = providers::resolve(&mut request.config, &syntax);
+        let resolved = providers::resolve(&mut request.config, &syntax)?;
         let adopted_as = follow_rename(tables, &mut request).await?;
         let table = tables.describe(&request.table).await?;
         let name = table.as_ref().map_or(&request.table, |table| &table.name);

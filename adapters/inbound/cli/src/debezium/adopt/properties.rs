@@ -1,15 +1,10 @@
-//! Reads the format of `java.util.Properties`.
+//! Reads the format of `java.util.Properties`. The crate `java-properties` rejects the escaped
+//! surrogate pairs that Java writes.
 
 use anyhow::Context as _;
 use std::collections::BTreeMap;
 
 const BLANKS: [char; 3] = [' ', '\t', '\u{c}'];
-
-/// Decodes UTF-8 or UTF-16, or else ISO 8859-1, which is Java's default for these files.
-pub(super) fn decode(file: &[u8]) -> String {
-    String::from_utf8(contracts::to_utf8(file))
-        .unwrap_or_else(|_| file.iter().copied().map(char::from).collect())
-}
 
 /// The last of two equal keys wins. An error never quotes the text.
 pub(super) fn parse(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
@@ -68,4 +63,14 @@ fn unescape(text: &str) -> Option<String> {
         units.extend_from_slice(letter.encode_utf16(&mut [0; 2]));
     }
     Some(String::from_utf16_lossy(&units))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn joins_an_escaped_surrogate_pair() {
+        assert_eq!(parse(r"a=\uD83D\uDE9A").unwrap()["a"], "🚚");
+    }
 }

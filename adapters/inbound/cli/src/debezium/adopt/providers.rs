@@ -5,9 +5,11 @@
 //! resolved, so credentials are never looked up.
 
 use super::properties;
+use anyhow::Context as _;
 use application_core::debezium::adopt::Remark;
 use application_core::debezium::ports::connect::ConnectorConfig;
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 
 /// The starts of the settings that shape the plan.
 const PLANNED: &str = "transforms table. schema.include. schema.exclude. slot. publication. plugin.name topic.prefix \
@@ -32,19 +34,27 @@ pub(super) struct Resolved {
 }
 
 /// Replaces the placeholders that have a value here. The planner reports the others.
-pub(super) fn resolve(config: &mut ConnectorConfig, syntax: &Syntax) -> Vec<Resolved> {
+pub(super) fn resolve(
+    config: &mut ConnectorConfig,
+    syntax: &Syntax,
+) -> anyhow::Result<Vec<Resolved>> {
     let mut resolved = Vec::new();
     for (key, text) in config.0.iter_mut().filter(|(key, _)| is_planned(key)) {
         let mut values = Vec::new();
-        *text = expand(key, text, syntax, &mut values);
+        *text = expand(key, text, syntax, &mut values).with_context(|| key.clone())?;
         resolved.extend(values.into_iter().map(|value| Resolved { setting: key.clone(), value }));
     }
-    resolved
+    Ok(resolved)
 }
 
 /// Replaces the placeholders in a part of the setting `key`, and adds what it looked up to
 /// `values`.
-fn expand(key: &str, mut rest: &str, syntax: &Syntax, values: &mut Vec<String>) -> String {
+fn expand(
+    key: &str,
+    mut rest: &str,
+    syntax: &Syntax,
+    values: &mut Vec<String>,
+) -> anyhow::Result<String> {
     let mut text = String::new();
     let is_server = matches!(syntax, Syntax::Server(_));
 
@@ -55,18 +65,18 @@ fn expand(key: &str, mut rest: &str, syntax: &Syntax, values: &mut Vec<String>) 
         let is_group =
             !is_server && key.ends_with(".replacement") && name.chars().all(char::is_alphanumeric);
         let is_wanted = escaped.is_none() && !is_group && values.len() < MAX_LOOKUPS;
-        let value = is_wanted.then(|| look_up(name, syntax)).flatten();
+        let value = if is_wanted { look_up(name, syntax)? } else { None };
         values.extend(value.clone());
         text += escaped.unwrap_or(before);
 
         text += &match value {
-            Some(value) if is_server => expand(key, &value, syntax, values),
+            Some(value) if is_server => expand(key, &value, syntax, values)?,
             Some(value) => value,
             None => format!("${{{name}}}"),
         };
         rest = after;
     }
-    text + rest
+    Ok(text + rest)
 }
 
 fn split_at_closing_brace(text: &str) -> Option<(&str, &str)> {
@@ -100,9 +110,9 @@ fn is_planned(key: &str) -> bool {
         || key.ends_with(".schemas.enable")
 }
 
-fn look_up(reference: &str, syntax: &Syntax) -> Option<String> {
+fn look_up(reference: &str, syntax: &Syntax) -> anyhow::Result<Option<String>> {
     let variable = |name: &str| std::env::var(name).ok();
-    match (syntax, reference.split_once(':')) {
+    Ok(match (syntax, reference.split_once(':')) {
         // A computed name is left for `--set`, because its default may be the wrong value.
         (_, Some((name, _))) if name.contains('{') => None,
         // The order and the spellings of MicroProfile Config, in which an empty value is an absent
@@ -118,11 +128,21 @@ fn look_up(reference: &str, syntax: &Syntax) -> Option<String> {
         }
         (_, None) => variable(reference),
         (_, Some(("env" | "strimzienv", name))) => variable(name.trim_start_matches(':')),
-        (_, Some(("file" | "strimzifile", place))) => {
-            let (path, key) = place.split_once(':')?;
-            let file = library_input::CONNECTOR.read(path).ok()?;
-            properties::parse(&properties::decode(&file)).ok()?.remove(key)
-        }
+        (_, Some(("file" | "strimzifile", place))) => match place.split_once(':') {
+            Some((path, key)) => property(path, key)?,
+            None => None,
+        },
         _ => None,
+    })
+}
+
+/// `None` if this machine lacks the file, or the file lacks the key.
+fn property(path: &str, key: &str) -> anyhow::Result<Option<String>> {
+    match library_input::CONNECTOR.read_to_string(path) {
+        Ok(text) => Ok(properties::parse(&text).with_context(|| path.to_owned())?.remove(key)),
+        Err(error) if error.kind() == ErrorKind::InvalidData => {
+            Err(error).with_context(|| format!("cannot read {path}"))
+        }
+        Err(_) => Ok(None),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! They go straight to `rustc`. A second Cargo workspace would compile every dependency again.
 
-use crate::release::{read, root, run};
+use crate::release::{cargo, read, root, run};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Compiled libraries by crate name.
-#[derive(Clone, Default)]
 pub(crate) struct Libraries {
     files: BTreeMap<String, PathBuf>,
     search_paths: Vec<String>,
@@ -27,21 +26,9 @@ impl Libraries {
     /// Asks Cargo, with the features of `cargo xtask test`; after that command nothing is compiled
     /// here.
     pub(crate) fn current() -> Self {
-        let mut cargo = Command::new(env!("CARGO"));
         // Selecting a test adds the features of the dev-dependencies.
         let arguments = "build --workspace --exclude xtask --all-features --lib --test compat --message-format json";
-        cargo.current_dir(root()).args(arguments.split(' '));
-
-        // Build scripts watch these variables and would run again.
-        for (name, _) in std::env::vars_os() {
-            if ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"]
-                .iter()
-                .any(|start| name.to_string_lossy().starts_with(start))
-            {
-                cargo.env_remove(name);
-            }
-        }
-        Self::from_messages(&run(&mut cargo))
+        Self::from_messages(&run(cargo(root()).args(arguments.split(' '))))
     }
 
     fn from_messages(messages: &str) -> Self {
@@ -82,23 +69,6 @@ impl Libraries {
             (name, files.swap_remove(index))
         };
         Self { files: built.into_iter().map(choose).collect(), search_paths }
-    }
-
-    /// Replaces crates with released ones, which must be in dependency order.
-    pub(crate) fn with_released(&self, packages: &[Package]) -> Self {
-        let mut libraries = self.clone();
-        for package in packages {
-            let output = package.directory.join("out");
-            run(libraries
-                .library("rustc", package)
-                .args(["-Cmetadata=released", "--out-dir"])
-                .arg(&output));
-            let file = output.join(format!("lib{}.rlib", package.name));
-            libraries.files.insert(package.name.clone(), file);
-            let search_path = format!("-Ldependency={}", output.display());
-            libraries.search_paths.push(search_path);
-        }
-        libraries
     }
 
     /// The `--extern` option for a crate.
@@ -171,29 +141,17 @@ impl Package {
         Self { name: name.replace('-', "_"), directory, manifest }
     }
 
-    /// A tree's library packages, each after its dependencies.
-    /// Development tools and macros are left out.
+    /// A tree's library packages. Development tools and macros are left out.
     pub(crate) fn all(tree: &Path) -> Vec<Self> {
         let workspace: toml::Table = read(tree.join("Cargo.toml")).parse().unwrap();
         let members = workspace["workspace"]["members"].as_array().unwrap().iter();
 
-        let mut pending: Vec<_> = members
+        members
             .filter_map(toml::Value::as_str)
             .filter(|member| !member.starts_with("xtask"))
             .map(|member| Self::at(tree.join(member)))
             .filter(|package| package.keys("lib").all(|key| key != "proc-macro"))
-            .collect();
-        let mut ordered = Vec::new();
-        while !pending.is_empty() {
-            let is_pending = |name: &str| pending.iter().any(|one| one.name == name);
-            let is_ready = |package: &Self| {
-                let mut dependencies = package.keys("dependencies");
-                !dependencies.any(|name| is_pending(&name.replace('-', "_")))
-            };
-            let next = pending.iter().position(is_ready).unwrap();
-            ordered.push(pending.remove(next));
-        }
-        ordered
+            .collect()
     }
 
     fn keys(&self, section: &str) -> impl Iterator<Item = &String> + use<'_> {

@@ -93,6 +93,20 @@ pub(crate) fn git() -> Command {
     git
 }
 
+pub(crate) fn cargo(workspace: &Path) -> Command {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.current_dir(workspace);
+
+    // Build scripts watch these variables and would run again.
+    for (name, _) in std::env::vars_os() {
+        let starts = ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"];
+        if starts.iter().any(|start| name.to_string_lossy().starts_with(start)) {
+            cargo.env_remove(name);
+        }
+    }
+    cargo
+}
+
 /// Runs a command that must succeed; returns its standard output.
 #[track_caller]
 pub(crate) fn run(command: &mut Command) -> String {

@@ -2,9 +2,8 @@
 //! upgrade, and its client suites must pass with the current libraries.
 
 use crate::app::{TestApp, eventually};
-use crate::libraries::{Libraries, Package};
 use crate::postgres::{column, execute, wait_for_sql_value};
-use crate::release::{checkout, last_release, run};
+use crate::release::{cargo, checkout, last_release, run};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -116,23 +115,14 @@ fn released(binary: &Path, app: &TestApp) -> Command {
     command
 }
 
-/// Builds the release's own crates against the current build's dependencies, unless a binary is
-/// given.
+/// Builds the release with its own dependencies, unless a binary is given.
 fn released_binary() -> PathBuf {
     if let Some(binary) = std::env::var_os("COUNTERSIGN_TEST_RELEASED_BINARY") {
         return binary.into();
     }
 
     let tree = checkout(&last_release(), "binary");
-    let mut packages = Package::all(&tree);
-    packages.truncate(packages.iter().position(|it| it.name == "app_bootstrap").unwrap() + 1);
-
-    let libraries = Libraries::current().with_released(&packages);
-    let binary = tree.join("countersign");
-    run(libraries
-        .rustc(packages.last().unwrap(), "src/main.rs")
-        .args(libraries.link("app_bootstrap"))
-        .arg("-o")
-        .arg(&binary));
-    binary
+    let target = tree.with_file_name("target");
+    run(cargo(&tree).args(["build", "--locked", "--target-dir"]).arg(&target));
+    target.join("debug/countersign")
 }

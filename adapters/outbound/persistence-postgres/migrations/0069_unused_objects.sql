@@ -8,6 +8,14 @@ DROP TRIGGER IF EXISTS refuse_outdated_worker ON outbox_worker;
 DROP VIEW IF EXISTS inbox_missed_event;
 ALTER TABLE outbox_development DROP IF EXISTS offset_base;
 
+-- The roles are optional.
+DO $$
+BEGIN
+    IF to_regrole('countersign_operator') IS NOT NULL THEN
+        REVOKE SELECT (knows_formats) ON outbox_worker FROM countersign_operator;
+    END IF;
+END $$;
+
 DROP FUNCTION IF EXISTS has_pending_command;
 DROP FUNCTION IF EXISTS pin_id_rule;
 DROP FUNCTION IF EXISTS record_unexplained;

@@ -50,6 +50,7 @@ impl Profile {
     fn versions(&self, contracts: &[Contract]) -> Result<Vec<ContractVersion>, Findings> {
         let formats = contracts::formats(&self.contracts, contracts)?;
         let sequences = contracts::required_sequences(&self.contracts, contracts)?;
+        let locks = contracts::aggregate_locks(&self.contracts, contracts)?;
 
         let versions = contracts.iter().map(|contract| {
             let mut version = ContractVersion::new(contract.into());
@@ -57,6 +58,7 @@ impl Profile {
 
             // The demo's contracts have no files, and so no rule.
             version.requires_sequence = sequences.get(&version.key()) == Some(&true);
+            version.locks_aggregates &= locks.get(&version.key()) != Some(&false);
             version
         });
         Ok(versions.collect())

@@ -2,7 +2,7 @@
 //! schema, both with the released library and with the current one. `release_tier.rs` calls these
 //! functions.
 
-use crate::release::{checkout, copy_directory, current_files, root, run};
+use crate::release::{checkout, copy_directory, current_files, read, root, run};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,6 +13,13 @@ const MIGRATIONS: &str = "adapters/outbound/persistence-postgres/migrations";
 const SCRIPT_PARTS: [&str; 2] = [
     "adapters/outbound/persistence-postgres/src/migrate/*.sql",
     "adapters/outbound/persistence-postgres/packaged/template.sql",
+];
+
+/// Edits of the released suites, each for an entry of the changelog: the file, its released text
+/// and the replacement.
+const INTENDED_BREAKS: [(&str, &str, &str); 1] = [
+    // An append locks its aggregate, so a hook that runs before the write keeps the order too.
+    ("python/test/test_model_hooks.py", "[2 if keeps_order else 1]", "[2]"),
 ];
 
 /// The release's tree, changed so that tests which apply its `migrations/*.sql` get the current
@@ -71,6 +78,13 @@ pub(crate) fn run_suite(commit: &str, language: &str) {
 }
 
 fn test(tree: &Path, language: &str) {
+    for (file, released, current) in INTENDED_BREAKS {
+        let file = tree.join("shared-contract/clients").join(file);
+        let text = read(&file);
+        assert!(text.contains(released), "{} lacks {released}", file.display());
+        fs::write(file, text.replace(released, current)).unwrap();
+    }
+
     // The suites look for the binary in their own tree.
     fs::create_dir(tree.join("target")).unwrap();
     std::os::unix::fs::symlink(testkit::built(""), tree.join("target/debug")).unwrap();

@@ -10,6 +10,7 @@ use std::collections::HashMap;
 pub(crate) struct Event {
     pub(crate) id: String,
     pub(crate) aggregate: String,
+    /// Its place in its aggregate's commit order.
     pub(crate) sequence: i64,
     /// The payload exactly as the writer passed it.
     pub(crate) payload: String,

@@ -2,8 +2,8 @@
 //! while services write.
 //!
 //! Invariant checked: every committed event reaches the topic unchanged and, ignoring duplicates,
-//! in its aggregate's order. Consumers apply it once and in that order. No outbox event fails or
-//! needs an operator.
+//! in its aggregate's commit order. Consumers apply it once and in that order. No outbox event
+//! fails or needs an operator.
 
 use crate::account::find_violations;
 use crate::app::{Serving, TestApp, within};

@@ -48,13 +48,12 @@ async fn record_effect(
     mut tx: Transaction,
     order: Received<OrderPlaced>,
 ) -> Result<Transaction, Error> {
-    let event = &order.event;
-    let insert = "INSERT INTO effect (event_id, aggregate, sequence) SELECT $1, $2, $3
-                 WHERE NOT EXISTS (SELECT FROM refused r WHERE r.aggregate = $2 AND r.sequence = $3)";
-    let insert = sqlx::query(insert)
-        .bind(event.event_id.as_str())
-        .bind(event.aggregate.id().as_str())
-        .bind(event.order.sequence().value());
+    // The commit order comes from `written`. An event without a row there has an effect too.
+    let insert = "INSERT INTO effect (event_id, aggregate, sequence)
+                  SELECT event_id, aggregate, sequence
+                    FROM (SELECT $1 AS event_id) AS event LEFT JOIN written w USING (event_id)
+                   WHERE NOT EXISTS (SELECT FROM refused r WHERE (r.aggregate, r.sequence) = (w.aggregate, w.sequence))";
+    let insert = sqlx::query(insert).bind(order.event.event_id.as_str());
     match insert.execute(&mut *tx).await?.rows_affected() {
         0 => Err("the business refuses it".into()),
         _ => Ok(tx),

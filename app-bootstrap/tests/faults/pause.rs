@@ -1,5 +1,5 @@
-//! An aggregate's events stay in order when an operator pauses and resumes it (`aggregates pause` and
-//! `aggregates unpause`) while more keep arriving.
+//! An aggregate's events stay in order when an operator pauses and unpauses it while more keep
+//! arriving.
 
 use crate::account::find_violations;
 use crate::app::{TestApp, eventually};

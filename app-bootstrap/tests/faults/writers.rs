@@ -1,8 +1,10 @@
 //! Concurrent SQL writers for fault runs, with short, long, rolled-back and partly rolled-back
-//! transactions.
+//! transactions. Each appends before or after its updates, at random.
 //!
-//! Invariant: one statement appends an event and inserts its `written` row. That table therefore
-//! lists exactly the committed events, even if a writer never learned the outcome of its commit.
+//! Invariant: an event and its `written` row commit together. That table therefore lists exactly
+//! the committed events, even if a writer never learned the outcome of its commit. Its `sequence`
+//! is counted under the lock of the aggregate's row, so it is the commit order. The outbox does not
+//! get it.
 
 use crate::Random;
 use crate::app::TestApp;
@@ -17,15 +19,16 @@ const SLOW: usize = 3;
 /// The interval between a writer's transactions in fault tests.
 pub(crate) const BUSY: Duration = Duration::from_millis(100);
 
-/// Locks each aggregate's row, increments its sequence number and appends its event.
-const WRITE: &str = "
-    WITH locked AS MATERIALIZED (
-        SELECT id FROM aggregate WHERE id = ANY ($1) ORDER BY id FOR UPDATE
-    ), next AS (
-        UPDATE aggregate SET sequence = sequence + 1 WHERE id IN (SELECT id FROM locked) RETURNING id, sequence
-    )
+const UPDATE: &str = "
+    UPDATE aggregate SET sequence = sequence + 1
+     WHERE id = ANY (ARRAY(SELECT id FROM aggregate WHERE id = ANY ($1) ORDER BY id FOR UPDATE))";
+const APPEND: &str = "
+    SELECT array_agg(id), array_agg(countersign.append('shop.order.placed', id, $2))
+      FROM (SELECT DISTINCT unnest($1::text[]) AS id ORDER BY id) AS sorted";
+const RECORD: &str = "
     INSERT INTO written (event_id, aggregate, sequence, payload)
-    SELECT countersign.append('shop.order.placed', id, $2, sequence), id, sequence, $2 FROM next";
+    SELECT event_id, id, sequence, $3
+      FROM unnest($1::text[], $2::text[]) AS event (id, event_id) JOIN aggregate USING (id)";
 
 /// Transaction outcomes as the writers observed them.
 #[derive(Debug, Default)]
@@ -36,6 +39,8 @@ pub(crate) struct WriteCounts {
     pub(crate) savepoint_rollbacks: u32,
     /// Transactions that a fault ended, some of them perhaps after their commit.
     pub(crate) interrupted: u32,
+    /// Transactions that deadlocked with one that appends in the other order.
+    pub(crate) deadlocked: u32,
 }
 
 pub(crate) struct Writers {
@@ -69,8 +74,31 @@ pub(crate) async fn prepare(app: &TestApp) {
 pub(crate) async fn write(connection: &mut PgConnection, aggregates: usize) {
     let names: Vec<_> = (0..aggregates).map(name).collect();
     let payload = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
-    let write = sqlx::query(WRITE).bind(names).bind(payload);
-    write.execute(connection).await.unwrap();
+    let mut tx = connection.begin().await.unwrap();
+    change(&mut tx, &names, payload, false).await.unwrap();
+    tx.commit().await.unwrap();
+}
+
+/// Updates each aggregate and appends its event, in the caller's transaction.
+async fn change(
+    connection: &mut PgConnection,
+    aggregates: &[String],
+    payload: &str,
+    appends_first: bool,
+) -> Result<(), sqlx::Error> {
+    let update = || sqlx::query(UPDATE).bind(aggregates);
+    if !appends_first {
+        update().execute(&mut *connection).await?;
+    }
+
+    let append = sqlx::query_as(APPEND).bind(aggregates).bind(payload);
+    let (ids, events): (Vec<String>, Vec<String>) = append.fetch_one(&mut *connection).await?;
+    if appends_first {
+        update().execute(&mut *connection).await?;
+    }
+
+    let record = sqlx::query(RECORD).bind(ids).bind(events).bind(payload);
+    record.execute(connection).await.map(drop)
 }
 
 fn name(aggregate: usize) -> String {
@@ -105,6 +133,7 @@ impl Writers {
             all.rolled_back += counts.rolled_back;
             all.savepoint_rollbacks += counts.savepoint_rollbacks;
             all.interrupted += counts.interrupted;
+            all.deadlocked += counts.deadlocked;
         }
         all
     }
@@ -138,6 +167,7 @@ impl Writer {
 
             match self.transaction(&mut open).await {
                 Ok(()) => connection = Some(open),
+                Err(error) if is_deadlock(&error) => self.counts.deadlocked += 1,
                 Err(error) => {
                     assert!(is_injected_fault(&error), "not caused by an injected fault: {error}");
                     self.counts.interrupted += 1;
@@ -151,11 +181,12 @@ impl Writer {
         let per_statement = if self.slow { 1 } else { 1 + self.random.below(8) };
         let events = per_statement * (1 + self.random.below(4));
 
-        // A consistent lock order prevents deadlocks.
+        // A consistent order leaves only the deadlocks between an append and an update.
         let mut aggregates: Vec<_> =
             (0..events).map(|_| name(self.random.below(AGGREGATES))).collect();
         aggregates.sort_unstable();
 
+        let appends_first = self.random.one_in(2);
         let mut savepoint_rollbacks = 0;
         connection.execute("BEGIN").await?;
         for chunk in aggregates.chunks(per_statement) {
@@ -164,8 +195,7 @@ impl Writer {
                 connection.execute("SAVEPOINT before").await?;
             }
 
-            let write = sqlx::query(WRITE).bind(chunk).bind(self.payload());
-            write.execute(&mut *connection).await?;
+            change(connection, chunk, &self.payload(), appends_first).await?;
             if roll_back {
                 connection.execute("ROLLBACK TO SAVEPOINT before").await?;
                 savepoint_rollbacks += 1;
@@ -196,6 +226,10 @@ impl Writer {
             "{{\"total\":{space}\"{total}.10\" ,{space}\"lines\":[ ], \"customer\":\"{customer}{more}\"{space}}}"
         )
     }
+}
+
+fn is_deadlock(error: &sqlx::Error) -> bool {
+    error.as_database_error().and_then(|error| error.code()).is_some_and(|code| code == "40P01")
 }
 
 /// Whether an injected fault explains the error: a lost connection, or a server that is stopping,

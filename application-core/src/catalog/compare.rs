@@ -41,6 +41,9 @@ pub enum Difference {
     /// A version has another rule for sequences.
     #[error("`sequence` of {0}")]
     SequenceRule(String),
+    /// A version has another rule for its aggregates' locks.
+    #[error("`aggregate-lock` of {0}")]
+    LockRule(String),
     /// A version is not published.
     #[error("{0}")]
     New(String),
@@ -156,6 +159,11 @@ fn compare_version(
 
     if new.requires_sequence != old.requires_sequence {
         differences.push(Difference::SequenceRule(new.stem()));
+    }
+    // An edited `ordering` changes the lock too, and is reported above.
+    if new.contract.ordered == old.contract.ordered && new.locks_aggregates != old.locks_aggregates
+    {
+        differences.push(Difference::LockRule(new.stem()));
     }
     differences
 }

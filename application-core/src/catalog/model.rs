@@ -44,6 +44,8 @@ pub struct ContractVersion {
     pub registry_schemas: Vec<RegistrySchema>,
     /// Whether an append needs an explicit sequence.
     pub requires_sequence: bool,
+    /// Whether an append locks its aggregate, which one of an unordered contract never does.
+    pub locks_aggregates: bool,
 }
 
 /// The catalog of a profile and its contract files.
@@ -117,6 +119,7 @@ impl ContractVersion {
     /// A version with the default settings.
     pub fn new(contract: PublishedContract) -> Self {
         Self {
+            locks_aggregates: contract.ordered,
             contract,
             format: ContractFormat::default(),
             registry_schemas: Vec::new(),

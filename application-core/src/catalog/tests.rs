@@ -49,7 +49,7 @@ fn store(partitions: i32) -> MockCatalogStore {
 #[test]
 fn names_each_difference() {
     let first = || "a.b.v1".to_owned();
-    let cases: [(Edit, _); 9] = [
+    let cases: [(Edit, _); 10] = [
         (|new| new.versions.clear(), None),
         (|new| new.versions.push(version(3)), Some(Difference::New("a.b.v3".into()))),
         (
@@ -65,6 +65,7 @@ fn names_each_difference() {
             Some(Difference::EditedTerm(first(), "ordering")),
         ),
         (|new| new.versions[0].requires_sequence = true, Some(Difference::SequenceRule(first()))),
+        (|new| new.versions[0].locks_aggregates = false, Some(Difference::LockRule(first()))),
         (
             |new| {
                 new.versions[0]

@@ -185,8 +185,8 @@ func say(name string, value any) Option { return func(said pgx.NamedArgs) { said
 
 // Append appends an event in the transaction and returns its id.
 //
-// The sequence is the aggregate's version. Append after the statement that locks or changes the aggregate's
-// row. The payload is written by encoding/json; a json.RawMessage is taken as it is.
+// The sequence is the aggregate's version. The aggregate's other writers wait until this transaction
+// ends. The payload is written by encoding/json; a json.RawMessage is taken as it is.
 //
 // The error is a *Refused, or the database's: a *pgconn.PgError with the code CS002 while appends are frozen,
 // and 23505 when the event, or one with its sequence and index, exists already.

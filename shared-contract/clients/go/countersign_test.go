@@ -332,6 +332,27 @@ func TestAFreezeAndARepetitionAreToldApart(t *testing.T) {
 	})
 }
 
+func TestALockTimeoutNamesItsCause(t *testing.T) {
+	appendIn := func(tx pgx.Tx) (string, error) {
+		return outbox.Append(ctx, tx, "shop.order.placed", "a", countersign.Unsequenced, map[string]any{"total": 1}, countersign.Version(2))
+	}
+	other := must(pgx.ConnectConfig(ctx, connection.Config()))
+	defer other.Close(ctx)
+	outer := must(other.Begin(ctx))
+	defer outer.Rollback(ctx)
+	must(appendIn(outer))
+
+	undone(func(inner pgx.Tx) {
+		must(inner.Exec(ctx, "SET LOCAL lock_timeout = '50ms'"))
+		_, err := appendIn(inner)
+
+		var answer *pgconn.PgError
+		if !errors.As(err, &answer) || answer.Code != "55P03" || !strings.Contains(err.Error(), "for this aggregate") {
+			t.Error(err)
+		}
+	})
+}
+
 func TestAURIIsWhatConsumersTakeForOne(t *testing.T) {
 	schema := `{"properties":{"image":{"type":"string","format":"uri"}}}`
 	outbox := must(countersign.Load(fstest.MapFS{"image.v1.schema.json": {Data: []byte(schema)}}))

@@ -7,6 +7,7 @@ use crate::Findings;
 use crate::review::review;
 use application_core::relay::ports::LONGEST_HORIZON;
 use application_core::wire::ContractFormat;
+use domain_core::duration::{self, WithUnit};
 use domain_core::identity::{AggregateType, ContractId, LogicalDestinationId, PayloadVersion};
 use shared_contract::schema::{Schema, sha256};
 use std::fmt::Display;
@@ -47,7 +48,6 @@ impl Sensitivity {
 }
 
 const SENSITIVITIES: [&str; 4] = ["public", "internal", "confidential", "restricted"];
-const UNITS: [(char, u64); 4] = [('d', 86_400), ('h', 3600), ('m', 60), ('s', 1)];
 
 impl Contract {
     /// Reads the two files of `stem`, which is `NAME.vN`.
@@ -70,6 +70,7 @@ impl Contract {
         let sensitivity = terms.take("sensitivity", Some("internal"), parse_sensitivity);
         terms.take_retention();
         terms.take_sequence();
+        terms.take_aggregate_lock();
 
         let accepts_empty = |schema: Schema| schema.check(&serde_json::json!({})).is_ok();
         if terms.take_format().tombstone && !Schema::compile(&schema).map_or(true, accepts_empty) {
@@ -138,6 +139,11 @@ pub(crate) fn read_requires_sequence(terms: &str) -> bool {
     Terms::parse(terms).take_sequence()
 }
 
+/// Whether a contract file that [`Contract::read`] accepts leaves the aggregate's lock on.
+pub(crate) fn read_aggregate_lock(terms: &str) -> bool {
+    Terms::parse(terms).take_aggregate_lock()
+}
+
 fn parse_event_type(text: &str) -> Result<String, &'static str> {
     let valid =
         (1..=255).contains(&text.len()) && text.trim() == text && !text.contains(char::is_control);
@@ -194,24 +200,13 @@ fn parse_retention(text: &str) -> Result<Duration, &'static str> {
 }
 
 fn parse_duration(text: &str, longest: Duration) -> Option<Duration> {
-    let (digits, unit) = text.split_at_checked(text.len().saturating_sub(1))?;
-    let unit = UNITS.into_iter().find(|(name, _)| unit == name.to_string());
-    let number = digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse::<u64>());
-    match (number, unit) {
-        (Some(Ok(number)), Some((_, seconds))) => number
-            .checked_mul(seconds)
-            .map(Duration::from_secs)
-            .filter(|duration| (Duration::from_secs(1)..=longest).contains(duration)),
-        _ => None,
-    }
+    let duration = duration::parse(text).filter(|_| !text.ends_with("ms"))?;
+    (Duration::from_secs(1)..=longest).contains(&duration).then_some(duration)
 }
 
 /// Uses the largest unit that divides the duration, so that `168h` and `7d` compare equal.
 fn render_horizon(horizon: Duration) -> String {
-    let seconds = horizon.as_secs();
-    let unit = UNITS.into_iter().find(|(_, size)| seconds.is_multiple_of(*size));
-    let (name, size) = unit.unwrap_or(('s', 1));
-    format!("{}{name}", seconds / size)
+    WithUnit(horizon).to_string()
 }
 
 /// A TOML error with its line number.
@@ -273,6 +268,15 @@ impl Terms {
         self.take("sequence", Some("optional"), parse) == Some(true)
     }
 
+    fn take_aggregate_lock(&mut self) -> bool {
+        let parse = |text: &str| match text {
+            "on" => Ok(true),
+            "off" => Ok(false),
+            _ => Err("must be `on` (an append waits for its aggregate's other writers) or `off`"),
+        };
+        self.take("aggregate-lock", Some("on"), parse) != Some(false)
+    }
+
     fn take_format(&mut self) -> ContractFormat {
         let Some(table) = &mut self.table else {
             return ContractFormat::default();
@@ -294,7 +298,8 @@ impl Terms {
         let unknown = self.table.into_iter().flatten().map(|(key, _)| {
             format!(
                 "unknown key `{key}`; valid keys are destination, aggregate, ordering, \
-                 requeue-horizon, retention, sequence, sensitivity, event-type and tombstone"
+                 aggregate-lock, requeue-horizon, retention, sequence, sensitivity, event-type \
+                 and tombstone"
             )
         });
         self.findings.into_iter().chain(unknown)

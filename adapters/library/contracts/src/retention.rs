@@ -1,7 +1,7 @@
-//! Reads the two settings that may change after a contract is locked: its retention, and whether it
-//! needs a sequence.
+//! Reads the settings that may change after a contract is locked: its retention, whether it needs a
+//! sequence, and whether its appends lock their aggregates.
 
-use crate::contract::{read_requires_sequence, read_retention};
+use crate::contract::{read_aggregate_lock, read_requires_sequence, read_retention};
 use crate::folder::{TERMS, read};
 use crate::{Contract, Findings};
 use std::collections::BTreeMap;
@@ -31,6 +31,18 @@ pub fn required_sequences(
     contracts: &[Contract],
 ) -> Result<BTreeMap<(String, u32), bool>, Findings> {
     read_each(folder, contracts, read_requires_sequence)
+}
+
+/// Whether each of the folder's `contracts` leaves `aggregate-lock` on, keyed as in
+/// [`retention_periods`].
+///
+/// # Errors
+/// A contract file that can no longer be read.
+pub fn aggregate_locks(
+    folder: &Path,
+    contracts: &[Contract],
+) -> Result<BTreeMap<(String, u32), bool>, Findings> {
+    read_each(folder, contracts, read_aggregate_lock)
 }
 
 fn read_each<T>(

@@ -2,7 +2,7 @@
 --
 -- Entry points, and their callers:
 -- - `append` and `check_contracts`: applications, directly or through a client library. Start at `append`, which
---   inserts the row that `build_event` computes.
+--   locks the aggregate (R__01_append_locks.sql) and inserts the row that `build_event` computes.
 -- - `refuse`: a client library that has rejected an event itself.
 -- - `build_event`, `build_event_row` and `store_events`: the files for batches, scheduling and adopted tables.
 -- - `partition_of_event`: the functions that move a stored event to another lane.
@@ -266,10 +266,9 @@ BEGIN
     IF known.open THEN
         NULL; -- The caller has supplied the route.
     ELSIF current_setting('transaction_isolation') = 'read committed' THEN
-        SELECT * INTO known FROM countersign.outbox_route WHERE contract_id = contract AND payload_version = version;
+        known := r FROM countersign.outbox_route r WHERE contract_id = contract AND payload_version = version;
     ELSE
-        SELECT * INTO known FROM countersign.outbox_route WHERE contract_id = contract AND payload_version = version
-           FOR SHARE;
+        known := r FROM countersign.outbox_route r WHERE contract_id = contract AND payload_version = version FOR SHARE;
     END IF;
 
     -- Every operator of a statement that runs is initialized once per transaction, which costs more than evaluating it.
@@ -416,7 +415,7 @@ BEGIN
 END $$;
 
 -- Calls `build_event` and returns the result as a row for `store_events`. The event has no optional envelope members
--- other than its tenant.
+-- other than its tenant, and its aggregate is not locked.
 CREATE OR REPLACE FUNCTION build_event_row(
     contract text, aggregate_id text, payload text, event_id text, known countersign.outbox_route,
     version integer DEFAULT 1, sequence bigint DEFAULT NULL, event_index integer DEFAULT 0, tenant_id text DEFAULT NULL,
@@ -467,7 +466,7 @@ END $$;
 -- Appends one event and returns its id. The payload text is stored unchanged (rule A2). `schema_sha256` names the
 -- schema that the caller validated the payload against, by its `json_sha256` or its text's hash; without it the relay
 -- validates (rule A5). Errors: CS001, rejected, with all reasons in DETAIL; CS002, appends are frozen; 23505, the event
--- id is stored or scheduled, or the aggregate's sequence is taken.
+-- id is stored or scheduled, or the aggregate's sequence is taken; and those of `lock_aggregate`.
 CREATE OR REPLACE FUNCTION append(
     contract text, aggregate_id text, payload text,
     sequence bigint DEFAULT NULL, event_index integer DEFAULT 0, version integer DEFAULT 1,
@@ -480,9 +479,27 @@ CREATE OR REPLACE FUNCTION append(
     SET search_path = pg_catalog, pg_temp
 AS $$
 DECLARE
-    built record := countersign.build_event(contract, aggregate_id, payload, sequence, event_index, version, event_id,
-        occurred_at, correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256, NULL);
+    known   countersign.outbox_route;
+    built   record;
+    -- An assignment is cheaper than PERFORM.
+    ignored text;
 BEGIN
+    -- This takes the sequence lock as `nextval` does, but draws no position, which must wait for the aggregate's lock.
+    -- PostgreSQL does not document that lock, so the test `aggregate_locks` checks it.
+    ignored := pg_sequence_last_value('countersign.outbox_position');
+    -- Selecting the whole row is cheaper than selecting its columns.
+    known := r FROM countersign.outbox_route r WHERE contract_id = contract AND payload_version = version;
+    IF known.locks_aggregates THEN
+        ignored := countersign.lock_aggregate(
+            countersign.aggregate_lock_id(known.destination, known.aggregate_type, tenant_id, aggregate_id),
+            current_setting('lock_timeout'));
+    END IF;
+
+    -- Under other isolation levels, `build_event` has to lock the route.
+    built := countersign.build_event(contract, aggregate_id, payload, sequence, event_index, version, event_id,
+        occurred_at, correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256,
+        CASE current_setting('transaction_isolation') WHEN 'read committed' THEN known END);
+
     -- These INSERTs repeat those of `store_events`, whose call would slow down a single append. The test `routes`
     -- checks that every way of appending stores the same rows.
     IF built.lane IS NOT NULL THEN

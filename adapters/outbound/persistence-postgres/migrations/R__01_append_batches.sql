@@ -11,6 +11,7 @@
 -- - `build_event` (R__01_append.sql) validates one event and computes its row. The lane is null if the relay is not the
 --   publisher. An event is `vouched` if the caller has validated its payload.
 -- - The sequence lock, which `nextval` holds until the transaction ends, makes a change to the routes wait.
+-- - An aggregate's lock (R__01_append_locks.sql) makes its other writers wait until the transaction ends.
 -- - CS001 is the SQLSTATE of a rejected event. `refuse` raises it, with the reason in DETAIL.
 SET LOCAL search_path = countersign, pg_temp;
 
@@ -23,6 +24,7 @@ DECLARE
     ids            text[];
     malformed      text;
     first_contract text;
+    lock_ids       bigint[];
 BEGIN
     -- Reject unknown members, which `json_to_recordset` would ignore. An element that is not an object gets one member
     -- with an empty name, so that it is reported too.
@@ -39,10 +41,19 @@ BEGIN
         PERFORM countersign.refuse(malformed);
     END IF;
 
-    first_contract := events -> 0 ->> 'contract';
     -- Take the sequence lock before the next statement reads the routes, as `build_event` does. The position that this
     -- draws stays unused.
     PERFORM nextval('countersign.outbox_position');
+
+    -- Lock the aggregates in sorted order, so that two batches cannot deadlock.
+    SELECT array_agg(DISTINCT lock_id ORDER BY lock_id) FILTER (WHERE locks_aggregates), min(contract_id)
+      INTO lock_ids, first_contract
+      FROM (SELECT contract_id, locks_aggregates,
+                   countersign.aggregate_lock_id(destination, aggregate_type, tenant_id, aggregate_id) AS lock_id
+              FROM json_to_recordset(events) AS (contract text, version integer, tenant_id text, aggregate_id text)
+              JOIN countersign.outbox_route ON contract_id = contract AND payload_version = coalesce(version, 1)
+           ) AS given;
+    PERFORM countersign.lock_aggregates(lock_ids, current_setting('lock_timeout'));
 
     WITH route AS MATERIALIZED (
         -- Most batches have one contract. `build_event` reads the routes of others, and those that it has to lock.

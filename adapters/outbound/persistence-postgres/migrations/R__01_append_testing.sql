@@ -29,6 +29,7 @@ BEGIN
 
     DELETE FROM outbox_event;
     DELETE FROM outbox_waiting;
+    DELETE FROM outbox_aggregate_lock;
     DELETE FROM outbox_scheduled;
     DELETE FROM outbox_contract_use;
     DELETE FROM inbox_receipt;
@@ -64,6 +65,7 @@ BEGIN
         PERFORM publish_contract(file.contract, file.version, settings ->> 'destination', settings ->> 'aggregate',
                                  settings ->> 'ordering' IS DISTINCT FROM 'none', '7 days', 'internal', file.schema);
         PERFORM require_sequence(file.contract, file.version, settings ->> 'sequence' IS NOT DISTINCT FROM 'required');
+        PERFORM set_aggregate_lock(file.contract, file.version, settings ->> 'aggregate-lock' IS DISTINCT FROM 'off');
         published := published + 1;
     END LOOP;
     RETURN published;

@@ -1,8 +1,8 @@
 -- Publishes destinations and contracts. To publish them is to store them in the database, so that appends can use them.
 --
 -- Entry points, and their callers:
--- - `publish_binding`, `publish_contract_as`, `require_sequence` and `require_validation`: the command
---   `countersign contracts publish`.
+-- - `publish_binding`, `publish_contract_as`, `require_sequence`, `set_aggregate_lock` and `require_validation`: the
+--   command `countersign contracts publish`.
 -- - `publish_destination` and `publish_contract`: their shorter forms, for users' own SQL.
 -- - `hold_appends`: every change that must not run beside an append, such as a freeze.
 -- - `route`: a trigger on the gate, the destinations and the contracts.
@@ -112,14 +112,14 @@ BEGIN
                     WHEN (d.format, d.key_source, c.tombstone) <> ('envelope', 'hash', false) THEN d.format
                END AS wire_format,
                nullif(d.key_source, 'hash') AS key_source, d.requires_validation,
-               nullif(d.partitioner, 'murmur2') AS partitioner, d.normalizes_request_ids
+               nullif(d.partitioner, 'murmur2') AS partitioner, d.normalizes_request_ids, c.ordered
           FROM outbox_contract c JOIN outbox_destination d USING (destination) CROSS JOIN outbox_gate g
           LEFT JOIN outbox_route stored USING (contract_id, payload_version)
     ) AS now ON r.contract_id = now.contract_id AND r.payload_version = now.payload_version
     WHEN NOT MATCHED THEN
         INSERT (contract_id, payload_version, open, first_lane, partitions, maximum_payload_bytes, tenants,
                 destination, aggregate_type, schema_sha256, key_part, wire_format, key_source, requires_validation,
-                partitioner, normalizes_request_ids)
+                partitioner, normalizes_request_ids, locks_aggregates)
         VALUES (now.*)
     -- Only changed rows are written, because an update fails the appends that have an older snapshot.
     WHEN MATCHED AND (r.open, r.first_lane, r.partitions, r.maximum_payload_bytes, r.tenants, r.wire_format,
@@ -403,6 +403,23 @@ BEGIN
         INSERT INTO outbox_audit (operator, act, subject, details)
         VALUES ('local:' || session_user, 'require_sequence', contract,
                 json_build_object('payloadVersion', version, 'required', required));
+    END IF;
+END $$;
+
+-- Sets whether appends of a contract version lock their aggregates (rule L4), which those of an unordered one never do.
+-- A change is audited.
+CREATE OR REPLACE FUNCTION set_aggregate_lock(contract text, version integer, enabled boolean) RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    SELECT enabled AND ordered INTO enabled FROM outbox_contract
+     WHERE contract_id = contract AND payload_version = version;
+    UPDATE outbox_route SET locks_aggregates = enabled
+     WHERE contract_id = contract AND payload_version = version AND locks_aggregates <> enabled;
+    IF FOUND THEN
+        INSERT INTO outbox_audit (operator, act, subject, details)
+        VALUES ('local:' || session_user, 'set_aggregate_lock', contract,
+                json_build_object('payloadVersion', version, 'enabled', enabled));
     END IF;
 END $$;
 

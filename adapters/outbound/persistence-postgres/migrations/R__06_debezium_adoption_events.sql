@@ -156,7 +156,8 @@ AS $$
         ELSE octet_length(payload ->> 'value') END, 0)
 $$;
 
--- Appends a row and returns the event id. Errors: those of `append` and `row_event`.
+-- Appends a row and returns the event id. Unlike `append`, it does not lock the aggregate, so it waits for no other
+-- writer. Errors: those of `append` and `row_event`.
 CREATE OR REPLACE FUNCTION append_row(mapping jsonb, columns jsonb) RETURNS text
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -175,13 +176,14 @@ BEGIN
            AND octet_length(payload) > maximum_payload_bytes;
     END IF;
 
-    -- The usual case, or a record that is too large however it is measured: `append` decides.
-    IF route.open IS NOT TRUE OR record_bytes(event.payload) > route.maximum_payload_bytes THEN
-        RETURN append(event.contract, event.aggregate, payload, event_id => event.id);
+    -- If only the escaping exceeds the limit, append with a copy of the route that allows this size. The conditions
+    -- are apart because preparing the second one is costly.
+    IF route.open THEN
+        IF record_bytes(event.payload) <= route.maximum_payload_bytes THEN
+            route.maximum_payload_bytes := octet_length(payload);
+        END IF;
     END IF;
 
-    -- Only the escaping exceeds the limit, so append with a copy of the route that allows this size.
-    route.maximum_payload_bytes := octet_length(payload);
     built := build_event_row(event.contract, event.aggregate, payload, event.id, route);
     PERFORM store_events(ARRAY[built]);
     RETURN built.event_id;

@@ -34,7 +34,7 @@ BEGIN
     UNION ALL
     SELECT format('ordered contracts (%s): CDC publishes in commit order, '
                   'which can differ from the aggregate sequence; '
-                  'if all writers lock the aggregate before they append, set cdc.ordered-contracts = "allow"',
+                  'if consumers need only commit order, set cdc.ordered-contracts = "allow"',
                   string_agg(DISTINCT c.contract_id, ', '))
       FROM outbox_contract c WHERE c.ordered AND NOT allow_ordered HAVING count(*) > 0
     UNION ALL

@@ -55,6 +55,7 @@ GRANT SELECT, UPDATE (owner, owned_since) ON outbox_lane TO countersign_relay;
 GRANT EXECUTE ON FUNCTION maintain, head, revision_here, any_pending, read_lanes, fetch_short_queue, lock_lanes,
     write_batches
    TO countersign_relay;
+GRANT EXECUTE ON FUNCTION trim_aggregate_locks TO countersign_relay;
 GRANT EXECUTE ON FUNCTION remove_old, retention_step, forget_selections, check_consistency
    TO countersign_relay, countersign_operator;
 
@@ -126,9 +127,9 @@ GRANT EXECUTE ON FUNCTION live_relays, deployment_inventory
    TO countersign_relay, countersign_reader, countersign_operator;
 
 -- Append rules. Preflight compares them with the profile.
-GRANT SELECT (contract_id, payload_version, requires_sequence) ON outbox_route
+GRANT SELECT (contract_id, payload_version, requires_sequence, locks_aggregates) ON outbox_route
    TO countersign_relay, countersign_operator;
-GRANT EXECUTE ON FUNCTION require_sequence, require_validation TO countersign_operator;
+GRANT EXECUTE ON FUNCTION require_sequence, set_aggregate_lock, require_validation TO countersign_operator;
 
 -- Wire formats.
 GRANT EXECUTE ON FUNCTION publish_binding, publish_contract_as, partition_of_event, murmur2 TO countersign_operator;

@@ -37,6 +37,7 @@ impl CatalogStore for PostgresStore {
             let key = version.key();
             version.format = formats.remove(&key).unwrap_or_default();
             version.requires_sequence = rules.requires_sequence.remove(&key).unwrap_or_default();
+            version.locks_aggregates = rules.locks_aggregates.remove(&key).unwrap_or_default();
         }
 
         for pin in self.schema_pins().await? {
@@ -67,6 +68,7 @@ impl CatalogStore for PostgresStore {
     async fn save_append_rules(&self, catalog: &Catalog) -> Result<(), StoreError> {
         let rules = AppendRules {
             requires_sequence: by_version(catalog, |version| version.requires_sequence),
+            locks_aggregates: by_version(catalog, |version| version.locks_aggregates),
             requires_validation: by_destination(catalog, |binding| binding.requires_validation),
         };
         self.publish_append_rules(&rules).await

@@ -74,7 +74,9 @@ fn report(differences: &[Difference], findings: &mut Findings) {
             Difference::Unpinned(version) => findings.unpublished(version, text),
             Difference::Topic(..) => findings.unpublished("topics", text),
             Difference::Tenants(..) => findings.unpublished("tenants", text),
-            Difference::SequenceRule(_) | Difference::ValidationRule(_) => rules.push(text),
+            Difference::SequenceRule(_)
+            | Difference::LockRule(_)
+            | Difference::ValidationRule(_) => rules.push(text),
             Difference::New(_) => versions.push(text),
             _ => formats.push(text),
         }

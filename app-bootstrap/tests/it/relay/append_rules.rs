@@ -1,9 +1,11 @@
 //! Once published, `sequence = "required"` rejects an append without a sequence, and
 //! `unvalidated-payloads = "refuse"` rejects one without `schema_sha256`, by which a writer
 //! declares that it validated the payload. `request-ids = "normalize"` rewrites an invalid
-//! correlation or causation id instead of rejecting it with SQLSTATE `CS001`.
+//! correlation or causation id instead of rejecting it with SQLSTATE `CS001`. `aggregate-lock = "off"`
+//! lets an aggregate's writers append at the same time.
 
 use crate::app::TestApp;
+use crate::inbox::topics::fixture::audit_details;
 use crate::wire::{PAYLOAD, add_contract, configure, sql};
 use sqlx::Connection as _;
 use sqlx::postgres::PgDatabaseError;
@@ -101,6 +103,57 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
     let audited =
         sqlx::query_scalar::<_, String>(audited).fetch_one(&mut app.connect().await).await;
     assert_eq!(audited.unwrap(), ["require_validation require_sequence"; 2].join(" "));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_published_setting_turns_the_aggregates_lock_off_and_on() {
+    let app = TestApp::ready().await;
+    let file = app.path().join(format!("messaging/contracts/{PLACED}.v1.toml"));
+    let terms = std::fs::read_to_string(&file).unwrap();
+    let set_lock = |value: &str| {
+        std::fs::write(&file, format!("{terms}\naggregate-lock = \"{value}\"\n")).unwrap();
+    };
+    let publish = || run_as(&app, "operator", &["contracts", "publish"]).1;
+    let second_writer_waits = async || {
+        let (mut first, mut second) = (app.connect().await, app.connect().await);
+        let append =
+            || sqlx::query("SELECT countersign.append($1, 'a', $2)").bind(PLACED).bind(PAYLOAD);
+        let mut open = first.begin().await.unwrap();
+        append().execute(&mut *open).await.unwrap();
+
+        sqlx::raw_sql("SET lock_timeout = '50ms'").execute(&mut second).await.unwrap();
+        let result = append().execute(&mut second).await;
+        open.rollback().await.unwrap();
+        result.is_err_and(|error| error.to_string().contains("another open transaction"))
+    };
+
+    set_lock("no");
+    assert!(publish().contains("`aggregate-lock`: must be `on`"));
+
+    set_lock("off");
+    let (_, output) = run_as(&app, "relay", &["preflight"]);
+    assert!(
+        output.contains("not published: `aggregate-lock` of shop.order.placed.v1;"),
+        "{output}"
+    );
+    assert!(second_writer_waits().await);
+
+    publish();
+    // A freeze derives the routes again.
+    for admission in ["FROZEN", "OPEN"] {
+        sql(&app, &format!("UPDATE countersign.outbox_gate SET admission = '{admission}'")).await;
+    }
+    assert!(!second_writer_waits().await);
+
+    set_lock("on");
+    add_contract(&app, "shop.order.seen", "ordering = \"none\"");
+    publish();
+    assert!(second_writer_waits().await);
+    let (succeeded, output) = run_as(&app, "relay", &["preflight"]);
+    assert!(succeeded, "{output}");
+
+    let audited = audit_details(&app, "set_aggregate_lock").await;
+    assert_eq!(Vec::from_iter(audited.iter().map(|entry| &entry["enabled"])), [false, true]);
 }
 
 /// `init` writes `request-ids = "normalize"`. Each case is an invalid id and the sanitized prefix

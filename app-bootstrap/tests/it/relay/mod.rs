@@ -6,6 +6,7 @@ mod bounds;
 mod brokers;
 mod clock;
 mod clusters;
+mod commit_order;
 mod idle;
 mod jetstream;
 mod many_databases;

@@ -162,8 +162,8 @@ class Outbox:
 
         `connection` is Django's `connection`, a SQLAlchemy `Session` or `Connection`, or a psycopg 2 or 3 connection.
 
-        `sequence` is the aggregate's version; omit it and name the `payload` to leave the order to the outbox. Append
-        after the statement that locks or changes the aggregate's row.
+        `sequence` is the aggregate's version; omit it and name the `payload` to leave the order to the outbox. The
+        aggregate's other writers wait until this transaction ends.
 
         A `str` payload is treated as JSON and sent unchanged.
 

@@ -194,7 +194,7 @@ def _sqlalchemy(handle: Any, appends: bool) -> _Transaction:
     if connection.connection.dbapi_connection.autocommit:
         raise exc.InvalidRequestError(f"{_AUTOCOMMIT}: use another isolation_level")
     if connection is not handle:
-        handle.flush()  # takes the row locks that order an aggregate's events
+        handle.flush()  # row locks come before the aggregate's lock, which avoids deadlocks
         check_session_binds(handle, connection, _abort_sqlalchemy)
 
     def fetch(sql: str, parameters: list[Any]) -> Any:

@@ -46,16 +46,16 @@ def sqlalchemy_hook(name: str, append: Append) -> Iterator[None]:
         sqlalchemy.event.remove(*listener)
 
 
-@pytest.mark.parametrize(("name", "hook", "keeps_order"), [
-    ("django", "post_save", True),
-    ("django", "pre_save", False),
-    ("sqlalchemy-session-psycopg", "after_update", True),
-    ("sqlalchemy-session-psycopg", "after_flush", True),
-    ("sqlalchemy-session-psycopg", "before_update", False),
-    ("sqlalchemy-session-psycopg", "before_flush", False),
+@pytest.mark.parametrize(("name", "hook"), [
+    ("django", "post_save"),
+    ("django", "pre_save"),
+    ("sqlalchemy-session-psycopg", "after_update"),
+    ("sqlalchemy-session-psycopg", "after_flush"),
+    ("sqlalchemy-session-psycopg", "before_update"),
+    ("sqlalchemy-session-psycopg", "before_flush"),
 ])
-def test_two_writers_of_one_row(
-    url: str, query: Callable[..., list[Any]], name: str, hook: str, keeps_order: bool,
+def test_two_writers_of_one_row_commit_in_the_order_of_their_events(
+    url: str, query: Callable[..., list[Any]], name: str, hook: str,
 ) -> None:
     def update(total: int) -> None:
         with FRAMEWORKS[name](url) as framework, framework.transaction() as handle:
@@ -76,7 +76,7 @@ def test_two_writers_of_one_row(
         second[0].result()
         with pytest.raises(LookupError):
             update(3)
-    assert (query(EVENT_TOTALS), query("SELECT total FROM orders")) == ([1, 2], [2 if keeps_order else 1])
+    assert (query(EVENT_TOTALS), query("SELECT total FROM orders")) == ([1, 2], [2])
 
 
 def test_django_post_save_outside_atomic_runs_after_the_commit(url: str, query: Callable[..., list[Any]]) -> None:

@@ -43,8 +43,8 @@ impl Outbox {
 
     /// Appends an event in the caller's transaction and returns its id.
     ///
-    /// `sequence` is the aggregate's version; `None` leaves the order to the outbox. Append after
-    /// the statement that locks or changes the aggregate's row: that keeps its events in order.
+    /// `sequence` is the aggregate's version; `None` leaves the order to the outbox. The
+    /// aggregate's other writers wait until this transaction ends.
     ///
     /// On a connection without a transaction, the event commits by itself, and the first such event
     /// of each contract logs a `tracing` warning.

@@ -145,7 +145,7 @@ export class Outbox {
    * Appends an event in the handle's transaction and returns its id.
    *
    * `sequence` is the aggregate's version, as it comes from the database; `null` leaves the order to the outbox.
-   * Append after the statement that locks or changes the aggregate's row. A `payload` that is a string is taken
+   * The aggregate's other writers wait until this transaction ends. A `payload` that is a string is taken
    * as JSON, as it is.
    *
    * Throws `Refused`, or the database's error: `sqlstate(error)` is CS002 while appends are frozen, and 23505 when the

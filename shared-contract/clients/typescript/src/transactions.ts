@@ -80,7 +80,7 @@ export interface Transaction {
   probe?: boolean;
   /** The framework sends COMMIT, and reports success even if the server answers ROLLBACK. */
   ignoresRollback?: boolean;
-  /** Writes the framework's pending changes, whose row locks order an aggregate's events. */
+  /** Writes the framework's pending changes, so that their row locks precede the aggregate's lock. */
   flush?: () => Promise<void>;
 }
 

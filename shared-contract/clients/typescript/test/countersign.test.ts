@@ -248,6 +248,18 @@ test("a freeze and a repetition are told apart", () => undone(async (client) => 
   await assert.rejects(again, { code: "CS002" });
 }));
 
+test("a lock timeout names its cause", () => undone(async (outer) => {
+  const append = (client: PoolClient) =>
+    outbox.append(client, "shop.order.placed", "a", null, { total: 1 }, { version: 2 });
+  await append(outer);
+
+  await undone(async (inner) => {
+    await inner.query("SET LOCAL lock_timeout = '50ms'");
+    const expected = { code: "55P03", message: /has appended an event for this aggregate/, hint: /REQUIRES_NEW/ };
+    await assert.rejects(append(inner), expected);
+  });
+}));
+
 test("a connection without a transaction is refused, and a pool is no connection", async () => {
   await undone(async (client) => {
     await client.query("COMMIT");

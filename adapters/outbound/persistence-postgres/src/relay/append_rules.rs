@@ -4,12 +4,14 @@ use crate::PostgresStore;
 use application_core::store::StoreError;
 use std::collections::BTreeMap;
 
-/// Which appends are rejected. Publishing leaves an absent contract or destination as it is.
+/// Which appends are rejected or wait. Publishing leaves an absent contract or destination as it is.
 #[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AppendRules {
     /// By contract id and version, whether an append needs an explicit sequence.
     pub requires_sequence: BTreeMap<(String, u32), bool>,
+    /// By contract id and version, whether an append locks its aggregate.
+    pub locks_aggregates: BTreeMap<(String, u32), bool>,
     /// By destination, whether an append needs the hash of the schema that validated its payload.
     pub requires_validation: BTreeMap<String, bool>,
 }
@@ -23,10 +25,11 @@ impl PostgresStore {
     pub async fn append_rules(&self) -> Result<AppendRules, StoreError> {
         self.run(async |mut tx| {
             let mut rules = AppendRules::default();
-            let contracts = "SELECT contract_id, payload_version, requires_sequence \
+            let contracts = "SELECT contract_id, payload_version, requires_sequence, locks_aggregates \
                              FROM countersign.outbox_route";
-            for (id, version, required) in tx.all(sqlx::query(contracts)).await? {
-                let contract = (id, i32::unsigned_abs(version));
+            for (id, version, required, locks) in tx.all(sqlx::query(contracts)).await? {
+                let contract: (String, _) = (id, i32::unsigned_abs(version));
+                rules.locks_aggregates.insert(contract.clone(), locks);
                 rules.requires_sequence.insert(contract, required);
             }
 
@@ -58,6 +61,13 @@ impl PostgresStore {
                 if published.requires_sequence.get(contract) != Some(required) {
                     let set = sqlx::query("SELECT countersign.require_sequence($1, $2, $3)");
                     tx.execute(set.bind(id).bind(version.cast_signed()).bind(required)).await?;
+                }
+            }
+
+            for (contract @ (id, version), locks) in &rules.locks_aggregates {
+                if published.locks_aggregates.get(contract) != Some(locks) {
+                    let set = sqlx::query("SELECT countersign.set_aggregate_lock($1, $2, $3)");
+                    tx.execute(set.bind(id).bind(version.cast_signed()).bind(locks)).await?;
                 }
             }
             tx.commit().await

@@ -15,7 +15,7 @@ WITH relation AS MATERIALIZED (
 ), hazard (relation, object, problem, statement) AS MATERIALIZED (
     SELECT oid, NULL, 'is unlogged, so a crash or a failover resets it',
            format('ALTER %s %s SET LOGGED', kind, oid::regclass)
-      FROM relation WHERE relpersistence = 'u' AND relkind <> 'p'
+      FROM relation WHERE relpersistence = 'u' AND relkind <> 'p' AND relname <> 'outbox_aggregate_lock'
 
     UNION ALL
     SELECT r.oid, NULL, 'uses columnar storage, which cannot update or delete rows',

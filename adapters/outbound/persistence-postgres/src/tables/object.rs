@@ -132,6 +132,9 @@ impl<'a> Object<'a> {
             Definition::Sequence { options, start } => {
                 format!("CREATE SEQUENCE countersign.{name} {options} START {start}")
             }
+            Definition::Table { .. } if *name == "outbox_aggregate_lock" => {
+                format!("CREATE UNLOGGED TABLE countersign.{name} ()")
+            }
             Definition::Table { parent: "", .. } => format!("CREATE TABLE countersign.{name} ()"),
             Definition::Table { parent, bound, .. } => {
                 format!("CREATE TABLE countersign.{name} PARTITION OF {parent} {bound}")

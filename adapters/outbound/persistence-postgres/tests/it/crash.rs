@@ -19,6 +19,8 @@ async fn a_prepared_append_outlives_a_crash() {
 
     let mut session = server.options().connect().await.expect("a session");
     for step in [
+        // The second append shares the first one's lane, and must not wait for it.
+        "SELECT countersign.set_aggregate_lock('shop.order.placed', 1, false)",
         "BEGIN",
         "SELECT countersign.append('shop.order.placed', 'a', '{}')",
         "PREPARE TRANSACTION 'first'",

@@ -199,7 +199,7 @@ fn every_event_belongs_to_the_authority_of_its_commit() {
     });
 }
 
-/// Below REPEATABLE READ an append locks no row, so that concurrent writers make no multixacts.
+/// Below REPEATABLE READ an append does not lock its route, so that concurrent writers make no multixacts.
 #[test]
 fn read_committed_writers_make_no_multixacts() {
     run(async |test_db| {
@@ -208,7 +208,8 @@ fn read_committed_writers_make_no_multixacts() {
         let mut first = begin(test_db, "READ COMMITTED").await;
         let mut second = begin(test_db, "READ COMMITTED").await;
         first.execute(APPEND).await.expect("appended");
-        second.execute(APPEND).await.expect("appended");
+        let other_aggregate = "SELECT countersign.append('shop.order.placed', 'b', '{}')";
+        second.execute(other_aggregate).await.expect("appended");
         let count: i64 = sqlx::query_scalar(locked).fetch_one(&mut owner).await.expect("counted");
         assert_eq!(count, 0, "no writer locked the route");
         first.execute("COMMIT").await.expect("committed");

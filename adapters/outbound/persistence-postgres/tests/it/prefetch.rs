@@ -39,6 +39,10 @@ fn positions(read: &FetchedLane) -> Vec<i64> {
 #[test]
 fn prefetched_events_exclude_late_commits() {
     run(async |test_db| {
+        // Both writers use one lane, and must not wait for each other.
+        let unlock = "SELECT countersign.set_aggregate_lock('shop.order.placed', 1, false)";
+        test_db.session(Login::Owner).await.execute(unlock).await.expect("turned off");
+
         let mut late = test_db.session(Login::Business).await;
         let mut others = test_db.session(Login::Business).await;
         late.execute("BEGIN").await.expect("begun");

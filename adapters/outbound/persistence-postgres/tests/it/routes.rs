@@ -51,7 +51,7 @@ fn application_routes(payload: &str, options: &[(&str, &str)]) -> Vec<String> {
 }
 
 /// The routes of an adopted table's row: at commit, and from the queue.
-fn adoption_routes(body: &str) -> Vec<String> {
+pub(crate) fn adoption_routes(body: &str) -> Vec<String> {
     let column = |name| json!({"column": name, "kind": "text"});
     let mapping = json!({
         "id": column("id"), "key": column("key"), "payload": column("body"), "headers": [],

@@ -194,7 +194,7 @@ fn writers_of_different_events_neither_wait_for_nor_abort_each_other() {
                 let name = format!("{}{number}", &level[..3]);
                 let work = format!(
                     "BEGIN ISOLATION LEVEL {level}; SET LOCAL lock_timeout = '1s';
-                     SELECT countersign.append({EVENT}, event_id => 'a{name}'); {}; {}; SELECT countersign.cancel_by_key('c{name}')",
+                     SELECT countersign.append('shop.order.placed', '{name}', '{{}}'); {}; {}; SELECT countersign.cancel_by_key('c{name}')",
                     by_key(&format!("'{name}'"), ""),
                     by_id(&name)
                 );

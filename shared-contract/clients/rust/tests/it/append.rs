@@ -179,6 +179,25 @@ fn a_rejected_append_rolls_back_its_savepoint() {
 }
 
 #[test]
+fn a_lock_timeout_names_its_cause() {
+    with_outbox("lock", |pool| async move {
+        let outbox = Outbox::new();
+        let mut outer = pool.begin().await.expect("begun");
+        outbox.append(&mut outer, "a", 1, &GOOD).await.expect("appended");
+
+        let mut inner = pool.begin().await.expect("begun");
+        sqlx::query("SET LOCAL lock_timeout = '50ms'").execute(&mut *inner).await.expect("set");
+        let result = outbox.append(&mut inner, "a", 2, &GOOD).await;
+
+        let Err(Error::Database(sqlx::Error::Database(error))) = result else {
+            panic!("{result:?}");
+        };
+        assert_eq!(error.code().as_deref(), Some("55P03"));
+        assert!(error.message().contains("has appended an event for this aggregate"), "{error}");
+    });
+}
+
+#[test]
 fn a_freeze_and_a_duplicate_have_different_errors() {
     with_outbox("errors", |pool| async move {
         let outbox = Outbox::new();

@@ -208,7 +208,10 @@ impl Administrator {
         self.execute(&format!("RESET search_path; {statements}; SET search_path = countersign"))
             .await;
 
-        if statements.contains("CREATE TABLE") || statements.contains("CREATE VIEW") {
+        if ["CREATE TABLE", "CREATE UNLOGGED TABLE", "CREATE VIEW"]
+            .iter()
+            .any(|it| statements.contains(it))
+        {
             self.execute(PLAIN_OWNER).await;
         }
         assert_eq!(self.changes().await, [], "after {statements}");
@@ -227,6 +230,19 @@ fn names_each_harmful_change_with_the_statement_that_undoes_it() {
             assert!(first.starts_with(report), "{sql}: {changes:?}");
             administrator.undo(changes).await;
         }
+    });
+}
+
+#[test]
+fn restores_the_table_of_locks_as_unlogged() {
+    run(async |test_db| {
+        let mut administrator = Administrator::of(test_db).await;
+        administrator.execute("DROP TABLE outbox_aggregate_lock").await;
+
+        let changes = administrator.changes().await;
+        let statement = changes[0].statement.as_deref().unwrap_or_default();
+        assert!(statement.starts_with("CREATE UNLOGGED TABLE"), "{statement}");
+        administrator.undo(changes).await;
     });
 }
 

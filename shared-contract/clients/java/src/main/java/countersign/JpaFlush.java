@@ -3,7 +3,7 @@ package countersign;
 import jakarta.persistence.EntityManager;
 import org.hibernate.engine.spi.SharedSessionContractImplementor;
 
-/** Writes JPA's pending changes, so that their row locks order the events of an aggregate. It is loaded only with JPA. */
+/** Writes JPA's pending changes, so that their row locks precede the aggregate's lock. It is loaded only with JPA. */
 final class JpaFlush {
     private JpaFlush() {}
 

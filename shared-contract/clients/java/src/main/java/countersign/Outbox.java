@@ -223,7 +223,7 @@ public final class Outbox {
     /**
      * Appends an event in the connection's transaction and returns its id.
      *
-     * <p>Append after the statement that locks or changes the aggregate's row. In a Spring transaction, pending JPA
+     * <p>The aggregate's other writers wait until this transaction ends. In a Spring transaction, pending JPA
      * changes are flushed first, and a failure makes Spring's commit fail.
      *
      * @param sequence the aggregate's version

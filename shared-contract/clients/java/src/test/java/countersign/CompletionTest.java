@@ -195,6 +195,24 @@ class CompletionTest {
         database.assertCommitted(List.of(), List.of());
     }
 
+    /** PostgreSQL sees no deadlock here, because the outer transaction waits in the application. */
+    @Test
+    void explainsTheWaitOfANewTransactionForTheOuterOnesAggregate() {
+        service.place(() -> {
+            append();
+            attempt(() -> service.separately(() -> {
+                new JdbcTemplate(pool).execute("SET LOCAL lock_timeout = '50ms'");
+                return append();
+            }));
+        });
+
+        var cause = assertInstanceOf(SQLException.class, THROWN.get(0).getCause());
+        assertEquals("55P03", cause.getSQLState());
+        String message = THROWN.get(0).getMessage();
+        assertTrue(message.contains("appended an event for this aggregate") && message.contains("REQUIRES_NEW"), message);
+        database.assertCommitted(List.of(1), List.of(1));
+    }
+
     @Test
     void acceptsAnAppendBeforeTheCommitOrInANewTransaction() {
         Callable<?> besideAHook = () -> {

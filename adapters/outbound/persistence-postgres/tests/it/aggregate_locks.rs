@@ -1,0 +1,325 @@
+//! An append locks its aggregate until its transaction ends. Only that aggregate's other writers
+//! wait, for a limited time.
+
+use crate::routes::adoption_routes;
+use crate::scheduling::{execute, text};
+use crate::test_db::{Login, TestDatabase, run};
+use application_core::jobs::ports::{MaintenanceStore as _, TruncatePolicy};
+use serde_json::{Value, json};
+use sqlx::postgres::PgDatabaseError;
+use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
+use testkit::wait::eventually;
+
+const CAUSE: &str = "another open transaction has appended an event for this aggregate";
+const LOCK_ROWS: &str = "SELECT count(*) FROM outbox_aggregate_lock";
+
+fn append(aggregate: &str) -> String {
+    format!("SELECT append('shop.order.placed', '{aggregate}', '{{}}')")
+}
+
+fn append_many(aggregates: &[&str]) -> String {
+    let event = |id| json!({"contract": "shop.order.placed", "aggregate_id": id, "payload": {}});
+    format!("SELECT append_many('{}')", Value::from_iter(aggregates.iter().map(event)))
+}
+
+/// Appends an event to each of the aggregates `1` to `count`.
+fn append_to_each(count: u32) -> String {
+    format!(
+        "SELECT count(append('shop.order.placed', n::text, '{{}}')) FROM generate_series(1, {count}) AS n"
+    )
+}
+
+async fn connect(test_db: &TestDatabase, login: Login) -> PgConnection {
+    let mut session = test_db.session(login).await;
+    execute(&mut session, "SET search_path = countersign").await;
+    session
+}
+
+/// A writer whose transaction stays open after `sql`.
+async fn open_writer(test_db: &TestDatabase, sql: &str) -> PgConnection {
+    let mut writer = connect(test_db, Login::Business).await;
+    execute(&mut writer, &format!("BEGIN; {sql}")).await;
+    writer
+}
+
+/// A session that fails soon if it has to wait.
+async fn impatient(test_db: &TestDatabase, login: Login) -> PgConnection {
+    let mut session = connect(test_db, login).await;
+    execute(&mut session, "SET lock_timeout = '50ms'").await;
+    session
+}
+
+async fn attempt(session: &mut PgConnection, sql: &str) -> Result<(), Box<PgDatabaseError>> {
+    let result = session.execute(AssertSqlSafe(sql)).await;
+    result.map(drop).map_err(|error| error.into_database_error().expect(sql).downcast())
+}
+
+/// `append` relies on this, which PostgreSQL does not document.
+#[test]
+fn reading_a_sequence_locks_it_as_drawing_from_it_does() {
+    run(async |test_db| {
+        let mut owner = connect(test_db, Login::Owner).await;
+        let modes = "SELECT string_agg(mode, ' ') FROM pg_locks \
+                     WHERE pid = pg_backend_pid() AND relation = 'outbox_position'::regclass";
+
+        for function in ["pg_sequence_last_value", "nextval", "pg_sequence_last_value"] {
+            let call = format!("SELECT {function}('outbox_position'); {modes}");
+            assert_eq!(text(&mut owner, &call).await, "RowExclusiveLock", "{function}");
+        }
+    });
+}
+
+/// The first round has no committed row of the lock yet, and the second one has.
+#[test]
+fn a_timeout_names_the_cause_the_holder_and_the_remedy() {
+    run(async |test_db| {
+        let mut inner = impatient(test_db, Login::Business).await;
+        for holding in [append("a"), append_many(&["a", "b"])] {
+            let mut outer = open_writer(test_db, &holding).await;
+            let pid = text(&mut outer, "SELECT pg_backend_pid()").await;
+
+            let later_version = r#"SELECT append('shop.order.placed', 'a', '{}', version => 2)"#;
+            for waiting in [&append("a"), &append_many(&["c", "a"]), later_version] {
+                let error = attempt(&mut inner, waiting).await.expect_err(waiting);
+                assert_eq!(error.code(), "55P03");
+                assert_eq!(error.message(), format!("lock timeout after 50ms: {CAUSE}"));
+                assert_eq!(
+                    error.detail(),
+                    Some(&*format!("Session {pid} holds the aggregate's lock."))
+                );
+                assert!(
+                    error.hint().is_some_and(|hint| hint.contains("REQUIRES_NEW")),
+                    "{error:?}"
+                );
+            }
+
+            execute(&mut outer, "COMMIT").await;
+            execute(&mut inner, &append("a")).await;
+        }
+    });
+}
+
+#[test]
+fn leaves_the_callers_lock_timeout_as_it_was() {
+    run(async |test_db| {
+        let mut writer = connect(test_db, Login::Business).await;
+        for limit in ["0", "7s"] {
+            let appends = format!("{}; {}", append("a"), append_many(&["b"]));
+            let sql = format!("SET LOCAL lock_timeout = '{limit}'; {appends}; SHOW lock_timeout");
+            assert_eq!(text(&mut writer, &sql).await, limit);
+        }
+    });
+}
+
+#[test]
+fn a_long_transaction_takes_only_16_advisory_locks_and_no_subtransaction() {
+    run(async |test_db| {
+        let mut bulk = open_writer(test_db, &append_to_each(100)).await;
+        let pid = text(&mut bulk, "SELECT pg_backend_pid()").await;
+
+        let mut owner = impatient(test_db, Login::Owner).await;
+        let locks =
+            format!("SELECT count(*) FROM pg_locks WHERE pid = {pid} AND locktype = 'advisory'");
+        assert_eq!(text(&mut owner, &locks).await, "16");
+        let subtransactions = format!(
+            "SELECT subxact_count FROM pg_stat_get_backend_idset() AS id, pg_stat_get_backend_subxact(id) \
+             WHERE pg_stat_get_backend_pid(id) = {pid}"
+        );
+        assert_eq!(text(&mut owner, &subtransactions).await, "0");
+
+        // The row alone keeps other writers out.
+        for waiting in [append("100"), append_many(&["100"])] {
+            let error = attempt(&mut owner, &waiting).await.expect_err(&waiting);
+            assert_eq!(error.code(), "55P03");
+            assert!(
+                error.r#where().is_some_and(|at| at.contains("outbox_aggregate_lock")),
+                "{error:?}"
+            );
+        }
+    });
+}
+
+#[test]
+fn a_rollback_to_a_savepoint_releases_the_lock() {
+    run(async |test_db| {
+        let undone = format!("SAVEPOINT one; {}; ROLLBACK TO one; SELECT 1", append("a"));
+        let _open = open_writer(test_db, &undone).await;
+
+        execute(&mut impatient(test_db, Login::Business).await, &append("a")).await;
+    });
+}
+
+#[test]
+fn an_open_transaction_delays_nothing_but_its_aggregates_writers() {
+    run(async |test_db| {
+        let mut other = impatient(test_db, Login::Owner).await;
+        let shared_keys =
+            "SELECT publish_binding('shop-events', 'records', 7, 9000, 'optional', 'record', NULL)";
+        execute(&mut other, shared_keys).await;
+        let keyed = |aggregate| {
+            format!(r#"SELECT append('shop.order.placed', '{aggregate}', '{{"key": "k"}}')"#)
+        };
+        let unordered = "SELECT append('shop.customer.tagged', 'a', '{}')";
+        let schedule = "SELECT schedule(now(), 'shop.order.placed', 'a', '{}')";
+        let _open = open_writer(test_db, &format!("{}; {unordered}; {schedule}", keyed("a"))).await;
+
+        let other_tenant = "SELECT append('shop.order.placed', 'a', '{}', tenant_id => 'acme')";
+        for sql in [&keyed("b"), other_tenant, unordered, schedule, "SELECT maintain(true)"] {
+            execute(&mut other, sql).await;
+        }
+        assert_eq!(text(&mut other, "SELECT release_scheduled()").await, "1");
+        for adopted_row_of_a in adoption_routes("body") {
+            execute(&mut other, &adopted_row_of_a).await;
+        }
+
+        assert_eq!(text(&mut other, "SELECT count(*) FROM outbox_waiting").await, "6");
+    });
+}
+
+#[test]
+fn a_deadlock_names_the_cause() {
+    run(async |test_db| {
+        let mut first = open_writer(test_db, &append("a")).await;
+        let mut second = open_writer(test_db, &append("b")).await;
+
+        let (a, b) = (append("a"), append("b"));
+        let results = tokio::join!(attempt(&mut first, &b), attempt(&mut second, &a));
+
+        let ((Ok(()), Err(error)) | (Err(error), Ok(()))) = results else {
+            panic!("{results:?}");
+        };
+        assert_eq!(error.code(), "40P01");
+        assert_eq!(error.message(), format!("deadlock detected: {CAUSE}"));
+    });
+}
+
+/// In their own order, each batch would get its first aggregate and then wait for the other batch.
+#[test]
+fn batches_in_opposite_orders_do_not_deadlock() {
+    run(async |test_db| {
+        let (forwards, backwards) = (append_many(&["a", "b", "a"]), append_many(&["b", "a"]));
+        let mut holder = open_writer(test_db, &forwards).await;
+        let mut first = connect(test_db, Login::Business).await;
+        let mut second = connect(test_db, Login::Business).await;
+
+        let release = async {
+            let mut owner = connect(test_db, Login::Owner).await;
+            let waiting = "SELECT count(*) FROM pg_stat_activity \
+                           WHERE datname = current_database() AND wait_event = 'advisory'";
+            eventually("both batches wait", async || {
+                (text(&mut owner, waiting).await == "2").then_some(())
+            })
+            .await;
+            execute(&mut holder, "COMMIT").await;
+        };
+        tokio::join!(execute(&mut first, &forwards), execute(&mut second, &backwards), release);
+    });
+}
+
+#[test]
+fn an_older_snapshot_fails_only_if_the_locks_row_is_newer() {
+    run(async |test_db| {
+        let mut other = connect(test_db, Login::Business).await;
+        let mut writer = connect(test_db, Login::Business).await;
+
+        for level in ["REPEATABLE READ", "SERIALIZABLE"] {
+            for expected in [Some("40001"), None] {
+                execute(&mut writer, &format!("BEGIN ISOLATION LEVEL {level}; SELECT 1")).await;
+                execute(&mut other, &append(level)).await;
+
+                let error = attempt(&mut writer, &append(level)).await.err();
+                assert_eq!(error.as_deref().map(PgDatabaseError::code), expected, "{level}");
+                execute(&mut writer, "ROLLBACK").await;
+            }
+        }
+    });
+}
+
+#[test]
+fn a_hot_aggregate_leaves_no_dead_rows_beside_an_old_snapshot() {
+    run(async |test_db| {
+        let mut snapshot = connect(test_db, Login::Owner).await;
+        execute(&mut snapshot, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
+
+        let mut owner = connect(test_db, Login::Owner).await;
+        for _ in 0..100 {
+            execute(&mut owner, &append("a")).await;
+        }
+
+        let versions = "SELECT string_agg(ctid::text, ' ') FROM outbox_aggregate_lock";
+        assert_eq!(text(&mut owner, versions).await, "(0,1)");
+    });
+}
+
+#[test]
+fn maintenance_deletes_the_rows_that_are_neither_locked_nor_hot() {
+    run(async |test_db| {
+        let relay = test_db.store(Login::Relay);
+        let mut owner = connect(test_db, Login::Owner).await;
+        execute(&mut owner, &append_many(&["locked", "hot"])).await;
+        relay.maintain(TruncatePolicy::Never).await.expect("maintained");
+        assert_eq!(text(&mut owner, LOCK_ROWS).await, "2", "a small table is left alone");
+
+        let fill = "INSERT INTO outbox_aggregate_lock SELECT generate_series(1, 200000); \
+                    SELECT pg_stat_force_next_flush()";
+        execute(&mut owner, fill).await;
+        // The open transaction is too old to count as recent use.
+        let _open = open_writer(test_db, &append("locked")).await;
+        let age = "DO $$ BEGIN FOR n IN 0..1000 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$";
+        execute(&mut owner, age).await;
+
+        // Inside one transaction, the table's statistics and the ages stay as they are now.
+        execute(&mut owner, "BEGIN; SET LOCAL lock_timeout = '50ms'; SELECT pg_current_xact_id()")
+            .await;
+        execute(&mut connect(test_db, Login::Business).await, &append("hot")).await;
+        let trim =
+            format!("SELECT trim_aggregate_locks(); {LOCK_ROWS} WHERE id BETWEEN 1 AND 200000");
+        eventually("every page is trimmed", async || {
+            (text(&mut owner, &trim).await == "0").then_some(())
+        })
+        .await;
+        assert_eq!(text(&mut owner, LOCK_ROWS).await, "2");
+        execute(&mut owner, "ROLLBACK").await;
+
+        // The deletions that were rolled back count as recent use too.
+        execute(&mut owner, age).await;
+        relay.maintain(TruncatePolicy::Never).await.expect("maintained");
+        let left: u32 = text(&mut owner, LOCK_ROWS).await.parse().expect("a count");
+        assert!((170_000..200_000).contains(&left), "one step left {left} rows");
+    });
+}
+
+mod release_tier {
+    use super::*;
+
+    #[test]
+    fn one_transaction_appends_for_100_000_aggregates() {
+        run(async |test_db| {
+            let mut writer = connect(test_db, Login::Business).await;
+            assert_eq!(text(&mut writer, &append_to_each(100_000)).await, "100000");
+
+            let batch = "SELECT cardinality(append_many(json_agg(json_build_object( \
+                             'contract', 'shop.order.placed', 'aggregate_id', n::text, 'payload', '{}')))) \
+                         FROM generate_series(50001, 150000) AS n";
+            assert_eq!(text(&mut writer, batch).await, "100000");
+        });
+    }
+
+    #[test]
+    fn a_wait_without_a_lock_timeout_ends_after_30_seconds() {
+        run(async |test_db| {
+            let _outer = open_writer(test_db, &append_to_each(20)).await;
+            let wait = async |sql: String| {
+                let mut inner = connect(test_db, Login::Business).await;
+                attempt(&mut inner, &sql).await.expect_err(&sql)
+            };
+
+            let errors =
+                tokio::join!(wait(append("1")), wait(append_many(&["2"])), wait(append("20")));
+
+            let message = format!("lock timeout after 30s: {CAUSE}");
+            assert_eq!([errors.0.message(), errors.1.message()], [&message; 2]);
+            assert_eq!(errors.2.code(), "55P03");
+        });
+    }
+}

@@ -1,6 +1,5 @@
 # Precedes the shell blocks of a guide, and defines what its reader is assumed to have.
 # shellcheck shell=bash
-export DATABASE_URL=$COUNTERSIGN_TEST_POSTGRES_URL POSTGRES=${COUNTERSIGN_TEST_POSTGRES_URL%/*}
 export KAFKA=$COUNTERSIGN_TEST_KAFKA_BOOTSTRAP
 
 kafka-topics.sh() { java -cp "$COUNTERSIGN_TEST_KAFKA_CLASSPATH" org.apache.kafka.tools.TopicCommand "$@"; }
@@ -17,3 +16,12 @@ eventually() {
         sleep 1
     done
 }
+
+# The reader has a server without the other tests' users, whom a production profile would keep out of its database.
+# It ends with this shell.
+page_server=$(mktemp -d -p /var/tmp countersign-page.XXXXXX)
+page_port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
+exec 9> >("$COUNTERSIGN_SOURCE/xtask/services/postgres.sh" "$page_server" "$page_port" > postgres.log 2>&1; rm -rf "$page_server")
+eventually "[ -s $page_server/url ]"
+DATABASE_URL=$(< "$page_server/url")
+export DATABASE_URL POSTGRES=${DATABASE_URL%/*}

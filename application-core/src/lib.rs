@@ -11,6 +11,7 @@ mod borrowing;
 #[doc(hidden)]
 pub mod catalog;
 pub mod clock;
+pub mod copies;
 pub mod debezium;
 pub mod health;
 pub mod history;

@@ -73,7 +73,7 @@ cards:
     cardId: "kafka-rdkafka-acknowledged-idempotent.v1"
     scenarioVersion: 3
     providerId: "rdkafka"
-    providerVersion: "0.39"
+    providerVersion: "0.40"
     guarantees:
       - "the acknowledged events are always a prefix of a partition's batches"
       - "a send that was not provably rejected is indeterminate and is repeated"
@@ -139,7 +139,7 @@ cards:
       - "app-bootstrap/tests/it/inbox/log/availability.rs::delivers_in_order_while_processes_freeze_and_die"
       - "app-bootstrap/tests/it/inbox/log/retention.rs::retention_keeps_unread_events"
       - "app-bootstrap/tests/it/inbox/log/retention.rs::an_erasure_names_each_subscription_that_loses_an_event"
-      - "app-bootstrap/tests/it/inbox/log/copies.rs::a_restored_dump_posts_nothing_until_it_is_unpaused"
+      - "app-bootstrap/tests/it/inbox/log/copies.rs::a_restored_dump_posts_nothing_until_it_is_claimed"
     evidenceTasks: ["cargo xtask test", "cargo xtask evidence", "cargo xtask matrix"]
     runbookIds: ["STORE_AWAY", "SUBSCRIPTION_PAUSED", "SUBSCRIPTION_UNSERVED", "move-to-kafka"]
     owner: "outbound-persistence-postgres"
@@ -341,7 +341,7 @@ cards:
     cardId: "kafka-rdkafka-consumer.v1"
     scenarioVersion: 3
     providerId: "rdkafka"
-    providerVersion: "0.39"
+    providerVersion: "0.40"
     semanticContractIds: ["messaging-inbox-consume.v1"]
     automaticPublicationAge: null
     guarantees:
@@ -383,7 +383,7 @@ cards:
   - <<: *card
     cardId: "kafka-dead-letter-acknowledged.v1"
     providerId: "rdkafka"
-    providerVersion: "0.39"
+    providerVersion: "0.40"
     orderingProfile: null
     semanticContractIds: ["messaging-inbox-consume.v1"]
     automaticPublicationAge: null

@@ -86,6 +86,7 @@ codes! {
     NO_SOCKET: Ticket,
     NO_TOKEN: Notice,
     OPEN_TRANSACTION: Ticket,
+    OUTBOX_EXPOSED: Ticket,
     PAUSE_NEARS_RETENTION: Ticket,
     RECONCILIATION_STALLED: Page,
     RECORDS_HELD: Ticket,

@@ -1,5 +1,6 @@
 //! Wires each broker to the runtime. Commands choose a broker; `runtime` knows only the port.
 
+pub(crate) mod copies;
 pub(crate) mod jetstream;
 #[cfg(feature = "demo")]
 pub(crate) mod journal;

@@ -8,7 +8,7 @@ use crate::config::{Profile, keys};
 use anyhow::{Context as _, Error, anyhow, bail, ensure};
 use application_core::catalog::Catalog;
 use application_core::catalog::registry::{
-    Candidate, PinError, Rules, SubjectStrategy, Subjects, schema_id,
+    Candidate, PinError, SubjectStrategy, Subjects, schema_id,
 };
 use application_core::wire::{Format, RegistrySchema, SchemaPin, SchemaType};
 use contracts::Contract;
@@ -48,7 +48,7 @@ pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<(
         (_, Some(subject)) => {
             let latest = client(profile)?.latest(subject).await;
             let (schema, rules) = latest.with_context(|| format!("subject {subject}"))?;
-            Rules(rules.for_writing()).require_none(subject)?;
+            rules.for_writing().require_none(subject)?;
             schema
         }
         _ if !add.avro.is_empty() => {

@@ -7,7 +7,7 @@
 use crate::brokers::jetstream::{self, JetStreamBroker};
 use crate::brokers::kafka::{self, KafkaBroker, KafkaConsumers};
 use crate::brokers::log::{LogBroker, LogConsumers};
-use crate::brokers::verification;
+use crate::brokers::{copies, verification};
 use crate::config::{self, Nats, Profile};
 use crate::release::cards::Tuple;
 use crate::runtime::database::Stores;
@@ -17,7 +17,8 @@ use crate::runtime::reload::{NewDestinations, Reloader};
 use crate::runtime::status_endpoints::StatusEndpoints;
 use crate::runtime::subscriptions::Consumers;
 use crate::runtime::{
-    Host, ManagedBroker, RelayOptions, Runtime, audit, nats, operator_endpoint, unused_partitions,
+    Host, ManagedBroker, RelayOptions, Runtime, audit, exposure, nats, operator_endpoint,
+    unused_partitions,
 };
 use anyhow::Context as _;
 use application_core::BrokerKind;
@@ -119,7 +120,8 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
 
     // The relay waits until the consumer groups show that this database is not a copy of one that
     // is in service.
-    relay.start = Some(kafka::copies::spawn(&mut runtime, live, &stores));
+    relay.start = Some(copies::spawn(&mut runtime, live, &stores));
+    exposure::spawn(&mut runtime, profile, &stores);
 
     // The health probe triggers a reload when it finds a destination that was added to the profile
     // after startup.

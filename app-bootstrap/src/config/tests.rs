@@ -313,3 +313,13 @@ fn plain_http_in_production_is_allowed_for_one_url_only() {
         assert_eq!(Vec::from_iter(problems.iter().map(|one| &one.1)), [key]);
     }
 }
+
+#[test]
+fn production_verifies_the_database_unless_a_key_says_otherwise() {
+    use outbound_persistence_postgres::TlsPolicy;
+    let unverified = "[postgres]\nserver-certificate = \"unverified\"";
+
+    for (keys, policy) in [("", TlsPolicy::Verified), (unverified, TlsPolicy::Encrypted)] {
+        assert_eq!(read(&format!("{PRODUCTION_PROFILE}{keys}")).unwrap().tls_policy(), policy);
+    }
+}

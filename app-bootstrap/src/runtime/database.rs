@@ -3,7 +3,7 @@
 //! Invariant: an error names the profile key of a URL, never the URL.
 
 use crate::chain;
-use crate::config::{self, Environment, Part, Profile, Secret, keys};
+use crate::config::{self, Part, Profile, Secret, keys};
 use crate::runtime::development_mark;
 use crate::runtime::process::ProcessTimer;
 use anyhow::Context as _;
@@ -113,11 +113,10 @@ impl Stores {
         let (_, (key, url)) = pools[0];
         let url = read_url(url).context(key)?;
         let url = url.expose_secret();
-        let requires_tls = requires_tls(profile);
-        let login = PostgresStore::try_out(url, requires_tls).await;
+        let login = PostgresStore::try_out(url, profile.tls_policy()).await;
         login.map_err(anyhow::Error::from_boxed).context(key)?;
         for (store, _) in pools {
-            store.renew(url, requires_tls).context(key)?;
+            store.renew(url, profile.tls_policy()).context(key)?;
             log_url_warnings(key, store);
         }
         Ok(())
@@ -223,14 +222,18 @@ fn pool(
     connections: u32,
 ) -> anyhow::Result<PostgresStore> {
     let url = read_url(url).context(key)?;
-    let store =
-        PostgresStore::at(url.expose_secret(), requires_tls(profile), connections).context(key)?;
+    let mut store =
+        PostgresStore::at(url.expose_secret(), profile.tls_policy(), connections).context(key)?;
+    if profile.has_changing_address() {
+        store = store.with_changing_address();
+    }
+
     log_url_warnings(key, &store);
     Ok(store.with_encoders(outbound_schema_registry::encoder))
 }
 
 fn switch(profile: &Profile, store: &PostgresStore, key: &str, url: &Secret) -> anyhow::Result<()> {
-    store.renew(read_url(url)?.expose_secret(), requires_tls(profile))?;
+    store.renew(read_url(url)?.expose_secret(), profile.tls_policy())?;
     log_url_warnings(key, store);
     Ok(())
 }
@@ -245,8 +248,4 @@ fn log_url_warnings(key: &str, store: &PostgresStore) {
             tracing::warn!("{key} URL: {warning}");
         }
     }
-}
-
-fn requires_tls(profile: &Profile) -> bool {
-    profile.environment == Environment::Production
 }

@@ -10,6 +10,7 @@ mod changes;
 pub(crate) mod database;
 pub(crate) mod descriptor;
 pub(crate) mod development_mark;
+pub(crate) mod exposure;
 #[cfg(feature = "qualification")]
 pub(crate) mod fault;
 mod host;

@@ -259,9 +259,9 @@ pub(crate) async fn open_and_test(
 ) -> anyhow::Result<(Operations, Policy)> {
     if let Some(url) = nats.find(keys::NATS_DATABASE) {
         let key = keys::NATS_DATABASE.name;
-        let protected = nats.environment() == Environment::Production;
         let login =
-            PostgresStore::try_out(url.read().context(key)?.expose_secret(), protected).await;
+            PostgresStore::try_out(url.read().context(key)?.expose_secret(), nats.tls_policy())
+                .await;
         login.map_err(anyhow::Error::from_boxed).context(key)?;
     }
 
@@ -295,9 +295,9 @@ pub(crate) fn postgres(
     key: &'static str,
     url: &Secret,
 ) -> anyhow::Result<PostgresStore> {
-    let protected = nats.environment() == Environment::Production;
-    let store = PostgresStore::at(url.read().context(key)?.expose_secret(), protected, CONNECTIONS)
-        .context(key)?;
+    let store =
+        PostgresStore::at(url.read().context(key)?.expose_secret(), nats.tls_policy(), CONNECTIONS)
+            .context(key)?;
     for warning in store.url_warnings() {
         tracing::warn!("{key} URL: {warning}");
     }

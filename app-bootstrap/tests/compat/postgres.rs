@@ -54,6 +54,15 @@ pub(crate) async fn migrate_whole(app: &TestApp) {
     lost.retain(|row| !after.contains(row));
     assert!(lost.is_empty(), "rows lost or changed: {lost:#?}");
 
+    // The dump of a release that has recorded its instance is recognized as a copy.
+    if !column(app, "SELECT instance FROM countersign.outbox_served_instance").await.is_empty() {
+        assert_eq!(column(app, "SELECT sign FROM countersign.reported_copy()").await, ["OBJECTS"]);
+
+        // An upgrade in place keeps the object ids. A claim would hide the stored ranks.
+        let in_place = "UPDATE countersign.outbox_served_instance SET instance = '0/' || countersign.database_objects()";
+        execute(app, in_place).await;
+    }
+
     let store = PostgresStore::new(app.url.parse().unwrap(), 1);
     assert_eq!(store.table_changes().await.unwrap(), []);
     store.close().await;

@@ -80,7 +80,7 @@ impl Deployment {
         let (topic, url) = (self.name, &self.https.url);
         let profile = format!(
             "environment = 'production'\nruntime-directory = 'run'\n\
-             database = '{relay}'\noperators.database = '{operator}'\n\
+             database = '{relay}'\noperators.database = '{operator}'\npostgres.shared-users = true\n\
              [kafka]\n{kafka}\n\
              [destinations.shop-events]\ntopic = '{topic}'\nminimum-in-sync-replicas = 1\n\
              [subscriptions.billing]\ndestination = 'shop-events'\ncontracts = ['shop.order.placed']\n\

@@ -36,9 +36,14 @@ pub trait SchemaRegistry: Send + Sync {
     ) -> Result<Option<(RegistrySchema, Rules)>, Self::Error>;
 }
 
-/// The description of a schema's active rules, such as field encryption, if it has any.
+/// A schema's active rules, which the relay does not run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Rules(pub Option<String>);
+pub struct Rules {
+    /// Names all of them, if there are any.
+    pub all: Option<String>,
+    /// Names those that change a record before it is sent, such as field encryption.
+    pub transforming: Option<String>,
+}
 
 /// How a destination names its subjects, as Confluent's serializers do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -161,7 +166,8 @@ impl Rules {
     /// # Errors
     /// It has rules.
     pub fn require_none(self, subject: &str) -> Result<(), UnsupportedRules> {
-        self.0.map_or(Ok(()), |rules| Err(UnsupportedRules { subject: subject.to_owned(), rules }))
+        self.all
+            .map_or(Ok(()), |rules| Err(UnsupportedRules { subject: subject.to_owned(), rules }))
     }
 }
 
@@ -237,7 +243,7 @@ mod tests {
 
     /// A registry that has the schema `Order` under the id 7, with these rules.
     fn registry(rules: Option<&str>) -> MockSchemaRegistry {
-        let rules = Rules(rules.map(str::to_owned));
+        let rules = Rules { all: rules.map(str::to_owned), transforming: None };
         let mut registry = MockSchemaRegistry::new();
         registry.expect_look_up().returning(move |_, _, _| Ok((7, rules.clone())));
         registry

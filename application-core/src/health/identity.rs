@@ -4,7 +4,7 @@ use super::{About, Finding, Role};
 use domain_core::severity::code;
 
 impl Finding {
-    /// Another copy of the database owns one of its consumer groups.
+    /// The database may be a copy, or another copy owns one of its consumer groups.
     #[doc(hidden)]
     pub fn database_copy(text: String) -> Self {
         Self {

@@ -47,7 +47,10 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         code::SCHEMA_MISSING => "The outbox tables were dropped",
         code::CITUS_UNGUARDED => "On Citus, a transaction can commit without its event",
         code::STORE_REFUSED => "A part of the status cannot be read",
-        code::DATABASE_COPY => "This database is refused as a copy of another one",
+        code::OUTBOX_EXPOSED => "A database user can reach another outbox on the same server",
+        code::DATABASE_COPY => {
+            "This database may be a copy of another one, so it sends and consumes nothing"
+        }
         code::DATABASE_READ_ONLY => "The database is read-only, so appends fail",
         code::NOTHING_PUBLISHED => "No contract is published, so appends fail",
         code::BROKER_UNAVAILABLE | code::DEADLINE_EXCEEDED if is_nats => "JetStream is unavailable",
@@ -228,6 +231,7 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
             "previews their replay",
         )],
         code::HANDOVER_WAITS => vec![subscriptions()],
+        code::OUTBOX_EXPOSED => vec![step("preflight", "prints the statements that close it")],
         code::DATABASE_COPY => vec![step(
             "config show",
             "shows the database and topics in use; then choose a remedy above",

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use conformance::store::FakeStore;
 use conformance::time::ManualTime;
 use domain_core::audit::AuditEntry;
+use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{ActReference, CommandId, EventId, OperatorId, ReasonCode, ReasonText};
 use domain_core::permission::Permission;
 use futures_executor::block_on;
@@ -24,6 +25,8 @@ mock! {
     impl OperatorStore for Store {
         async fn perform(&self, id: &CommandId, act: &ActionContext, deed: &OperatorAction) -> Result<Result<ActionOutcome, Refusal>, StoreError>;
         async fn advance(&self, most: u32) -> Result<u32, StoreError>;
+        async fn end_session(&self, session: Sha256Digest, remaining: Duration) -> Result<(), StoreError>;
+        async fn has_session_ended(&self, session: Sha256Digest) -> Result<bool, StoreError>;
         async fn note(&self, entry: &AuditEntry) -> Result<(), StoreError>;
         async fn document(&self, event_id: &EventId, entry: &AuditEntry) -> Result<Option<Vec<u8>>, StoreError>;
         async fn remove_old(&self, retention: &Retention) -> Result<u64, StoreError>;

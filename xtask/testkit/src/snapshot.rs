@@ -30,6 +30,10 @@ impl Snapshot {
 
     pub async fn restore(self) {
         let Self { database, copy } = self;
+        // A physical restore keeps the object ids, whereas a template copy gets a new one.
+        let physical = "UPDATE countersign.outbox_served_instance SET instance = '0/' || countersign.database_objects()";
+        execute(&crate::postgres::url(&server(), &copy), physical).await;
+
         execute(&server(), &format!("DROP DATABASE {database} WITH (FORCE)")).await;
         execute(&server(), &format!("ALTER DATABASE {copy} RENAME TO {database}")).await;
     }

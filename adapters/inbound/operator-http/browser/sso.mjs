@@ -138,9 +138,17 @@ test("a sign-in with a long token spans two processes and two restarts, and its 
   await explained(page, page.waitForURL("**/console"));
   await page.goto(`${consoleUrl}/console/audit?reference=INC-9`);
   await page.locator("tbody").getByText("CN=Ada%20Lovelace").waitFor();
+  const otherTab = await page.context().newPage();
+  await otherTab.goto(`${consoleUrl}/console/outbox/freeze`);
   await page.getByRole("button", { name: "Sign out" }).click();
-  await page.getByRole("heading", { name: "Sign in" }).waitFor();
+  for (const tab of [page, otherTab]) await tab.getByRole("heading", { name: "Sign in" }).waitFor();
   assert.deepEqual(await session(), []);
+
+  // A new process has only the database to tell it that the session has ended.
+  await restart();
+  await page.context().addCookies(cookies);
+  assert.equal((await page.goto(wanted)).status(), 401);
+  await page.getByText("because you signed out").waitFor();
   await page.context().close();
 });
 

@@ -4,6 +4,7 @@
 //! Requests without a valid token are counted, not stored.
 
 use crate::api::{ApiError, Code};
+use crate::ended_sessions::EndedSessions;
 use crate::identity::{Authenticator, Reason, Rejection, RejectionLog, VerifiedToken};
 use crate::sessions::{MESSAGE_BYTES, SESSIONS};
 use application_core::operator::Principal;
@@ -32,6 +33,8 @@ pub(crate) const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 pub(crate) struct Guard {
     pub(crate) authenticator: Authenticator,
+    /// `None` without a console.
+    pub(crate) ended: Option<EndedSessions>,
     /// Whether a token must grant a permission.
     /// Otherwise a principal without roles could fill the audit log with denials.
     needs_role: bool,
@@ -81,11 +84,13 @@ pub(crate) async fn read_body(body: Body, max_bytes: usize) -> Result<Bytes, Api
 impl Guard {
     pub(crate) fn new(
         authenticator: Authenticator,
+        ended: Option<EndedSessions>,
         needs_role: bool,
         requests_per_second: u32,
     ) -> Arc<Self> {
         Arc::new(Self {
             authenticator,
+            ended,
             needs_role,
             requests_per_second,
             rejections: RejectionLog::default(),
@@ -95,8 +100,23 @@ impl Guard {
 
     /// Authenticates a token, and logs why it is rejected.
     pub(crate) async fn recognize(&self, token: &str) -> Result<Principal, Reason> {
-        let verified = self.authenticator.verify(token, self.needs_role).await;
+        let verified = self.verify(token, self.needs_role).await;
         verified.map_err(|rejection| self.rejections.record(&rejection))
+    }
+
+    /// The principal of a valid token with which nobody has signed out.
+    pub(crate) async fn verify(
+        &self,
+        token: &str,
+        needs_role: bool,
+    ) -> Result<Principal, Rejection> {
+        let who = self.authenticator.verify(token, needs_role).await?;
+        match &self.ended {
+            Some(ended) if ended.contains(&self.authenticator.session(token)).await => {
+                Err(Reason::SignedOut.because("its operator has signed out of the console"))
+            }
+            _ => Ok(who),
+        }
     }
 
     /// The token that an SSO proxy forwarded, with or without the `Bearer` scheme.

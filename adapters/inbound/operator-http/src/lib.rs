@@ -10,6 +10,7 @@ pub mod api;
 mod caller;
 mod client;
 mod console;
+mod ended_sessions;
 mod guard;
 mod history;
 mod identity;

@@ -2,6 +2,7 @@
 
 use crate::api::router;
 use crate::console;
+use crate::ended_sessions::EndedSessions;
 use crate::guard::{Guard, admit, assign_request_id};
 use crate::identity::Authenticator;
 use crate::limits::{REQUESTS_PER_SECOND, SessionLimits};
@@ -22,7 +23,8 @@ pub fn surface(
     authenticator: Authenticator,
     findings: Findings,
 ) -> Router {
-    let guard = Guard::new(authenticator, true, REQUESTS_PER_SECOND);
+    let ended = EndedSessions::new(Arc::clone(&operators.store));
+    let guard = Guard::new(authenticator, Some(ended), true, REQUESTS_PER_SECOND);
     let view = Arc::clone(&operators.view);
     let api = router(operators).layer(Extension(findings));
     let console = console::router(api.clone().layer(from_fn(assign_request_id)), &guard, view);
@@ -32,7 +34,7 @@ pub fn surface(
 
 /// A service's own sessions, open to any valid token.
 pub fn sessions(host: Host, authenticator: Authenticator, limits: SessionLimits) -> Router {
-    let guard = Guard::new(authenticator, false, limits.requests_per_second);
+    let guard = Guard::new(authenticator, None, false, limits.requests_per_second);
     behind(guard, crate::sessions::sessions(host, limits))
 }
 

@@ -9,6 +9,26 @@
 -- - CS001 is the SQLSTATE of a rejected request.
 SET LOCAL search_path = countersign, pg_temp;
 
+-- Fails unless this database is marked for tests, and marks one that has nothing to lose. The mark is a comment,
+-- because a receipts-only schema has no table for it.
+CREATE OR REPLACE FUNCTION require_test_database(has_events boolean) RETURNS void
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    mark    constant text := 'test database';
+    marking constant text := format('COMMENT ON TABLE countersign.inbox_receipt IS %L', mark);
+BEGIN
+    IF obj_description('inbox_receipt'::regclass, 'pg_class') = mark THEN
+        RETURN;
+    ELSIF has_events OR EXISTS (TABLE inbox_receipt) THEN
+        RAISE EXCEPTION 'database % has events or receipts, and is not marked as a test database, so nothing was '
+                        'deleted; check the URL. If it is for tests only, mark it with: %', current_database(), marking
+            USING ERRCODE = 'CS001';
+    END IF;
+
+    EXECUTE marking;
+END $$;
+
 -- Deletes all events and receipts, and publishes the contracts that are missing, with default destinations. `files`
 -- maps the file names of a contracts directory to their text. Only the schema's owner may call it. Returns the number
 -- of contracts that it published.
@@ -26,6 +46,7 @@ BEGIN
                         'use one for tests only'
             USING ERRCODE = 'CS001';
     END IF;
+    PERFORM require_test_database(EXISTS (TABLE outbox_event) OR EXISTS (TABLE outbox_scheduled));
 
     DELETE FROM outbox_event;
     DELETE FROM outbox_waiting;

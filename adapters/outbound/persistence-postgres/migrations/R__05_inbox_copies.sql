@@ -1,4 +1,4 @@
--- Tells a database from its copies, so that a staging copy takes no records from production.
+-- Keeps a copy that shows no sign (R__05_inbox_copies_signs.sql) from taking production's records, and detaches copies.
 --
 -- A copy has its original's rows, store id and system identifier, so only the Kafka consumer groups that both use can
 -- show that there are two. A database takes a rank when it first joins a group: the time in microseconds, or its
@@ -14,8 +14,8 @@
 -- last joined, for the choice of default groups (R__05_inbox_groups.sql).
 --
 -- Entry points, and their callers:
--- - `unchecked_groups`, `check_group`, `own_group` and `mark_served`: `serve` and Rust consumers, before they publish
---   or consume.
+-- - `unchecked_groups`, `check_group` and `own_group`: `serve` and Rust consumers, before they publish or consume.
+-- - `mark_served`: the `serve` of 0.1.9.
 -- - `refusing_group`: the status and reconciliation.
 -- - `claim_groups`, `is_in_service` and `detach_outbox`: `countersign outbox claim` and `detach`.
 --
@@ -178,7 +178,7 @@ AS $$
     SELECT group_id, ltrim(rival_host, '/') FROM inbox_group WHERE refused_since IS NOT NULL ORDER BY 1 LIMIT 1
 $$;
 
--- Records that `serve` runs on this instance without being refused. It writes nothing if that is known already.
+-- Records that a `serve` of 0.1.9 runs on this instance. It writes nothing if that is known already.
 CREATE OR REPLACE FUNCTION mark_served() RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     INSERT INTO outbox_served_instance (instance)
@@ -286,8 +286,10 @@ BEGIN
     UPDATE inbox_subscription SET group_id = own_group(group_id) WHERE is_kafka_group(topic, group_id);
     UPDATE inbox_partition SET group_id = own_group(group_id) WHERE is_kafka_group(topic, group_id);
 
-    -- The logs' unread events are the original's to deliver. `serve` need not pause their subscriptions a second time.
+    -- The logs' unread events are the original's to deliver.
     PERFORM pause_log_readers('{}', 'the outbox was detached');
+
+    -- A database that was never served shows no sign of being a copy.
     DELETE FROM outbox_served_instance WHERE instance <> database_instance();
 
     RETURN json_build_object('formerStoreId', left(former::text, 8),

@@ -121,7 +121,7 @@ BEGIN
         -- Wait until the former group is empty and this database is not refused. A member that is rejoining is briefly
         -- absent from its group, but has reported in the last ten seconds.
         IF former IS DISTINCT FROM vacated
-           OR EXISTS (SELECT FROM refusing_group())
+           OR is_refused()
            OR EXISTS (SELECT FROM inbox_partition
                        WHERE consumer_id = consumer
                          AND reported_at BETWEEN clock_timestamp() - interval '10 s' AND clock_timestamp()) THEN

@@ -4,7 +4,8 @@
 -- Entry points, and their callers:
 -- - `broker_obstacle` and `leave_log`: `publish_binding`, which binds a destination to a topic.
 -- - `take_over_subscription`: a starting subscription.
--- - `pause_copied_subscriptions`: a starting `serve`. `pause_log_readers`: also `countersign outbox detach`.
+-- - `pause_log_readers`: `countersign outbox detach`.
+-- - `pause_copied_subscriptions`: a starting `serve` of 0.1.9.
 -- - `unread_events`: also the status, and the retirement of a subscription.
 -- - `awaited_events` and `awaited_notes`: an erasure.
 --

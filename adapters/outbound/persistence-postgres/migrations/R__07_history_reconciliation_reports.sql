@@ -78,7 +78,7 @@ DECLARE
     -- logical one has other files. While a copy is refused because its original is running, the original goes on
     -- publishing, so the end of a refusal is a sign too.
     server             text := concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()),
-                                         pg_relation_filepath('outbox_gate'), (SELECT 'refused' FROM refusing_group()));
+                                         pg_relation_filepath('outbox_gate'), (SELECT 'refused' WHERE is_refused()));
     latest_incarnation integer := (SELECT max(incarnation) FROM outbox_topic WHERE destination = account.destination);
     known_incarnation  integer := coalesce(account.incarnation, 1);
     current_topic      text := (SELECT topic FROM outbox_destination WHERE destination = account.destination);

@@ -133,7 +133,7 @@ AS $$
                                   AND (a.server IS NOT NULL AND coalesce(a.incarnation, 1) <> t.incarnation
                                        OR a.server <> concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()),
                                                                 pg_relation_filepath('outbox_gate'),
-                                                                (SELECT 'refused' FROM refusing_group()))))
+                                                                (SELECT 'refused' WHERE is_refused()))))
                        OR change_has_ended(d.destination) AS replaced
                   FROM outbox_destination d
                   LEFT JOIN LATERAL (SELECT * FROM outbox_topic t WHERE t.destination = d.destination

@@ -80,9 +80,11 @@ GRANT EXECUTE ON FUNCTION try_receive, fail_commit, refuse TO countersign_consum
 
 -- Readers and operators see status and history, but no payloads.
 GRANT SELECT ON outbox_status, outbox_audit, outbox_window, outbox_gate, outbox_destination, outbox_contract,
-                outbox_fence, outbox_legal_hold, outbox_bulk, outbox_bulk_item, outbox_flight, inbox_replay,
-                command_session, command_update
+                outbox_fence, outbox_legal_hold, outbox_bulk, outbox_bulk_item, outbox_flight, inbox_replay
    TO countersign_reader, countersign_operator;
+GRANT SELECT ON command_session, command_update TO countersign_operator;
+GRANT SELECT (session, actor, profile, capacity, head, taken, creator) ON command_session TO countersign_reader;
+GRANT SELECT (session, sequence, command_id, kind, name, written_at) ON command_update TO countersign_reader;
 GRANT SELECT (consumer_id, effect_generation, topic, partition, record_offset, scope, envelope_sha256, tenant_scope,
               event_id, contract_id, payload_version, trouble, reason, released, row_version, came, stored_at)
    ON inbox_hold TO countersign_reader, countersign_operator;
@@ -288,6 +290,9 @@ GRANT EXECUTE ON FUNCTION own_group, unchecked_groups, check_group, refusing_gro
    TO countersign_relay, countersign_consumer;
 GRANT EXECUTE ON FUNCTION default_group TO countersign_relay, countersign_consumer, countersign_operator;
 GRANT EXECUTE ON FUNCTION mark_served, unjoined_groups, unserved_subscriptions TO countersign_relay;
+GRANT EXECUTE ON FUNCTION enter_service, copy_sign TO countersign_relay, countersign_consumer;
+GRANT EXECUTE ON FUNCTION reported_copy TO countersign_relay, countersign_reader, countersign_operator;
+GRANT EXECUTE ON FUNCTION claim_outbox TO countersign_operator;
 GRANT EXECUTE ON FUNCTION refusing_group, is_in_service, claim_groups, detach_outbox, is_served, retire_subscription
    TO countersign_operator;
 
@@ -319,6 +324,7 @@ GRANT EXECUTE ON FUNCTION compensation_candidates, envelopes_to_validate, join_w
 
 -- The two-person rule, by which one operator must approve another's destructive action.
 GRANT SELECT, INSERT, UPDATE (pairwise, seen_at, claim) ON operator_identity TO countersign_operator;
+GRANT SELECT, INSERT, DELETE ON operator_ended_session TO countersign_operator;
 
 -- Scheduled events. Operators read a payload only through `scheduled_document`, which is audited.
 GRANT EXECUTE ON FUNCTION cancel_scheduled, try_schedule, try_cancel_scheduled,

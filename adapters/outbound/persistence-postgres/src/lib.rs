@@ -8,9 +8,11 @@
 mod catalog;
 mod columns;
 mod connection;
+mod copies;
 mod debezium;
 mod development;
 mod errors;
+mod exposure;
 mod fitness;
 #[doc(hidden)]
 pub mod guard;
@@ -32,13 +34,13 @@ mod tables;
 pub use application_core::jobs::ports::{Depth, TruncatePolicy, Waiting};
 pub use application_core::relay::ports::Destination;
 pub use connection::has_postgresql_scheme;
-pub use connection::url::UrlError;
+pub use connection::url::{TlsPolicy, UrlError};
+pub use exposure::Exposure;
 pub use fitness::Fitness;
 pub use inbox::PostgresInbox;
 pub use migrate::{Layout1, Layout1Import, Platform, SCHEMA_VERSION, migration_script};
 #[doc(hidden)]
 pub use migrate::{SchemaPresence, receipts_script};
-#[doc(hidden)]
 #[doc(hidden)]
 pub use relay::append_rules::AppendRules;
 pub use relay::clusters::DestinationCluster;

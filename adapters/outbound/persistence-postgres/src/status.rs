@@ -58,6 +58,8 @@ impl StatusStore for PostgresStore {
 
         let (tables, mut findings) = inspect_adoptions(self).await?;
         findings.extend(self.citus_finding().await?);
+        let copy = self.reported_copy().await?;
+        findings.extend(copy.map(|sign| Finding::database_copy(sign.to_string())));
 
         Ok(Deployment {
             inventory,

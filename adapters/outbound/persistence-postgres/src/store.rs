@@ -49,6 +49,9 @@ pub struct PostgresStore {
     pub(crate) privilege_advice: PrivilegeAdvice,
     pub(crate) encoders: Option<application_core::wire::Encoders>,
     pub(crate) heartbeat: Arc<Heartbeat>,
+    /// The token by which a database recognizes this store and its clones.
+    pub(crate) registration: [u8; 16],
+    pub(crate) has_stable_address: bool,
     planner_settings: &'static str,
 }
 
@@ -88,6 +91,8 @@ impl PostgresStore {
             privilege_advice: PrivilegeAdvice::Text(crate::errors::ANY_ROLE),
             encoders: None,
             heartbeat: Arc::default(),
+            registration: uuid::Uuid::new_v4().into_bytes(),
+            has_stable_address: true,
             planner_settings: PLANS,
         }
     }

@@ -15,7 +15,7 @@ impl SchemaRegistry for Registry {
         register: bool,
     ) -> Result<(u32, Rules), RegistryError> {
         let (id, rules) = self.id_and_rules(subject, schema, register).await?;
-        Ok((id, Rules(rules.for_writing())))
+        Ok((id, rules.for_writing()))
     }
 
     async fn find_id(
@@ -31,7 +31,7 @@ impl SchemaRegistry for Registry {
         pin: &SchemaPin,
     ) -> Result<Option<(RegistrySchema, Rules)>, RegistryError> {
         let found = self.by_id(SchemaId::Number(pin.id), pin.schema.subject.as_deref());
-        Ok(optional(found.await)?.map(|(schema, rules)| (schema, Rules(rules.for_writing()))))
+        Ok(optional(found.await)?.map(|(schema, rules)| (schema, rules.for_writing())))
     }
 }
 

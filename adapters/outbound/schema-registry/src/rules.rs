@@ -3,6 +3,7 @@
 //!
 //! Invariant: a rule of an unknown kind or mode counts as one that changes data.
 
+use application_core::catalog::registry::Rules;
 use serde::Deserialize;
 
 /// A schema's rules. Migration rules are left out, because they apply only between two versions.
@@ -24,9 +25,12 @@ struct Rule {
 }
 
 impl RuleSet {
-    /// Names the rules that change or check data, which the relay's records would bypass.
-    pub fn for_writing(&self) -> Option<String> {
-        self.describe(|_| true)
+    /// The rules that change or check data, which the relay's records would bypass.
+    pub fn for_writing(&self) -> Rules {
+        let transforms = |rule: &Rule| {
+            rule.kind.as_deref() != Some("CONDITION") && rule.mode.as_deref() != Some("READ")
+        };
+        Rules { all: self.describe(|_| true), transforming: self.describe(transforms) }
     }
 
     /// Names the rules without which a reader gets other values than Confluent's deserializers.

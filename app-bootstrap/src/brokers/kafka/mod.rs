@@ -2,7 +2,7 @@
 
 mod address;
 pub(crate) mod cdc;
-pub(crate) mod copies;
+mod groups;
 pub(crate) mod login;
 mod producer;
 mod read_only;
@@ -10,6 +10,7 @@ pub(crate) mod sample;
 mod subscriptions;
 pub(crate) mod topics;
 
+pub(crate) use groups::inspect_groups;
 pub(crate) use producer::{KafkaBroker, configuration};
 pub(crate) use read_only::ReadOnly;
 pub(crate) use subscriptions::KafkaConsumers;

@@ -8,14 +8,11 @@ pub(crate) use subscriptions::LogConsumers;
 use crate::config::Profile;
 use crate::runtime::database::Stores;
 use crate::runtime::{BrokerStatus, LiveProfile, ManagedBroker};
-use application_core::BrokerKind;
 use application_core::jobs::TopicWatch;
 use application_core::jobs::ports::{PartitionOffsets, TopicInspector};
 use application_core::relay::LogProducer;
 use application_core::relay::ports::Broker;
-use application_core::store::StoreError;
 use domain_core::topic::{LogTopic, TopicIdentity};
-use outbound_persistence_postgres::PostgresStore;
 use std::sync::Arc;
 
 /// The relay's producer for the profile's destinations.
@@ -86,23 +83,4 @@ impl TopicInspector for LogInspector {
     }
 
     fn disconnect(&self) {}
-}
-
-/// Keeps a restored dump from posting the original's events, until an operator unpauses it.
-pub(crate) async fn pause_if_copied(
-    profile: &Profile,
-    store: &PostgresStore,
-) -> Result<(), StoreError> {
-    let reads_logs = profile.broker() == BrokerKind::PostgreSql;
-    let own = profile.subscriptions.iter().filter(|_| reads_logs);
-    let own = Vec::from_iter(own.map(|subscription| subscription.consumer.to_string()));
-
-    for subscription in store.pause_copied_subscriptions(&own).await? {
-        tracing::warn!(
-            subscription,
-            "paused the subscription, because this database is a restored dump or a copy. Check \
-             its URL, and then run `countersign subscriptions unpause`"
-        );
-    }
-    Ok(())
 }

@@ -1,6 +1,5 @@
 //! Creates the consumer of a webhook subscription that reads a log.
 
-use super::pause_if_copied;
 use crate::config::{Profile, Subscription};
 use crate::runtime::database::Stores;
 use crate::runtime::subscriptions::{Consumers, Opened};
@@ -110,8 +109,6 @@ impl Consumers for LogConsumers {
             anyhow::bail!(unknown);
         }
 
-        // The relay's check for a copy may not have run yet.
-        pause_if_copied(profile, &self.stores.relay).await?;
         Ok(self.consumer(profile, subscription, callback, observer, stop))
     }
 }

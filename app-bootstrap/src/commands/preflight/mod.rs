@@ -197,6 +197,10 @@ async fn check_connection(
         self::roles::check(&store, &platform, findings).await;
     }
 
+    if key == DATABASE && profile.requires_own_users() {
+        self::roles::check_exposure(profile, &store, findings).await;
+    }
+
     if key == DATABASE && profile.max_connections() * 2 > platform.connection_limit {
         findings.warn(
             "postgres.max-connections",
@@ -279,6 +283,10 @@ async fn schema(
 
     if let Some(reason) = crate::runtime::development_mark::rejection(profile, store).await? {
         findings.fail("environment", reason);
+    }
+
+    if let Some(sign) = store.copy_sign().await? {
+        findings.fail("database copy", sign.to_string());
     }
 
     store.check_consistency().await?;

@@ -71,16 +71,20 @@ async fn run(
                  or publish a new contract version and remove this one's files",
                 pin.id
             )),
-            // A failure would keep the relay from starting, and existing pins must keep sending.
-            Some(Rules(Some(rules))) => findings.warn(
+            Some(Rules { transforming: Some(rules), .. }) => problems.push(format!(
+                "the schema of {name}.v{version} has {rules}, which the relay does not run, \
+                 so its events are sent in clear text; disable the rule, \
+                 or serialize the events in the application and remove this version's files"
+            )),
+            Some(Rules { all: Some(rules), .. }) => findings.warn(
                 CHECK,
                 format!(
                     "the schema of {name}.v{version} has {rules}, which the relay does not run, \
-                     so its events are sent unchanged and unchecked; \
+                     so its events are sent unchecked; \
                      serialize them in the application instead"
                 ),
             ),
-            Some(Rules(None)) => {}
+            Some(_) => {}
         }
     }
 

@@ -1,7 +1,10 @@
-//! Warns about memberships that depend on a removable user, and about the limitations of an
-//! installation with a single database user.
+//! Checks that the roles let nobody into another outbox. Warns about memberships that depend on a
+//! removable user, and about the limitations of an installation with a single database user.
 
 use super::Findings;
+use crate::config::Profile;
+use crate::runtime::database::open_for_operators;
+use crate::runtime::exposure;
 use outbound_persistence_postgres::{Platform, PostgresStore};
 
 pub(super) async fn check(store: &PostgresStore, platform: &Platform, findings: &mut Findings) {
@@ -26,4 +29,18 @@ pub(super) async fn check(store: &PostgresStore, platform: &Platform, findings: 
             platform.missing_roles.join(", ")
         ),
     );
+}
+
+pub(super) async fn check_exposure(
+    profile: &Profile,
+    store: &PostgresStore,
+    findings: &mut Findings,
+) {
+    // The check of the operators' URL reports one that is not usable.
+    let operators = open_for_operators(profile).ok();
+    match exposure::find(store, operators.as_ref()).await {
+        Ok(None) => {}
+        Ok(Some(exposure)) => findings.fail("database access", exposure),
+        Err(error) => findings.fail("database access", crate::chain(&error)),
+    }
 }

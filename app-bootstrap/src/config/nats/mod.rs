@@ -11,8 +11,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The keys that are valid outside `[nats]` in a profile without an outbox.
-const SHARED: [&str; 3] =
-    [keys::ENVIRONMENT.name, keys::EXPECTED_STATE.name, keys::METRICS_LISTEN.name];
+const SHARED: [&str; 4] = [
+    keys::ENVIRONMENT.name,
+    keys::EXPECTED_STATE.name,
+    keys::METRICS_LISTEN.name,
+    keys::POSTGRES_SERVER_CERTIFICATE.name,
+];
 
 /// The NATS settings of a profile.
 #[derive(Debug, Clone)]
@@ -81,6 +85,10 @@ impl Nats {
 
     pub(crate) fn is_active(&self) -> bool {
         self.values().get(keys::EXPECTED_STATE) == "ACTIVE"
+    }
+
+    pub(crate) fn tls_policy(&self) -> outbound_persistence_postgres::TlsPolicy {
+        self.values().tls_policy()
     }
 
     /// The value of a key, if it is set.

@@ -2,6 +2,7 @@
 
 mod authority;
 mod citus;
+mod exposure;
 mod hardening;
 mod messages;
 mod migrate;

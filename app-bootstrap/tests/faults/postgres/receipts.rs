@@ -28,7 +28,7 @@ async fn a_full_migration_keeps_the_receipts_and_gives_the_usual_schema() {
     let mut app = TestApp::migrated().await;
     let (url, expected) = (app.url.clone(), schema(&app.url));
     let script = app.run(&["migrate", "--sql", "--only", "receipts"]);
-    assert!(script.lines().count() < 300 && !script.contains("${"));
+    assert!(script.lines().count() < 320 && !script.contains("${"));
 
     for tool in ["command", "script"] {
         app.url = create_database(&url, tool, "").await;
@@ -123,5 +123,35 @@ async fn a_purge_warns_of_a_retention_below_31_days() {
             std::process::Command::new("psql").args([&app.url, "-Xc", &purge]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         assert_eq!(output.stderr.starts_with(b"WARNING"), warns, "{days}");
+    }
+}
+
+/// A service that only receives has no relay, so nothing but its receipts shows that it is in use.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_test_helper_empties_only_a_database_that_it_has_marked() {
+    const PREPARE: &str = "SELECT countersign.prepare_test_database('{}')";
+    let mut app = TestApp::migrated().await;
+    let server = app.url.clone();
+
+    for (kind, install) in [("full", &["migrate"][..]), ("receipts", &INSTALL)] {
+        app.url = create_database(&server, &format!("{kind}_in_use"), "").await;
+        app.run(install);
+        assert_eq!(value(&app.url, RECEIVE).await, "true");
+
+        let error = sqlx::query(PREPARE).execute(&mut app.connect().await).await.unwrap_err();
+        let message = error.as_database_error().unwrap().message();
+        assert_eq!(value(&app.url, RECEIVE).await, "false", "{kind}: the receipt is kept");
+
+        let (_, mark) = message.split_once("mark it with: ").expect(message);
+        execute(&app.url, mark).await;
+        execute(&app.url, PREPARE).await;
+        assert_eq!(value(&app.url, RECEIVE).await, "true", "{kind}: the receipt is deleted");
+
+        app.url = create_database(&server, &format!("{kind}_empty"), "").await;
+        app.run(install);
+        for _ in 0..2 {
+            execute(&app.url, PREPARE).await;
+            assert_eq!(value(&app.url, RECEIVE).await, "true", "{kind}: the first use marks it");
+        }
     }
 }

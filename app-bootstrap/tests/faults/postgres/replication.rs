@@ -9,6 +9,7 @@ use super::{
 use crate::app::{TestApp, eventually};
 use crate::server::Server;
 use std::process::Stdio;
+use testkit::service::billing::{Billing, run_audited};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sends_everything_under_a_publication_for_all_tables() {
@@ -101,6 +102,7 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
         assert!(repairs.contains(repair), "{repairs}");
     }
 
+    run_audited(&app, "outbox claim --approval CHG-1");
     append_numbered(&target, 14, 15).await;
     assert_numbered_in_order(&app, 15).await;
     app.run(&["preflight"]);
@@ -120,6 +122,53 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
         app.output(&["status"]).status.success().then_some(())
     })
     .await;
+}
+
+/// The steps of "By logical replication" in docs/guides/upgrading.md.
+async fn upgrade_by_logical_replication(has_kafka: bool) {
+    let (mut old, mut new) = (Server::start("postgres", &[]), Server::start("postgres", &[]));
+    let mut app = app_on(&mut old).await;
+    if !has_kafka {
+        app.use_log();
+    }
+    app.prepare();
+    let billing = Billing::subscribe(&app, "").await;
+    let (source, target) = (app.url.clone(), new.url().await);
+    let relay = app.serve();
+    append_numbered(&source, 1, 5).await;
+    billing.receives(5).await;
+
+    dump_and_restore(&source, &target, &["--schema-only", "--no-acl"]);
+    execute(&source, "CREATE PUBLICATION upgrade FOR ALL TABLES").await;
+    let subscribe =
+        format!("CREATE SUBSCRIPTION upgrade CONNECTION '{source}' PUBLICATION upgrade");
+    execute(&target, &subscribe).await;
+    wait_until(&target, "SELECT bool_and(srsubstate IN ('s', 'r')) FROM pg_subscription_rel").await;
+    assert_eq!(relay.stop().await, Some(0));
+    append_numbered(&source, 6, 10).await;
+    wait_until(&target, "SELECT count(*) = 10 FROM countersign.outbox_event").await;
+    execute(&target, "DROP SUBSCRIPTION upgrade").await;
+
+    app.url.clone_from(&target);
+    app.run(&["migrate"]);
+    assert_fails(&app, &["preflight"], "countersign outbox claim");
+    run_audited(&app, "outbox claim --approval CHG-1");
+    app.run(&["preflight"]);
+
+    let _relay = app.serve_fast();
+    append_numbered(&target, 11, 15).await;
+    billing.receives(15).await;
+    billing.assert_order();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_upgrade_steps_resume_a_log() {
+    upgrade_by_logical_replication(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_upgrade_steps_resume_a_kafka_subscription() {
+    upgrade_by_logical_replication(true).await;
 }
 
 /// The query for lagging sequences must cover every sequence in the schema, and every column that

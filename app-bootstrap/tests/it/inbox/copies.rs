@@ -1,7 +1,7 @@
-//! A copy of the database must not publish or consume beside its original. A database takes a rank,
-//! a timestamp, when it first joins a consumer group, and is refused while the group has a rival: a
-//! member whose database has an earlier rank. `outbox claim` gives a database precedence, and
-//! `outbox detach` makes a copy independent.
+//! A copy of the database must not publish or consume beside its original. One with other object ids
+//! or at an unknown address waits for `outbox claim` or `outbox detach`. For any other, the consumer
+//! groups decide: a database takes a rank, a timestamp, when it first joins a group, and is refused
+//! while the group has a rival, which is a member whose database has an earlier rank.
 
 use super::rust_consumer::{Revenue, configuration};
 use super::topics::fixture::{
@@ -52,6 +52,27 @@ pub(crate) async fn await_finding(app: &TestApp, code: &str) -> Value {
     .await
 }
 
+/// Waits until the app's process is refused for this sign of a copy, and asserts that `status`,
+/// `preflight` and `prepare` say so too. Returns the output of `status`.
+pub(crate) async fn assert_refused(app: &TestApp, sign: &str) -> String {
+    let finding = await_finding(app, "DATABASE_COPY").await;
+    assert!(finding["text"].to_string().contains(sign), "{finding}");
+
+    let [.., status] = ["preflight", "prepare", "status"].map(|command| {
+        let output = app.output(&[command]);
+        let text = String::from_utf8(output.stdout).unwrap();
+        let text = Vec::from_iter(text.split_whitespace()).join(" ");
+        assert!(!output.status.success() && text.contains(sign), "{command}: {text}");
+        text
+    });
+    status
+}
+
+/// Makes a copy look like a snapshot behind its original's address, which shows no sign.
+pub(super) async fn hide_signs(copy: &TestApp) {
+    sql(copy, "DELETE FROM countersign.outbox_served_instance").await;
+}
+
 async fn await_ready(app: &TestApp) {
     eventually("the process is ready", async || {
         app.output(&["describe"]).status.success().then_some(())
@@ -74,8 +95,33 @@ pub(crate) async fn sent(app: &TestApp) -> Vec<String> {
     query_column(app, query).await
 }
 
+/// Production's consumers are plain Kafka clients, so no group can reveal the original.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_physical_copy_is_refused_until_its_original_is_gone() {
+async fn a_restored_dump_with_the_profile_of_production_publishes_nothing() {
+    let original = TestApp::ready().await;
+    let _relay = original.serve();
+    append(&original, "shop.order.placed", "real", "a", ORDER).await;
+    wait_until_delivered(&original).await;
+
+    let copy = logical_copy(&original).await;
+    copy.edit(&format!("\"{}\"", copy.topic), &format!("\"{}\"", original.topic));
+    copy.append(0..10).await;
+    let _refused = copy.serve_fast();
+    let staging = Revenue::start(&copy, configuration(&original));
+    staging.await_refusal().await;
+    assert_refused(&copy, "object ids have changed").await;
+
+    // The relay would have taken over the inherited lease by now.
+    await_row_count(&copy, "outbox_worker WHERE lease_until > now()", 0).await;
+    assert_eq!(sent(&copy).await, ["real"]);
+    assert!(query_column(&copy, "SELECT group_id FROM countersign.inbox_group").await.is_empty());
+
+    run_audited(&copy, "outbox claim --approval CHG-1");
+    staging.await_applied(11).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_without_a_sign_is_refused_until_its_original_is_gone() {
     let mut server = Server::start("postgres", &[]);
     let brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
     let original = TestApp::on(server.url().await, brokers).await;
@@ -98,6 +144,7 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
     let mut copy = TestApp::new().await;
     copy.url = testkit::postgres::url(&clone.url().await, &original.topic);
     copy.edit(&copy.topic, &original.topic);
+    hide_signs(&copy).await;
     let staging = Billing::subscribe(&copy, "").await;
     append(&copy, "shop.order.placed", "test", "test", ORDER).await;
     let _refused = copy.serve_fast();
@@ -221,6 +268,7 @@ async fn a_returning_original_displaces_its_copy_unless_the_copy_is_claimed() {
     production.await_all_partitions().await;
     production.stop().await;
     let copy = logical_copy(&original).await;
+    hide_signs(&copy).await;
     let restored = Revenue::start(&copy, configuration(&original));
     restored.await_all_partitions().await;
 
@@ -245,6 +293,7 @@ async fn a_returning_original_stops_a_copy_that_has_not_joined_its_group() {
     production.await_all_partitions().await;
     production.stop().await;
     let copy = logical_copy(&original).await;
+    hide_signs(&copy).await;
     use_least_privilege(&copy).await;
 
     let setting = |app: &TestApp| format!("\"{}\"", app.topic);

@@ -4,7 +4,7 @@
 use super::copies::{logical_copy, restore_dump};
 use super::rust_consumer::{Revenue, configuration};
 use super::topics::fixture::{
-    audit_details, await_row_count, await_subscription, grow, query_column,
+    audit_details, await_row_count, await_subscription, grow, query_column, run_audited,
 };
 use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
@@ -153,6 +153,7 @@ async fn a_restored_dump_takes_a_group_of_its_name_and_resumes_at_its_checkpoint
     receiver.subscribe(&copy, "billing", "");
     let group = former.replace(&original.topic, &copy.topic);
 
+    run_audited(&copy, "outbox claim --approval CHG-1");
     let serving = copy.serve_fast();
     await_row_count(&copy, "inbox_partition WHERE next_offset = 4", 1).await;
     serving.stop().await;
@@ -164,6 +165,7 @@ async fn a_restored_dump_takes_a_group_of_its_name_and_resumes_at_its_checkpoint
     serving.stop().await;
     sql(&copy, "DROP SCHEMA countersign CASCADE").await;
     restore_dump(&original, &copy);
+    run_audited(&copy, "outbox claim --approval CHG-1");
 
     // Without its inbox rows, a record that is read again would be posted again.
     sql(&copy, "DELETE FROM countersign.inbox_consumption").await;

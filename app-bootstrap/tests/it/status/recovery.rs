@@ -187,6 +187,11 @@ async fn a_restored_database_is_resolved_with_the_printed_commands() {
     app.edit(&format!("/{}\"", app.topic), &format!("/{backup}\""));
     app.url = testkit::postgres::url(&server, &backup);
 
+    // Only an operator knows that it is not a copy, so `status` names the claim but offers no step.
+    let status = String::from_utf8(app.output(&["status"]).stdout).unwrap();
+    assert!(status.contains("DATABASE_COPY"), "{status}");
+    testkit::service::billing::run_audited(&app, "outbox claim --approval CHG-1");
+
     let mut on_call = OnCall::new(&app);
     on_call.resolve().await;
     let unexplained = on_call.output.lines().filter_map(|line| {

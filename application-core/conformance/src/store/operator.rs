@@ -14,6 +14,7 @@ use domain_core::audit::{AuditEntry, AuditRow};
 use domain_core::authority::{Authority, Epoch};
 use domain_core::command::{Command, Update, UpdateKind};
 use domain_core::envelope::Envelope;
+use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{CommandId, EventId, LogicalDestinationId};
 use domain_core::instant::DatabaseInstant;
 use domain_core::trouble::State;
@@ -49,6 +50,14 @@ impl OperatorStore for FakeStore {
         let mut tables = self.tables();
         let mut tx = self.transaction(&mut tables);
         Ok(immediately(execute::advance_bulk(&mut tx, most)))
+    }
+
+    async fn end_session(&self, _: Sha256Digest, _: Duration) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    async fn has_session_ended(&self, _: Sha256Digest) -> Result<bool, StoreError> {
+        Ok(false)
     }
 
     async fn note(&self, entry: &AuditEntry) -> Result<(), StoreError> {

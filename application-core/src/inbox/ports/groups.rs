@@ -8,6 +8,7 @@
 //! Invariant: a database is *refused* if it sees a ranked member and its own rank is higher or
 //! missing. It then publishes nothing and takes no rank in any group.
 
+use crate::copies::CopySign;
 use crate::store::StoreError;
 use std::fmt;
 
@@ -16,6 +17,11 @@ use std::fmt;
 #[doc(hidden)]
 #[async_trait::async_trait]
 pub trait GroupStore: Send + Sync {
+    /// Why this process must not consume, if the database may be a copy. Otherwise the database
+    /// remembers the process and its address. Call it before each [`Self::check_group`] that takes
+    /// or keeps a rank.
+    async fn enter_service(&self) -> Result<Option<CopySign>, StoreError>;
+
     /// The group that a consumer joins.
     /// It differs from the configured one after `countersign outbox detach`.
     async fn own_group(&self, configured: &str) -> Result<String, StoreError>;

@@ -1,4 +1,5 @@
-//! `outbox claim`: gives this database precedence over its copies in all its consumer groups.
+//! `outbox claim`: declares a restored or moved database the production one, and gives it
+//! precedence over its copies in all its consumer groups.
 
 use super::Descriptor;
 use domain_core::permission::Permission;
@@ -9,14 +10,24 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     needs_approval: true,
     route: "/database/claim",
     command: ["outbox", "claim"],
-    title: "Claim consumer groups",
-    summary: "Declare this database the production one, so that any other copy in its consumer groups is refused instead",
+    title: "Claim this database",
+    summary: "Declare a restored or moved database the production one, so that it sends and consumes, and any other copy in its consumer groups is refused",
     subject: None,
     options: &[],
     success: |_, outcome| {
         let groups = outcome["groups"].as_array().map_or(0, Vec::len);
-        format!(
-            "this database now has precedence in its consumer groups ({groups}); other copies are refused"
-        )
+        let mut message = "claimed: this database now sends and consumes".to_owned();
+        if groups > 0 {
+            message += &format!(", and has precedence in its consumer groups ({groups})");
+        }
+        if outcome["replacesInstance"] == true {
+            message += AFTER_A_RESTORE;
+        }
+        message
     },
 };
+
+const AFTER_A_RESTORE: &str = ". If it was restored from a backup, these steps of runbooks/database.md remain: \
+    repeat any pause, legal hold, skip and erasure that the restore undid, unless you have; \
+    start `serve` and the consumers; check `countersign reconciliation status`; \
+    resend the missing events, and acknowledge the unexplained records";

@@ -15,6 +15,7 @@ use super::{ActionContext, ActionOutcome, OperatorAction, Refusal, SubscriptionA
 use crate::operator::actions::{Invocation, Rejection};
 use crate::store::StoreError;
 use domain_core::audit::AuditEntry;
+use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{CommandId, EventId};
 use std::time::Duration;
 
@@ -63,6 +64,17 @@ pub trait OperatorStore: Send + Sync {
 
     /// Audits something other than an action, such as a denial, a new profile or a new secret.
     async fn note(&self, entry: &AuditEntry) -> Result<(), StoreError>;
+
+    /// Records a sign-out from the console for the other replicas, until the session would have
+    /// expired. `session` is a hash of its token.
+    async fn end_session(
+        &self,
+        session: Sha256Digest,
+        remaining: Duration,
+    ) -> Result<(), StoreError>;
+
+    /// Whether any replica has ended this session.
+    async fn has_session_ended(&self, session: Sha256Digest) -> Result<bool, StoreError>;
 
     /// Saves the identity behind a name, for the two-person rule.
     /// The default suits a store that compares only names.

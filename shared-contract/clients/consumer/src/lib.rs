@@ -315,6 +315,14 @@ impl Consumer {
         self
     }
 
+    /// Declares that the provider changes the database's address in a failover, as Heroku does.
+    /// A database at a new address is then not taken for a copy, and neither is a snapshot.
+    #[must_use]
+    pub fn changing_address(mut self) -> Self {
+        self.store = self.store.with_changing_address();
+        self
+    }
+
     /// Applies keys in parallel, each event in its own transaction, instead of each partition in
     /// batches. An event that fails with [`Later`] follows the policy's retry schedule and delays
     /// only its own key. Concurrency is also limited by [`connections`](Self::connections).

@@ -431,8 +431,9 @@ pub(crate) fn one_line(text: &str) -> String {
 pub(crate) fn audit_row(row: &AuditLine, approval: Option<&Approval>) -> String {
     let mut text =
         format!("{}  {}  {}  {}  {}", row.number, row.acted_at, row.operator, row.act, row.subject);
-    if let (Some(reason), Some(reference)) = (&row.reason, &row.reference) {
-        let _ = write!(text, "  {reason} ({reference})");
+    text += &prefixed("  ", row.reason.as_ref());
+    if let Some(reference) = &row.reference {
+        let _ = write!(text, " ({reference})");
     } else if row.details != "{}" {
         let _ = write!(text, "  {}", row.details);
     }

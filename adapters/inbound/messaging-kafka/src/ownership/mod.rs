@@ -15,9 +15,7 @@ use crate::inspector::Inspector;
 use crate::member::KafkaMember;
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::chain;
-use application_core::inbox::ports::{
-    CopyRefusal, GroupCheck, GroupEntry, GroupRole, GroupStore, RankedMember,
-};
+use application_core::inbox::ports::{GroupCheck, GroupEntry, GroupRole, GroupStore, RankedMember};
 use application_core::stop::{Stopped, with_stop};
 use application_core::store::StoreError;
 use library_consumer::ConsumerError;
@@ -44,7 +42,8 @@ struct Admission {
 }
 
 enum NotAdmitted {
-    Copy(CopyRefusal),
+    /// The message for operators.
+    Copy(String),
     Denied(String),
     Transient(String),
     Store(StoreError),
@@ -142,7 +141,7 @@ impl Ownership<'_> {
                 Err(NotAdmitted::Copy(refusal)) => {
                     since = Instant::now();
                     status.topic_unavailable(None);
-                    status.refused_as_copy(Some(refusal.to_string()));
+                    status.refused_as_copy(Some(refusal));
                 }
                 Err(NotAdmitted::Transient(_)) if since.elapsed() < GRACE => {}
                 Err(NotAdmitted::Denied(reason) | NotAdmitted::Transient(reason)) => {
@@ -155,6 +154,10 @@ impl Ownership<'_> {
 
     async fn try_admit(&mut self, survey: &mut GroupSurvey) -> Result<Admission, NotAdmitted> {
         let store = self.store;
+        if let Some(sign) = store.enter_service().await? {
+            return Err(NotAdmitted::Copy(sign.to_string()));
+        }
+
         let KafkaMember { member, settings, .. } = self.kafka;
         let group = self.group().await?;
         self.probe.take_if(|(name, _)| *name != group);
@@ -190,7 +193,7 @@ impl Ownership<'_> {
 
         let Some(rank) = rank else {
             return Err(match store.refusal().await? {
-                Some(refusal) => NotAdmitted::Copy(refusal),
+                Some(refusal) => NotAdmitted::Copy(refusal.to_string()),
                 None => NotAdmitted::Transient(format!("the owner of group {group} has changed")),
             });
         };
@@ -253,13 +256,17 @@ impl Ownership<'_> {
         }
     }
 
-    /// Whether the database's rank or the subscription's group has changed.
+    /// Whether the database may be a copy, or its rank or the subscription's group has changed.
     /// `None` if the request failed; the partitions report that outage.
     async fn is_revoked(
         &self,
         admission: &Admission,
         members: Option<&[RankedMember]>,
     ) -> Option<bool> {
+        if self.store.enter_service().await.ok()?.is_some() {
+            return Some(true);
+        }
+
         let check = GroupCheck {
             group: &admission.group,
             cluster: &admission.cluster,

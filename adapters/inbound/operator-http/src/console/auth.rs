@@ -1,8 +1,8 @@
 //! Console sign-in. The browser keeps the API's bearer token in a cookie, or an SSO proxy adds it
 //! to each request.
 //!
-//! Invariant: the token is verified on every request, so a session ends when it expires and the
-//! server stores nothing. The cookie has no `__Host-` prefix, which would force `Path=/` and send
+//! Invariant: the token is verified on every request, so a session ends when it expires or the
+//! operator signs out. The cookie has no `__Host-` prefix, which would force `Path=/` and send
 //! the token to every service behind the same proxy. `SameSite=Strict` does not separate ports or
 //! sibling hosts, so a state-changing request must also be same-origin. The API accepts no cookies.
 
@@ -116,7 +116,7 @@ async fn wanted(request: Request) -> String {
 pub(crate) async fn signed_in_user(guard: &Guard, headers: &HeaderMap) -> Option<Principal> {
     let forwarded = guard.forwarded(headers).map(str::to_owned);
     let token = forwarded.or_else(|| cookies::token(headers))?;
-    let who = guard.authenticator.recognize(&token).await;
+    let who = guard.verify(&token, false).await.ok();
     who.inspect(|_| banner::reveal_database())
 }
 
@@ -163,7 +163,7 @@ fn store_token(guard: &Guard, token: &str, to: &str, part: usize) -> Response {
     // cookie.
     let secure = !guard.authenticator.is_for_development()
         && guard.authenticator.sso().is_none_or(Sso::is_https);
-    let cookies = cookies::store_part(token, part, secure);
+    let cookies = cookies::store_part(&guard.authenticator.session_token(token), part, secure);
     if !cookies::is_last_part(token, part, to) {
         // A 307 makes the browser repeat the POST with its body.
         let next = format!("/console/sign-in?part={}", part + 1);
@@ -174,9 +174,4 @@ fn store_token(guard: &Guard, token: &str, to: &str, part: usize) -> Response {
     let to = to.as_ref().and_then(Uri::path_and_query);
     let to = to.map_or("/console", |to| to.as_str());
     (cookies, Redirect::to(to)).into_response()
-}
-
-/// Clears the cookie.
-pub(crate) async fn sign_out() -> Response {
-    (cookies::delete_token(), Redirect::to("/console")).into_response()
 }

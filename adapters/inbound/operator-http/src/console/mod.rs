@@ -15,6 +15,7 @@ pub(crate) mod reads;
 mod runbook_page;
 pub(crate) mod runbooks;
 pub(crate) mod search;
+mod sign_out;
 mod sso;
 pub(crate) mod table;
 pub(crate) mod words;
@@ -89,7 +90,7 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>, view: Arc<dyn OperatorView
         .route("/console/sign-in", get(auth::link).post(auth::sign_in))
         .route("/console/sso", get(sso::begin))
         .route("/console/callback", get(sso::callback))
-        .route("/console/sign-out", post(auth::sign_out))
+        .route("/console/sign-out", post(sign_out::sign_out))
         .route("/console/runbooks", get(runbook_page::show))
         .route("/console/runbooks/{name}", get(runbook_page::show))
         .with_state(guard.clone());

@@ -7,6 +7,7 @@
 mod keys;
 mod person;
 mod rejection;
+mod session;
 mod signature;
 mod sso;
 #[cfg(test)]
@@ -15,6 +16,7 @@ mod verified;
 
 pub use keys::KeySource;
 pub(crate) use rejection::{Reason, Rejection, RejectionLog};
+pub(crate) use session::Session;
 pub use sso::SsoClient;
 pub(crate) use sso::{Attempt, Sso, describe_error};
 pub(crate) use verified::{VerifiedToken, name_limiting_roles, record_identity};
@@ -189,9 +191,10 @@ impl Authenticator {
         token: &str,
         needs_role: bool,
     ) -> Result<Principal, Rejection> {
+        let (printed, _session) = token.split_once(session::SEPARATOR).unwrap_or((token, ""));
         match self {
             // Comparing hashes keeps the timing from revealing the token.
-            Self::OneTime(hash, principal) if Sha256Digest::of(token.as_bytes()) == *hash => {
+            Self::OneTime(hash, principal) if Sha256Digest::of(printed.as_bytes()) == *hash => {
                 if needs_role && principal.permissions.is_empty() {
                     Err(Reason::MissingRoles.because("the token grants no permission"))
                 } else {
@@ -234,15 +237,17 @@ impl Tokens {
             ))
         };
 
+        // Unlike `aud`, `iss` is never an array (RFC 7519, section 4.1.1).
+        let is_our_issuer =
+            unverified.claims.get("iss").and_then(Value::as_str) == Some(&self.issuer.name);
+
         let key = match &unverified.header.kid {
             Some(id) => self.keys.find(id).await,
             None => None,
         };
         let Some(key) = key else {
             // Another issuer's token has an unknown key too, but the issuer is the cause.
-            if unverified.claims.get("iss").and_then(Value::as_str)
-                != Some(self.issuer.name.as_str())
-            {
+            if !is_our_issuer {
                 return Err(wrong_issuer());
             }
             let id = excerpt(unverified.header.kid.clone().map(Value::from).as_ref());
@@ -283,7 +288,7 @@ impl Tokens {
                 shown("nbf")
             )));
         }
-        if !names_any(claims.get("iss"), &[&self.issuer.name]) {
+        if !is_our_issuer {
             return Err(wrong_issuer());
         }
 

@@ -24,6 +24,7 @@ pub(crate) enum Reason {
     WrongIssuer,
     WrongAudience,
     Expired,
+    SignedOut,
     NotYetValid,
     InvalidSubject,
     MissingRoles,
@@ -55,6 +56,7 @@ impl Reason {
             Self::WrongIssuer => "wrong_issuer",
             Self::WrongAudience => "wrong_audience",
             Self::Expired => "expired",
+            Self::SignedOut => "signed_out",
             Self::NotYetValid => "not_yet_valid",
             Self::InvalidSubject => "invalid_subject",
             Self::MissingRoles => "missing_roles",
@@ -68,6 +70,9 @@ impl Reason {
     pub(crate) fn advice(self) -> &'static str {
         match self {
             Self::Expired => "Your session has expired. Sign in again.",
+            Self::SignedOut => {
+                "This session has ended, because you signed out. Sign in again, with a new token if you paste one."
+            }
             Self::MissingRoles => {
                 "Your account has none of the roles that Countersign accepts. Ask an administrator to assign one."
             }

@@ -117,6 +117,7 @@ async fn rejects_invalid_tokens() {
         ("exp", json!(1e30)),
         ("aud", json!(["billing"])),
         ("iss", Value::Null),
+        ("iss", json!(["https://login.example.com/"])),
         ("iss", json!("https://login.example.com")),
         ("sub", Value::Null),
         ("sub", json!(" ")),

@@ -156,9 +156,7 @@ pub(super) fn explain(error: &sqlx::Error) -> String {
         ),
         // This is how rustls reports a certificate that it rejects.
         sqlx::Error::Io(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-            format!(
-                "TLS failed: {error}; check the host name, and name the server's CA with sslrootcert"
-            )
+            format!("TLS failed: {error}; {}", super::tls::UNTRUSTED_REMEDY)
         }
         error => advise(error),
     }

@@ -1,12 +1,12 @@
 //! Parses libpq connection URLs, including host lists.
 //!
-//! Invariant: with `protected`, no connection leaves the machine without TLS. sqlx is given only
+//! Invariant: no connection is less protected than the [`TlsPolicy`] demands. sqlx is given only
 //! the parameters it knows, because it logs the others with their values.
 
 use super::parameters::Parameters;
 use super::tls::{Pem, Tls};
 use super::{Endpoint, Hosts};
-use crate::UrlError;
+use crate::{TlsPolicy, UrlError};
 use percent_encoding::percent_decode_str;
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
@@ -27,8 +27,9 @@ struct Address {
     port: u16,
 }
 
-/// Parses a URL. With `protected`, `sslmode` defaults to `verify-full`.
-pub(crate) fn parse(text: &str, protected: bool) -> Result<Hosts, UrlError> {
+/// Parses a URL.
+pub(crate) fn parse(text: &str, policy: TlsPolicy) -> Result<Hosts, UrlError> {
+    let protected = policy != TlsPolicy::Optional;
     let (mut url, host_list) = split_host_list(text).ok_or(UrlError::Malformed)?;
     let mut parameters = Parameters::new(&url);
     let addresses = addresses(host_list, &mut parameters).ok_or(UrlError::Malformed)?;
@@ -70,6 +71,14 @@ pub(crate) fn parse(text: &str, protected: bool) -> Result<Hosts, UrlError> {
             Some(PgSslMode::Require | PgSslMode::VerifyCa) if tls.system_roots => {
                 parameters
                     .warn("sslmode", "is raised to verify-full, which sslrootcert=system requires");
+                PgSslMode::VerifyFull
+            }
+            // `require` would accept any certificate if the file is missing.
+            Some(PgSslMode::Require) if protected && tls.root.is_some() => PgSslMode::VerifyCa,
+            // A public CA signs for anyone, so only the host name identifies the server.
+            Some(PgSslMode::Require | PgSslMode::VerifyCa)
+                if policy == TlsPolicy::Verified && tls.root.is_none() =>
+            {
                 PgSslMode::VerifyFull
             }
             Some(mode) => mode,

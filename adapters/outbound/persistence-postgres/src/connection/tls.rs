@@ -28,6 +28,10 @@ use tokio_openssl::SslStream;
 /// The protocol's `SSLRequest` message: its length and the code 80877103.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 
+pub(super) const UNTRUSTED_REMEDY: &str = "check the host name, and name the server's CA with sslrootcert. \
+    If your provider has no certificate that can be verified, use sslmode=require, \
+    and in a production profile also set postgres.server-certificate = \"unverified\"";
+
 /// A connection to the server, with or without TLS.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -147,7 +151,7 @@ impl Tls {
         let rejected = |reason: &str| {
             let roots = if self.root.is_some() { "sslrootcert" } else { "the system CAs" };
             format!(
-                "the server's certificate failed verification against {roots}: {reason}; check the host name and sslrootcert"
+                "the server's certificate failed verification against {roots}: {reason}; {UNTRUSTED_REMEDY}"
             )
         };
 

@@ -27,16 +27,32 @@ pub enum UrlError {
     Unprotected,
 }
 
+/// What a connection must ensure, whatever its URL says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TlsPolicy {
+    /// Nothing: `sslmode` means what it does in libpq.
+    Optional,
+    /// Only Unix sockets and loopback addresses may omit TLS, `sslmode` defaults to `verify-full`,
+    /// and a `sslrootcert` file must exist.
+    Encrypted,
+    /// Also, every mode that requires TLS verifies the server.
+    Verified,
+}
+
+/// `true` is [`TlsPolicy::Verified`], and `false` is [`TlsPolicy::Optional`].
+impl From<bool> for TlsPolicy {
+    fn from(protected: bool) -> Self {
+        if protected { Self::Verified } else { Self::Optional }
+    }
+}
+
 impl PostgresStore {
     /// Creates a store for a URL. Connections are opened on demand.
     ///
-    /// With `protected`, `sslmode` defaults to `verify-full`, and only Unix sockets and loopback
-    /// addresses may omit TLS.
-    ///
     /// # Errors
     /// [`UrlError`].
-    pub fn at(url: &str, protected: bool, connections: u32) -> Result<Self, UrlError> {
-        Ok(Self::with_hosts(parse(url, protected)?, connections, Self::DEADLINE))
+    pub fn at(url: &str, policy: impl Into<TlsPolicy>, connections: u32) -> Result<Self, UrlError> {
+        Ok(Self::with_hosts(parse(url, policy.into())?, connections, Self::DEADLINE))
     }
 
     /// One message for each parameter of the current URL that is not honoured as written.
@@ -78,8 +94,8 @@ impl PostgresStore {
     ///
     /// # Errors
     /// The cause of the failure, which does not contain the URL.
-    pub async fn try_out(url: &str, protected: bool) -> Result<(), Cause> {
-        let (_, connection) = parse(url, protected)?.connect(Self::DEADLINE).await?;
+    pub async fn try_out(url: &str, policy: TlsPolicy) -> Result<(), Cause> {
+        let (_, connection) = parse(url, policy)?.connect(Self::DEADLINE).await?;
         Ok(connection.close().await?)
     }
 
@@ -88,8 +104,8 @@ impl PostgresStore {
     ///
     /// # Errors
     /// [`UrlError`]; the current URL stays in use.
-    pub fn renew(&self, url: &str, protected: bool) -> Result<(), UrlError> {
-        self.pool.set_hosts(parse(url, protected)?);
+    pub fn renew(&self, url: &str, policy: TlsPolicy) -> Result<(), UrlError> {
+        self.pool.set_hosts(parse(url, policy)?);
         Ok(())
     }
 }
@@ -111,7 +127,7 @@ mod tests {
             (":1?hostaddr=127.0.0.1,::1", "127.0.0.1:1 [::1]:1"),
             ("u:p@ss@a:1\n", "a:1"),
         ] {
-            let hosts = parse(&format!("postgresql://{url}"), false).expect(url);
+            let hosts = parse(&format!("postgresql://{url}"), TlsPolicy::Optional).expect(url);
             let found: Vec<_> = hosts.endpoints.iter().map(ToString::to_string).collect();
             assert_eq!(found.join(" "), expected);
         }
@@ -124,7 +140,7 @@ mod tests {
             "[::1",
             "a?sslmode=on",
         ] {
-            let error = parse(&format!("postgres://{url}"), false).err();
+            let error = parse(&format!("postgres://{url}"), TlsPolicy::Optional).err();
             assert_eq!(error, Some(UrlError::Malformed), "{url}");
         }
     }
@@ -133,13 +149,13 @@ mod tests {
     fn accepts_the_urls_of_frameworks_with_their_tls_setting() {
         for (scheme, query, mode) in [
             ("postgresql+psycopg", "", PgSslMode::VerifyFull),
-            ("postgres+psycopg_async", "sslmode=require", PgSslMode::Require),
-            ("postgresql+asyncpg", "ssl=verify-ca", PgSslMode::VerifyCa),
+            ("postgres+psycopg_async", "sslmode=require", PgSslMode::VerifyFull),
+            ("postgresql+asyncpg", "ssl=verify-ca&sslrootcert=ca", PgSslMode::VerifyCa),
             ("jdbc:postgresql", "ssl=true", PgSslMode::VerifyFull),
             ("postgis", "", PgSslMode::VerifyFull),
         ] {
             let url = format!("{scheme}://db:7/shop?user=u&password=p&{query}");
-            let hosts = parse(&url, true).expect(&url);
+            let hosts = parse(&url, TlsPolicy::Verified).expect(&url);
             let options = &hosts.endpoints[0].options;
             assert_eq!(hosts.endpoints[0].to_string(), "db:7");
             assert_eq!(options.get_database(), Some("shop"));
@@ -153,13 +169,14 @@ mod tests {
             ("mysql+pymysql://db/x", UrlError::Malformed),
             ("postgresql+a b://db/x", UrlError::Malformed),
         ] {
-            assert_eq!(parse(url, true).err(), Some(error), "{url}");
+            assert_eq!(parse(url, TlsPolicy::Verified).err(), Some(error), "{url}");
         }
     }
 
     #[test]
     fn production_allows_plaintext_only_if_every_host_is_local() {
-        let error = |url| parse(&format!("postgres://{url}sslmode=disable"), true).err();
+        let error =
+            |url| parse(&format!("postgres://{url}sslmode=disable"), TlsPolicy::Verified).err();
         for url in ["localhost?", "127.0.0.2,[::1]?", "?host=/run/pg&", "db?hostaddr=::1&"] {
             assert_eq!(error(url), None, "{url}");
         }
@@ -193,7 +210,11 @@ mod tests {
             ("sslmode=verify-full&sslcrl=/hunter2", "sslcrl"),
             ("sslmode=disable&sslkey=hunter2", "sslkey"),
         ] {
-            let store = PostgresStore::at(&format!("postgres://u:hunter2@a,b/x?{query}"), false, 1);
+            let store = PostgresStore::at(
+                &format!("postgres://u:hunter2@a,b/x?{query}"),
+                TlsPolicy::Optional,
+                1,
+            );
             let warnings = store.expect(query).url_warnings();
             let [warning] = &warnings[..] else { panic!("{query}: {warnings:?}") };
             assert!(warning.starts_with(&format!("URL parameter {name} ")), "{warning}");
@@ -203,19 +224,22 @@ mod tests {
 
     #[test]
     fn production_needs_tls_for_every_remote_host() {
-        use PgSslMode::{Require, VerifyCa, VerifyFull};
+        use PgSslMode::{VerifyCa, VerifyFull};
 
         for hosts in ["db", "db:5433,standby", "192.0.2.1", "localhost,db", "db,localhost"] {
             let modes = |query: &str| -> Result<Vec<u8>, UrlError> {
-                let parsed = parse(&format!("postgres://u:p@{hosts}/x{query}"), true)?;
+                let parsed =
+                    parse(&format!("postgres://u:p@{hosts}/x{query}"), TlsPolicy::Verified)?;
                 Ok(parsed.endpoints.iter().map(|host| host.options.get_ssl_mode() as u8).collect())
             };
 
             for (query, mode) in [
                 ("", VerifyFull),
                 ("?sslmode=verify-full", VerifyFull),
-                ("?sslmode=verify-ca", VerifyCa),
-                ("?sslmode=require", Require),
+                ("?sslmode=verify-ca", VerifyFull),
+                ("?sslmode=require", VerifyFull),
+                ("?sslmode=verify-ca&sslrootcert=ca", VerifyCa),
+                ("?sslmode=require&sslrootcert=ca", VerifyCa),
             ] {
                 let expected = vec![mode as u8; hosts.split(',').count()];
                 assert_eq!(modes(query), Ok(expected), "{hosts}{query}");
@@ -224,7 +248,9 @@ mod tests {
             for optional in ["disable", "allow", "prefer"] {
                 let query = format!("?sslmode={optional}");
                 assert_eq!(modes(&query), Err(UrlError::Unprotected), "{hosts}{query}");
-                assert!(parse(&format!("postgres://u:p@{hosts}/x{query}"), false).is_ok());
+                assert!(
+                    parse(&format!("postgres://u:p@{hosts}/x{query}"), TlsPolicy::Optional).is_ok()
+                );
             }
         }
     }
@@ -232,7 +258,7 @@ mod tests {
     #[test]
     fn rejects_a_malformed_url() {
         for bad in ["", "db", "mysql://u:hunter2@db/x", "postgres://u:hunter2@db:port/x"] {
-            assert_eq!(parse(bad, false).err(), Some(UrlError::Malformed), "{bad}");
+            assert_eq!(parse(bad, TlsPolicy::Optional).err(), Some(UrlError::Malformed), "{bad}");
         }
     }
 }

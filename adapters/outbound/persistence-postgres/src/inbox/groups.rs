@@ -4,8 +4,8 @@
 //! (`R__05_inbox_retirement.sql`).
 
 use crate::PostgresStore;
-use crate::errors::Fault;
-use crate::store::{Statement, Tx};
+use crate::store::Statement;
+use application_core::copies::CopySign;
 use application_core::inbox::ports::{
     CopyRefusal, DefaultGroup, GroupCheck, GroupEntry, GroupRole, GroupStore,
 };
@@ -14,6 +14,14 @@ use application_core::store::StoreError;
 
 #[async_trait::async_trait]
 impl GroupStore for PostgresStore {
+    async fn enter_service(&self) -> Result<Option<CopySign>, StoreError> {
+        self.run(async |mut tx| {
+            let sign = self.enter_service_in(&mut tx).await?;
+            tx.commit().await.map(|()| sign)
+        })
+        .await
+    }
+
     async fn own_group(&self, configured: &str) -> Result<String, StoreError> {
         let name = || sqlx::query("SELECT countersign.own_group($1) AS name").bind(configured);
         Ok(self.run_query(name).await?.scalar()?)
@@ -65,35 +73,13 @@ impl GroupStore for PostgresStore {
     }
 
     async fn refusal(&self) -> Result<Option<CopyRefusal>, StoreError> {
-        self.run(async |mut tx| {
-            let refusal = refusal(&mut tx).await?;
-            tx.commit().await?;
-            Ok(refusal)
-        })
-        .await
+        let find = || sqlx::query("SELECT group_id, host FROM countersign.refusing_group()");
+        let found = self.run_query(find).await?.optional()?;
+        Ok(found.map(|(group, host)| CopyRefusal { group, host }))
     }
 }
 
 impl PostgresStore {
-    /// Like [`GroupStore::refusal`]. Unless the database is refused, it also notes that the
-    /// database is in service, which guards it against `outbox detach`.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    #[doc(hidden)]
-    pub async fn enter_service(&self) -> Result<Option<CopyRefusal>, StoreError> {
-        self.run(async |mut tx| {
-            let refusal = refusal(&mut tx).await?;
-            if refusal.is_none() {
-                let mark = sqlx::query("SELECT countersign.mark_served()");
-                tx.execute(mark).await?;
-            }
-            tx.commit().await?;
-            Ok(refusal)
-        })
-        .await
-    }
-
     /// Moves a subscription to `group` if its `group-prefix` has changed. Returns the former group
     /// instead, unless that is `vacated`, its members have stopped reporting and this database is
     /// no copy.
@@ -146,10 +132,4 @@ impl PostgresStore {
 fn query_about<'a>(default: &'a DefaultGroup, sql: &'static str) -> Statement<'a> {
     let DefaultGroup { consumer, topic, database, ending } = default;
     sqlx::query(sql).bind(consumer).bind(topic).bind(database).bind(ending)
-}
-
-async fn refusal(tx: &mut Tx) -> Result<Option<CopyRefusal>, Fault> {
-    let find = sqlx::query("SELECT group_id, host FROM countersign.refusing_group()");
-    let found = tx.optional(find).await?;
-    Ok(found.map(|(group, host)| CopyRefusal { group, host }))
 }

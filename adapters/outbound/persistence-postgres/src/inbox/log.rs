@@ -4,6 +4,7 @@
 use crate::PostgresStore;
 use crate::columns::Columns;
 use crate::literal::text;
+use crate::store::Tx;
 use application_core::inbox::ports::{
     EventLog, Headers, LOG_LEASE, LeaseOutcome, LogPage, ReadLimit, Record,
 };
@@ -21,13 +22,19 @@ const TAKEOVER_DEADLINE: Duration = Duration::from_secs(60);
 #[async_trait::async_trait]
 impl EventLog for PostgresStore {
     async fn lease(&self, group: &str, token: ClaimToken) -> Result<LeaseOutcome, StoreError> {
-        let lease = || {
-            sqlx::query("SELECT countersign.lease_log($1, $2, $3 * interval '1 second')")
-                .bind(group)
-                .bind(token.as_bytes().to_vec())
-                .bind(LOG_LEASE.as_secs_f64())
+        let lease = async |mut tx: Tx| {
+            if self.enter_service_in(&mut tx).await?.is_some() {
+                return tx.commit().await.map(|()| false);
+            }
+
+            let lease =
+                sqlx::query("SELECT countersign.lease_log($1, $2, $3 * interval '1 second')")
+                    .bind(group)
+                    .bind(token.as_bytes().to_vec())
+                    .bind(LOG_LEASE.as_secs_f64());
+            tx.fetch_and_commit(lease).await?.scalar()
         };
-        let is_granted = self.run_query(lease).await?.scalar()?;
+        let is_granted = self.run(lease).await?;
         Ok(if is_granted { LeaseOutcome::Granted } else { LeaseOutcome::Taken })
     }
 
@@ -92,25 +99,11 @@ impl PostgresStore {
     /// [`StoreError`].
     #[doc(hidden)]
     pub async fn take_over_subscription(&self, name: &str, topic: &str) -> Result<(), StoreError> {
-        let take_over = async |tx: crate::store::Tx| {
+        let take_over = async |tx: Tx| {
             let call = sqlx::query("SELECT countersign.take_over_subscription($1, $2)");
             tx.fetch_and_commit(call.bind(name).bind(topic)).await
         };
         self.run_for(TAKEOVER_DEADLINE, take_over).await.map(drop)
-    }
-
-    /// In a restored dump or a copy of a template, pauses the logs' subscriptions and the
-    /// `configured` ones, and returns their names. Call it before [`Self::enter_service`].
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    #[doc(hidden)]
-    pub async fn pause_copied_subscriptions(
-        &self,
-        configured: &[String],
-    ) -> Result<Vec<String>, StoreError> {
-        let pause = "SELECT countersign.pause_copied_subscriptions($1)";
-        Ok(self.run_query(|| sqlx::query(pause).bind(configured)).await?.scalars()?)
     }
 }
 

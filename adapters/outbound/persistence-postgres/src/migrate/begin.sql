@@ -69,7 +69,8 @@ BEGIN
         );
     END IF;
     -- A receipts-only schema has this row, which stops the releases that cannot extend it.
-    IF EXISTS (SELECT FROM countersign.migration WHERE version = 1 AND checksum IN ('receipts 1', 'receipts 2')) THEN
+    IF EXISTS (SELECT FROM countersign.migration WHERE version = 1
+                  AND checksum IN ('receipts 1', 'receipts 2', 'receipts 3')) THEN
         DELETE FROM countersign.migration WHERE version = 1;
     END IF;
 END $$

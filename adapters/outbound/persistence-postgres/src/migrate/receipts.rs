@@ -14,7 +14,8 @@ use application_core::store::StoreError;
 /// The migration that ends with the receipt tables.
 pub(super) const VERSION: i64 = 21;
 
-const FUNCTIONS: [&str; 5] = ["purge_receipts", "receive", "refuse", "fail_commit", "try_receive"];
+const FUNCTIONS: [&str; 6] =
+    ["purge_receipts", "receive", "refuse", "fail_commit", "try_receive", "require_test_database"];
 
 /// A `DO` statement that installs or repairs the receipts.
 /// It leaves a full schema, or that of a later release, alone.

@@ -1,6 +1,7 @@
 -- The client libraries' test helpers call this as the schema's owner. Without an outbox, there is nothing to publish.
 CREATE OR REPLACE FUNCTION prepare_test_database(files json) RETURNS integer LANGUAGE sql SET search_path FROM CURRENT
 AS $$
+    SELECT require_test_database(false);
     DELETE FROM inbox_receipt;
     DELETE FROM inbox_receipt_horizon;
     SELECT 0
@@ -17,4 +18,4 @@ IF to_regrole('countersign_consumer') IS NOT NULL THEN
 END IF;
 
 -- This is not the checksum of migration 1, so a release that does not know the row refuses before it changes anything.
-INSERT INTO migration (version, description, success, checksum, execution_time) VALUES (1, 'receipts only', true, 'receipts 2', 0);
+INSERT INTO migration (version, description, success, checksum, execution_time) VALUES (1, 'receipts only', true, 'receipts 3', 0);

@@ -49,7 +49,7 @@ impl Effect<Tx> for Invocation {
                 retired_contracts::set(tx, self, Some(context.reason.as_str())).await?
             }
             ActionKind::UnretireContract => retired_contracts::set(tx, self, None).await?,
-            ActionKind::ClaimOutbox => copies::claim(tx).await?,
+            ActionKind::ClaimOutbox => Ok(copies::claim(tx).await?),
             ActionKind::DetachOutbox => copies::detach(tx, self.option("confirm")).await?,
         })
     }

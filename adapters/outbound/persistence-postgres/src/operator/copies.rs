@@ -1,20 +1,15 @@
-//! Resolves a conflict between a database and its copy, such as a restored backup. `claim` makes
-//! this database own the consumer groups, and `detach` makes a copy independent of its original.
-//! The SQL is in `R__05_inbox_copies.sql`.
+//! Resolves a database that may be a copy, such as a restored backup. `claim` declares it the
+//! production one, and `detach` makes it independent of its original. The SQL is in
+//! `R__05_inbox_copies_signs.sql` and `R__05_inbox_copies.sql`.
 
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::actions::Rejection;
 use serde_json::Value;
 
-pub(super) async fn claim(tx: &mut Tx) -> Result<Result<Value, Rejection>> {
-    let claim = sqlx::query("SELECT countersign.claim_groups()::text");
-    Ok(match tx.fetch(claim).await?.json()? {
-        Value::Null => Err(Rejection::Unchanged(
-            "This database has no consumer group to claim. Start its consumers first.".to_owned(),
-        )),
-        details => Ok(details),
-    })
+pub(super) async fn claim(tx: &mut Tx) -> Result<Value> {
+    let claim = sqlx::query("SELECT countersign.claim_outbox()::text");
+    tx.fetch(claim).await?.json()
 }
 
 /// `confirm` is the store id, with which an operator overrides the protection of a database that is

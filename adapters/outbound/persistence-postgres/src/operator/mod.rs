@@ -46,6 +46,7 @@ use application_core::operator::ports::{
 };
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
+use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{CommandId, EventId};
 use domain_core::trouble::Disposition;
 use std::time::Duration;
@@ -144,6 +145,28 @@ impl OperatorStore for PostgresStore {
             tx.commit().await
         })
         .await
+    }
+
+    async fn end_session(
+        &self,
+        session: Sha256Digest,
+        remaining: Duration,
+    ) -> Result<(), StoreError> {
+        // The margin covers a replica whose clock is behind.
+        let end = "WITH expired AS (DELETE FROM countersign.operator_ended_session \
+                                     WHERE expires_at < now() - interval '1 hour') \
+                   INSERT INTO countersign.operator_ended_session \
+                   VALUES ($1, now() + $2 * interval '1 second') ON CONFLICT DO NOTHING";
+        let end = || sqlx::query(end).bind(&session.as_bytes()[..]).bind(remaining.as_secs_f64());
+        self.run_query(end).await.map(drop)
+    }
+
+    async fn has_session_ended(&self, session: Sha256Digest) -> Result<bool, StoreError> {
+        // A literal lets every request's check take one round trip.
+        let find = format!(
+            "SELECT FROM countersign.operator_ended_session WHERE digest = decode('{session}', 'hex')"
+        );
+        Ok(!self.look_up(&find).await?.is_empty())
     }
 
     async fn record_identity(&self, identity: &OperatorIdentity) -> Result<(), StoreError> {

@@ -28,7 +28,8 @@ struct ProblemRow {
 }
 from_row!(ProblemRow: kind, destination, active_cluster_id, other_cluster_id);
 
-/// Without `routes`, the worker serves every destination.
+/// Without `routes`, the worker serves every destination. On a database that may be a copy, it gets
+/// no lease and no lanes.
 pub(super) async fn renew(
     store: &PostgresStore,
     lease: &LeaseRequest,
@@ -37,7 +38,10 @@ pub(super) async fn renew(
     // Refuses the lease while the position sequence is behind the stored events (L9).
     let check = "SELECT countersign.check_consistency()";
     store
-        .run_after(check, async |tx, _| {
+        .run_after(check, async |mut tx, _| {
+            if store.enter_service_in(&mut tx).await?.is_some() {
+                return tx.commit().await.map(|()| (Vec::new(), Vec::new()));
+            }
             renew_and_share(tx, store.capability_level(), lease, routes).await
         })
         .await

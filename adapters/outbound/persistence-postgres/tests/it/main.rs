@@ -8,6 +8,7 @@ mod clients;
 mod concurrency;
 mod conformance;
 mod connection;
+mod copies;
 mod crash;
 mod decisions;
 mod delivery_counts;

@@ -8,7 +8,7 @@ use application_core::inbox::ports::{Endpoint, FailedAttempt, Handler, Inbox as 
 use application_core::jobs::ports::MaintenanceStore as _;
 use conformance::suite::inbox::{consumer, event};
 use domain_core::inbox::Answer;
-use outbound_persistence_postgres::PostgresStore;
+use outbound_persistence_postgres::{PostgresStore, TlsPolicy};
 use sqlx::{ConnectOptions as _, Executor as _, Postgres, Transaction};
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,7 +97,8 @@ fn inbox_applies_every_event_through_a_pooler_without_errors() {
             let server = test_db.options(Login::Consumer);
             let pooler = Pooler::start(&server).await;
             let store =
-                PostgresStore::at(&(pooler.url(&server) + parameter), true, 4).expect("a URL");
+                PostgresStore::at(&(pooler.url(&server) + parameter), TlsPolicy::Verified, 4)
+                    .expect("a URL");
             let inbox = store.inbox(consumer("a"), handler(CREDIT, &watch::Sender::new(0)), 3, 100);
 
             let mut partitions = JoinSet::new();
@@ -249,7 +250,8 @@ fn a_handler_cannot_commit_a_batch_through_a_pooler() {
         create_ledger(test_db).await;
         let server = test_db.options(Login::Consumer);
         let pooler = Pooler::start(&server).await;
-        let store = PostgresStore::at(&(pooler.url(&server) + "&pgbouncer=true"), true, 1);
+        let store =
+            PostgresStore::at(&(pooler.url(&server) + "&pgbouncer=true"), TlsPolicy::Verified, 1);
 
         let commits: Handler<Transaction<'static, Postgres>> = Arc::new(|mut tx, event| {
             Box::pin(async move {

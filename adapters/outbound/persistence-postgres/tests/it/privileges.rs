@@ -8,12 +8,14 @@ use domain_core::identity::EventId;
 use sqlx::{AssertSqlSafe, Executor as _};
 
 /// Statements that must fail with SQLSTATE 42501 (`insufficient_privilege`).
-const FORBIDDEN: [(Login, &str); 33] = [
+const FORBIDDEN: [(Login, &str); 35] = [
     (Login::Relay, "INSERT INTO countersign.outbox_audit (act) VALUES ('approve_bulk')"),
     (Login::Operator, "SELECT FROM countersign.outbox_relay_event"),
     (Login::Reader, "SELECT FROM countersign.outbox_relay_event"),
     (Login::Reader, "SELECT countersign.document('e')"),
     (Login::Reader, "SELECT record_value FROM countersign.inbox_hold"),
+    (Login::Reader, "SELECT data FROM countersign.command_update"),
+    (Login::Reader, "SELECT state FROM countersign.command_session"),
     (Login::Reader, "SELECT token FROM countersign.outbox_worker"),
     (Login::Reader, "SELECT countersign.audit_process('a', 'renew_secrets', '')"),
     (Login::Business, "SELECT FROM countersign.outbox_event"),

@@ -24,8 +24,10 @@ use application_core::operator::ports::{
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::command::{Command, Update, UpdateKind};
+use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{CommandId, EventId};
 use sqlx::{Connection as _, SqliteConnection};
+use std::time::Duration;
 
 #[async_trait::async_trait]
 impl OperatorStore for SqliteStore {
@@ -43,6 +45,15 @@ impl OperatorStore for SqliteStore {
         let processed = execute::advance_bulk(&mut Tx(&mut tx), most).await?;
         commit(tx).await?;
         Ok(processed)
+    }
+
+    /// A file has no replicas, and the process remembers its own sign-outs.
+    async fn end_session(&self, _: Sha256Digest, _: Duration) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    async fn has_session_ended(&self, _: Sha256Digest) -> Result<bool, StoreError> {
+        Ok(false)
     }
 
     async fn note(&self, entry: &AuditEntry) -> Result<(), StoreError> {

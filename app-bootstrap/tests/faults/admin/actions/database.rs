@@ -10,6 +10,7 @@ use crate::admin::system::SystemUnderTest;
 use crate::app::eventually;
 use crate::pass;
 use std::time::Duration;
+use tokio::time::timeout;
 
 /// Takes a base backup, or a parallel dump if `pick` is odd.
 pub(super) async fn back_up(system: &mut SystemUnderTest, pick: usize) {
@@ -51,6 +52,16 @@ async fn restore_now(system: &mut SystemUnderTest) {
     let (backup, repaired) = system.backup.take().unwrap();
     let before = system.committed().await;
     system.database.restore(backup, &system.database_name).await;
+
+    // A running process takes a dump along within seconds, unless it has started after the backup.
+    let is_served = "NOT EXISTS (SELECT FROM countersign.reported_copy())";
+    let patience = Duration::from_secs(if system.processes.is_empty() { 0 } else { 6 });
+    if timeout(patience, system.sql.wait_until(is_served)).await.is_err()
+        && !system.sql.is_true(is_served).await
+    {
+        system.run_audited("outbox claim --approval CHG-1");
+    }
+
     assert!(!before.is_subset(&system.committed().await));
     // The backup may have a handover that has ended since.
     system.is_handing_over = system.oracle_state.topic_has_changed;

@@ -29,7 +29,6 @@ pub(super) struct Staging {
 
 impl Staging {
     pub(super) async fn start(system: &mut SystemUnderTest) -> Self {
-        // Only a member of production's group reveals that the original is alive.
         system.await_delivery().await;
         let backup = system.database.base_backup(&[]).await;
         let mut server = system.database.start_copy(backup).await;

@@ -46,6 +46,9 @@ async fn lists_records_whose_commits_a_promoted_standby_lacks() {
     app.url = app.url.replace(&primary.address().to_string(), &standby.address().to_string());
     sql(&app, "SELECT pg_promote()").await;
 
+    // No URL has listed the standby, and no process has followed it.
+    run_audited(&app, "outbox claim --approval CHG-1");
+
     let _serving = app.serve_fast();
     await_discrepancies(&app, "UNEXPLAINED", &ids(11..=210)).await;
     await_finding(&app, Some("UNEXPLAINED_RECORDS")).await;

@@ -1,18 +1,18 @@
-//! A copy of the database would post to its profile's URLs, so its subscriptions start paused.
+//! A copy of the database would post to its profile's URLs, so it waits for an operator.
 
 use super::{await_checkpoint, subscribed};
-use crate::app::TestApp;
-use crate::inbox::copies::restore_dump;
-use crate::inbox::subscriptions::failing::await_findings;
+use crate::app::{TestApp, environment};
+use crate::inbox::copies::{assert_refused, restore_dump};
 use crate::inbox::topics::fixture::{
     Billing, RELAY_ONLY, audit_details, await_subscription, query_column, run_audited,
 };
 use crate::receiver::append;
 use crate::wire::wait_until_delivered;
 use serde_json::json;
+use testkit::server::Server;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_dump_posts_nothing_until_it_is_unpaused() {
+async fn a_restored_dump_posts_nothing_until_it_is_claimed() {
     let (original, _) = subscribed("").await;
     let serving = original.serve_fast();
     append(&original, "delivered", 3, 3).await;
@@ -30,11 +30,12 @@ async fn a_restored_dump_posts_nothing_until_it_is_unpaused() {
     restore_dump(&original, &copy);
     let billing = Billing::subscribe(&copy, "").await;
     let serving = copy.serve_fast();
-    await_subscription(&copy, json!({"state": "PAUSED", "lag": 4})).await;
-    await_findings(&copy, &["SUBSCRIPTION_PAUSED"]).await;
+    let status = assert_refused(&copy, "object ids have changed").await;
+    assert!(!status.contains("unpause") && !status.contains("retire"), "{status}");
     assert!(billing.ids().is_empty());
 
-    run_audited(&copy, "subscriptions unpause billing");
+    let claimed = run_audited(&copy, "outbox claim --approval CHG-1");
+    assert!(claimed.contains("steps of runbooks/database.md remain"), "{claimed}");
     billing.receives(4).await;
 
     // Neither a restart nor the original is taken for a copy.
@@ -43,7 +44,38 @@ async fn a_restored_dump_posts_nothing_until_it_is_unpaused() {
     append(&copy, "later", 1, 1).await;
     billing.receives(5).await;
     await_checkpoint(&original, "billing", 7).await;
-    assert_eq!(audit_details(&copy, "pause_subscription").await.len(), 1);
+    assert_eq!(audit_details(&copy, "claim_outbox").await[0]["sign"], "OBJECTS");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_with_the_profile_of_production_posts_nothing() {
+    let mut server = Server::start("postgres", &[]);
+    let brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
+    let mut app = TestApp::on(server.url().await, brokers).await;
+    app.use_log();
+    app.prepare();
+    let production = Billing::subscribe(&app, "").await;
+    let serving = app.serve_fast();
+    append(&app, "real", 1, 1).await;
+    await_checkpoint(&app, "billing", 1).await;
+    serving.stop().await;
+
+    let mut snapshot = Server::start_on(server.copy().await, "postgres", &[]);
+    app.url = testkit::postgres::url(&snapshot.url().await, &app.topic);
+    append(&app, "test", 10, 10).await;
+    let serving = app.serve_fast();
+    let status =
+        assert_refused(&app, &format!("{}/{}, where it was never", snapshot.address(), app.topic))
+            .await;
+    assert!(status.contains("postgres.address"), "{status}");
+    serving.stop().await;
+    assert_eq!(production.ids().len(), 1);
+
+    // With a provider whose failovers change the address, this was one.
+    app.edit("[kafka]", "[postgres]\naddress = \"changing\"\n[kafka]");
+    app.run(&["preflight"]);
+    let _serving = app.serve_fast();
+    production.receives(11).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -62,4 +94,7 @@ async fn detaching_pauses_the_subscriptions() {
     let _serving = app.serve_fast();
     await_subscription(&app, json!({"state": "PAUSED", "lag": 1})).await;
     assert_eq!(billing.ids().len(), 1);
+
+    let audit = app.run(&["audit", "list", "--action", "pause_subscription"]);
+    assert!(audit.contains("the outbox was detached"), "{audit}");
 }

@@ -40,9 +40,12 @@ fn accepted(receiver: &Receiver) -> usize {
 /// The restore undoes a legal hold, a skip and an erasure, so the runbook must have them repeated
 /// before `serve` starts. `b-lost` was committed and delivered after the backup, so its record is
 /// reported as unexplained.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_restore_sends_no_erased_or_skipped_event() {
-    let app = TestApp::ready().await;
+async fn restore_by_the_runbook(has_kafka: bool) {
+    let app = TestApp::migrated().await;
+    if !has_kafka {
+        app.use_log();
+    }
+    app.run(&["contracts", "publish"]);
     let mut terminal = Terminal::open(&app).await;
     let billing = Billing::subscribe(&app, "").await;
     let relay = app.serve_fast();
@@ -85,6 +88,10 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
             let sent = sent(&app).await;
             assert_eq!(sent, ["a-evidence", "a-later", "a-pending"]);
             assert_eq!(holds.len(), 1);
+            if !has_kafka {
+                assert!(step.text.contains("If PostgreSQL is the broker, you are done"));
+                break;
+            }
             await_finding(&app, "UNEXPLAINED_RECORDS").await;
         }
 
@@ -103,6 +110,16 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
     assert_eq!(Vec::from_iter(billing.ids()), ["a-evidence", "a-later", "a-pending", "b-lost"]);
 
     billing.assert_order();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_sends_no_erased_or_skipped_event() {
+    restore_by_the_runbook(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_posts_no_erased_or_skipped_event_from_a_log() {
+    restore_by_the_runbook(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

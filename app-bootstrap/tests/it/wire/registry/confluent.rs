@@ -91,13 +91,16 @@ async fn matches_a_reference_by_its_text_in_another_registry() {
 }
 
 /// An encryption rule makes `contracts add` and a version's first publishing fail. If the rule
-/// appears after the version was pinned, publishing still succeeds and `preflight` warns.
+/// appears after the version was pinned, publishing still succeeds, and `preflight` and `prepare`
+/// fail.
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_a_new_pin_with_a_rule_and_names_the_rule_of_an_old_one() {
     let (app, (set_rule, has_rule)) = (TestApp::migrated().await, switch());
     add_destination(&app, "avro").await;
+    let (set_condition, is_condition) = switch();
     let _registry = use_mock_with(&app, move |_, _| {
-        let rules = has_rule().then(|| rules("TRANSFORM"));
+        let kind = if is_condition() { "CONDITION" } else { "TRANSFORM" };
+        let rules = has_rule().then(|| rules(kind));
         Some(json!({"id": 1, "schema": record("iban", "string"), "ruleSet": rules}))
     })
     .await;
@@ -113,7 +116,17 @@ async fn refuses_a_new_pin_with_a_rule_and_names_the_rule_of_an_old_one() {
     app.run(&PUBLISH);
     set_rule(true);
     app.run(&PUBLISH);
-    assert!(preflight(&app).contains("rule conceal (ENCRYPT)"));
+    for command in ["preflight", "prepare"] {
+        let output = app.output(&[command]);
+        let report = String::from_utf8(output.stdout).unwrap();
+        let is_failure = |line: &str| line.starts_with("! ") && line.contains("conceal (ENCRYPT)");
+        assert!(!output.status.success() && report.lines().any(is_failure), "{report}");
+    }
+
+    // A rule that only checks data leaks nothing.
+    set_condition(true);
+    let report = preflight(&app);
+    assert!(report.contains("? schema registry: ") && !report.contains("! schema reg"), "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -61,6 +61,18 @@ addEventListener("keydown", (event) => {
   search.focus();
 });
 
+/** Replaces a page whose session has ended by the sign-in page, which returns to it. */
+const leave = () => location.replace(location.pathname + location.search);
+
+// The page after a sign-out tells the other tabs, because only then has the session ended.
+const signOuts = new BroadcastChannel("sign-outs");
+signOuts.onmessage = leave;
+if (sessionStorage.signingOut) signOuts.postMessage("");
+delete sessionStorage.signingOut;
+addEventListener("submit", ({ target }) => {
+  if (target.matches("[action='/console/sign-out']")) sessionStorage.signingOut = "yes";
+});
+
 // Status pages refresh, except while hidden or while the reader is filtering, or selecting rows or text. Forms never do.
 const live = document.querySelector("#main:not(:has(.sheet, pre:not([data-live] *), .runbook, [data-no-refresh]))");
 const stale = document.getElementById("stale");
@@ -72,8 +84,7 @@ async function refresh() {
   if (document.hidden || busy()) return;
   try {
     const answer = await fetch(location.href);
-    // The session has ended, and polling would only fill the log.
-    if (answer.status === 401) clearInterval(timer);
+    if (answer.status === 401) return leave();
     const page = new DOMParser().parseFromString(await answer.text(), "text/html");
     const fresh = page.getElementById("main");
     stale.hidden = answer.ok && fresh !== null;
@@ -88,4 +99,4 @@ async function refresh() {
     stale.hidden = false;
   }
 }
-const timer = live ? setInterval(refresh, 5000) : undefined;
+if (live) setInterval(refresh, 5000);

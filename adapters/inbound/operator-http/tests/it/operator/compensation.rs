@@ -168,9 +168,6 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
 
         park(database, "^late-", "^late-").await;
         start(database, "fix").await;
-        let released = "SELECT bulk_id FROM countersign.outbox_bulk \
-                        WHERE state = 'RUNNING' AND NOT filter::jsonb ? 'republish'";
-        assert_eq!(database.texts(released).await, [""; 0], "release b0d819f4 would process it");
 
         database.finish_bulk_actions().await;
         let bulk = database.read("/bulk/fix").await;

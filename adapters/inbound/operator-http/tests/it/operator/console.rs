@@ -1,6 +1,7 @@
 //! The console through the full router: sign-in, page content and action forms.
 
 mod lists;
+mod sign_out;
 
 use crate::harness::{ApiHarness, TOKEN};
 use application_core::operator::ports::OperatorView as _;

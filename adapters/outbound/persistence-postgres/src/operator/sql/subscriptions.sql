@@ -18,6 +18,7 @@ SELECT s.consumer_id, s.topic, s.group_id, s.cluster_id, s.topic_id, s.loss, p.u
                 THEN CASE WHEN p.paused THEN 'PAUSED' ELSE 'PAUSE_PENDING' END
             ELSE 'ACTIVE' END AS state,
        coalesce('the offsets belong to cluster ' || s.cluster_id || ', the brokers to ' || s.found_cluster_id,
+                (SELECT 'this database may be a copy (DATABASE_COPY)' FROM countersign.reported_copy()),
                 (SELECT 'this database is refused as a copy (DATABASE_COPY)' FROM countersign.inbox_group
                   WHERE group_id = s.group_id COLLATE "C" AND refused_since IS NOT NULL LIMIT 1),
                 CASE WHEN p.live IS NOT TRUE OR p.reason IS NULL THEN stalled.reason END,

@@ -3,7 +3,7 @@
 
 use super::{apply, inbox, message, succeed};
 use crate::test_db::{Login, run};
-use outbound_persistence_postgres::{PostgresStore, UrlError};
+use outbound_persistence_postgres::{PostgresStore, TlsPolicy, UrlError};
 use std::process::Command;
 
 fn with_hostaddr(name: &str, hostaddr: &str, test: impl FnOnce()) {
@@ -40,7 +40,7 @@ fn the_urls_hosts_override_pghostaddr() {
                     let url = format!(
                         "postgres://{user}:test@{hosts}/{database}?port={port}&sslmode={mode}"
                     );
-                    let store = PostgresStore::at(&url, true, 1).expect(&url);
+                    let store = PostgresStore::at(&url, TlsPolicy::Verified, 1).expect(&url);
                     apply(&inbox(&store), "e-1").await.expect(&url);
                 }
             }
@@ -52,7 +52,7 @@ fn the_urls_hosts_override_pghostaddr() {
 #[test]
 fn production_checks_pghostaddr_if_the_url_has_no_host() {
     with_hostaddr("production_checks_pghostaddr_if_the_url_has_no_host", "192.0.2.1", || {
-        let error = |url| PostgresStore::at(url, true, 1).err();
+        let error = |url| PostgresStore::at(url, TlsPolicy::Verified, 1).err();
 
         assert_eq!(error("postgres:///shop?sslmode=disable"), Some(UrlError::Unprotected));
         assert_eq!(error("postgres://localhost/shop?sslmode=disable"), None);
@@ -65,7 +65,9 @@ fn the_default_user_is_the_systems() {
         run(async |test_db| {
             let port = test_db.options(Login::Owner).get_port();
             let url = format!("postgres:///postgres?port={port}&password=wrong");
-            let error = PostgresStore::try_out(&url, false).await.expect_err("a wrong password");
+            let error = PostgresStore::try_out(&url, TlsPolicy::Optional)
+                .await
+                .expect_err("a wrong password");
 
             let user = succeed(Command::new("id").arg("-un"));
             let error = message(&*error);

@@ -6,7 +6,7 @@ use crate::relay::Worker;
 use crate::test_db::migrate_and_publish;
 use application_core::inbox::ports::ApplyError;
 use domain_core::inbox::Answer;
-use outbound_persistence_postgres::{PostgresInbox, PostgresStore};
+use outbound_persistence_postgres::{PostgresInbox, PostgresStore, TlsPolicy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
@@ -19,7 +19,7 @@ struct Clients {
 
 impl Clients {
     fn new(url: String) -> Self {
-        let store = || PostgresStore::at(&url, false, 4).expect("a URL");
+        let store = || PostgresStore::at(&url, TlsPolicy::Optional, 4).expect("a URL");
         Self { worker: Worker::new(store()), inbox: inbox(&store()), url }
     }
 
@@ -32,7 +32,7 @@ impl Clients {
         });
 
         let reached = eventually(async || self.worker.store.store_id().await);
-        let fresh = PostgresStore::at(&self.url, false, 1).expect("a URL");
+        let fresh = PostgresStore::at(&self.url, TlsPolicy::Optional, 1).expect("a URL");
         let (answer, ..) =
             tokio::join!(applied, reached, eventually(async || fresh.migrate().await));
         assert_eq!(answer, Answer::Applied);
@@ -118,8 +118,11 @@ async fn leaves_a_primary_that_turns_read_only_without_disconnecting() {
     assert_eq!(a.run(&consumed("after")).await, 0);
 
     // As in libpq, `primary` considers only recovery.
-    let store =
-        PostgresStore::at(&format!("{}target_session_attrs=primary", clients.url), false, 1);
+    let store = PostgresStore::at(
+        &format!("{}target_session_attrs=primary", clients.url),
+        TlsPolicy::Optional,
+        1,
+    );
     apply(&inbox(&store.expect("a URL")), "primary").await.expect("applied");
     assert_eq!(a.run(&consumed("primary")).await, 1);
 }

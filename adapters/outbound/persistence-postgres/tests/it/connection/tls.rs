@@ -6,7 +6,7 @@ use crate::test_db::migrate_and_publish;
 use application_core::inbox::ports::Handler;
 use conformance::suite::inbox::consumer;
 use openssl::x509::X509;
-use outbound_persistence_postgres::PostgresStore;
+use outbound_persistence_postgres::{PostgresStore, TlsPolicy};
 use sqlx::{Postgres, Transaction};
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, chown};
@@ -19,6 +19,7 @@ use tokio::runtime::Builder;
 type Case = (&'static str, &'static str, Result<(), &'static str>);
 
 const UNTRUSTED: Result<(), &str> = Err("failed verification");
+const UNVERIFIABLE: Result<(), &str> = Err("postgres.server-certificate = \"unverified\"");
 
 /// Cases by server certificate. `public-ca` is the only system CA.
 #[rustfmt::skip]
@@ -33,22 +34,19 @@ const CASES: &[(&str, &[Case])] = &[
         ("localhost", "verify-full&sslrootcert=bundle.crt", Ok(())),
         ("localhost", "verify-full&sslrootcert=system", Ok(())),
         ("127.0.0.1", "require&sslrootcert=system", UNTRUSTED),
-        ("localhost", "require&sslrootcert=missing.crt", Ok(())),
         ("localhost", "verify-ca&sslrootcert=missing.crt", Err("cannot read the sslrootcert")),
         ("localhost", "require&sslrootcert=garbage.crt", Err("does not contain PEM")),
         ("localhost", "verify-ca&sslrootcert=public-ca.crt&sslcrl=empty.crl", Ok(())),
         ("localhost", "verify-ca&sslrootcert=public-ca.crt&sslcrl=revoked.crl", Err("revoked")),
-        ("localhost", "require&channel_binding=require", Ok(())),
         ("localhost", "require&sslrootcert=bundle.crt&user=certified&sslcert=client.crt&sslkey=client.key", Ok(())),
         ("localhost", "require&sslrootcert=bundle.crt&user=certified&sslcert=client.crt&sslkey=public.key", Err("does not match")),
         ("localhost", "require&sslrootcert=bundle.crt&user=certified", Err("client certificate")),
     ]),
     ("self-signed", &[
-        ("localhost", "require", Ok(())),
         ("localhost", "verify-full&sslrootcert=self-signed.crt", Ok(())),
         ("localhost", "verify-full&sslrootcert=system", UNTRUSTED),
         ("localhost", "verify-full", Err("sslrootcert")),
-        ("localhost", "verify-ca", UNTRUSTED),
+        ("localhost", "verify-ca", UNVERIFIABLE),
     ]),
     ("common-name", &[
         ("127.0.0.1", "verify-full&sslrootcert=private-ca.crt", Ok(())),
@@ -126,9 +124,9 @@ async fn present(server: &mut Server, certificate: &str) {
 async fn assert_outcome(server: &Server, case @ (host, query, expected): Case) -> String {
     let url = server
         .url(&format!("{host}:{}", server.port), &format!("connect_timeout=30&sslmode={query}"));
-    let store = PostgresStore::at(&url, true, 1).expect("a URL");
+    let store = PostgresStore::at(&url, TlsPolicy::Verified, 1).expect("a URL");
     for (kind, error) in [
-        ("renewal", PostgresStore::try_out(&url, true).await.err()),
+        ("renewal", PostgresStore::try_out(&url, TlsPolicy::Verified).await.err()),
         ("migrate", store.migrate().await.err().map(Into::into)),
         ("store", store.store_id().await.err().map(Into::into)),
         ("inbox", apply(&inbox(&store), "e-1").await.err().map(Into::into)),
@@ -171,6 +169,38 @@ fn trusts_the_same_certificates_as_psql() {
     });
 }
 
+/// libpq accepts any certificate in each of these cases but `verify-ca`.
+#[test]
+fn production_verifies_the_server_unless_the_profile_says_otherwise() {
+    const MISSING_CA: &str = "require&sslrootcert=missing.crt";
+
+    with_certificates("production_verifies_the_server_unless_the_profile_says_otherwise", async {
+        let mut server = Server::start("production").await;
+        migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
+
+        present(&mut server, "public").await;
+        for case in [
+            ("localhost", "require", Ok(())),
+            ("127.0.0.1", "require", UNVERIFIABLE),
+            ("127.0.0.1", "verify-ca", UNVERIFIABLE),
+            ("localhost", MISSING_CA, Err("cannot read the sslrootcert")),
+        ] {
+            assert_outcome(&server, case).await;
+        }
+
+        present(&mut server, "self-signed").await;
+        for query in ["require", "require&channel_binding=require"] {
+            assert_outcome(&server, ("localhost", query, UNVERIFIABLE)).await;
+        }
+
+        for (query, connects) in [("require", true), (MISSING_CA, false), ("verify-full", false)] {
+            let url = server.url(&server.address(), &format!("connect_timeout=30&sslmode={query}"));
+            let result = PostgresStore::try_out(&url, TlsPolicy::Encrypted).await;
+            assert_eq!(result.is_ok(), connects, "{query}: {result:?}");
+        }
+    });
+}
+
 #[test]
 fn matches_the_same_names_as_psql() {
     const HOSTS: &str = "db db. db.test DB.Test. a.db.test a.db.test. ab.db.test a.b.db.test psc.test. a.psc.test \
@@ -194,7 +224,8 @@ fn matches_the_same_names_as_psql() {
                 let expected =
                     psql_accepts(host) || host.strip_suffix('.').is_some_and(psql_accepts);
                 accepted += usize::from(expected);
-                if PostgresStore::try_out(&url(host), true).await.is_ok() != expected {
+                if PostgresStore::try_out(&url(host), TlsPolicy::Verified).await.is_ok() != expected
+                {
                     differences.push((certificate, host, expected));
                 }
             }
@@ -259,7 +290,7 @@ fn new_connections_present_a_renewed_client_certificate() {
 
             // The server trusts this certificate, but it names another user.
             install("both");
-            let store = PostgresStore::at(&url, false, 1).expect("a URL");
+            let store = PostgresStore::at(&url, TlsPolicy::Optional, 1).expect("a URL");
             let inbox = inbox(&store);
             let error = message(&store.store_id().await.expect_err(mode));
             assert!(error.contains("28000"), "{mode}: {error}");

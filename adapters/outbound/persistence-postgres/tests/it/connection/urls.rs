@@ -3,7 +3,7 @@
 use super::server::Server;
 use super::{apply, inbox, message};
 use application_core::store::StoreError;
-use outbound_persistence_postgres::PostgresStore;
+use outbound_persistence_postgres::{PostgresStore, TlsPolicy};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn production_accepts_unix_sockets_and_loopback() {
@@ -15,13 +15,14 @@ async fn production_accepts_unix_sockets_and_loopback() {
         server.url(&server.address(), "sslmode=disable"),
         server.url(&format!("localhost:{port}"), "sslmode=prefer&schema=public&pgbouncer=true"),
     ] {
-        let store = PostgresStore::at(&url, true, 1).expect("accepted");
+        let store = PostgresStore::at(&url, TlsPolicy::Verified, 1).expect("accepted");
         store.migrate().await.expect("migrated");
         store.store_id().await.expect("a database response");
         apply(&inbox(&store), "e-1").await.expect("applied");
     }
 
-    let implicit = PostgresStore::try_out(&server.url(&server.address(), ""), true).await;
+    let implicit =
+        PostgresStore::try_out(&server.url(&server.address(), ""), TlsPolicy::Verified).await;
     let error = message(&*implicit.expect_err("TLS is still the default"));
     assert!(error.contains("disable for a local proxy"), "{error}");
 }
@@ -30,7 +31,7 @@ async fn production_accepts_unix_sockets_and_loopback() {
 async fn renewed_parameters_reach_the_store_and_the_inbox() {
     let server = Server::start("renewed").await;
     let url = |query| server.url(&server.address(), query);
-    let store = PostgresStore::at(&url("schema=public"), false, 1).expect("a URL");
+    let store = PostgresStore::at(&url("schema=public"), TlsPolicy::Optional, 1).expect("a URL");
     assert_eq!(store.url_warnings().len(), 1);
 
     store.migrate().await.expect("migrated");
@@ -40,7 +41,7 @@ async fn renewed_parameters_reach_the_store_and_the_inbox() {
         ("fallback_application_name=fallback", "fallback"),
         ("fallback_application_name=fallback&application_name=billing", "billing"),
     ] {
-        store.renew(&url(query), false).expect("a URL");
+        store.renew(&url(query), TlsPolicy::Optional).expect("a URL");
         assert_eq!(store.url_warnings(), [""; 0]);
         store.store_id().await.expect("a database response");
         apply(&inbox, "e-1").await.expect("applied");
@@ -48,7 +49,7 @@ async fn renewed_parameters_reach_the_store_and_the_inbox() {
         assert!(server.run(&sessions).await >= 2, "{name}");
     }
 
-    store.renew(&url("options=-c%20work_mem%3Dlots"), false).expect("a URL");
+    store.renew(&url("options=-c%20work_mem%3Dlots"), TlsPolicy::Optional).expect("a URL");
     let error = store.store_id().await.expect_err("the server rejects the setting");
     // A consumer waits for an unavailable database, but stops at a refusal.
     assert!(matches!(error, StoreError::Unavailable(_)), "{error:?}");

@@ -1,14 +1,11 @@
-//! Checks that the database is not a copy of one that is in service, and reports subscriptions that
-//! no process serves. A copy, such as a staging clone, would publish events again. It is *refused*
-//! if its consumer groups have members of the original database.
+//! Reports a database that may be a copy, such as a staging clone, which would send production's
+//! events again. The store refuses it every lease. With Kafka, a database is also refused if its
+//! consumer groups have members of another one. Also reports subscriptions that no process serves.
 //!
 //! Invariant: the relay starts only after the consumer groups were inspected. From then on, the
 //! database itself closes the lanes while it is refused.
 
-use crate::brokers::kafka::login::connection;
-use crate::brokers::kafka::producer::configuration;
-use crate::brokers::kafka::topics::group;
-use crate::brokers::log::pause_if_copied;
+use super::kafka::inspect_groups;
 use crate::runtime::database::Stores;
 use crate::runtime::intervals::IntervalTimer;
 use crate::runtime::{LiveProfile, Runtime};
@@ -16,6 +13,7 @@ use application_core::BrokerKind;
 use application_core::clock::Timer as _;
 use application_core::health::{Finding, HealthMonitor};
 use application_core::inbox::consume::chain;
+use application_core::inbox::ports::GroupStore as _;
 use application_core::store::StoreError;
 use application_core::watchdog::Liveness;
 use domain_core::severity::code;
@@ -97,45 +95,34 @@ impl Watch {
 
     /// Updates the finding, and returns whether the database is refused.
     async fn check(&mut self, job: &Liveness, inspect: bool) -> Result<bool, SurveyError> {
-        // Other brokers have no consumer groups, so a copy is refused only because of a Kafka relay
+        let refusal = match job.call(self.store.enter_service()).await? {
+            Some(sign) => Some(sign.to_string()),
+            None => self.rival(job, inspect).await?,
+        };
+
+        let is_refused = refusal.is_some();
+        self.health.set_findings(COPIES, Vec::from_iter(refusal.map(Finding::database_copy)));
+        Ok(is_refused)
+    }
+
+    /// The refusal, if another database has precedence in a consumer group.
+    async fn rival(
+        &mut self,
+        job: &Liveness,
+        inspect: bool,
+    ) -> Result<Option<String>, SurveyError> {
+        // Other brokers have no consumer groups, so a rival can only have been seen by a Kafka relay
         // on the same database.
-        let has_groups = self.profile.get().broker() == BrokerKind::Kafka;
+        let profile = self.profile.get();
+        let has_groups = profile.broker() == BrokerKind::Kafka;
         if has_groups && (inspect || job.call(self.store.has_unjoined_group()).await?) {
             // Its time grows with the number of groups.
-            job.unwatched(self.inspect_groups()).await?;
+            job.unwatched(inspect_groups(&profile, &self.store, &mut self.survey)).await?;
         } else {
             self.survey.disconnect();
         }
 
-        // Entering service removes the sign of a restored dump.
-        if inspect {
-            job.call(pause_if_copied(&self.profile.get(), &self.store)).await?;
-        }
-
-        let refusal = job.call(self.store.enter_service()).await?;
-        let findings =
-            refusal.iter().map(ToString::to_string).map(Finding::database_copy).collect();
-        self.health.set_findings(COPIES, findings);
-        Ok(refusal.is_some())
-    }
-
-    /// Uses a subscription's login for its own group, and the relay's for any other.
-    async fn inspect_groups(&mut self) -> Result<(), SurveyError> {
-        let profile = &*self.profile.get();
-        let mut groups = Vec::new();
-        for subscription in &profile.subscriptions {
-            groups.push(group(profile, &self.store, subscription).await?);
-        }
-
-        let login = |name: &str| {
-            let mut subscriptions = groups.iter().zip(&profile.subscriptions);
-            let login = match subscriptions.find(|(group, _)| *group == name) {
-                Some((_, own)) => connection(profile, &profile.subscription_login(own)),
-                None => configuration(profile).map(|relay| relay.connection),
-            };
-            login.map_err(|error| format!("{error:#}"))
-        };
-        self.survey.run(&*self.store, &groups, &login).await
+        Ok(job.call(self.store.refusal()).await?.map(|refusal| refusal.to_string()))
     }
 
     fn report_wait(&self, error: &SurveyError) {

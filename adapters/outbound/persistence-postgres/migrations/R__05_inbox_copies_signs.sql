@@ -1,0 +1,105 @@
+-- Decides whether this database may be a copy. Such a database sends and consumes nothing until an operator claims or
+-- detaches it. This rule holds for every broker, and comes before the ranks of R__05_inbox_copies.sql.
+--
+-- `outbox_served_instance` has the instance that was last served, and the addresses at which the database was served.
+-- A copy inherits that row, and then shows one of two signs:
+-- - OBJECTS: it has other object ids, as a restored dump, a template copy and a logical replica do.
+-- - ADDRESS: it is another instance, at an unknown address, as a snapshot and a moved database are.
+-- The second sign depends on the URL, so each process is judged by itself.
+--
+-- Entry points, and their callers:
+-- - `enter_service`: a process, before it takes or renews a lease or a rank.
+-- - `copy_sign`: `preflight`.
+-- - `reported_copy` and `is_refused`: the status and reconciliation.
+-- - `claim_outbox`: `countersign outbox claim`.
+--
+-- Terms:
+-- - An instance is one database during one run of its server (`database_instance`).
+-- - An address is a host, a port and a database name. A process has one for each host of its URL, or null if it
+--   declares that a failover changes them.
+-- - A registration (`outbox_registration`) shows that a running process was served by this database, or by the one that
+--   it was copied from. That process has followed a switchover or a reloaded URL.
+-- - A development database, as `countersign dev` uses, has a row in `outbox_development`.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- Returns the sign that a process with these addresses sees, or null. A database that was never served shows none, and
+-- one that knows no address accepts the first.
+CREATE OR REPLACE FUNCTION copy_sign(own_addresses text[]) RETURNS text
+    LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    RETURN (SELECT CASE WHEN instance = database_instance() OR EXISTS (TABLE outbox_development) THEN NULL
+                        WHEN substring(instance FROM '/(.*)') <> database_objects() THEN 'OBJECTS'
+                        WHEN addresses <> '{}' AND NOT addresses && own_addresses THEN 'ADDRESS' END
+              FROM outbox_served_instance);
+END $$;
+
+-- Returns the sign for which a process must not send or consume. If there is none, it records the instance, the
+-- addresses and the registration. It writes nothing that is known already.
+CREATE OR REPLACE FUNCTION enter_service(own_token bytea, own_addresses text[]) RETURNS text
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    here       text := database_instance();
+    registered timestamptz := (SELECT seen_at FROM outbox_registration WHERE token = own_token);
+    sign       text := CASE WHEN registered IS NULL THEN copy_sign(own_addresses) END;
+BEGIN
+    IF sign = 'ADDRESS' THEN
+        UPDATE outbox_served_instance SET refused_instance = here, refused_address = own_addresses[1]
+         WHERE refused_instance IS DISTINCT FROM here;
+    END IF;
+    IF sign IS NOT NULL THEN
+        RETURN sign;
+    END IF;
+
+    -- Keep the newest addresses, because some platforms use a new one for every deploy.
+    own_addresses := coalesce(own_addresses, '{}');
+    IF NOT EXISTS (SELECT FROM outbox_served_instance WHERE instance = here AND addresses @> own_addresses) THEN
+        INSERT INTO outbox_served_instance AS s (instance, addresses) VALUES (here, own_addresses)
+            ON CONFLICT (only_row) DO UPDATE
+           SET instance = here, refused_instance = NULL, refused_address = NULL,
+               addresses = (own_addresses || ARRAY(SELECT known FROM unnest(s.addresses) AS known
+                                                    WHERE known <> ALL (own_addresses)))[:100];
+    END IF;
+
+    -- Renew the registration every hour, and forget the processes that have not done so for a day.
+    IF (registered > clock_timestamp() - interval '1 hour') IS NOT TRUE THEN
+        INSERT INTO outbox_registration (token) VALUES (own_token)
+            ON CONFLICT (token) DO UPDATE SET seen_at = excluded.seen_at;
+        DELETE FROM outbox_registration
+         WHERE token IN (SELECT token FROM outbox_registration WHERE seen_at < clock_timestamp() - interval '1 day'
+                            FOR UPDATE SKIP LOCKED);
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Returns the sign that holds for every process, or else the one for which a process was refused, with its address.
+-- It returns no row once this instance is served.
+CREATE OR REPLACE FUNCTION reported_copy() RETURNS TABLE (sign text, address text)
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    SELECT sign, refused_address
+      FROM outbox_served_instance,
+           copy_sign(CASE WHEN refused_instance = database_instance() THEN ARRAY[refused_address] END) AS sign
+     WHERE sign IS NOT NULL
+$$;
+
+-- Returns whether this database is refused as a copy, for a sign or because of a rival in a consumer group.
+CREATE OR REPLACE FUNCTION is_refused() RETURNS boolean LANGUAGE sql STABLE SET search_path FROM CURRENT
+AS $$ SELECT EXISTS (SELECT FROM reported_copy()) OR EXISTS (SELECT FROM refusing_group()) $$;
+
+-- Declares this database the production one. Returns the details for the caller's audit row: those of `claim_groups`,
+-- the `sign` that was reported, and whether it replaces another instance, as after a restore.
+CREATE OR REPLACE FUNCTION claim_outbox() RETURNS json LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    details jsonb := jsonb_build_object('groups', '[]'::jsonb, 'sign', (SELECT sign FROM reported_copy()));
+BEGIN
+    -- The former addresses may lead to the former database, so this one adopts the next at which it is served.
+    UPDATE outbox_served_instance
+       SET instance = database_instance(), addresses = '{}', refused_instance = NULL, refused_address = NULL
+     WHERE instance <> database_instance();
+    details := details || jsonb_build_object('replacesInstance', FOUND);
+
+    RETURN details || coalesce(claim_groups()::jsonb, '{}');
+END $$;

@@ -1,0 +1,74 @@
+//! Asks whether the database may be a copy. `R__05_inbox_copies_signs.sql` has the rules.
+//!
+//! Invariant: a store enters service in the transaction that takes or renews a lease, so it is
+//! judged by whichever database that transaction meets.
+
+use crate::PostgresStore;
+use crate::errors::{Fault, Result};
+use crate::store::Tx;
+use application_core::copies::CopySign;
+use application_core::store::StoreError;
+
+impl PostgresStore {
+    /// Declares that a failover changes the database's address, so that only other object ids are a
+    /// sign of a copy.
+    #[must_use]
+    pub fn with_changing_address(mut self) -> Self {
+        self.has_stable_address = false;
+        self
+    }
+
+    /// The sign for which a new process with this URL would be refused. It records nothing.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn copy_sign(&self) -> Result<Option<CopySign>, StoreError> {
+        let addresses = self.addresses();
+        let read = || sqlx::query("SELECT countersign.copy_sign($1)").bind(&addresses);
+        let sign = self.run_query(read).await?.scalar()?;
+        Ok(decode(sign, addresses)?)
+    }
+
+    /// The sign for which this store must not send or consume. If there is none, the database
+    /// remembers the store and its addresses.
+    pub(crate) async fn enter_service_in(&self, tx: &mut Tx) -> Result<Option<CopySign>> {
+        let addresses = self.addresses();
+        let enter = sqlx::query("SELECT countersign.enter_service($1, $2)")
+            .bind(&self.registration[..])
+            .bind(&addresses);
+        let sign = tx.scalar(enter).await?;
+        decode(sign, addresses)
+    }
+
+    /// The sign that `status` shows, whatever this store's URL is.
+    pub(crate) async fn reported_copy(&self) -> Result<Option<CopySign>, StoreError> {
+        let read = || {
+            sqlx::query(
+                "SELECT sign, ARRAY[coalesce(address, '')] FROM countersign.reported_copy()",
+            )
+        };
+        let (sign, address) = self.run_query(read).await?.optional()?.unwrap_or_default();
+        Ok(decode(sign, address)?)
+    }
+
+    /// One address for each host of the URL, or `None` if a failover changes them.
+    fn addresses(&self) -> Option<Vec<String>> {
+        let database = self.database();
+        let hosts = self.pool.hosts();
+        let addresses = hosts.endpoints.iter().map(|host| format!("{host}/{database}"));
+        self.has_stable_address.then(|| addresses.collect())
+    }
+}
+
+fn decode(sign: Option<String>, addresses: Option<Vec<String>>) -> Result<Option<CopySign>> {
+    Ok(match sign.as_deref() {
+        None => None,
+        Some("OBJECTS") => Some(CopySign::OtherObjects),
+        Some("ADDRESS") => Some(CopySign::UnknownAddress(addresses.unwrap_or_default().join(", "))),
+        Some(other) => {
+            return Err(Fault::Refused(format!(
+                "the database may be a copy, for a reason that this release does not know ({other})"
+            )));
+        }
+    })
+}

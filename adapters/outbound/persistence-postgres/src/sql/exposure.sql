@@ -1,0 +1,39 @@
+-- The outboxes that a login can enter only through PUBLIC's CONNECT, although it can enter another outbox too. One of
+-- the two is this database. It reads only shared catalogs, which every user may read.
+WITH role AS MATERIALIZED (
+    SELECT oid FROM pg_roles WHERE starts_with(rolname, 'countersign_') AND NOT rolcanlogin
+), outbox AS MATERIALIZED (
+    -- The databases that have granted one of the roles a privilege.
+    SELECT d.oid, d.datname, d.datname = current_database() AS is_here,
+           has_database_privilege('public', d.oid, 'CONNECT') AS is_open,
+           -- The owner can always grant itself access.
+           d.datdba || ARRAY(SELECT grantee FROM aclexplode(d.datacl)
+                              WHERE privilege_type = 'CONNECT' AND grantee <> 0) AS grantees
+      FROM pg_database d
+     WHERE d.datallowconn
+       AND d.oid IN (SELECT dbid FROM pg_shdepend
+                      WHERE refclassid = 'pg_authid'::regclass AND refobjid IN (TABLE role) AND deptype = 'a')
+), login AS MATERIALIZED (
+    -- The user that created the roles administers them, but cannot use them.
+    SELECT oid, rolname,
+           EXISTS (SELECT FROM role WHERE pg_has_role(u.oid, role.oid, 'USAGE, SET')) AS is_member
+      FROM pg_roles u WHERE rolcanlogin AND NOT rolsuper
+), entry AS MATERIALIZED (
+    SELECT l.rolname, l.is_member, o.datname, o.is_here, is_public,
+           l.rolname = session_user AND o.is_here
+           OR l.rolname <> session_user AND (l.oid, o.oid) IN (SELECT usesysid, datid FROM pg_stat_activity) AS is_in_use
+      FROM login l, outbox o,
+           LATERAL (SELECT NOT EXISTS (SELECT FROM unnest(o.grantees) AS grantee
+                                        WHERE pg_has_role(l.oid, grantee, 'USAGE'))) AS own (is_public)
+     WHERE o.is_open OR NOT is_public
+), crossing AS MATERIALIZED (
+    SELECT rolname FROM entry WHERE is_member
+     GROUP BY rolname HAVING count(*) > 1 AND bool_or(is_here) AND bool_or(is_public)
+)
+SELECT quote_ident(datname) AS name, is_here,
+       array_agg(quote_ident(rolname) ORDER BY rolname) FILTER (WHERE rolname IN (TABLE crossing)) AS crossing,
+       coalesce(array_agg(quote_ident(rolname) ORDER BY rolname) FILTER (WHERE is_in_use), '{}') AS keeping,
+       coalesce(array_agg(quote_ident(rolname) ORDER BY rolname) FILTER (WHERE is_in_use IS NOT TRUE), '{}') AS losing
+  FROM entry WHERE is_public
+ GROUP BY datname, is_here HAVING bool_or(rolname IN (TABLE crossing))
+ ORDER BY is_here DESC, datname

@@ -1,0 +1,150 @@
+//! When a database may be a copy. The end-to-end tests make real dumps, snapshots and replicas; these
+//! change the recorded instance instead.
+
+use crate::test_db::{Login, TestDatabase, run};
+use application_core::copies::CopySign;
+use application_core::inbox::ports::{EventLog, GroupStore as _, LeaseOutcome};
+use application_core::relay::ports::{LeaseRequest, RelayStore};
+use domain_core::identity::ClaimToken;
+use outbound_persistence_postgres::PostgresStore;
+use sqlx::{AssertSqlSafe, Executor as _};
+use std::time::Duration;
+
+const RESTART: &str = "UPDATE outbox_served_instance SET instance = '0/' || database_objects()";
+const RESTORE: &str = "UPDATE outbox_served_instance SET instance = '0/1/2'";
+
+async fn execute(test_db: &TestDatabase, statements: &str) {
+    let statements = format!("SET search_path = countersign; {statements}");
+    test_db
+        .session(Login::Owner)
+        .await
+        .execute(AssertSqlSafe(statements))
+        .await
+        .expect("valid SQL");
+}
+
+/// A new process whose URL lists these hosts. Each of them leads to the test server.
+fn process(test_db: &TestDatabase, hosts: &[&str]) -> PostgresStore {
+    let options = test_db.options(Login::Owner);
+    let hosts = Vec::from_iter(hosts.iter().map(|host| format!("{host}:{}", options.get_port())));
+    let server = testkit::postgres::server();
+    let (login, _) = server.split_once('@').expect("a login");
+    let url = format!("{login}@{}/{}", hosts.join(","), options.get_database().expect("a name"));
+    PostgresStore::at(&url, false, 1).expect("a valid URL")
+}
+
+async fn sign(store: &PostgresStore) -> &'static str {
+    match store.enter_service().await.expect("a database response") {
+        None => "served",
+        Some(CopySign::OtherObjects) => "objects",
+        Some(CopySign::UnknownAddress(_)) => "address",
+    }
+}
+
+const FIRST: &[&str] = &["127.0.0.1"];
+const SECOND: &[&str] = &["localhost"];
+const BOTH: &[&str] = &["127.0.0.1", "localhost"];
+
+#[test]
+fn a_new_process_is_judged_by_object_ids_instance_and_address() {
+    let development = format!("{RESTORE}; INSERT INTO outbox_development DEFAULT VALUES");
+    let upgraded = format!("{RESTART}, addresses = DEFAULT");
+    let claimed = format!("{RESTORE}; SELECT claim_outbox()");
+    let detached = format!("{RESTORE}; SELECT detach_outbox()");
+
+    run(async |test_db| {
+        for (situation, served_at, statements, hosts, expected) in [
+            ("it was never served", FIRST, "DELETE FROM outbox_served_instance", SECOND, "served"),
+            ("a restart behind a known address", FIRST, RESTART, FIRST, "served"),
+            ("a failover to a listed host", BOTH, RESTART, SECOND, "served"),
+            ("another address for the running server", FIRST, "", SECOND, "served"),
+            ("other object ids at a known address", FIRST, RESTORE, FIRST, "objects"),
+            ("another instance at an unknown address", FIRST, RESTART, SECOND, "address"),
+            ("an upgraded database", FIRST, &upgraded, SECOND, "served"),
+            ("a claimed copy", FIRST, &claimed, SECOND, "served"),
+            ("a detached copy", FIRST, &detached, SECOND, "served"),
+            ("a development database", FIRST, &development, SECOND, "served"),
+        ] {
+            execute(test_db, "DELETE FROM outbox_served_instance").await;
+            assert_eq!(sign(&process(test_db, served_at)).await, "served");
+            execute(test_db, statements).await;
+
+            let store = process(test_db, hosts);
+            let is_predicted = store.copy_sign().await.unwrap().is_some();
+            assert_eq!(sign(&store).await, expected, "{situation}");
+            assert_eq!(is_predicted, expected != "served", "{situation}");
+        }
+    });
+}
+
+#[test]
+fn only_a_process_that_enters_service_records_its_address() {
+    run(async |test_db| {
+        sign(&process(test_db, FIRST)).await;
+        assert_eq!(process(test_db, SECOND).copy_sign().await.unwrap(), None);
+        execute(test_db, RESTART).await;
+        let second = process(test_db, SECOND);
+        assert_eq!(sign(&second).await, "address");
+
+        // A process at the known address shows that it was a restart.
+        assert_eq!(sign(&process(test_db, FIRST)).await, "served");
+        assert_eq!(sign(&second).await, "served");
+        execute(test_db, RESTART).await;
+        assert_eq!(sign(&process(test_db, SECOND)).await, "served");
+    });
+}
+
+#[test]
+fn a_running_process_takes_its_database_along() {
+    run(async |test_db| {
+        let running = process(test_db, FIRST);
+        sign(&running).await;
+
+        for moved in [RESTORE, RESTART] {
+            execute(test_db, &format!("{moved}, addresses = '{{elsewhere}}'")).await;
+            assert_eq!(sign(&running).await, "served");
+            execute(test_db, RESTART).await;
+            assert_eq!(sign(&process(test_db, FIRST)).await, "served");
+        }
+    });
+}
+
+#[test]
+fn with_a_changing_address_only_object_ids_count() {
+    run(async |test_db| {
+        sign(&process(test_db, FIRST)).await;
+        for (statements, expected) in [(RESTART, "served"), (RESTORE, "objects")] {
+            execute(test_db, statements).await;
+            assert_eq!(sign(&process(test_db, SECOND).with_changing_address()).await, expected);
+        }
+    });
+}
+
+/// The backup is older than the process, so it lacks the process's registration.
+#[test]
+fn a_running_process_that_meets_a_copy_loses_its_leases() {
+    run(async |test_db| {
+        let store = test_db.store(Login::Relay);
+        let token = ClaimToken::from_random([1; 16]);
+        let request = LeaseRequest {
+            worker: "relay".to_owned(),
+            workers: 1,
+            token,
+            duration: Duration::from_secs(60),
+            busy: Vec::new(),
+            leaving: false,
+        };
+        let leases = async || {
+            let lanes = RelayStore::lease(&store, &request).await.unwrap();
+            let log = EventLog::lease(&store, "billing", token).await.unwrap();
+            (!lanes.is_empty(), log == LeaseOutcome::Granted)
+        };
+        assert_eq!(leases().await, (true, true));
+
+        execute(test_db, &format!("{RESTORE}; DELETE FROM outbox_registration")).await;
+        assert_eq!(leases().await, (false, false));
+
+        execute(test_db, "SELECT claim_outbox()").await;
+        assert_eq!(leases().await, (true, true));
+    });
+}

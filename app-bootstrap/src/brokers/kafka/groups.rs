@@ -1,0 +1,30 @@
+//! Lists the members of a database's consumer groups, which show whether a copy of it is in service.
+
+use super::login::connection;
+use super::producer::configuration;
+use super::topics::group;
+use crate::config::Profile;
+use inbound_messaging_kafka::{GroupSurvey, SurveyError};
+use outbound_persistence_postgres::PostgresStore;
+
+/// Uses a subscription's login for its own group, and the relay's for any other.
+pub(crate) async fn inspect_groups(
+    profile: &Profile,
+    store: &PostgresStore,
+    survey: &mut GroupSurvey,
+) -> Result<(), SurveyError> {
+    let mut groups = Vec::new();
+    for subscription in &profile.subscriptions {
+        groups.push(group(profile, store, subscription).await?);
+    }
+
+    let login = |name: &str| {
+        let mut subscriptions = groups.iter().zip(&profile.subscriptions);
+        let login = match subscriptions.find(|(group, _)| *group == name) {
+            Some((_, own)) => connection(profile, &profile.subscription_login(own)),
+            None => configuration(profile).map(|relay| relay.connection),
+        };
+        login.map_err(|error| format!("{error:#}"))
+    };
+    survey.run(store, &groups, &login).await
+}

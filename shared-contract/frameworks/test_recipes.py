@@ -158,6 +158,10 @@ class TestNestjsCls(Recipe):
     command = ("node", f"{HERE}/nestjs/dist/nestjs-cls.js")
 
 
+class TestNestjsClsWithHandle(Recipe):
+    command = (*TestNestjsCls.command, "handle")
+
+
 class TestTypeormTransactional(Recipe):
     command = ("node", f"{HERE}/nestjs/dist/typeorm-transactional.js")
 
@@ -195,7 +199,7 @@ def test_the_guides_code_comes_from_the_applications() -> None:
     sources = [file.read_text("utf-8") for pattern in patterns for file in HERE.glob(pattern)]
     code = " ".join(" ".join(sources).split())
 
-    for guide, count in {"nestjs.md": 5, "micronaut.md": 5, "sql.md": 11}.items():
+    for guide, count in {"nestjs.md": 6, "micronaut.md": 5, "sql.md": 11}.items():
         blocks = re.findall(r"^```\w+\n(.*?)^```$", (GUIDES / guide).read_text("utf-8"), re.DOTALL | re.MULTILINE)
         assert len(blocks) == count, guide
         for block in blocks:

@@ -9,6 +9,7 @@ import { type Context, createContext, Script } from "node:vm";
 import type { Ajv2020, CodeKeywordDefinition, ErrorObject, ValidateFunction } from "ajv/dist/2020.js";
 import { resolveRef, SchemaEnv } from "ajv/dist/compile/index.js";
 import { callRef } from "ajv/dist/vocabularies/core/ref.js";
+import { exactOf } from "./json.js";
 
 export const MAX_FINDINGS = 20;
 /** A result that took fewer references is cheaper to compute again than to keep. */
@@ -101,7 +102,7 @@ export function boundKeywords(ajv: Ajv2020): void {
     keyword: "uniqueItems",
     type: "array",
     schemaType: "boolean",
-    validate: (unique: boolean, items: unknown[]) => !unique || new Set(items.map(canonical)).size === items.length,
+    validate: (unique: boolean, items: unknown[]) => !unique || new Set(exactOf(items).map(canonical)).size === items.length,
   });
 }
 

@@ -7,7 +7,9 @@
 
 import type { EventEmitter } from "node:events";
 import { isDeepStrictEqual, types } from "node:util";
+import { interceptReturn } from "./async-return.js";
 import { nextTurn } from "./fence.js";
+import { importOptional } from "./optional.js";
 import type { Method } from "./stand-in.js";
 import { type Handle, has, transactionOf } from "./transactions.js";
 
@@ -24,15 +26,18 @@ interface Compiled {
   query: object;
 }
 
+interface KnexClient extends EventEmitter {
+  runner(builder: object): unknown;
+}
+
 const observed = new WeakSet<object>();
-/** The latest start of each builder: its result, and how many calls of handlers had begun by then. */
-const started = new WeakMap<object, { result: unknown; handlerCalls: number }>();
+/** The latest start of each builder: its result, its clauses, and how many calls of handlers had begun by then. */
+const started = new WeakMap<object, { result: unknown; clauses: unknown[]; handlerCalls: number }>();
 let handlerCalls = 0;
 /** The syntax trees that Kysely has compiled. Builders that derive from each other share a query id. */
 const compiled = new WeakMap<object, object[]>();
 /** For each observed copy of Objection, the prototype that defines `execute`. */
 const objectionPrototypes = new Set<object>();
-let objectionImport: Promise<void> | undefined;
 
 /** The builders of one call of a handler. */
 export class Builders {
@@ -45,7 +50,7 @@ export class Builders {
 
   static async observe(handle: Handle): Promise<Builders> {
     if (has(handle, "queryBuilder")) {
-      await (objectionImport ??= importObjection());
+      await importObjection();
     }
     return new Builders(observeTransaction(handle));
   }
@@ -69,8 +74,11 @@ export class Builders {
       isObserved = true;
     }
 
-    if (started.has(builder)) {
-      return "started";
+    const before = started.get(builder)?.clauses;
+    if (before) {
+      // These builders are mutable, and one that has changed since is another query.
+      const now = clausesOf(builder);
+      return now.length === before.length && now.every((clause, index) => Object.is(clause, before[index])) ? "started" : "unstarted";
     }
     return isObserved ? "unstarted" : "unknown";
   }
@@ -109,17 +117,24 @@ export function isObject(value: unknown): value is object {
 }
 
 function recordStart(builder: object, result?: unknown): void {
-  started.set(builder, { result, handlerCalls });
+  started.set(builder, { result, clauses: clausesOf(builder), handlerCalls });
+  interceptReturn(builder);
+}
+
+/** The parts of a builder that its methods add or replace: Knex's, Objection's and Drizzle's. MikroORM rejects such a change. */
+function clausesOf(builder: object): unknown[] {
+  type Parts = Record<string, object | undefined> | undefined;
+  const { _method, _statements, _sequence, _single, _operations, config } = builder as Record<string, Parts>;
+  const lists = [_statements, _sequence, _single, _single?.["update"], _single?.["counter"], _operations, config];
+  return [_method, ...lists.flatMap((list): unknown[] => Object.values(list ?? {}))];
 }
 
 /** Objection's builders come from its models and not from the transaction, so only their class can be observed. */
 async function importObjection(): Promise<void> {
-  const name = "objection";
-  try {
-    const { QueryBuilder } = await import(/* webpackIgnore: true */ /* @vite-ignore */ name) as { QueryBuilder: { prototype: object } };
-    observeObjection(QueryBuilder.prototype);
-  } catch {
-    // The application has no Objection, or a bundled copy, which is observed once a handler returns one of its builders.
+  // A bundled copy is observed once a handler returns one of its builders.
+  const objection = await importOptional<{ QueryBuilder?: { prototype: object } }>("objection");
+  if (objection?.QueryBuilder) {
+    observeObjection(objection.QueryBuilder.prototype);
   }
 }
 
@@ -158,11 +173,21 @@ function observeTransaction(tx: Handle): Handle {
 
   const knex = "getTransactionContext" in tx ? tx.getTransactionContext() : tx;
   if (has(knex, "queryBuilder")) {
-    (knex as { client: EventEmitter }).client.on("start", (builder: object) => recordStart(builder));
+    observeKnex((knex as { client: KnexClient }).client);
   }
 
   observe(tx, has(tx, "selectDistinctOn") ? BUILDER_METHODS : ["createQueryBuilder"]);
   return tx;
+}
+
+/** The client belongs to one transaction. */
+function observeKnex(client: KnexClient): void {
+  // Knex compiles the builder after this event, which can change its clauses.
+  client.on("start", (builder: object) => void Promise.resolve().then(() => recordStart(builder)));
+
+  // A handler can return its builder before that event.
+  const runner = client.runner.bind(client);
+  client.runner = (builder) => (interceptReturn(builder), runner(builder));
 }
 
 /** Wraps methods of this one instance, and in turn those of the builders that they return. */

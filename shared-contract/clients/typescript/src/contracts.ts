@@ -81,8 +81,7 @@ function search(directory: string, depth: number): string[] {
 /** Throws `ContractMismatch`. It begins a transaction unless `database` is one. */
 export async function checkPublished(database: object, hashes: Record<string, string>): Promise<void> {
   if (Object.keys(hashes).length === 0) {
-    process.emitWarning("the outbox has no contracts, so every append will fail; check that your build includes the contracts directory",
-      { code: "COUNTERSIGN_NO_CONTRACTS" });
+    throw new ContractMismatch(["the outbox has no contracts, so every append would fail; check that your build includes the contracts directory"]);
   }
 
   let findings = "";

@@ -36,7 +36,7 @@ export type TransactionOf<Database> =
   : Database; // a pg client
 
 type Body = (tx: Handle) => Promise<void>;
-type Begin = (body: Body) => PromiseLike<unknown>;
+export type Begin = (body: Body) => PromiseLike<unknown>;
 
 /** The members of all the frameworks' root objects that this module uses. */
 interface Root {
@@ -64,11 +64,13 @@ interface PgPool {
  * Runs `body` in a new transaction, and returns its result only if that transaction has committed.
  *
  * `isCommitted` looks for the body's writes from a later transaction. It is called if the body returned true.
+ * `ambient` takes the place of the framework's own way to run a transaction.
  */
 export async function runGuarded(
-  database: object, body: (tx: Handle) => Promise<boolean>, isCommitted: (later: Transaction) => Promise<boolean>,
+  database: object, body: (tx: Handle) => Promise<boolean>, isCommitted: (later: Transaction) => Promise<boolean>, ambient?: Begin,
 ): Promise<boolean> {
-  const framework = await frameworkOf(database);
+  const own = await frameworkOf(database); // rejects an open transaction
+  const framework = ambient ?? own;
   const begin = framework ?? ((work: Body) => pgTransaction(database, work));
   let wrote: boolean | undefined;
   let failure: { error: unknown } | undefined;

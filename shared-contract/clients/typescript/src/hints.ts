@@ -76,6 +76,13 @@ export function unknownContractHint(contract: string, stems: Iterable<string>): 
     + " correct the name, or add the contract with `countersign contracts add`";
 }
 
+/** The finding for an option that is not among the `known` ones. */
+export function unknownOptionFinding(name: string, known: readonly string[]): string {
+  const letters = (text: string): string => text.replaceAll(/[_-]/g, "").toLowerCase();
+  const meant = known.find((option) => editDistance(letters(name), letters(option)) <= 2);
+  return `${name}: no such option; ${meant ? `did you mean ${meant}?` : `the options are ${known.join(", ")}`}`;
+}
+
 /** Explains the findings of the payload `text`, with a line for each kind of mistake. */
 export function payloadHint(contract: string, version: number, findings: readonly string[], text: string): string | undefined {
   const violations = findings.map((finding) => {

@@ -1,12 +1,13 @@
 /** Deduplicates received events in the consumer's own transaction. */
 
 import { types } from "node:util";
+import { ambientTransactions } from "./ambient.js";
 import { recognizeAcrossCopies } from "./copies.js";
 import { connectionErrors, runGuarded, type TransactionOf } from "./guard.js";
 import { bodyHint, withHint } from "./hints.js";
-import { memberText } from "./json.js";
+import { memberText, parseExact } from "./json.js";
 import { runHandler } from "./returned-work.js";
-import { type Call, diagnostics, evaluate, type Handle, invoke, toBoolean, transactionOf } from "./transactions.js";
+import { type Call, diagnostics, evaluate, type Handle, invoke, toBoolean, type Transaction, transactionOf } from "./transactions.js";
 
 /** The event cannot be applied, and retrying will not help. Set it aside for an operator. */
 export class InboxError extends Error {
@@ -56,9 +57,9 @@ export interface ReceivedEvent {
   contract?: string;
   version?: number;
   aggregateId?: string;
-  /** Parsed JSON, or null for a tombstone record. */
+  /** Parsed JSON, or null for a tombstone record. An integer beyond `Number.MAX_SAFE_INTEGER` is a `bigint`. */
   payload?: unknown;
-  /** The payload's JSON as it was sent, with the digits that `payload` rounds off. Undefined for a tombstone record. */
+  /** The payload's JSON as it was sent, with every digit of its decimals. Undefined for a tombstone record. */
   payloadText?: string;
   /** This and the following members are undefined if the record lacks them or has them in another syntax. */
   correlationId?: string;
@@ -105,6 +106,7 @@ export class Inbox {
    * an `InboxError`, `AlreadyInTransaction`, `TransactionEnded` or `TransactionAborted`.
    *
    * Promises and queries in the handler's result are awaited before the commit. A write that still needs `execute()` is a `TypeError`.
+   * With typeorm-transactional or nestjs-cls, `@Transactional()` services join the transaction.
    */
   async handle<Database extends object>(
     database: Database, event: ReceivedEvent, handler: (tx: TransactionOf<Database>) => unknown,
@@ -117,7 +119,8 @@ export class Inbox {
       return isNew;
     };
     const key = [this.#consumer, event.tenantId ?? "", event.id];
-    return runGuarded(database, apply, async (later) => toBoolean(await evaluate(later, HAS_RECEIPT, key)));
+    const hasReceipt = async (later: Transaction): Promise<boolean> => toBoolean(await evaluate(later, HAS_RECEIPT, key));
+    return runGuarded(database, apply, hasReceipt, await ambientTransactions(database));
   }
 
   /**
@@ -241,7 +244,7 @@ function fromFields(fields: Fields, names: string[], content: Buffer, payload: u
   const [id, tenantId, contract, version, aggregateId, ...context] = names.map((name) => fields[name] ?? undefined);
   const event = {
     id: text(id), content, tenantId: text(tenantId), contract: text(contract),
-    version: version === undefined ? undefined : Number(version), aggregateId: text(aggregateId), payload,
+    version: version === undefined ? undefined : Number(version), aggregateId: text(aggregateId),
   };
   if (event.id === undefined || payload === undefined || Number.isNaN(event.version)) {
     throw new TypeError("a field is missing or invalid");
@@ -249,7 +252,7 @@ function fromFields(fields: Fields, names: string[], content: Buffer, payload: u
 
   const json = new TextDecoder().decode(content);
   const payloadText = payload === null ? undefined : member ? memberText(json, member) : json;
-  return { ...event, id: event.id, payloadText, ...readContext(context) };
+  return { ...event, id: event.id, payload: payloadText === undefined ? null : parseExact(payloadText), payloadText, ...readContext(context) };
 }
 
 /** Another producer may use these names differently, which must not make its record malformed. */

@@ -1,6 +1,8 @@
-/** Deals with the data that `JSON.parse` and `JSON.stringify` lose. */
+/** Reads the data that `JSON.parse` loses. */
 
-import { types } from "node:util";
+import { randomUUID } from "node:crypto";
+
+const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 
 /** The exact text of a top-level member of a valid JSON object. As in `JSON.parse`, the last of a name counts. */
 export function memberText(json: string, name: string): string | undefined {
@@ -29,18 +31,42 @@ export function memberText(json: string, name: string): string | undefined {
   return found;
 }
 
-/** The path and a description of each value that `JSON.stringify` writes as `{}` or `null`, although it is neither. */
-export function* lossyValues(value: unknown, path: string[] = []): Generator<[string[], string]> {
-  if ((typeof value === "number" || types.isDate(value)) && !Number.isFinite(Number(value))) {
-    yield [path, "NaN, an infinity or an invalid Date, which is sent as null"];
-  } else if (typeof value === "object" && value !== null && typeof (value as { toJSON?: unknown }).toJSON !== "function") {
-    const members = Object.entries(value);
-    const type = Object.prototype.toString.call(value).slice("[object ".length, -1);
-    if (members.length === 0 && type !== "Object" && JSON.stringify(value) === "{}") {
-      yield [path, `of the type ${type}, which is sent as {}`];
-    }
-    for (const [name, member] of members) {
-      yield* lossyValues(member, [...path, Array.isArray(value) ? "*" : name]);
+/** Whether the JSON may have an integer that a `number` cannot hold. */
+function mayHaveLargeInteger(json: string): boolean {
+  return /[:,[\s]-?\d{16}|^-?\d{16}/.test(json);
+}
+
+/** Parses valid JSON as `JSON.parse` does, except that an integer outside the safe range is a `bigint`. */
+export function parseExact(json: string): unknown {
+  if (!mayHaveLargeInteger(json)) {
+    return JSON.parse(json);
+  }
+
+  // Node.js 20 does not show a number's text to a reviver, so the integer passes through a string with this prefix.
+  const prefix = randomUUID();
+  const marked = json.replaceAll(STRING_OR_NUMBER, (token) =>
+    (/^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${prefix}${token}"` : token));
+  return JSON.parse(marked, (_, value: unknown) =>
+    (typeof value === "string" && value.startsWith(prefix) ? BigInt(value.slice(prefix.length)) : value));
+}
+
+/** For each object or array of `parseRounded`, its counterpart from `parseExact`. */
+const exactTwins = new WeakMap<object, object>();
+
+/** `JSON.parse` for a validator, which takes no `bigint`. `exactOf` recovers the digits that it rounds off. */
+export function parseRounded(json: string): unknown {
+  const rounded: unknown = JSON.parse(json);
+  const pairs = mayHaveLargeInteger(json) ? [[rounded, parseExact(json)]] : [];
+  for (const [value, twin] of pairs) {
+    if (typeof value === "object" && value !== null) {
+      exactTwins.set(value, twin as object);
+      Object.entries(value).forEach(([name, member]) => pairs.push([member, Reflect.get(twin as object, name)]));
     }
   }
+  return rounded;
+}
+
+/** An object or array of `parseRounded`, with its large integers as `bigint`. */
+export function exactOf<Container extends object>(container: Container): Container {
+  return (exactTwins.get(container) ?? container) as Container;
 }

@@ -1,6 +1,7 @@
 /** Finishes the work that a handler returns, such as an array of queries. */
 
 import { types } from "node:util";
+import { handlerPromises, ReturnedBuilder } from "./async-return.js";
 import { Builders, isBuilder, isObject } from "./builders.js";
 import { evaluate, type Handle, has, toBoolean, transactionOf } from "./transactions.js";
 
@@ -17,11 +18,18 @@ const HAS_WRITTEN = `EXISTS (SELECT FROM pg_catalog.pg_locks JOIN pg_catalog.pg_
 /** Calls the handler. Work in its result has then run once, or this throws. */
 export async function runHandler(handle: Handle, handler: (tx: Handle) => unknown): Promise<void> {
   const builders = await Builders.observe(handle);
-  const returned = handler(builders.tx);
+  let returned = handler(builders.tx);
+  if (types.isPromise(returned)) {
+    handlerPromises.add(returned);
+    returned = await returned;
+  }
+  if (returned instanceof ReturnedBuilder) {
+    returned = returned.builder;
+  }
 
   // Awaiting a builder that the handler has started would run it a second time.
   const isStarted = isObject(returned) && isBuilder(returned) && has(returned, "then") && await builders.startedInThisCall(returned);
-  const result = await (isStarted ? builders.resultOf(returned) : returned);
+  const result = await (isStarted ? builders.resultOf(returned as object) : returned);
 
   const work = new ReturnedWork(builders);
   const warning = setTimeout(() => process.emitWarning(STILL_PENDING, { code: "COUNTERSIGN_PENDING_RESULT" }), WARN_AFTER_MILLIS);

@@ -2,9 +2,10 @@
 
 import { Ajv2020, type ErrorObject, type ValidateFunction } from "ajv/dist/2020.js";
 import formats from "ajv-formats";
-import { boundKeywords, boundPattern, run, TooComplex } from "./bounds.js";
+import { boundKeywords, boundPattern, MAX_FINDINGS, run, TooComplex } from "./bounds.js";
 import { jsonSha256 } from "./identity.js";
-import { lossyValues } from "./json.js";
+import { exactOf, parseRounded } from "./json.js";
+import type { Loss } from "./payload-writer.js";
 
 /** A longer payload is validated under the time limit, and reports only its first error. */
 const LARGE_PAYLOAD_CHARACTERS = 32_768;
@@ -26,7 +27,6 @@ export class Schema {
   /** Dynamic references are not cached. */
   readonly #isDynamic: boolean;
   readonly #firstError: ValidateFunction;
-  readonly #warnedFields = new Set<string>();
   #allErrors: ValidateFunction | undefined;
 
   constructor(source: string) {
@@ -36,21 +36,14 @@ export class Schema {
     this.#firstError = compile(source, false);
   }
 
-  /** Warns once for each field whose value is missing from `text`, the payload's JSON. */
-  warnOfLostValues(contract: string, payload: unknown, text: string): void {
-    for (const [path, problem] of /\{\}|null/.test(text) ? lossyValues(payload) : []) {
-      // Undeclared names are map keys, of which there can be any number.
-      const field = place(path.map((name) => (this.#source.includes(`"${name}"`) ? name : "*")), this.#source);
-      if (!this.#warnedFields.has(field)) {
-        this.#warnedFields.add(field);
-        process.emitWarning(`${contract}: ${field} is ${problem}; await or convert it before the append`, { code: "COUNTERSIGN_LOST_VALUE" });
-      }
-    }
+  /** The findings for values that JSON would lose. */
+  describe(losses: Loss[]): string[] {
+    return [...new Set(losses.map(({ path, problem }) => `${place(path, this.#source)}: ${problem}`))].slice(0, MAX_FINDINGS);
   }
 
   /** The findings for a payload; none if it is valid. Throws if it is not JSON. */
   check(text: string): string[] {
-    const payload: unknown = JSON.parse(text);
+    const payload = parseRounded(text);
     const isLarge = text.length > LARGE_PAYLOAD_CHARACTERS;
     const seconds = BASE_SECONDS + Math.floor(text.length / CHARACTERS_PER_SECOND);
 
@@ -104,7 +97,11 @@ function isDateTime(text: string): boolean {
 }
 
 /** 0.07 / 0.01 is a little beside 7, and 0.1 + 0.2 is no whole number of cents: other validators hold to the digits. */
-function isMultiple(of: number, value: number): boolean {
+function isMultiple(of: number, value: number, _schema?: object, at?: Parameters<ValidateFunction>[1]): boolean {
+  const exact: unknown = at?.parentData && Reflect.get(exactOf(at.parentData), at.parentDataProperty);
+  if (typeof exact === "bigint" && Number.isInteger(of)) {
+    return exact % BigInt(of) === 0n;
+  }
   return value % of === 0 || Number((Math.round(value / of) * of).toPrecision(15)) === value;
 }
 

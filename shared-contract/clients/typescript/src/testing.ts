@@ -3,8 +3,11 @@
 import { createHmac, randomUUID } from "node:crypto";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
+import { type AppendArguments, type Sequence, withSequence } from "./arguments.js";
 import { contractsDirectory, contractText } from "./contracts.js";
 import { type NewEvent, type Options, Outbox } from "./countersign.js";
+import { parseExact } from "./json.js";
+import { writePayload } from "./payload-writer.js";
 import { evaluate, type Handle, REFUSE, transactionOf } from "./transactions.js";
 
 /** An accepted append. `payload` is the parsed JSON that consumers would receive. */
@@ -12,7 +15,7 @@ export interface RecordedEvent {
   id: string;
   contract: string;
   aggregateId: string;
-  sequence: number | bigint | string | null;
+  sequence: Sequence;
   payload: unknown;
   options: Options;
   /** Present for a scheduled event. */
@@ -36,14 +39,12 @@ export class RecordingOutbox extends Outbox {
   }
 
   /** Records the event and returns its id. Throws `Refused`. */
+  override append(handle: unknown, contract: string, aggregateId: string, ...rest: AppendArguments): Promise<string>;
   override append(
-    _handle: unknown,
-    contract: string,
-    aggregateId: string,
-    sequence: RecordedEvent["sequence"],
-    payload: object | string,
-    options?: Options,
-  ): Promise<string> {
+    handle: unknown, contract: string, aggregateId: string, sequence: Sequence, payload: object | string, options?: Options,
+  ): Promise<string>;
+  override append(_handle: unknown, contract: string, aggregateId: string, ...rest: AppendArguments): Promise<string> {
+    const [sequence, payload, options] = withSequence(rest);
     const handle = answering((values) => this.#record({ ...options, contract, aggregateId, sequence, payload }, values[2]!));
     return super.append(handle, contract, aggregateId, sequence, payload, options);
   }
@@ -101,7 +102,7 @@ export class RecordingOutbox extends Outbox {
   }
 
   #record(event: NewEvent, sent: string, timing: Pick<RecordedEvent, "deliverAt" | "key"> = {}): string {
-    const { contract, aggregateId, sequence = null, payload, ...options } = { ...event, payload: JSON.parse(sent) as unknown };
+    const { contract, aggregateId, sequence = null, payload, ...options } = { ...event, payload: parseExact(sent) };
     const id = options.eventId ?? randomUUID();
     this.events.push({ id, contract, aggregateId, sequence, payload, options, ...timing });
     return id;
@@ -111,7 +112,8 @@ export class RecordingOutbox extends Outbox {
 /**
  * Deletes a migrated test database's events and receipts, and publishes the contracts that it lacks.
  *
- * Call it in a transaction, as the schema's owner. It throws for a database on which a relay has run. Destinations get
+ * Call it in a transaction, as the schema's owner. The first call marks an empty database for tests. It throws for an
+ * unmarked database that has events or receipts, and for one on which a relay has run. Destinations get
  * default settings, because the profile is not read. A receiver needs no contracts.
  */
 export async function prepareDatabase(handle: Handle, contracts?: string): Promise<void> {
@@ -135,7 +137,12 @@ export function signedWebhook(secret: string, event: NewEvent): { method: "POST"
     throw new RangeError("the secret must be 24 to 64 bytes in base64, with or without the prefix whsec_");
   }
 
-  const { eventId = randomUUID(), payload, causationId, tenantId, traceparent, tracestate } = event;
+  const { text, losses: [loss] } = writePayload(event.payload);
+  if (loss) {
+    throw new TypeError(`a value of the payload ${loss.problem}`);
+  }
+
+  const { eventId = randomUUID(), causationId, tenantId, traceparent, tracestate } = event;
   const head = JSON.stringify({
     envelopeVersion: 1, eventId, contractId: event.contract, payloadVersion: event.version ?? 1, logicalDestination: "test",
     aggregate: { type: "test", id: event.aggregateId, sequence: Number(event.sequence ?? 1), eventIndex: event.eventIndex ?? 0 },
@@ -143,7 +150,7 @@ export function signedWebhook(secret: string, event: NewEvent): { method: "POST"
     contentType: "application/json",
   });
 
-  const body = `${head.slice(0, -1)},"payload":${typeof payload === "string" ? payload : JSON.stringify(payload)}}`;
+  const body = `${head.slice(0, -1)},"payload":${text}}`;
   const timestamp = String(Math.floor(Date.now() / 1000));
   const signature = createHmac("sha256", key).update(`${eventId}.${timestamp}.${body}`).digest("base64");
   const headers = {

@@ -57,6 +57,17 @@ async function listen(cleanups: (() => unknown)[], url: string, beforeRead?: () 
   return (server.address() as AddressInfo).port;
 }
 
+const PARENT_WAIT_MILLIS = 5 * 60_000;
+const orphanedSince = new Map<string, number>();
+
+function parentMayArrive(error: unknown, source: string): boolean {
+  if (sqlstate(error) !== "23503") {
+    return false;
+  }
+  orphanedSince.set(source, orphanedSince.get(source) ?? Date.now());
+  return Date.now() - orphanedSince.get(source)! < PARENT_WAIT_MILLIS;
+}
+
 /** The KafkaJS recipe. It resolves once the consumer runs, and returns a function that stops it. */
 async function consume(sql: postgres.Sql, groupId: string, topics: string[], deadLetterTopic: string): Promise<() => Promise<void>> {
   const inbox = new Inbox("shipping");
@@ -68,7 +79,7 @@ async function consume(sql: postgres.Sql, groupId: string, topics: string[], dea
         await tx`INSERT INTO shipments VALUES (${event.aggregateId ?? null})`;
       });
     } catch (error) {
-      if (!isPermanentFailure(error)) {
+      if (!isPermanentFailure(error) || parentMayArrive(error, source)) {
         throw error;
       }
       const reason = sqlstate(error) ?? (error as Error).name;
@@ -76,6 +87,7 @@ async function consume(sql: postgres.Sql, groupId: string, topics: string[], dea
       await producer.send({ topic: deadLetterTopic, messages: [{ key: message.key, value: message.value, headers }] });
       console.warn(`dead-lettered ${source}: ${reason}`);
     }
+    orphanedSince.delete(source);
   }
 
   const producer = kafka.producer();
@@ -287,6 +299,38 @@ test("the KafkaJS recipe dead-letters poison messages and retries temporary fail
     poison.map((value, index) => ["key", value, "test", `${topic}/0/${index + 1}`, reasons[index]]));
   assert.equal(warnings().filter((line) => line.startsWith("dead-lettered")).length, poison.length);
   assert.doesNotMatch(warnings().join(), /hunter2/);
+});
+
+test("the KafkaJS recipe waits a bounded time for a parent from another topic", async (t) => {
+  const cleanups = cleanupsOf(t);
+  const { url, column, drop } = await shopDatabase();
+  const sql = postgres(url);
+  cleanups.push(drop, () => sql.end({ timeout: 1 }));
+  await column(`CREATE TABLE shipments (id text PRIMARY KEY,
+    parent text GENERATED ALWAYS AS (nullif(split_part(id, '/', 1), id)) STORED REFERENCES shipments)`);
+  const children = `client-typescript-${randomUUID()}`;
+  const [parents, deadLetters] = [`${children}-parents`, `${children}-dead-letters`];
+  await createTopics(cleanups, [children, parents, deadLetters].map((topic) => ({ topic })));
+  const producer = kafka.producer();
+  await producer.connect();
+  cleanups.push(() => producer.disconnect());
+  const send = (topic: string, ...ids: string[]): Promise<unknown> =>
+    producer.send({ topic, messages: ids.map((id) => ({ value: JSON.stringify({ eventId: id, aggregate: { id }, payload: {} }) })) });
+  const warn = t.mock.method(console, "warn", () => undefined);
+  const logged = (text: string): boolean => warn.mock.calls.some((call) => String(call.arguments[0]).includes(text));
+
+  await send(children, "a/1", "missing/1", "a/2");
+  cleanups.push(await consume(sql, children, [children, parents], deadLetters));
+  await waitUntil(() => logged(`${children}/0/0`));
+  assert.ok(!logged("dead-lettered"));
+
+  await send(parents, "a");
+  await waitUntil(() => logged(`will retry ${children}/0/1`));
+  orphanedSince.set(`${children}/0/1`, Date.now() - PARENT_WAIT_MILLIS);
+
+  await waitUntil(async () => (await column("TABLE shipments")).length === 3);
+  assert.ok(logged(`dead-lettered ${children}/0/1: 23503`));
+  assert.equal(orphanedSince.size, 0);
 });
 
 test("reads a record from Debezium's outbox router", () => {

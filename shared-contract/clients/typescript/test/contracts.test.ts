@@ -35,15 +35,12 @@ test("every framework checks the contracts, and explains an undeclared field", a
   const refused = {
     message: /is refused: payload\/coupon: additionalProperties$/, hint: /^version 2 of shop.order.placed does not declare payload\/coupon; /,
   };
-  const warn = t.mock.method(process, "emitWarning", () => undefined);
   for (const connect of Object.values(FRAMEWORKS)) {
     const framework = connect(database.url);
     try {
       await framework.transaction(async ({ handle, execute }) => execute("SET LOCAL ROLE countersign_business").then(() => verify(handle)));
       await verify(framework.pool as object);
-      warn.mock.resetCalls();
-      await new Outbox(temporaryDirectory(t)).checkContracts(framework.pool as object);
-      assert.match(String(warn.mock.calls[0]?.arguments[0]), /has no contracts/);
+      await assert.rejects(new Outbox(temporaryDirectory(t)).checkContracts(framework.pool as object), /ContractMismatch: .*\n.*has no contracts/);
       await assert.rejects(async () => framework.transaction(({ handle }) => published.append(handle, event.contract, "a", 1, event.payload)), refused);
       await assert.rejects(async () => framework.transaction(({ handle }) => ahead.appendMany(handle, [{ ...event, version: 2 }])), refused);
     } finally {

@@ -206,7 +206,7 @@ test("who ignores a refusal commits nothing", async () => {
   const circle: { total: unknown } = { total: 1 };
   circle.total = circle;
   const bad: [string, object | string][] = [
-    ["a", { total: "42.50" }], ["a", { total: NaN }], ["a", { total: 1n }], ["a", circle], ["a", "hunter2"],
+    ["a", { total: "42.50" }], ["a", { total: NaN }], ["a", { total: 1, customer: new Map() }], ["a", circle], ["a", "hunter2"],
     ["a", { total: 1, customer: "\ud83d" }], [" a", { total: 1 }], ["a\0", { total: 1 }], ["\ud83d", { total: 1 }],
     ["a", '{"total":1,"customer":"\ud83d"}'],
   ];

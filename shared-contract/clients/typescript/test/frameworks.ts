@@ -60,7 +60,7 @@ export const FRAMEWORKS: Record<string, (url: string) => Framework> = {
   },
   "Knex": useKnex,
   "Kysely": useKysely,
-  "TypeORM": useTypeOrm,
+  "TypeORM": (url) => useTypeOrm(typeOrmDataSource(url)),
   "Sequelize": useSequelize,
   "MikroORM 6": useMikroOrm,
 };
@@ -245,8 +245,7 @@ export function typeOrmDataSource(url: string): typeorm.DataSource {
   return new typeorm.DataSource({ type: "postgres", url, entities });
 }
 
-function useTypeOrm(url: string): Framework {
-  const dataSource = typeOrmDataSource(url);
+export function useTypeOrm(dataSource: typeorm.DataSource): Framework {
   const ready = dataSource.initialize();
   const work = (manager: typeorm.EntityManager): Work => ({
     handle: manager,

@@ -29,7 +29,7 @@ test("the examples work after init", async (t) => {
 
   await sql.begin(async (tx) => {
     await tx`INSERT INTO orders VALUES (${"order-1"}, ${placed.total})`;
-    await outbox.append(tx, "shop.order.placed", "order-1", null, placed);
+    await outbox.append(tx, "shop.order.placed", "order-1", placed);
   });
   await sql.begin(async (tx) => {
     const ids = await outbox.appendMany(tx, ["order-2", "order-3"].map((aggregateId) => (
@@ -39,7 +39,7 @@ test("the examples work after init", async (t) => {
   assert.deepEqual(await column("SELECT payload_version FROM countersign.outbox_event"), [1, 1, 1]);
 
   const recording = new RecordingOutbox("messaging/contracts");
-  await recording.append(null, "shop.order.placed", "order-1", null, placed);
+  await recording.append(null, "shop.order.placed", "order-1", placed);
   assert.deepEqual(recording.events.map((event) => event.payload), [placed]);
 });
 
@@ -49,7 +49,7 @@ test("each snippet in the guide is short and comes from a test", () => {
   const tests = unindented(files.filter((file) => file.endsWith(".ts")).map((file) => readFileSync(file, "utf8")).join("\n"));
   // The first block only imports.
   const [, ...snippets] = readFileSync(join(ROOT, "docs/guides/nodejs.md"), "utf8").match(/(?<=```typescript\n)[^]*?(?=\n```)/g)!;
-  assert.equal(snippets.length, 11);
+  assert.equal(snippets.length, 12);
   for (const snippet of snippets) {
     const limit = /processRecord\(|app\.post/.test(snippet) ? 30 : 10; // the consumer recipes are longer
     assert.ok(snippet.split("\n").length <= limit && tests.includes(unindented(snippet)), snippet);

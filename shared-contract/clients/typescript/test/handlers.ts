@@ -136,6 +136,25 @@ export function testHandlers(
     }
   });
 
+  for (const [state, waits] of [["finished", true], ["running", false]] as const) {
+    test(`an async handler that returns a ${state} statement`, async () => {
+      for (const usesBuilder of [false, true]) {
+        await column("DELETE FROM countersign.inbox_receipt; DELETE FROM orders; INSERT INTO orders VALUES ('effect', 0)");
+
+        await framework.handle(event, async ({ execute, increment }) => {
+          const query = usesBuilder && increment ? increment() : execute(INCREMENT);
+          const running = "then" in query ? (query as PromiseLike<unknown>).then(ignore, ignore) : start(query);
+          if (waits) {
+            await running;
+          }
+          return query;
+        });
+
+        assert.deepEqual(await column("SELECT total FROM orders UNION ALL SELECT 1 FROM countersign.inbox_receipt"), [1, 1]);
+      }
+    });
+  }
+
   test("a handler that returns a savepoint's statements", async () => {
     const acknowledged = await framework.handle(event, (work) =>
       write(work).then(() => work.savepoint(({ execute }) => Promise.resolve([execute(INCREMENT)])))).catch(() => false);

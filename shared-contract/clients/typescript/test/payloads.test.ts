@@ -8,7 +8,7 @@ import { test, type TestContext } from "node:test";
 import { z } from "zod";
 import { Refused } from "../src/countersign.js";
 import { jsonSha256 } from "../src/identity.js";
-import { RecordingOutbox } from "../src/testing.js";
+import { RecordingOutbox, signedWebhook } from "../src/testing.js";
 import { CONTRACTS, ROOT, temporaryDirectory } from "./database.js";
 
 /** Returns an outbox with the model's contract, and the report of the import. */
@@ -132,17 +132,80 @@ test("the recording outbox keeps only valid events", async () => {
     { id, contract: "shop.order.placed", aggregateId: "c", sequence: null, payload: { total: 3 }, options: { version: 2 } }]);
 });
 
-test("warns once for each contract and field whose value JSON loses", async (t) => {
+function anyObjectOutbox(t: TestContext, properties: object = {}): RecordingOutbox {
   const directory = temporaryDirectory(t);
-  for (const contract of ["a", "b"]) {
-    writeFileSync(join(directory, `${contract}.v1.schema.json`), JSON.stringify({ properties: { map: {}, promise: {}, totals: {}, users: {} } }));
+  writeFileSync(join(directory, "a.v1.schema.json"), JSON.stringify({ properties }));
+  return new RecordingOutbox(directory);
+}
+
+test("rejects each value that JSON would lose, and names its field", async (t) => {
+  class Money {
+    readonly #cents = 1;
+
+    format(): string {
+      return String(this.#cents);
+    }
   }
-  const [outbox, warn] = [new RecordingOutbox(directory), t.mock.method(process, "emitWarning", () => undefined)];
-  const intact = [{}, [], null, new Date(), Object.assign(new Map(), { toJSON: () => ({}) })];
-  const payload = { map: new Map([[1, 2]]), promise: Promise.resolve(), totals: [NaN, Infinity], users: { hunter2: new Set([1]) }, intact };
-  for (const contract of ["a", "a", "b"]) {
-    await outbox.append(null, contract, "order-1", null, payload);
+  const outbox = anyObjectOutbox(t);
+  const lossy = [
+    new Map([[1, 2]]), new Map(), Object.assign(new Map(), { own: 1 }), new Set([1]), Promise.resolve(), { then: () => 1, sql: "" }, NaN, -Infinity,
+    Object(NaN), new Date(NaN), Object.assign(new Error("hunter2"), { code: 1 }), /a/, new ArrayBuffer(1), [1].values(), new WeakMap(), Symbol("a"),
+    () => 1, new Money(), new (class { get total(): number { return 1; } })(), { toJSON: () => new Set([1]) },
+  ] as unknown[];
+
+  for (const value of lossy) {
+    const payload = { before: { a: [{}] }, lines: [1, { tags: [value] }] };
+    await assert.rejects(outbox.append(null, "a", "order-1", null, payload), /Refused: a is refused: payload\/lines\/1\/tags\/0: [^;]+; [^;]+$/);
+    assert.throws(() => signedWebhook("A".repeat(32), { contract: "a", aggregateId: "order-1", payload }), TypeError);
   }
-  assert.deepEqual(warn.mock.calls.map((call) => String(call.arguments[0]).split(" is ")[0]),
-    ["a", "b"].flatMap((contract) => ["map", "promise", "totals/*", "users/*"].map((field) => `${contract}: payload/${field}`)));
+  await assert.rejects(outbox.append(null, "a", "order-1", null, Promise.resolve({})), /refused: payload: is a promise/);
+  await assert.rejects(outbox.append(null, "a", "order-1", null, { "ada@example.org": NaN }), /refused: payload\/\*: is NaN/);
+  assert.deepEqual(outbox.events, []);
+});
+
+test("writes every other value as JSON.stringify does", async (t) => {
+  const [outbox, shared] = [anyObjectOutbox(t), { a: null }];
+  const payload = {
+    empty: [{}, [], null, undefined, Object.create(null), new (class {})()], absent: undefined, method: () => 1, shared: [shared, shared],
+    converted: [new Date(), new URL("https://example.org"), Buffer.from("a"), Object.assign(new Map(), { toJSON: () => ({}) })],
+    boxed: [Object(1), Object("")], instance: new (class { total = 1; get double(): number { return 2; } })(), then: 1,
+  } as object;
+
+  await outbox.append(null, "a", "order-1", null, payload);
+
+  assert.deepEqual(outbox.events[0]!.payload, JSON.parse(JSON.stringify(payload)));
+});
+
+test("validates a bigint by its digits", async (t) => {
+  const outbox = anyObjectOutbox(t, {
+    ids: { uniqueItems: true, items: { type: "integer" } }, cents: { multipleOf: 100 }, safe: { maximum: Number.MAX_SAFE_INTEGER },
+  });
+  const payload = { ids: [2n ** 60n, 2n ** 60n + 1n], cents: 10n ** 18n + 100n };
+
+  await outbox.append(null, "a", "order-1", null, { ...payload, safe: 1n });
+
+  assert.deepEqual(outbox.events[0]!.payload, { ...payload, safe: 1 });
+  await assert.rejects(outbox.append(null, "a", "order-1", null, { ids: [2n ** 60n, 2n ** 60n], cents: 10n ** 18n + 1n, safe: 2n ** 53n }),
+    { findings: ["payload/ids: uniqueItems", "payload/cents: multipleOf 100", `payload/safe: maximum ${Number.MAX_SAFE_INTEGER}`] });
+});
+
+test("the sequence is optional", async (t) => {
+  const outbox = anyObjectOutbox(t);
+
+  for (const payload of [{ total: 1 }, ' {"total":1}']) {
+    await outbox.append(null, "a", "order-1", payload);
+    await outbox.append(null, "a", "order-1", payload, { tenantId: "acme" });
+    await outbox.append(null, "a", "order-1", "7", payload);
+    await assert.rejects(outbox.append(null, "a", "order-1", payload, 7 as never), /a sequence goes before the payload/);
+
+    assert.deepEqual(outbox.events.splice(0).map((event) => [event.sequence, event.payload, event.options]),
+      [[null, { total: 1 }, {}], [null, { total: 1 }, { tenantId: "acme" }], ["7", { total: 1 }, {}]]);
+  }
+});
+
+test("an unknown option comes with the right name", async (t) => {
+  const options = { correlation_id: "a", tenant: "acme", headers: {} } as object;
+
+  await assert.rejects(anyObjectOutbox(t).append(null, "a", "order-1", null, {}, options),
+    /correlation_id: no such option; did you mean correlationId\?.* did you mean tenantId\?.*headers: no such option; the options are version, /);
 });

@@ -42,6 +42,22 @@ test("keeps the payload's exact text in every format", () => {
   assert.equal(fromKafka({ value: null, headers: { id: "e-1" }, timestamp: "0" }).payloadText, undefined);
 });
 
+test("an integer that a number cannot hold is a bigint in every format", () => {
+  const text = '{"ids":[9007199254740991,9007199254740993, -1234567890123456789],"text":"\\": 9007199254740993","float":[1234567890123456.5,1e21]}';
+  const payload = { ids: [2 ** 53 - 1, 2n ** 53n + 1n, -1234567890123456789n], text: '": 9007199254740993', float: [1234567890123456.5, 1e21] };
+  const records = [
+    [`{"eventId":"e-1","aggregate":{},"payload":${text}}`, {}],
+    [`{"id":"e-1","data":${text}}`, { "content-type": "application/cloudevents+json" }],
+    [text, { ce_id: "e-1" }],
+    [text, { id: "e-1" }],
+  ] as const;
+
+  for (const [value, headers] of records) {
+    assert.deepEqual(fromKafka({ value: Buffer.from(value), headers, timestamp: "0" }).payload, payload);
+  }
+  assert.deepEqual(fromWebhook(signedWebhook(SECRET, { contract: "a", aggregateId: "a", payload }).body).payload, payload);
+});
+
 test("decodes the record metadata", () => {
   for (const request of [GOLDEN.request_headers, new Headers(GOLDEN.request_headers)]) {
     const metadata = metadataFromWebhook(request);

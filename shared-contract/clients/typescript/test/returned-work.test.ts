@@ -4,6 +4,9 @@ import assert from "node:assert/strict";
 import { after, afterEach, describe, test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { promiseHooks } from "node:v8";
+import { sql } from "drizzle-orm";
+import { drizzle } from "drizzle-orm/node-postgres";
+import { integer, pgTable, text } from "drizzle-orm/pg-core";
 import createKnex, { type Knex } from "knex";
 import { Kysely, PostgresDialect } from "kysely";
 import { Model } from "objection";
@@ -73,11 +76,56 @@ describe("returned work", () => {
     assert.deepEqual(await column(TOTALS), [0]);
   });
 
+  test("an async handler's Objection query runs once", async () => {
+    await column(INSERT);
+
+    await inbox.handle(knex, received, async (trx) => {
+      const query = Order.query(trx).increment("total", 1);
+      await query;
+      return query;
+    });
+
+    assert.deepEqual(await column(TOTALS), [1]);
+  });
+
+  test("a builder that has changed since it ran runs again", async () => {
+    const handlers = [
+      async (trx: Knex.Transaction) => {
+        const query = trx("orders").where("id", "a");
+        await query;
+        return query.increment("total");
+      },
+      async (trx: Knex.Transaction) => {
+        const query = trx("orders").increment("total", 1);
+        await query;
+        return query.increment("total", 10);
+      },
+      async (trx: Knex.Transaction) => {
+        const query = Order.query(trx).where("id", "a");
+        await query;
+        return query.increment("total", 1);
+      },
+    ];
+    for (const handler of handlers) {
+      await assertSameRows(column, () => knex.transaction<unknown>(handler), (event) => inbox.handle(knex, event, handler));
+    }
+
+    const [db, orders] = [drizzle(pool), pgTable("orders", { id: text(), total: integer() })];
+    async function update(tx: Pick<typeof db, "update">): Promise<unknown> {
+      const query = tx.update(orders).set({ total: sql`total + 1` }).$dynamic();
+      await query.where(sql`false`);
+      return query.where(sql`true`);
+    }
+    await assertSameRows(column, () => db.transaction(update), (event) => inbox.handle(db, event, update));
+  });
+
   test("a builder that has run for an earlier event runs again", async () => {
     for (const shared of [knex("orders").increment("total"), Order.query(knex).increment("total", 1)]) {
       const handler = (trx: Knex.Transaction): PromiseLike<unknown> => shared.transacting(trx);
 
       await assertSameRows(column, () => knex.transaction(async (trx) => await handler(trx)), (event) => inbox.handle(knex, event, handler));
+      await assertSameRows(column, () => knex.transaction(async (trx) => await handler(trx)),
+        (event) => inbox.handle(knex, event, async (trx) => handler(trx)));
     }
   });
 

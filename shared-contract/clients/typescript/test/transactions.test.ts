@@ -8,7 +8,7 @@ import { after, afterEach, describe, test } from "node:test";
 import { drizzle } from "drizzle-orm/node-postgres";
 import postgres from "postgres";
 import { DataTypes, Sequelize } from "sequelize";
-import { AlreadyInTransaction, Outbox } from "../src/countersign.js";
+import { AlreadyInTransaction, fromWebhook, Outbox } from "../src/countersign.js";
 import { append, column, committed, drop, event, inbox, outbox, received, reset, testFramework, url } from "./cases.js";
 import { CLIENT, CONTRACTS, temporaryDirectory } from "./database.js";
 import { FRAMEWORKS, mikroOrm, oldPg, Order, typeOrmDataSource } from "./frameworks.js";
@@ -78,6 +78,22 @@ describe("drivers that cannot report their transaction state", () => {
 
 describe("framework specifics", () => {
   afterEach(reset);
+
+  test("a lost value rolls back, and a bigint reaches a handler exactly", async (t) => {
+    const sql = postgres(url);
+    t.after(() => sql.end());
+    const place = (payload: object): Promise<string> => sql.begin(async (tx) => {
+      await tx`INSERT INTO orders VALUES ('a', 1)`;
+      return outbox.append(tx, "shop.order.placed", "a", payload, { version: 2 });
+    });
+
+    await assert.rejects(place({ total: 1, customer: new Set(["Ada"]) }), /Refused: .*payload\/customer: is a Set/);
+    await committed();
+
+    await place({ total: 2n ** 63n - 1n });
+    const [envelope] = await column("SELECT envelope_bytes FROM countersign.outbox_event");
+    assert.deepEqual(fromWebhook(envelope as Buffer).payload, { total: 2n ** 63n - 1n });
+  });
 
   test("Drizzle warns about a transaction that ended before the first append of the process", () => {
     const program = `

@@ -32,6 +32,15 @@ const HANDLERS: Record<string, Body> = {
     await Promise.all(queries.map(start));
     return queries;
   },
+  "runs one query twice": async (work) => {
+    const query = increment(work);
+    await start(query);
+    await start(query);
+  },
+  "runs a query again in its last callback": (work) => {
+    const query = increment(work);
+    return start(query).then<unknown>(() => ("then" in query ? (query as PromiseLike<unknown>).then(() => 1) : start(query)));
+  },
   "returns a select that it has not run": writesAndReturns(({ select }) => ({ later: select?.() })),
   "returns a select that it has run": writesAndReturns(async ({ select, execute }) => {
     const query = select?.() ?? execute("SELECT 1");

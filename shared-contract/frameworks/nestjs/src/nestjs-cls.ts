@@ -2,7 +2,7 @@
 
 import { ClsPluginTransactional, Transactional, TransactionHost } from "@nestjs-cls/transactional";
 import { TransactionalAdapterTypeOrm } from "@nestjs-cls/transactional-adapter-typeorm";
-import { Injectable, Module } from "@nestjs/common";
+import { Inject, Injectable, Module } from "@nestjs/common";
 import { TypeOrmModule } from "@nestjs/typeorm";
 import { Inbox, Outbox, type ReceivedEvent } from "countersign";
 import { ClsModule } from "nestjs-cls";
@@ -24,8 +24,8 @@ class ClsShop implements Shop {
   constructor(
     private readonly txHost: TransactionHost<TransactionalAdapterTypeOrm>,
     private readonly outbox: Outbox,
-    private readonly inbox: Inbox,
-    private readonly billing: Billing,
+    protected readonly inbox: Inbox,
+    protected readonly billing: Billing,
   ) {}
 
   @Transactional()
@@ -43,6 +43,19 @@ class ClsShop implements Shop {
   }
 }
 
+@Injectable()
+class HandlingShop extends ClsShop {
+  @Inject()
+  private readonly dataSource!: DataSource;
+
+  override async apply(event: ReceivedEvent): Promise<void> {
+    await this.inbox.handle(this.dataSource, event, async (manager) => {
+      await this.billing.bill(event);
+      await manager.insert(Shipment, { event: event.id });
+    });
+  }
+}
+
 const adapter = new TransactionalAdapterTypeOrm({ dataSourceToken: DataSource });
 
 @Module({
@@ -51,7 +64,7 @@ const adapter = new TransactionalAdapterTypeOrm({ dataSourceToken: DataSource })
     ClsModule.forRoot({ plugins: [new ClsPluginTransactional({ imports: [TypeOrmModule], adapter })] }),
   ],
   controllers: [ShopController],
-  providers: [...MESSAGING, Billing, { provide: Shop, useClass: ClsShop }],
+  providers: [...MESSAGING, Billing, { provide: Shop, useClass: process.argv.includes("handle") ? HandlingShop : ClsShop }],
 })
 class AppModule {}
 

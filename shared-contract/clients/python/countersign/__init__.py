@@ -18,8 +18,11 @@ from uuid import UUID
 
 from ._contracts import ContractMismatch, check_published, check_published_async, contract_text, contracts_directory
 from ._guard import AlreadyInTransaction, TransactionAborted, TransactionEnded
-from ._hints import NOT_JSON, OTHER_RULE, UNDECLARED_RULES, Hint, payload_hint, unknown_contract_hint, with_note
+from ._hints import (
+    NOT_JSON, OTHER_RULE, UNDECLARED_RULES, Hint, payload_hint, unknown_contract_hint, unknown_option_finding, with_note,
+)
 from ._inbox import Event, IdentityCollision, Inbox, InboxError, MalformedEvent, TooOld, is_permanent_failure
+from ._lost_numbers import reject_lost_numbers
 from ._metadata import request_id, trace_context
 from ._misuse import TransactionWarning
 from ._record_metadata import RecordMetadata
@@ -143,7 +146,7 @@ class Outbox:
                 self._default_versions[name[1]] = max(int(name[2]), self._default_versions.get(name[1], 1))
 
     def check_contracts(self, connection: Handle) -> None:
-        """Raises `ContractMismatch` if a contract is not published, has another schema there, or is retired.
+        """Raises `ContractMismatch` without contracts, or if one is unpublished, has another schema there, or is retired.
 
         Call it at startup, with a handle that `append` takes, in a transaction or not. It changes nothing, and
         closes a Django connection that it had to open. Close a pool yourself before the process forks.
@@ -318,7 +321,7 @@ class Outbox:
         except Exception as error:  # whatever it is, the business row must not commit alone
             findings, hint = [f"payload: {error}"], NOT_JSON
 
-        findings += [f"{name}: no such option" for name in unknown]
+        findings += [unknown_option_finding(name, Options.__annotations__) for name in unknown]
         if isinstance(occurred_at, datetime) and occurred_at.utcoffset() is None:
             findings.append("occurred_at: must be timezone-aware")  # the session's would be taken
         if findings:
@@ -352,10 +355,14 @@ def _text(value: Id | None) -> Id | None:
 def _pydantic_json(value: Any) -> str | None:
     """The JSON of a Pydantic model or dataclass. It uses aliases, as Pydantic's schemas do."""
     if hasattr(type(value), "model_dump_json"):
-        return str(value.model_dump_json(by_alias=True))
-    if hasattr(type(value), "__pydantic_serializer__"):
-        return str(value.__pydantic_serializer__.to_json(value, by_alias=True), "utf-8")
-    return None
+        text = str(value.model_dump_json(by_alias=True))
+    elif hasattr(type(value), "__pydantic_serializer__"):
+        text = str(value.__pydantic_serializer__.to_json(value, by_alias=True), "utf-8")
+    else:
+        return None
+
+    reject_lost_numbers(value, text)
+    return text
 
 
 def _plain(value: object) -> object:

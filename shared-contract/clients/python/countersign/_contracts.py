@@ -2,7 +2,6 @@
 
 import json
 import re
-import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from os import PathLike
@@ -15,6 +14,8 @@ from ._schema import Schema
 from ._transactions import UNEXPECTED, AsyncHandle, Handle, Prepare, run, run_async
 
 _MAX_DEPTH = 6
+_NO_CONTRACTS = (
+    "the outbox has no contracts, so every append would fail; check that your build includes the contracts directory")
 
 
 class ContractMismatch(Exception):
@@ -97,9 +98,7 @@ def _closing_new_connection(handle: Any) -> Iterator[None]:
 
 def _statement(schemas: Mapping[str, Schema]) -> Prepare:
     if not schemas:
-        warnings.warn(
-            "the outbox has no contracts, so every append will fail: check that your build includes the contracts"
-            " directory", RuntimeWarning, stacklevel=1)
+        raise ContractMismatch([_NO_CONTRACTS])
     hashes = json.dumps({name: schema.sha256 for name, schema in schemas.items()})
     return lambda: ("SELECT countersign.check_contracts(%s::text::json)", [hashes])
 

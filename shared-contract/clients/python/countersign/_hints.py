@@ -6,6 +6,7 @@ A hint names fields and types, and never a payload's values.
 import json
 import re
 from collections.abc import Collection
+from difflib import get_close_matches
 from typing import TypeVar
 
 _Error = TypeVar("_Error", bound=BaseException)
@@ -53,6 +54,13 @@ def setup_hint(state: str | None, statement: str) -> str | None:
         case "42501":
             return f"the database user lacks the role {role}; run `GRANT {role} TO your_user` as an administrator"
     return None
+
+
+def unknown_option_finding(name: str, known: Collection[str]) -> str:
+    """The finding for an option that is not among the `known` ones."""
+    meant = get_close_matches(name.lower(), known, 1, 0.75)
+    advice = f"did you mean {meant[0]}?" if meant else f"the options are {', '.join(known)}"
+    return f"{name}: no such option; {advice}"
 
 
 def unknown_contract_hint(contract: str, stems: Collection[str]) -> str:

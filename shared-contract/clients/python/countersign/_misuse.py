@@ -11,6 +11,14 @@ from types import FrameType
 from typing import Any
 
 WROTE_NOTHING = "pg_current_xact_id_if_assigned() IS NULL"
+# A savepoint's rollback releases its locks, so they show the writes that a commit would store.
+_WROTE_ONLY_EVENTS = """
+    SELECT bool_and(relnamespace = 'countersign'::regnamespace)
+      FROM pg_catalog.pg_locks JOIN pg_catalog.pg_class ON oid = relation
+     WHERE pid = pg_catalog.pg_backend_pid() AND mode = 'RowExclusiveLock' AND relkind IN ('r', 'p', 'f')"""
+_NEVER_STORED = (
+    "this event was never stored: its transaction held no other write and was closed without a commit."
+    " Append before the commit() that stores the row, or call rollback() to discard the event")
 
 
 class TransactionWarning(RuntimeWarning):
@@ -59,16 +67,15 @@ _uncommitted: "weakref.WeakKeyDictionary[Any, Any]" = weakref.WeakKeyDictionary(
 
 
 def expect_commit(connection: Any) -> None:
-    """Warns if the SQLAlchemy transaction is dropped without `commit()`, `rollback()` or an exception.
+    """Makes `close()` fail if it discards the SQLAlchemy transaction without `rollback()` or an exception.
 
-    For a transaction whose first write is an event: its row, if it has one, was committed earlier.
+    For a transaction whose first write is an event: its row, if it has one, was committed earlier. If the transaction
+    is garbage-collected instead, there is no caller to fail, so that is a warning.
     """
     from sqlalchemy import event
 
     transaction = connection.get_transaction()
-    _uncommitted[transaction] = weakref.finalize(transaction, _warning(
-        "this event was never stored: its transaction held no earlier write and was closed without a commit."
-        " Append before the commit() that stores the row"))
+    _uncommitted[transaction] = weakref.finalize(transaction, _warning(_NEVER_STORED))
     if not event.contains(connection, "rollback", _on_rollback):
         event.listen(connection, "rollback", _on_rollback)
         for name in ("commit", "commit_twophase", "rollback_twophase"):
@@ -82,17 +89,28 @@ def _on_end(connection: Any, *_: object) -> None:
 
 
 def _on_rollback(connection: Any) -> None:
+    from sqlalchemy import exc
+
     # The event is the same for rollback() and close().
     requested = any(
         frame.f_code.co_name == "rollback" and _module(frame).startswith("sqlalchemy.") for frame in _frames())
-    transaction = connection.get_transaction()
-    if not requested and sys.exc_info()[0] is None and transaction in _uncommitted:
-        try:
-            _uncommitted.pop(transaction)()
-        except TransactionWarning:  # a filter made it an error, which must not keep the transaction open
-            connection.connection.rollback()
-            raise
+    is_dropped = not requested and sys.exc_info()[0] is None and connection.get_transaction() in _uncommitted
     _on_end(connection)
+
+    if is_dropped and _wrote_only_events(connection):
+        # After the error, SQLAlchemy neither rolls back nor returns the connection to its pool.
+        connection.connection.rollback()
+        connection.invalidate()
+        raise exc.InvalidRequestError(_NEVER_STORED)
+
+
+def _wrote_only_events(connection: Any) -> bool:
+    from sqlalchemy import exc
+
+    try:
+        return bool(connection.exec_driver_sql(_WROTE_ONLY_EVENTS).scalar())
+    except exc.SQLAlchemyError:
+        return False  # the transaction has failed, and the application has seen that error
 
 
 def _has_written(connection: Any) -> bool:

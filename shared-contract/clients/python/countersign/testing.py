@@ -193,7 +193,8 @@ def recording(outbox: Outbox) -> Iterator[list[RecordedEvent]]:
 def prepare_database(connection: Handle, contracts: str | PathLike[str] | None = None) -> None:
     """Deletes a migrated test database's events and receipts, and publishes the contracts that it lacks.
 
-    Call it in a transaction, as the schema's owner. It raises `ValueError` for a database on which a relay has run.
+    Call it in a transaction, as the schema's owner. The first call marks an empty database for tests. It raises
+    `ValueError` for an unmarked database that has events or receipts, and for one on which a relay has run.
     Destinations get default settings, because the profile is not read. A receiver needs no contracts.
     """
     run(connection, _prepare_statement(contracts), _prepare_error)

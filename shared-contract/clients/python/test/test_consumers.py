@@ -7,6 +7,7 @@ import logging
 import os
 import subprocess
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -25,7 +26,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from psycopg_pool import ConnectionPool
 from standardwebhooks import Webhook
 
-from countersign import Event, Inbox, MalformedEvent, Outbox, is_permanent_failure
+from countersign import Event, Inbox, MalformedEvent, Outbox, is_permanent_failure, sqlstate
 
 from frameworks import wait_until
 
@@ -51,6 +52,16 @@ def ship(connection: psycopg.Connection, event: Event) -> None:
     connection.execute("INSERT INTO shipments VALUES (%s)", [event.aggregate_id])
 
 
+PARENT_WAIT_SECONDS = 300
+orphaned_since: dict[str, float] = {}
+
+
+def parent_may_arrive(error: Exception, source: str) -> bool:
+    if sqlstate(error) != "23503":
+        return False
+    return time.monotonic() - orphaned_since.setdefault(source, time.monotonic()) < PARENT_WAIT_SECONDS
+
+
 def consume(
     pool: ConnectionPool, group: str, topics: list[str], dead_letter_topic: str, stop: threading.Event, apply: Handler,
 ) -> None:
@@ -64,7 +75,7 @@ def consume(
                 inbox.handle(connection, event, apply)
             return
         except Exception as error:
-            if not is_permanent_failure(error):
+            if not is_permanent_failure(error) or parent_may_arrive(error, source):
                 raise
             reason = type(error).__name__
         added = [("dead-letter-source", source), ("dead-letter-reason", reason)]
@@ -92,6 +103,7 @@ def consume(
             source = f"{message.topic()}/{message.partition()}/{message.offset()}"
             try:
                 process(message, source)
+                orphaned_since.pop(source, None)
                 consumer.commit(message, asynchronous=False)
             except Exception as error:
                 log.warning("will retry %s: %r", source, error)
@@ -303,6 +315,36 @@ def test_the_recipe_commits_no_offset_after_a_swallowed_error(
             wait_until(lambda: offset() == 5 or "will retry" in caplog.text)
         assert (offset(), query("SELECT id FROM orders WHERE id <> 'shared'")) == (1, ["e-0"])
     assert f"will retry {name}/0/1: TransactionAborted" in caplog.text
+
+
+def test_the_recipe_waits_a_bounded_time_for_a_parent_from_another_topic(
+    empty_url: str, topic: Callable[[], str], caplog: pytest.LogCaptureFixture,
+) -> None:
+    children, parents, producer = topic(), topic(), Producer({**BROKERS, "enable.idempotence": True})
+
+    def send(name: str, *ids: str) -> None:
+        for one in ids:
+            producer.produce(name, json.dumps({"eventId": one, "aggregate": {"id": one}, "payload": {}}))
+        assert producer.flush(90) == 0
+
+    subprocess.run(
+        ["countersign", "migrate", "--only", "receipts", "--database", "secret://env/URL"],
+        env={**os.environ, "URL": empty_url}, check=True)
+    send(children, "a/1", "missing/1", "a/2")
+    with psycopg.connect(empty_url, autocommit=True) as database:
+        database.execute("""CREATE TABLE shipments (id text PRIMARY KEY,
+            parent text GENERATED ALWAYS AS (nullif(split_part(id, '/', 1), id)) STORED REFERENCES shipments)""")
+        with consuming(empty_url, children, [children, parents], topic()):
+            wait_until(lambda: f"{children}/0/0" in caplog.text)
+            assert "dead-lettered" not in caplog.text
+
+            send(parents, "a")
+            wait_until(lambda: f"will retry {children}/0/1" in caplog.text)
+            orphaned_since[f"{children}/0/1"] -= PARENT_WAIT_SECONDS
+            wait_until(lambda: database.execute("TABLE shipments").rowcount == 3)
+
+    assert f"dead-lettered {children}/0/1: ForeignKeyViolation" in caplog.text
+    assert orphaned_since == {}
 
 
 def test_records_of_other_producers(topic: Callable[[], str]) -> None:

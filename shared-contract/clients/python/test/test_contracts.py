@@ -55,8 +55,8 @@ def test_the_check_needs_only_the_business_role_and_no_database_while_recording(
         outbox.check_contracts(None)
 
 
-def test_the_check_warns_if_there_are_no_contracts(url: str, tmp_path: Path) -> None:
-    with psycopg.connect(url) as connection, pytest.warns(RuntimeWarning, match="has no contracts"):
+def test_the_check_fails_if_there_are_no_contracts(url: str, tmp_path: Path) -> None:
+    with psycopg.connect(url) as connection, pytest.raises(ContractMismatch, match="has no contracts"):
         Outbox(tmp_path).check_contracts(connection)
 
 

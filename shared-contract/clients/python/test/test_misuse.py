@@ -41,18 +41,37 @@ def save_and_refresh(framework: Any, handle: Any) -> None:
     framework.wait(handle.execute(text("SELECT * FROM orders")))
 
 
-def test_sqlalchemy_warns_of_an_event_that_is_closed_after_its_row_committed(framework: Any, query: Query) -> None:
-    def request() -> None:
-        with framework.connect(framework.engine) as handle:
-            save_and_refresh(framework, handle)
-            framework.append(handle, "a", 1)
+@pytest.mark.filterwarnings("ignore::countersign.TransactionWarning")
+def test_sqlalchemy_fails_the_close_that_discards_an_event_after_its_row(framework: Any, query: Query) -> None:
+    with pytest.raises(exc.InvalidRequestError, match="never stored"), framework.connect(framework.engine) as handle:
+        save_and_refresh(framework, handle)
+        framework.append(handle, "a", 1)
 
-    with pytest.warns(TransactionWarning, match="never stored") as warnings:
-        request()
-    assert len(warnings) == 1
     assert committed(query) == ([1], [])
-    if not framework.is_async:
-        assert warnings[0].filename.endswith("frameworks.py")
+    assert query("SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND backend_xid NOTNULL") == []
+    assert framework.engine.pool.checkedout() == 0
+
+
+def test_sqlalchemy_accepts_closing_an_event_and_its_later_row_together(framework: Any, query: Query) -> None:
+    with framework.connect(framework.engine) as handle:
+        framework.wait(handle.execute(text("SELECT 1")))
+        framework.append(handle, "a", 1)
+        framework.wait(handle.execute(text("INSERT INTO orders VALUES ('a', 1)")))
+    assert committed(query) == ([], [])
+
+
+def test_sqlalchemy_accepts_closing_after_the_event_was_rolled_back(framework: Any, query: Query) -> None:
+    with framework.connect(framework.engine) as handle:
+        framework.wait(handle.execute(text("SAVEPOINT attempt")))
+        framework.append(handle, "a", 1)
+        framework.wait(handle.execute(text("ROLLBACK TO attempt")))
+
+    with framework.connect(framework.engine) as handle:
+        framework.wait(handle.execute(text("SELECT 1")))
+        framework.append(handle, "a", 1)
+        with pytest.raises(exc.DBAPIError):
+            framework.wait(handle.execute(text("SELECT 1 / 0")))
+    assert committed(query) == ([], [])
 
 
 @pytest.mark.parametrize("ending, events", [("commit", [1]), ("rollback", [])])

@@ -127,6 +127,38 @@ def test_serializes_dataclasses_and_nested_models(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.parametrize("number", [float("nan"), float("-inf")])
+def test_rejects_a_number_that_pydantic_would_write_as_null(tmp_path: Path, number: float) -> None:
+    class Reading(BaseModel):
+        unit_price: float | None = Field(None, serialization_alias="unitPrice")
+        samples: dict[str, list[Any]] = {}
+
+    class AsText(Reading, ser_json_inf_nan="strings"):
+        pass
+
+    @pydantic.dataclasses.dataclass
+    class Point:
+        x: float
+
+    (tmp_path / "any.v1.schema.json").write_text("{}")
+    outbox = RecordingOutbox(tmp_path)
+    lossy = {
+        "Reading.unitPrice": Reading(unit_price=number), "Point.x": {"points": [Point(number)]},
+        "Reading.samples": Reading(samples={"hunter2": [None, (number,)]})}
+    for field, payload in lossy.items():
+        with pytest.raises(Refused, match=f"payload: {field} has NaN or an infinity"):
+            outbox.append(None, "any", 1, payload=payload)
+
+    outbox.append(None, "any", 1, payload=Reading(samples={"a": [None, 1.5]}))
+    outbox.append(None, "any", 1, payload=AsText(unit_price=number, samples={"a": [None]}))
+    assert [event.payload["unitPrice"] for event in outbox.events] == [None, json.dumps(number)]
+
+
+def test_an_unknown_option_comes_with_the_right_name() -> None:
+    with pytest.raises(Refused, match="correlationId: no such option; did you mean correlation_id"):
+        RecordingOutbox(CONTRACTS).append(None, "shop.order.placed", 7, 1, {"total": 1}, version=2, correlationId="a")
+
+
 def test_recording_outbox_keeps_only_valid_events() -> None:
     outbox = RecordingOutbox(CONTRACTS)
     with pytest.raises(Refused, match="payload/total: required"):

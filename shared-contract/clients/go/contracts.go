@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"path"
 	"strings"
 
@@ -32,8 +31,8 @@ type RowQuerier interface {
 	QueryRow(ctx context.Context, sql string, args ...any) pgx.Row
 }
 
-// CheckContracts returns a *ContractMismatch if a contract is not published, has another schema there, or is retired.
-// Call it at startup. It changes nothing.
+// CheckContracts returns a *ContractMismatch if a contract is not published, has another schema there, or is retired,
+// or if there is none. Call it at startup. It changes nothing.
 func (o *Outbox) CheckContracts(ctx context.Context, db RowQuerier) error {
 	return o.checkContracts(func(hashes string) (findings string, err error) {
 		err = db.QueryRow(ctx, checkContracts, hashes).Scan(&findings)
@@ -54,7 +53,8 @@ func (o *Outbox) checkContracts(query func(hashes string) (string, error)) error
 	}
 
 	if len(o.schemas) == 0 {
-		slog.Warn("countersign: the outbox has no contracts, so every append will fail; check that your build includes the contracts directory")
+		return &ContractMismatch{[]string{
+			"the outbox has no contracts, so every append would fail; check that your build includes the contracts directory"}}
 	}
 
 	hashes := map[string]string{}

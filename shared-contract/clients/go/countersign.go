@@ -186,7 +186,8 @@ func say(name string, value any) Option { return func(said pgx.NamedArgs) { said
 // Append appends an event in the transaction and returns its id.
 //
 // The sequence is the aggregate's version. The aggregate's other writers wait until this transaction
-// ends. The payload is written by encoding/json; a json.RawMessage is taken as it is.
+// ends. The payload is written by encoding/json; a json.RawMessage is taken as it is. A value
+// that would be written without its data or its marshaler is rejected.
 //
 // The error is a *Refused, or the database's: a *pgconn.PgError with the code CS002 while appends are frozen,
 // and 23505 when the event, or one with its sequence and index, exists already.
@@ -293,9 +294,13 @@ func (o *Outbox) judge(event pgx.NamedArgs, payload any) rejection {
 	text, written := payload.(json.RawMessage)
 	if !written {
 		var err error
-		if text, err = json.Marshal(payload); err != nil {
+		pointer := addressable(payload)
+		if text, err = json.Marshal(pointer); err != nil {
 			// The error itself may quote what could not be written.
 			return rejection{[]string{fmt.Sprintf("payload: cannot marshal %T as JSON (%T)", payload, err)}, notJSONHint}
+		}
+		if lost := findLoss(pointer); lost != nil {
+			return rejection{findings: []string{"payload" + schema.pointer(lost.path) + ": " + lost.problem}}
 		}
 		if cut.Match(text) {
 			return rejection{findings: []string{"payload: contains invalid UTF-8; check for a string truncated mid-character"}}

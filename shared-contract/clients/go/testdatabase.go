@@ -13,7 +13,8 @@ import (
 )
 
 // PrepareTestDatabase deletes a migrated test database's events and receipts, and publishes the contracts that it
-// lacks. Call it as the schema's owner. It fails on a database on which a relay has run. Destinations get default
+// lacks. Call it as the schema's owner. The first call marks an empty database for tests. It fails on an unmarked
+// database that has events or receipts, and on one on which a relay has run. Destinations get default
 // settings, because the profile is not read. A receiver passes nil as the contracts.
 func PrepareTestDatabase(ctx context.Context, tx pgx.Tx, contracts fs.FS) error {
 	return prepareTestDatabase(ctx, pgxTransaction{tx}, contracts)

@@ -36,7 +36,7 @@ func SignedWebhook(secret string, event OutgoingEvent) (body []byte, header map[
 		},
 	}
 	maps.DeleteFunc(envelope, func(_ string, value any) bool { return value == nil })
-	envelope["payload"] = event.payload
+	envelope["payload"] = addressable(event.payload)
 
 	if body, err = json.Marshal(envelope); err != nil {
 		return nil, nil, fmt.Errorf("cannot marshal the payload: %w", err)

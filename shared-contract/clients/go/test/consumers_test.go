@@ -51,8 +51,19 @@ func handleWebhook(db *sql.DB, body []byte, headers http.Header) error {
 	return apply(db, event)
 }
 
+var parentWait = 5 * time.Minute
+
 // consume is the franz-go recipe. It returns when ctx is cancelled.
 func consume(ctx context.Context, db *sql.DB, group string, topics []string, deadLetterTopic string) error {
+	orphanedSince := map[string]time.Time{}
+	parentMayArrive := func(err error, source string) bool {
+		if countersign.SQLState(err) != "23503" {
+			return false
+		}
+		orphanedSince[source] = cmp.Or(orphanedSince[source], time.Now())
+		return time.Since(orphanedSince[source]) < parentWait
+	}
+
 	client, err := kgo.NewClient(kgo.SeedBrokers(broker), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...),
 		kgo.DisableAutoCommit(), kgo.BlockRebalanceOnPoll())
 	if err != nil {
@@ -65,6 +76,10 @@ func consume(ctx context.Context, db *sql.DB, group string, topics []string, dea
 		if err == nil {
 			err = apply(db, event)
 		}
+		if parentMayArrive(err, source) {
+			return err
+		}
+		delete(orphanedSince, source)
 		if !countersign.IsPermanentFailure(err) {
 			return err // nil, or a temporary failure
 		}
@@ -258,6 +273,37 @@ func TestRecipeDeadLettersPoisonMessagesAndRetriesTemporaryFailures(t *testing.T
 		equal(t, strings.Contains(string(letter.Headers[2].Value), reasons[i]), "true")
 	}
 	equal(t, []int{logged("hunter2"), logged("dead-lettered")}, "[0 4]")
+}
+
+func TestTheRecipeWaitsABoundedTimeForAParentFromAnotherTopic(t *testing.T) {
+	d, logged := newDatabase(t, "destinations.shop.topic = 'shop'"), captureLog(t)
+	must(d.Exec(`CREATE TABLE bills (id text PRIMARY KEY,
+		parent text GENERATED ALWAYS AS (nullif(split_part(id, '/', 1), id)) STORED REFERENCES bills)`))
+	children := "client-go-" + strings.ToLower(rand.Text())
+	parents, deadLetters := children+"-parents", children+"-dead-letters"
+	createTopics(t, []string{children, parents, deadLetters}, 1)
+	client := must(kgo.NewClient(kgo.SeedBrokers(broker)))
+	defer client.Close()
+	send := func(topic string, ids ...string) {
+		for _, id := range ids {
+			value := fmt.Appendf(nil, `{"eventId":%q,"aggregate":{"id":%[1]q},"payload":{}}`, id)
+			check(client.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: value}).FirstErr())
+		}
+	}
+
+	send(children, "a/1", "missing/1", "a/2")
+	consumeUntil(t, d.DB, children, []string{children, parents}, deadLetters, func() bool {
+		waitUntil(t, func() bool { return logged(children+"/0/0") > 0 })
+		send(parents, "a")
+		waitUntil(t, func() bool { return logged(children+"/0/1") > 0 })
+		return true
+	})
+	equal(t, []any{logged("dead-lettered"), d.column("SELECT id FROM bills ORDER BY id")}, "[0 {a,a/1}]")
+
+	defer func(original time.Duration) { parentWait = original }(parentWait)
+	parentWait = 500 * time.Millisecond
+	consumeUntil(t, d.DB, children, []string{children}, deadLetters, func() bool { return d.column("SELECT count(*) FROM bills") == "{3}" })
+	equal(t, logged("dead-lettered"), "1")
 }
 
 // captureLog returns a function that counts a text in the log.

@@ -32,9 +32,7 @@ func TestChecksTheContractsWithTheBusinessRole(t *testing.T) {
 	check(outbox.CheckContracts(ctx, connection))
 	check(outbox.CheckContractsSQL(ctx, d.DB))
 	check(must(countersign.LoadRecording(fstest.MapFS{})).CheckContracts(ctx, nil))
-	logged := captureLog(t)
-	check(must(countersign.Load(fstest.MapFS{})).CheckContracts(ctx, connection))
-	equal(t, logged("has no contracts"), "1")
+	equal(t, errors.As(must(countersign.Load(fstest.MapFS{})).CheckContracts(ctx, connection), new(*countersign.ContractMismatch)), "true")
 
 	d.write("contracts/shop.order.placed.v2.schema.json", schema)
 	for _, err := range []error{d.outbox().CheckContracts(ctx, connection), d.outbox().CheckContractsSQL(ctx, d.DB)} {

@@ -133,7 +133,7 @@ func TestGuideExamplesAreShortAndComeFromTheTests(t *testing.T) {
 		string(must(os.ReadFile("metadata_test.go"))))
 	guide := string(must(os.ReadFile("../../../../docs/guides/go.md")))
 	examples := regexp.MustCompile("(?s)```go\n(.*?)\n```").FindAllStringSubmatch(guide, -1)
-	equal(t, len(examples), "12")
+	equal(t, len(examples), "13")
 	for _, example := range examples {
 		limit := 15
 		if strings.Contains(example[1], "process") { // The Kafka recipe is longer.

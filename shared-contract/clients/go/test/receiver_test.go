@@ -90,12 +90,17 @@ func TestGooseInstallsTheReceiptsAndThenTheOutbox(t *testing.T) {
 		equal(t, d.column("SELECT id FROM bills"), bills)
 	}
 
+	prepare := func() {
+		tx := must(d.Begin())
+		check(countersign.PrepareTestDatabaseSQL(ctx, tx, nil))
+		check(tx.Commit())
+	}
+
 	must(migrations.UpByOne(ctx))
+	prepare() // marks the empty database for tests
 	deliver("{a}")
 	deliver("{a}")
-	tx := must(d.Begin())
-	check(countersign.PrepareTestDatabaseSQL(ctx, tx, nil))
-	check(tx.Commit())
+	prepare()
 	deliver("{a,a}")
 
 	must(migrations.Up(ctx))

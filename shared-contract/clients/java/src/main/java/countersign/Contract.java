@@ -10,8 +10,10 @@ import com.networknt.schema.dialect.Dialects;
 import com.networknt.schema.format.PatternFormat;
 import com.networknt.schema.path.NodePath;
 import com.networknt.schema.serialization.BasicNodeReader;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Objects;
+import java.util.Set;
 import java.util.stream.Collectors;
 import tools.jackson.core.JacksonException;
 import tools.jackson.databind.JsonNode;
@@ -29,6 +31,7 @@ final class Contract {
     final String sha256;
     private final Schema schema;
     private final String source;
+    private final Set<String> declaredNames = new HashSet<>();
     /** With several resources, the target of a dynamic reference depends on the path to it. */
     private final boolean isStatic;
 
@@ -39,8 +42,19 @@ final class Contract {
         schema.initializeValidators();
         JsonNode document = Json.parse(source);
         sha256 = Json.sha256(document);
+        collectDeclaredNames(document);
         isStatic = document.findValue("$dynamicRef") == null
                 || document.valueStream().allMatch(member -> member.findValue("$id") == null);
+    }
+
+    private void collectDeclaredNames(JsonNode node) {
+        declaredNames.addAll(node.path("properties").propertyNames());
+        node.forEach(this::collectDeclaredNames);
+    }
+
+    /** Whether any object of the schema has a property of this name. */
+    boolean declares(String name) {
+        return declaredNames.contains(name);
     }
 
     /** The findings for a payload; none if it is valid. Throws if it is not JSON. */
@@ -65,7 +79,8 @@ final class Contract {
             }
             thrown = Objects.requireNonNullElse(error.getCause(), error);
         }
-        return place + ": cannot be serialized (" + thrown.getClass().getName() + ")";
+        return place + ": " + Unwritable.failureIn(error).map(Throwable::getMessage)
+                .orElse("cannot be serialized (" + thrown.getClass().getName() + ")");
     }
 
     /** Pointer, rule and bound. The validator's own messages may quote values. */

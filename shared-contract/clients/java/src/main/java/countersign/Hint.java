@@ -99,6 +99,11 @@ final class Hint extends Exception {
                 + "; correct the name, or add the contract with `countersign contracts add`";
     }
 
+    /** Explains the error of a payload's serializer. */
+    static String ofSerialization(Exception error) {
+        return Unwritable.failureIn(error).map(failure -> failure.remedy).orElse(NOT_JSON);
+    }
+
     /** Explains the findings of the payload {@code text}, with a line for each kind of mistake; or null. */
     static String ofPayload(String contract, Object version, List<String> findings, String text) {
         List<Violation> violations = findings.stream().map(Violation::of).toList();

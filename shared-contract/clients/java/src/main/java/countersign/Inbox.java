@@ -7,6 +7,7 @@ import java.sql.SQLNonTransientConnectionException;
 import java.sql.SQLTransientConnectionException;
 import java.time.Duration;
 import java.time.ZoneOffset;
+import java.util.Objects;
 import javax.sql.DataSource;
 import org.postgresql.core.BaseConnection;
 import org.postgresql.core.TransactionState;
@@ -57,7 +58,7 @@ public final class Inbox {
         }
 
         boolean autoCommit = connection.getAutoCommit();
-        Cleanup cleanup = () -> {
+        Transactions.Cleanup cleanup = () -> {
             HandlerGuard.rollBack(connection); // sends nothing after a commit
             connection.setAutoCommit(autoCommit);
         };
@@ -98,9 +99,10 @@ public final class Inbox {
         }
     }
 
-    private interface Cleanup extends AutoCloseable {
-        @Override
-        void close() throws SQLException;
+    /** The SQLSTATE of a database error, however a framework has wrapped it; otherwise null. */
+    public static String sqlState(Throwable error) {
+        return HandlerGuard.causes(error).filter(SQLException.class::isInstance)
+                .map(cause -> ((SQLException) cause).getSQLState()).filter(Objects::nonNull).findFirst().orElse(null);
     }
 
     /**
@@ -145,7 +147,7 @@ public final class Inbox {
      * @throws InboxException if the event can never be applied
      */
     public boolean receive(Connection connection, Event event) throws SQLException {
-        return Transactions.run(connection, "receive", open -> record(open, event));
+        return Transactions.run(connection, Transactions.RECEIVE, open -> record(open, event));
     }
 
     private boolean record(Connection connection, Event event) throws SQLException {

@@ -16,6 +16,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.UUID;
+import java.util.function.Function;
 import java.util.function.Predicate;
 import java.util.regex.Pattern;
 import javax.sql.DataSource;
@@ -54,7 +55,7 @@ public final class Outbox {
     static final Pattern STEM = Pattern.compile("(.+)\\.v(\\d{1,9})");
 
     private final Map<String, Contract> contracts;
-    private final Serializer serializer;
+    private final Function<Contract, Serializer> serializers;
     private final Map<String, Object> said;
     /** Takes the place of the database in a {@link RecordingOutbox}; otherwise null. */
     private final List<RecordingOutbox.RecordedEvent> recorded;
@@ -85,19 +86,19 @@ public final class Outbox {
 
     /** Loads the contracts in a directory, and serializes payloads with {@code json}. */
     public Outbox(Path contracts, ObjectMapper json) throws IOException {
-        this(read(contracts), Jackson2.serializerOf(json), Map.of("version", 1, "event_index", 0), null);
+        this(read(contracts), PayloadMapper.serializersOf(json), Map.of("version", 1, "event_index", 0), null);
     }
 
-    private Outbox(Map<String, Contract> contracts, Serializer serializer, Map<String, Object> said,
+    private Outbox(Map<String, Contract> contracts, Function<Contract, Serializer> serializers, Map<String, Object> said,
             List<RecordingOutbox.RecordedEvent> recorded) {
         this.contracts = contracts;
-        this.serializer = serializer;
+        this.serializers = serializers;
         this.said = said;
         this.recorded = recorded;
     }
 
     Outbox recordingTo(List<RecordingOutbox.RecordedEvent> events) {
-        return new Outbox(contracts, serializer, said, events);
+        return new Outbox(contracts, serializers, said, events);
     }
 
     boolean isRecording() {
@@ -106,7 +107,8 @@ public final class Outbox {
 
     /** Serializes payloads with this instead of Jackson 3. A {@code String} payload is still sent unchanged. */
     public Outbox serializer(Serializer serializer) {
-        return new Outbox(contracts, Objects.requireNonNull(serializer, "serializer"), said, recorded);
+        Objects.requireNonNull(serializer, "serializer");
+        return new Outbox(contracts, contract -> serializer, said, recorded);
     }
 
     /** The contract version. Defaults to 1. */
@@ -179,13 +181,13 @@ public final class Outbox {
     private Outbox say(String name, Object value) {
         Map<String, Object> more = new HashMap<>(said);
         more.put(name, value);
-        return new Outbox(contracts, serializer, more, recorded);
+        return new Outbox(contracts, serializers, more, recorded);
     }
 
     /**
      * Compares the contracts with the published ones. Call it at startup; it changes nothing, and needs no transaction.
      *
-     * @throws ContractMismatch if a contract is not published, has another schema there, or is retired
+     * @throws ContractMismatch if a contract is not published, has another schema there, or is retired, or if there is none
      */
     public void checkContracts(Connection connection) throws SQLException {
         if (recorded != null) {
@@ -193,8 +195,8 @@ public final class Outbox {
         }
 
         if (contracts.isEmpty()) {
-            System.getLogger("countersign").log(System.Logger.Level.WARNING, "the outbox has no contracts, so every append"
-                    + " will fail; check that your build includes the contracts directory");
+            throw new ContractMismatch(
+                    "the outbox has no contracts, so every append would fail; check that your build includes the contracts directory");
         }
 
         var hashes = Json.MAPPER.createObjectNode();
@@ -481,9 +483,9 @@ public final class Outbox {
 
         String text;
         try {
-            text = payload instanceof String written ? written : serializer.toJson(payload);
+            text = payload instanceof String written ? written : serializers.apply(contract).toJson(payload);
         } catch (Exception error) {
-            return Call.refusal(contract.serializationFinding(error), Hint.NOT_JSON);
+            return Call.refusal(contract.serializationFinding(error), Hint.ofSerialization(error));
         }
 
         List<String> findings;

@@ -41,8 +41,9 @@ final class Spring {
 
     /** Runs on the connection of the current transaction. */
     static <T> T withConnection(DataSource dataSource, Transactions.Work<T> work) {
-        if (SpringCompletion.inAfterCompletion()) {
-            throw new IllegalTransactionStateException(new SpringCompletion.Completed("the client").getMessage());
+        renewClosedConnection(dataSource);
+        if (SpringHooks.inAfterCompletion()) {
+            return unchecked(null, none -> afterCompletion(dataSource, work));
         }
         if (!inTransaction()) {
             throw new IllegalTransactionStateException(
@@ -94,6 +95,27 @@ final class Spring {
         });
     }
 
+    /** A JPA provider may return its connection to the pool at the commit. The holder then asks it for another. */
+    private static void renewClosedConnection(DataSource dataSource) {
+        if (TransactionSynchronizationManager.getResource(dataSource) instanceof ConnectionHolder holder
+                && holder.getConnectionHandle() != null && unchecked(holder.getConnection(), Connection::isClosed)) {
+            holder.requested();
+            holder.released();
+        }
+    }
+
+    private static <T> T afterCompletion(DataSource dataSource, Transactions.Work<T> work) throws SQLException {
+        Connection connection = DataSourceUtils.getConnection(dataSource);
+        try {
+            if (SpringCompletion.of(connection, "the client") == null) {
+                throw new SpringCompletion.Completed("the client");
+            }
+            return work.run(connection);
+        } finally {
+            DataSourceUtils.releaseConnection(connection, dataSource);
+        }
+    }
+
     static <T> T unchecked(Connection connection, Transactions.Work<T> work) {
         try {
             return work.run(connection);
@@ -122,14 +144,8 @@ final class Spring {
 
     /** Checks a connection that Spring has bound although no transaction is in progress. */
     static void checkOutsideTransaction(BaseConnection physical, String operation) throws SQLException {
-        if (SpringCompletion.inAfterCompletion()) {
-            SpringConnections bound = SpringConnections.current();
-            if (bound.managed().contains(physical)) {
-                SpringCompletion.tooLate(bound.sources().get(physical), operation);
-            }
-        } else if (TransactionSynchronizationManager.isSynchronizationActive()
-                && SpringConnections.current().borrowed().contains(physical)) {
-            SpringCompletion.expectOwnCommit(physical, operation, false);
+        if (TransactionSynchronizationManager.isSynchronizationActive() && SpringConnections.current().borrowed().contains(physical)) {
+            SpringCommitChecks.expectOwnCommit(physical, operation, false);
         }
     }
 
@@ -151,16 +167,17 @@ final class Spring {
             throw error;
         }
 
+        T result = separate ? Transactions.abortOnFailure(connection, work) : runJoined(connection, physical, work);
         if (bound.borrowed().contains(physical)) {
-            SpringCompletion.expectOwnCommit(physical, operation, bound.managed().contains(physical));
-        } else if (bound.managed().contains(physical)) {
-            SpringCompletion.requireUncommitted(physical, bound.sources().get(physical), operation);
+            SpringCommitChecks.expectOwnCommit(physical, operation, bound.managed().contains(physical));
         }
-
-        if (separate) {
-            return Transactions.abortOnFailure(connection, work);
+        if (bound.managed().contains(physical) && operation.equals(Transactions.RECEIVE) && Boolean.TRUE.equals(result)) {
+            SpringCommitChecks.expectNoExceptionAfterReceipt();
         }
+        return result;
+    }
 
+    private static <T> T runJoined(Connection connection, BaseConnection physical, Transactions.Work<T> work) throws SQLException {
         try {
             // After the transaction's deadline, a proxy would reject the statement that aborts it.
             return Transactions.abortOnFailure(DataSourceUtils.getTargetConnection(connection), target -> {

@@ -13,9 +13,10 @@ public final class TestDatabase {
 
     /**
      * Deletes a migrated database's events and receipts, and publishes the contracts that it lacks. Call it as the
-     * schema's owner. Destinations get default settings, because the profile is not read.
+     * schema's owner. The first call marks an empty database for tests. Destinations get default settings, because the
+     * profile is not read.
      *
-     * @throws SQLException also if a relay has run on the database
+     * @throws SQLException also for an unmarked database that has events or receipts, and for one on which a relay has run
      */
     public static void prepare(Connection connection, Path contracts) throws IOException, SQLException {
         var files = new HashMap<String, String>();

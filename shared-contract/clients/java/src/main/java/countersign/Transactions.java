@@ -11,6 +11,7 @@ import org.postgresql.jdbc.AutoSave;
 
 /** Runs a statement in the caller's transaction, which cannot commit if the statement fails. */
 final class Transactions {
+    static final String RECEIVE = "receive";
     private static final boolean SPRING = isPresent("org.springframework.jdbc.datasource.ConnectionHolder");
     private static final String SUPPORTED = "pass a Connection of PostgreSQL's JDBC driver with auto-commit off,"
             + " or the DataSource of the current Spring transaction";
@@ -19,18 +20,29 @@ final class Transactions {
         T run(Connection connection) throws SQLException;
     }
 
+    interface Cleanup extends AutoCloseable {
+        @Override
+        void close() throws SQLException;
+    }
+
     private Transactions() {}
 
     static <T> T run(Connection connection, String operation, Work<T> work) throws SQLException {
         Objects.requireNonNull(connection, "the Connection is null; " + SUPPORTED);
+        SpringCompletion completion = SPRING ? SpringCompletion.of(connection, operation) : null;
+        if (completion != null) {
+            return completion.run(connection, work);
+        }
         if (inSpringTransaction()) {
             return Spring.run(connection, operation, work);
         }
+
         requireTransaction(connection, operation);
+        T result = abortOnFailure(connection, work);
         if (SPRING) {
             Spring.checkOutsideTransaction(connection.unwrap(BaseConnection.class), operation);
         }
-        return abortOnFailure(connection, work);
+        return result;
     }
 
     static boolean inSpringTransaction() {

@@ -7,6 +7,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.zaxxer.hikari.HikariDataSource;
 import countersign.Shop.Placed;
+import java.io.IOException;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.SQLException;
@@ -21,6 +22,7 @@ import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
+import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.jdbc.datasource.DataSourceUtils;
@@ -67,6 +69,11 @@ class CompletionTest {
 
         @Transactional(propagation = Propagation.REQUIRES_NEW)
         public Object separately(Callable<?> work) throws Exception {
+            return work.call();
+        }
+
+        @Transactional(noRollbackFor = IOException.class)
+        public Object committingFailures(Callable<?> work) throws Exception {
             return work.call();
         }
 
@@ -144,57 +151,6 @@ class CompletionTest {
         return template;
     }
 
-    @Test
-    void rejectsAnAppendAfterTheCommit() {
-        List<Callable<?>> appends = List.of(
-                CompletionTest::append, CompletionTest::appendOnConnection, () -> service.joined(CompletionTest::append));
-        service.place(() -> appends.forEach(work -> {
-            afterCommit(work);
-            context.publishEvent(new After(work));
-        }));
-        assertEquals(6, THROWN.size());
-        THROWN.forEach(error -> assertTrue(error.getMessage().contains("after the Spring transaction completed"), "" + error));
-        assertInstanceOf(IllegalTransactionStateException.class, THROWN.get(0));
-        assertInstanceOf(SQLException.class, THROWN.get(1));
-        database.assertCommitted(List.of(1), List.of());
-    }
-
-    @Test
-    void logsAnAppendInATemplateThatJoinsACommittedTransaction() {
-        Callable<?> work = () -> template(TransactionDefinition.PROPAGATION_REQUIRED).execute(status -> append());
-        service.place(() -> {
-            afterCommit(work);
-            context.publishEvent(new After(work));
-        });
-        assertEquals(2, LOGGED.size());
-        LOGGED.forEach(message -> assertTrue(message.contains("nothing will commit it"), message));
-        database.assertCommitted(List.of(1), List.of());
-    }
-
-    @Test
-    void onlyWarnsWhereRestoringAutoCommitStoresTheEvent() {
-        new TransactionTemplate(new DataSourceTransactionManager(database.pool)).executeWithoutResult(
-                status -> afterCommit(() -> outbox.append(database.pool, "shop.order.placed", "a", new Placed(1))));
-        assertTrue(LOGGED.get(0).contains("not atomic"), LOGGED.get(0));
-        database.assertCommitted(List.of(), List.of(1));
-    }
-
-    @Test
-    void rejectsAnAppendInAfterCompletionEvenWithAutoCommit() {
-        var hook = new TransactionSynchronization() {
-            @Override
-            public void afterCompletion(int status) {
-                attempt(() -> outbox.append(database.pool, "shop.order.placed", "a", new Placed(1)));
-            }
-        };
-
-        new TransactionTemplate(new DataSourceTransactionManager(database.pool))
-                .executeWithoutResult(status -> TransactionSynchronizationManager.registerSynchronization(hook));
-
-        assertInstanceOf(IllegalTransactionStateException.class, THROWN.get(0));
-        database.assertCommitted(List.of(), List.of());
-    }
-
     /** PostgreSQL sees no deadlock here, because the outer transaction waits in the application. */
     @Test
     void explainsTheWaitOfANewTransactionForTheOuterOnesAggregate() {
@@ -242,16 +198,35 @@ class CompletionTest {
     }
 
     @Test
-    void warnsOfABoundConnectionThatNothingCommits() throws Exception {
+    void failsIfNothingCommitsABoundConnection() throws Exception {
         service.withoutTransaction(() -> {
             Connection connection = DataSourceUtils.getConnection(pool);
             appendOnConnection();
             connection.commit();
+            Transactions.query(connection, "SELECT 1");
             return assertThrows(IllegalTransactionStateException.class, CompletionTest::append);
         });
-        assertEquals(List.of(), LOGGED);
-        service.withoutTransaction(CompletionTest::appendOnConnection);
-        assertTrue(LOGGED.get(0).contains("close without a commit"), LOGGED.get(0));
+
+        var error = assertThrows(DataAccessException.class, () -> service.withoutTransaction(CompletionTest::appendOnConnection));
+
+        assertTrue(error.getMessage().contains("close without a commit"), error.getMessage());
         database.assertCommitted(List.of(), List.of(1));
+    }
+
+    @Test
+    void aCheckedExceptionDoesNotCommitAReceipt() {
+        Callable<?> receiveAndFail = () -> {
+            new Inbox("billing").receive(pool, new Event("e-1", new byte[] {1}));
+            throw new IOException("declined");
+        };
+
+        var error = assertThrows(DataAccessException.class, () -> service.joined(receiveAndFail));
+        assertTrue(error.getMessage().contains("rollbackFor"), error.getMessage());
+        assertEquals(0, database.jdbc.queryForList("TABLE countersign.inbox_receipt").size());
+
+        assertThrows(IOException.class, () -> service.committingFailures(receiveAndFail));
+        assertEquals(1, database.jdbc.queryForList("TABLE countersign.inbox_receipt").size());
+
+        assertThrows(IOException.class, () -> service.joined(receiveAndFail)); // a duplicate has nothing to lose
     }
 }

@@ -13,6 +13,7 @@ import java.net.InetSocketAddress;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Base64;
 import java.util.HashMap;
@@ -100,12 +101,20 @@ class ConsumersTest {
         handler.accept(event);
     }
 
+    private static final Duration PARENT_WAIT = Duration.ofMinutes(5);
+    private final Map<String, Instant> orphanedSince = new HashMap<>();
+
+    private boolean parentMayArrive(Exception error, String source) {
+        return "23503".equals(Inbox.sqlState(error))
+                && orphanedSince.computeIfAbsent(source, first -> Instant.now()).plus(PARENT_WAIT).isAfter(Instant.now());
+    }
+
     private void handle(ConsumerRecord<byte[], byte[]> record, String source) throws ExecutionException, InterruptedException {
         try {
             Event event = KafkaEvents.from(record);
             inbox.handle(event, () -> apply(event));
         } catch (RuntimeException error) {
-            if (!Inbox.isPermanentFailure(error)) {
+            if (!Inbox.isPermanentFailure(error) || parentMayArrive(error, source)) {
                 throw error;
             }
             var letter = new ProducerRecord<>(deadLetterTopic, null, record.key(), record.value(), List.of(record.headers().toArray()));
@@ -123,6 +132,7 @@ class ConsumersTest {
                 String source = record.topic() + "/" + record.partition() + "/" + record.offset();
                 try {
                     handle(record, source);
+                    orphanedSince.remove(source);
                 } catch (RuntimeException | ExecutionException error) {
                     log.warning("will retry " + source + ": " + error);
                     consumer.seek(partition, record.offset()); // the commit below then stops before this record
@@ -215,6 +225,35 @@ class ConsumersTest {
                     "SELECT countersign.publish_contract("
                             + "'shop.order.shipped', 1, 'shop', 'order', true, '7 days', 'internal', ?)", Database.SCHEMA));
             assertEquals(5, jdbc.queryForObject("SELECT count(*) FROM countersign.outbox_event", Integer.class));
+        });
+    }
+
+    @Test
+    void theRecipeWaitsABoundedTimeForAMissingParent(@TempDir Path directory) throws Exception {
+        withTopics(directory, (database, topic) -> {
+            jdbc.execute("CREATE TABLE shipments (id text REFERENCES orders)");
+            for (String id : List.of("late", "missing")) {
+                producer.send(new ProducerRecord<>(topic, envelope("e-" + id, id).getBytes(UTF_8))).get();
+            }
+            List<String> warnings = new ArrayList<>();
+            log.setFilter(entry -> !warnings.add(entry.getMessage().split(":")[0].replace(topic, "")));
+
+            try (var consumer = consumer(topic)) {
+                consumer.assign(List.of(new TopicPartition(topic, 0)));
+                for (Runnable next : List.<Runnable>of(() -> {}, () -> jdbc.update("INSERT INTO orders VALUES ('late')"),
+                        () -> orphanedSince.replaceAll((source, since) -> since.minus(PARENT_WAIT)))) {
+                    next.run();
+                    int before = warnings.size();
+                    Database.waitUntil(() -> {
+                        poll(consumer);
+                        return warnings.size() > before;
+                    });
+                }
+            }
+
+            assertEquals(List.of("will retry /0/0", "will retry /0/1", "dead-lettered /0/1"), warnings);
+            assertEquals(List.of("late"), jdbc.queryForList("TABLE shipments", String.class));
+            assertEquals(Map.of(), orphanedSince);
         });
     }
 

@@ -9,9 +9,7 @@ import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.sql.Connection;
-import java.util.ArrayList;
 import java.util.List;
-import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -40,13 +38,9 @@ class ContractsTest {
     void checksTheContractsAndExplainsAnUndeclaredField(@TempDir Path root) throws Exception {
         try (var database = Database.withContract(root); var connection = database.pool.getConnection()) {
             Transactions.query(connection, "SELECT set_config('role', 'countersign_business', false)");
-            var log = Logger.getLogger("countersign");
-            List<String> warnings = new ArrayList<>();
-            log.setFilter(entry -> !warnings.add(entry.getMessage().split(",")[0]));
             new Outbox(database.contracts).checkContracts(connection);
-            new Outbox(Files.createDirectory(root.resolve("empty"))).checkContracts(connection);
-            log.setFilter(null);
-            assertEquals(List.of("the outbox has no contracts"), warnings);
+            var empty = new Outbox(Files.createDirectory(root.resolve("empty")));
+            assertTrue(assertThrows(ContractMismatch.class, () -> empty.checkContracts(connection)).getMessage().contains("no contracts"));
             writeSchema(database.contracts, 2);
             Outbox outbox = new Outbox(database.contracts).newestVersion();
             assertEquals(List.of(PLACED + ".v2: not published in this database; run `countersign contracts publish`"),

@@ -86,8 +86,12 @@ final class Database implements AutoCloseable {
     }
 
     EntityManagerFactory jpa(Map<String, String> properties, Class<?>... entities) {
+        return jpa(pool, properties, entities);
+    }
+
+    EntityManagerFactory jpa(HikariDataSource source, Map<String, String> properties, Class<?>... entities) {
         var jpa = new LocalContainerEntityManagerFactoryBean();
-        jpa.setDataSource(pool);
+        jpa.setDataSource(source);
         jpa.setJpaVendorAdapter(new HibernateJpaVendorAdapter());
         jpa.setJpaPropertyMap(properties);
         jpa.setManagedTypes(PersistenceManagedTypes.of(Stream.of(entities).map(Class::getName).toArray(String[]::new)));

@@ -60,6 +60,7 @@ class KafkaListenerTest {
     @EnableKafka
     static class Recipe {
         private final Logger log = Logger.getAnonymousLogger();
+        private final int parentWaitSeconds = 4;
 
         @Bean
         SpringInbox inbox(PlatformTransactionManager transactionManager) {
@@ -79,6 +80,8 @@ class KafkaListenerTest {
                 log.warning("dead-lettered " + record.topic() + "/" + record.partition() + "/" + record.offset());
             }, new FixedBackOff(1000, 1));
             handler.setClassifications(Map.of(), true); // wait before every retry
+            handler.setBackOffFunction((record, error) -> // a foreign key's parent may still arrive
+                    "23503".equals(Inbox.sqlState(error)) ? new FixedBackOff(1000, parentWaitSeconds) : null);
             return handler;
         }
     }
@@ -203,6 +206,26 @@ class KafkaListenerTest {
             });
         }
         assertEquals(values.subList(1, 3), letters);
+    }
+
+    @Test
+    @Tag("extended")
+    void waitsABoundedTimeForAMissingParent() throws Exception {
+        database.jdbc.execute("""
+                DELETE FROM outage;
+                CREATE SEQUENCE attempts;
+                ALTER TABLE shipments ADD FOREIGN KEY (id) REFERENCES orders, ADD attempt bigint DEFAULT nextval('attempts')""");
+        for (String id : List.of("late", "missing")) {
+            template.send(topic, ConsumersTest.envelope("e-" + id, id).getBytes(UTF_8)).get();
+        }
+
+        context.registerBean(Shipping.class);
+        context.refresh();
+        Database.waitUntil(() -> database.jdbc.queryForObject("SELECT last_value FROM attempts", Long.class) >= 3);
+        database.jdbc.update("INSERT INTO orders VALUES ('late')");
+
+        Database.waitUntil(() -> committedOffset() == 2);
+        assertEquals(List.of("late"), shipments());
     }
 
     /** Thirty attempts take 15 seconds. */

@@ -67,7 +67,8 @@ class QuarkusTest {
             connection.commit();
         }
         database.jdbc.execute("""
-                CREATE TABLE shipments (id uuid PRIMARY KEY, event text CHECK (event <> 'rejected'), position serial);
+                CREATE TABLE shipments (id uuid PRIMARY KEY, event text CHECK (event <> 'rejected'), position serial,
+                    parent text GENERATED ALWAYS AS (substring(event FROM 'orphan')) STORED REFERENCES orders);
                 CREATE FUNCTION pause() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
                     PERFORM pg_advisory_xact_lock(hashtext(NEW.event));
                     RETURN NEW;
@@ -144,7 +145,8 @@ class QuarkusTest {
     void appliesEveryEventOnceThroughAKillAndADatabaseRestart() throws Exception {
         List<String> ids = IntStream.range(0, 60).mapToObj("e-%02d"::formatted).toList();
         List<String> good = ids.stream().map(id -> ConsumersTest.envelope(id, "a")).toList();
-        List<String> bad = List.of("not JSON", ConsumersTest.envelope("rejected", "a"), ConsumersTest.envelope("e-00", "other"));
+        List<String> bad = List.of("not JSON", ConsumersTest.envelope("rejected", "a"), ConsumersTest.envelope("e-00", "other"),
+                ConsumersTest.envelope("orphan", "a"));
         List<String> records = Stream.of(good.subList(0, 50), bad, good).flatMap(List::stream).toList();
 
         try (Connection first = pauseAfterWriting("e-20"); Connection second = pauseAfterWriting("e-40")) {
@@ -170,6 +172,7 @@ class QuarkusTest {
         assertEquals(ids, column(RECEIPTS));
         assertEquals(column(RECEIPTS), column(SHIPMENTS));
         assertEquals(bad, deadLetters());
+        awaitRetries("53"); // the orphan
     }
 
     /** The event's handler waits between its write and its commit for as long as this connection holds its lock. */

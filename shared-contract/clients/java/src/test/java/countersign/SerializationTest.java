@@ -4,28 +4,37 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.fasterxml.jackson.annotation.JacksonAnnotationsInside;
+import com.fasterxml.jackson.annotation.JsonIgnore;
+import com.fasterxml.jackson.annotation.JsonIgnoreProperties;
 import com.fasterxml.jackson.annotation.JsonRawValue;
+import com.fasterxml.jackson.annotation.JsonValue;
+import com.fasterxml.jackson.core.JsonGenerator;
 import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.JsonSerializer;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.PropertyNamingStrategies.SnakeCaseStrategy;
+import com.fasterxml.jackson.databind.SerializerProvider;
 import com.fasterxml.jackson.databind.annotation.JsonDeserialize;
 import com.fasterxml.jackson.databind.annotation.JsonNaming;
 import com.fasterxml.jackson.databind.annotation.JsonSerialize;
 import com.fasterxml.jackson.databind.ser.std.ToStringSerializer;
 import java.io.IOException;
+import java.lang.annotation.Retention;
+import java.lang.annotation.RetentionPolicy;
 import java.math.BigDecimal;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.time.Instant;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
-import java.util.logging.Logger;
+import java.util.concurrent.CompletableFuture;
 import org.jooq.JSON;
 import org.jooq.JSONB;
 import org.junit.jupiter.api.AfterAll;
-import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
@@ -36,8 +45,6 @@ import tools.jackson.databind.module.SimpleModule;
 
 /** The bytes that are stored for a payload, under a contract that accepts any object. */
 class SerializationTest {
-    private static final Logger LOG = Logger.getLogger("countersign");
-    private static final List<String> WARNINGS = new ArrayList<>();
     private static final ObjectMapper JACKSON_2 = new ObjectMapper();
 
     private static Database database;
@@ -47,17 +54,10 @@ class SerializationTest {
     static void start(@TempDir Path directory) throws Exception {
         database = Database.withContract(directory, "{\"type\": \"object\"}");
         outbox = new Outbox(database.contracts);
-        LOG.setFilter(record -> !WARNINGS.add(record.getMessage()));
-    }
-
-    @AfterEach
-    void forgetWarnings() {
-        WARNINGS.clear();
     }
 
     @AfterAll
     static void stop() {
-        LOG.setFilter(null);
         database.close();
     }
 
@@ -80,7 +80,6 @@ class SerializationTest {
             assertEquals("{\"item\":{\"sku\":\"tea\"},\"more\":[\"tea\",null,12345678901234567890.5]}",
                     stored(one, new Wrapper(tea, List.of(tea.get("sku"), tea.path("missing"), decimal))));
         }
-        assertEquals(List.of(), WARNINGS);
     }
 
     @Test
@@ -116,32 +115,95 @@ class SerializationTest {
     @tools.jackson.databind.annotation.JsonNaming(PropertyNamingStrategies.SnakeCaseStrategy.class)
     record ForBothVersions(Currency currencyCode) {}
 
-    @Test
-    void warnsOncePerClassOfIgnoredAnnotations() throws Exception {
-        for (Outbox one : List.of(outbox, outbox, new Outbox(database.contracts))) {
-            assertEquals("{\"netTotal\":7,\"lines\":[{\"unitCount\":2}]}", stored(one, new Invoice(7, List.of(new Line(2)))));
-            assertEquals("{\"currency_code\":\"EUR\"}", stored(one, new ForBothVersions(Currency.EUR)));
+    static class Mask extends JsonSerializer<Object> {
+        @Override
+        public void serialize(Object value, JsonGenerator generator, SerializerProvider provider) throws IOException {
+            generator.writeString("****");
         }
-        assertEquals(List.of("Currency @JsonSerialize", "Invoice @JsonSerialize", "Line @JsonNaming"), WARNINGS.stream()
-                .map(warning -> warning.replaceAll(".*\\$(\\w+) has .* ignores: (@\\w+)\\..*", "$1 $2")).sorted().toList());
+    }
+
+    @Retention(RetentionPolicy.RUNTIME)
+    @JacksonAnnotationsInside
+    @JsonSerialize(using = Mask.class)
+    @interface Masked {}
+
+    record Payment(@JsonSerialize(using = Mask.class) String card) {}
+
+    @Test
+    void rejectsAJackson2AnnotationThatWouldBeIgnored() throws Exception {
+        record Bundled(@Masked String card) {}
+        record Wrapped(@JsonValue @Masked String card) {}
+        @JsonSerialize(contentUsing = Mask.class)
+        class Cards extends ArrayList<String> {}
+        @JsonSerialize(contentUsing = Mask.class)
+        class CardsByName extends HashMap<String, String> {}
+        @JsonSerialize(keyUsing = Mask.class)
+        record Key(String card) {}
+        class WithoutGetter {
+            public int total;
+            @Masked
+            private String card;
+        }
+        var payment = new Payment("4111111111111111");
+
+        for (Outbox one : List.of(outbox, new Outbox(database.contracts, new JsonMapper() {}))) {
+            assertEquals(List.of("payload/0: " + Payment.class.getName() + " has Jackson 2 annotations that Jackson 3 ignores:"
+                    + " @JsonSerialize"), findings(one, List.of(payment)));
+        }
+        for (Object value : List.of(new Bundled("1"), new Wrapped("1"), new Cards(), new CardsByName(), Map.of(new Key("1"), 1),
+                new WithoutGetter(), new Line(2), Currency.EUR, Optional.of(payment))) {
+            String finding = findings(outbox, Map.of("item", value)).get(0);
+            assertTrue(finding.matches("payload/item.* has Jackson 2 annotations .*"), finding);
+        }
+        assertEquals("{\"card\":\"****\"}", stored(outbox.serializer(JACKSON_2::writeValueAsString), payment));
     }
 
     @Test
-    void warnsOncePerClassThatIsWrittenWithoutItsData() throws Exception {
+    void acceptsAJackson2AnnotationThatChangesNothing() throws Exception {
+        @JsonSerialize
+        record Marked(int total, @JsonIgnore @Masked String card) {}
+        @JsonSerialize(as = Exact.class)
+        record Exact(int total) {}
+        var module = new SimpleModule().addSerializer(Currency.class, tools.jackson.databind.ser.std.ToStringSerializer.instance);
+        var configured = new Outbox(database.contracts,
+                JsonMapper.builder().propertyNamingStrategy(PropertyNamingStrategies.SNAKE_CASE).addModule(module).build());
+
+        assertEquals("{\"total\":1}", stored(outbox, new Marked(1, "1")));
+        assertEquals("{\"total\":1}", stored(outbox, new Exact(1)));
+        assertEquals("{\"currency_code\":null}", stored(outbox, new ForBothVersions(null)));
+        assertEquals("{\"currency_code\":\"EUR\"}", stored(configured, new ForBothVersions(Currency.EUR)));
+        assertEquals("{\"unit_count\":2}", stored(configured, new Line(2)));
+    }
+
+    static class Private {
+        private final int total = 1;
+    }
+
+    @Test
+    void rejectsAValueThatWouldBeWrittenWithoutItsData() {
+        Map<Object, String> problems = Map.of(
+                JSONB.valueOf("{}"), "has no getters", new Private(), "has no getters", new Private() {}, "has no getters",
+                CompletableFuture.completedFuture(1), "is a future");
+
+        problems.forEach((value, problem) -> {
+            String cause = value.getClass().getName() + " " + problem;
+            assertTrue(findings(outbox, value).get(0).startsWith("payload: " + cause), cause);
+            assertTrue(findings(outbox, Map.of("item", value)).get(0).startsWith("payload/item: " + cause), cause);
+        });
+    }
+
+    @Test
+    void acceptsAClassThatHasNoDataToWrite() throws Exception {
         record Empty() {}
-        record Raw(@JsonRawValue String item) {}
-        JSONB tea = JSONB.valueOf("{\"sku\":\"tea\"}");
+        record Ignored(@JsonIgnore int total) {}
+        @JsonIgnoreProperties("total")
+        record IgnoredByName(int total) {}
+        record Raw(@JsonRawValue String item, JSON absent) {}
 
-        for (Outbox one : List.of(outbox, new Outbox(database.contracts))) {
-            assertEquals("{}", stored(one, tea));
-            assertEquals("{\"item\":{}}", stored(one, Map.of("item", JSON.valueOf("1"))));
-            assertEquals("{}", stored(one, new Empty()));
+        for (Object payload : List.of(new Empty(), new Ignored(1), new IgnoredByName(1), new Object() {})) {
+            assertEquals("{}", stored(outbox, payload));
         }
-        assertEquals(tea.data(), stored(outbox, tea.data()));
-        assertEquals("{\"item\":{\"sku\":\"tea\"}}", stored(outbox, new Raw(tea.data())));
-
-        assertEquals(List.of("org.jooq.JSONB", "org.jooq.JSON"),
-                WARNINGS.stream().map(warning -> warning.replaceAll("the payload class (\\S+) is written as.*", "$1")).toList());
+        assertEquals("{\"item\":[1],\"absent\":null}", stored(outbox, new Raw(JSONB.valueOf("[1]").data(), null)));
     }
 
     @Test
@@ -149,7 +211,6 @@ class SerializationTest {
         Outbox custom = outbox.serializer(JACKSON_2::writeValueAsString).tenantId("acme");
         assertEquals("{\"netTotal\":\"7\",\"lines\":[{\"unit_count\":2}]}", stored(custom, new Invoice(7, List.of(new Line(2)))));
         assertEquals("{ }", stored(custom, "{ }"));
-        assertEquals(List.of(), WARNINGS);
 
         assertEquals(List.of("payload: cannot be serialized (java.io.IOException)"), findings(outbox.serializer(payload -> {
             throw new IOException("hunter2");

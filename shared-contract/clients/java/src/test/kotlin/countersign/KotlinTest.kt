@@ -3,8 +3,9 @@ package countersign
 import com.fasterxml.jackson.annotation.JsonIgnore
 import com.fasterxml.jackson.annotation.JsonProperty
 import java.io.IOException
+import java.nio.file.Files
 import java.nio.file.Path
-import java.util.logging.Logger
+import java.sql.Connection
 import javax.sql.DataSource
 import org.junit.jupiter.api.AfterEach
 import org.junit.jupiter.api.Assertions.assertEquals
@@ -13,10 +14,10 @@ import org.junit.jupiter.api.Test
 import org.junit.jupiter.api.assertThrows
 import org.junit.jupiter.api.io.TempDir
 import org.springframework.context.annotation.AnnotationConfigApplicationContext
+import org.springframework.dao.DataAccessException
 import org.springframework.jdbc.support.JdbcTransactionManager
 import org.springframework.transaction.annotation.EnableTransactionManagement
 import org.springframework.transaction.annotation.Transactional
-import tools.jackson.databind.json.JsonMapper
 import tools.jackson.module.kotlin.jacksonObjectMapper
 
 /** The guide's Kotlin section. */
@@ -26,7 +27,6 @@ class KotlinTest(@TempDir directory: Path) {
     private val contracts = database.contracts
     private val jdbc = database.jdbc
     private val event = Event("e-1", byteArrayOf(1))
-    private val log = Logger.getLogger("countersign")
 
     @JvmInline
     value class Sku(val code: String)
@@ -55,7 +55,6 @@ class KotlinTest(@TempDir directory: Path) {
 
     @AfterEach
     fun stop() {
-        log.filter = null
         database.close()
     }
 
@@ -68,22 +67,35 @@ class KotlinTest(@TempDir directory: Path) {
     }
 
     @Test
-    fun warnsOncePerClassUnlessTheMapperHasTheKotlinModule() {
-        val payloads = listOf(Gift(true), Line(Sku("tea")), Renamed("a"), Unaffected(1, isPaid = true, isNew = true))
-        val warnings = mutableListOf<String>()
-        log.setFilter { !warnings.add(it.message.replace(Regex(""".*\$(\w+) has .* names: (\w+)\..*"""), "$1 $2")) }
+    fun rejectsMisnamedPropertiesUnlessTheMapperHasTheKotlinModule() {
+        val unaffected = Unaffected(1, isPaid = true, isNew = true)
+        val misnamed = mapOf(Gift(true) to "isGift", Line(Sku("tea")) to "sku", Renamed("a") to "order_id")
 
         val outbox = Outbox(contracts, jacksonObjectMapper())
         assertEquals(
             listOf("""{"isGift":true}""", """{"sku":"tea"}""", """{"order_id":"a"}""", """{"issue":1,"paid":true}"""),
-            payloads.map { stored(outbox, it) },
+            (misnamed.keys + unaffected).map { stored(outbox, it) },
         )
-        assertEquals(emptyList<String>(), warnings)
 
-        for (payload in payloads + payloads) {
-            assertEquals(JsonMapper().writeValueAsString(payload), stored(Outbox(contracts), payload))
+        for ((payload, name) in misnamed) {
+            val finding = assertThrows<Refused> { stored(Outbox(contracts), payload) }.findings.single()
+            assertEquals(name, finding.substringAfterLast(": "), finding)
         }
-        assertEquals(listOf("Gift isGift", "Line sku", "Renamed order_id"), warnings)
+        assertEquals("""{"issue":1,"paid":true}""", stored(Outbox(contracts), unaffected))
+    }
+
+    @Test
+    fun acceptsTheDefaultNamesOnlyForAContractThatDeclaresThem(@TempDir directory: Path) {
+        Files.writeString(directory.resolve("written.v1.schema.json"), """{"properties": {"gift": {}, "orderId": {}}}""")
+        Files.writeString(directory.resolve("kotlin.v1.schema.json"), """{"properties": {"isGift": {}, "order_id": {}}}""")
+        val recording = RecordingOutbox(directory)
+
+        for (payload in listOf(Gift(true), Renamed("a"))) {
+            recording.outbox().append(null as Connection?, "written", "a", payload)
+            assertThrows<Refused> { recording.outbox().append(null as Connection?, "kotlin", "a", payload) }
+        }
+
+        assertEquals(listOf("""{"gift":true}""", """{"orderId":"a"}"""), recording.events().map { it.payload().toString() })
     }
 
     @Test
@@ -101,7 +113,7 @@ class KotlinTest(@TempDir directory: Path) {
     }
 
     @Test
-    fun receiveNeedsRollbackFor(): Unit = AnnotationConfigApplicationContext().use { context ->
+    fun receiveRollsBackAfterACheckedException(): Unit = AnnotationConfigApplicationContext().use { context ->
         context.beanFactory.registerSingleton("dataSource", database.pool)
         context.beanFactory.registerSingleton("transactionManager", JdbcTransactionManager(database.pool))
         context.register(Listener::class.java)
@@ -111,7 +123,7 @@ class KotlinTest(@TempDir directory: Path) {
         assertThrows<IOException> { listener.withRollbackFor(event) }
         assertEquals(0, receipts())
 
-        assertThrows<IOException> { listener.withDefaults(event) }
-        assertEquals(1, receipts())
+        assertThrows<DataAccessException> { listener.withDefaults(event) }
+        assertEquals(0, receipts())
     }
 }

@@ -25,15 +25,17 @@ class OrderListener {
     @Inject
     Shipments shipments;
 
+    private final int parentWaitSeconds = 3;
+
     @Channel("dead-letters")
     MutinyEmitter<ProducerRecord<byte[], byte[]>> deadLetters;
 
-    private void process(ConsumerRecord<byte[], byte[]> record, String source) {
+    private void process(ConsumerRecord<byte[], byte[]> record, String source, boolean parentMayArrive) {
         try {
             Event event = KafkaEvents.from(record);
             inbox.handle(event, () -> shipments.ship(event));
         } catch (Exception error) {
-            if (!Inbox.isPermanentFailure(error)) {
+            if (!Inbox.isPermanentFailure(error) || parentMayArrive && "23503".equals(Inbox.sqlState(error))) {
                 throw error;
             }
 
@@ -50,11 +52,13 @@ class OrderListener {
     @Blocking
     void onRecord(ConsumerRecord<byte[], byte[]> record) throws InterruptedException {
         String source = record.topic() + "/" + record.partition() + "/" + record.offset();
+        int violations = 0;
         while (true) {
             try {
-                process(record, source);
+                process(record, source, violations < parentWaitSeconds);
                 return;
             } catch (Exception error) {
+                violations += "23503".equals(Inbox.sqlState(error)) ? 1 : 0;
                 Log.warnf("will retry %s: %s", source, error);
                 Thread.sleep(1000);
             }

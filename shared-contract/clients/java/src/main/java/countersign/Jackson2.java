@@ -33,11 +33,13 @@ final class Jackson2 {
     }
 
     /** Looks at the class and at every member that Jackson 2 would write. */
-    static Optional<Unwritable> ignoredAnnotations(SerializationConfig config, BeanDescription bean) {
-        // An accessor also has the annotations of its property's field and constructor parameter.
-        Stream<Annotated> accessors = bean.findProperties().stream().map(BeanPropertyDefinition::getAccessor);
-        Stream<Annotated> others = Stream.of(bean.getClassInfo(), bean.findJsonValueAccessor(), bean.findAnyGetter());
-        Stream<Annotated> elements = Stream.of(accessors, others, LostProperties.unwrittenFields(bean)).flatMap(part -> part);
+    static Optional<Unwritable> ignoredAnnotations(SerializationConfig config, BeanDescription bean, boolean asBean) {
+        Stream<Annotated> elements = Stream.of(bean.getClassInfo(), asBean ? bean.findAnyGetter() : bean.findJsonValueAccessor());
+        if (asBean) {
+            // An accessor also has the annotations of its property's field and constructor parameter.
+            Stream<Annotated> accessors = bean.findProperties().stream().map(BeanPropertyDefinition::getAccessor);
+            elements = Stream.of(elements, accessors, LostProperties.unwrittenFields(bean)).flatMap(part -> part);
+        }
         return ignoredIn(config, bean.getBeanClass(), elements.filter(Objects::nonNull));
     }
 

@@ -3,6 +3,7 @@ package countersign;
 import jakarta.persistence.EntityManager;
 import jakarta.transaction.HeuristicMixedException;
 import jakarta.transaction.HeuristicRollbackException;
+import jakarta.transaction.InvalidTransactionException;
 import jakarta.transaction.NotSupportedException;
 import jakarta.transaction.RollbackException;
 import jakarta.transaction.Status;
@@ -72,6 +73,32 @@ record Jta(TransactionManager manager, DataSource dataSource, EntityManager enti
             }
         } catch (Exception error) {
             cause.addSuppressed(error);
+        }
+    }
+
+    /** Suspends the thread's transaction meanwhile. */
+    <T> T inNewTransaction(Transactions.Work<T> work) {
+        try {
+            Transaction suspended = manager.suspend();
+            try {
+                return runAndCommit(work);
+            } finally {
+                manager.resume(suspended);
+            }
+        } catch (InvalidTransactionException | SystemException error) {
+            throw new JtaException(error);
+        }
+    }
+
+    private <T> T runAndCommit(Transactions.Work<T> work) {
+        Transaction transaction = begin();
+        try {
+            T result = withConnection(work);
+            commit();
+            return result;
+        } catch (Throwable error) {
+            rollBack(transaction, error);
+            throw error;
         }
     }
 

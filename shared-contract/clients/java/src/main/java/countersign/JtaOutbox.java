@@ -15,7 +15,7 @@ import javax.sql.DataSource;
  * so that callers of that class compile and run without Jakarta.
  *
  * <p>Its methods are those of {@code Outbox}. They throw {@link JtaException}, or JPA's exception if the flush fails.
- * Any failure marks the transaction rollback-only.
+ * Any failure marks the transaction rollback-only. A call after the transaction's commit commits separately, and logs an error.
  */
 public final class JtaOutbox {
     private final Outbox outbox;
@@ -95,6 +95,9 @@ public final class JtaOutbox {
         if (outbox.isRecording()) {
             return record(work);
         }
+        if (jta.status() == Status.STATUS_COMMITTED) {
+            return runAfterCommit(work);
+        }
         if (jta.status() != Status.STATUS_ACTIVE) {
             throw new JtaException("no JTA transaction is active, or it can no longer commit;"
                     + " call the outbox in a @Transactional method, and not after the transaction's completion");
@@ -108,6 +111,15 @@ public final class JtaOutbox {
             jta.setRollbackOnly(error);
             throw error;
         }
+    }
+
+    /** The row is stored, and an observer's exception would only be logged. */
+    private <T> T runAfterCommit(Transactions.Work<T> work) {
+        T result = jta.inNewTransaction(work);
+        System.getLogger("countersign").log(System.Logger.Level.ERROR, "the outbox was called after the JTA transaction committed,"
+                + " so the call committed separately. It is not atomic with that transaction; call it before the commit, as"
+                + " with TransactionPhase.BEFORE_COMPLETION");
+        return result;
     }
 
     private static <T> T record(Transactions.Work<T> work) {

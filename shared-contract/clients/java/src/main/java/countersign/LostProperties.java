@@ -15,21 +15,14 @@ import java.util.stream.Stream;
 import java.util.stream.StreamSupport;
 import tools.jackson.databind.BeanDescription;
 import tools.jackson.databind.SerializationConfig;
-import tools.jackson.databind.ValueSerializer;
 import tools.jackson.databind.introspect.Annotated;
 import tools.jackson.databind.introspect.BeanPropertyDefinition;
-import tools.jackson.databind.ser.bean.BeanSerializerBase;
-import tools.jackson.databind.ser.std.ToEmptyObjectSerializer;
 
-/** Finds a class whose data Jackson drops or misnames. */
+/** Finds a class that Jackson writes as a bean, and whose data it drops or misnames. */
 final class LostProperties {
     private LostProperties() {}
 
-    static Optional<Unwritable> of(SerializationConfig config, BeanDescription bean, ValueSerializer<?> serializer, Contract contract) {
-        if (!(serializer instanceof BeanSerializerBase || serializer instanceof ToEmptyObjectSerializer)) {
-            return Optional.empty();
-        }
-
+    static Optional<Unwritable> of(SerializationConfig config, BeanDescription bean, Contract contract) {
         Class<?> type = bean.getBeanClass();
         if (Future.class.isAssignableFrom(type) || CompletionStage.class.isAssignableFrom(type)) {
             return Optional.of(new Unwritable(type, "is a future, whose result Jackson does not write", "wait for the result, and pass that"));

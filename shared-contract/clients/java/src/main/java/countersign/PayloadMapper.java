@@ -12,6 +12,8 @@ import tools.jackson.databind.ValueSerializer;
 import tools.jackson.databind.json.JsonMapper;
 import tools.jackson.databind.module.SimpleModule;
 import tools.jackson.databind.ser.ValueSerializerModifier;
+import tools.jackson.databind.ser.bean.BeanSerializerBase;
+import tools.jackson.databind.ser.std.ToEmptyObjectSerializer;
 import tools.jackson.databind.ser.std.ToStringSerializer;
 import tools.jackson.databind.type.CollectionType;
 import tools.jackson.databind.type.MapType;
@@ -57,8 +59,9 @@ final class PayloadMapper extends ValueSerializerModifier {
             return new Jackson2.NodeSerializer();
         }
 
-        return unless(Jackson2.ignoredAnnotations(config, bean.get())
-                .or(() -> LostProperties.of(config, bean.get(), serializer, contract)), serializer);
+        boolean asBean = serializer instanceof BeanSerializerBase || serializer instanceof ToEmptyObjectSerializer;
+        return unless(Jackson2.ignoredAnnotations(config, bean.get(), asBean)
+                .or(() -> asBean ? LostProperties.of(config, bean.get(), contract) : Optional.empty()), serializer);
     }
 
     @Override

@@ -92,8 +92,8 @@ final class SpringCompletion {
 
     private void commit(Connection connection) throws SQLException {
         connection.commit();
-        LOG.log(Level.ERROR, operation + " was called after the Spring transaction committed, so it committed separately,"
-                + " and a crash or a failure in between would lose it; " + REMEDY);
+        LOG.log(Level.ERROR, operation + " was called after the Spring transaction committed, so it committed separately."
+                + " It is not atomic with that transaction; " + REMEDY);
     }
 
     /** The hook has either begun a transaction or joined the completed one. Only the latter leaves the call uncommitted. */

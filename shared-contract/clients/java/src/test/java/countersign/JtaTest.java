@@ -12,9 +12,11 @@ import countersign.Shop.Placed;
 import io.agroal.api.AgroalDataSource;
 import io.agroal.api.configuration.supplier.AgroalDataSourceConfigurationSupplier;
 import jakarta.transaction.RollbackException;
+import jakarta.transaction.Synchronization;
 import jakarta.transaction.Status;
 import java.nio.file.Path;
 import java.time.Instant;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.FutureTask;
 import javax.sql.DataSource;
@@ -95,6 +97,37 @@ class JtaTest {
         }));
 
         assertNothingCommitted();
+    }
+
+    @Test
+    void anAppendAfterCompletionIsStoredOnlyAfterACommit() throws Exception {
+        List<String> outcomes = new ArrayList<>();
+        var observer = new Synchronization() {
+            @Override
+            public void beforeCompletion() {}
+
+            @Override
+            public void afterCompletion(int status) {
+                for (int total : List.of(-1, 7)) {
+                    try {
+                        outbox.append(PLACED, "a", new Placed(total));
+                        outcomes.add("stored");
+                    } catch (JtaException error) {
+                        outcomes.add("thrown");
+                    }
+                }
+            }
+        };
+        JtaInbox.Handler<Exception> work = () -> {
+            narayana.registry.registerInterposedSynchronization(observer);
+            narayana.persist(1);
+        };
+
+        narayana.transaction(work);
+        assertThrows(RollbackException.class, () -> narayana.transaction(work)); // the total is unique
+
+        assertEquals(List.of("thrown", "stored", "thrown", "thrown"), outcomes);
+        database.assertCommitted(List.of(1), List.of(7));
     }
 
     @ParameterizedTest(name = "from an entity callback: {0}")

@@ -81,7 +81,7 @@ class MyBatisTest {
 
     @ParameterizedTest
     @ValueSource(booleans = {true, false})
-    void theLastEventMatchesTheRowOnlyIfTheWritersFlush(boolean flushes) throws Exception {
+    void theLastEventMatchesTheRowWhetherOrNotTheWritersFlush(boolean flushes) throws Exception {
         var second = new FutureTask<Void>(() -> {
             save(2, flushes, connection -> {});
             return null;
@@ -93,7 +93,7 @@ class MyBatisTest {
         });
         second.get();
 
-        database.assertCommitted(List.of(flushes ? 2 : 1), List.of(1, 2));
+        database.assertCommitted(List.of(2), List.of(1, 2));
     }
 
     private static void save(int total, boolean flushes, Consumer<Connection> beforeCommit) throws Exception {

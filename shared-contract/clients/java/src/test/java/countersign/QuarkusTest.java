@@ -116,6 +116,14 @@ class QuarkusTest {
     }
 
     @Test
+    void anAfterSuccessObserverStoresItsEventAndLogsAnError() throws Exception {
+        assertEquals(204, application.post("/orders/a/7/late"));
+
+        assertEquals(List.of("7.00"), column(EVENTS));
+        assertTrue(application.log().contains("TransactionPhase.BEFORE_COMPLETION"));
+    }
+
+    @Test
     void anAppendWaitsForThePanacheEntitysRowLock() throws Exception {
         var request = new FutureTask<>(() -> application.post("/orders/a/7/direct"));
         try (Connection writer = database.pool.getConnection()) {

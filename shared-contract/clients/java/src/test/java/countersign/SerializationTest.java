@@ -23,15 +23,26 @@ import java.io.IOException;
 import java.lang.annotation.Retention;
 import java.lang.annotation.RetentionPolicy;
 import java.math.BigDecimal;
+import java.net.URI;
 import java.nio.file.Path;
 import java.sql.Connection;
+import java.time.Duration;
 import java.time.Instant;
+import java.time.LocalDate;
+import java.time.ZoneOffset;
 import java.util.ArrayList;
+import java.util.Date;
 import java.util.HashMap;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.Optional;
+import java.util.OptionalInt;
+import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.regex.Pattern;
 import org.jooq.JSON;
 import org.jooq.JSONB;
 import org.junit.jupiter.api.AfterAll;
@@ -173,6 +184,15 @@ class SerializationTest {
         assertEquals("{\"currency_code\":null}", stored(outbox, new ForBothVersions(null)));
         assertEquals("{\"currency_code\":\"EUR\"}", stored(configured, new ForBothVersions(Currency.EUR)));
         assertEquals("{\"unit_count\":2}", stored(configured, new Line(2)));
+    }
+
+    @Test
+    void acceptsTheValueTypesOfTheJdk() throws Exception {
+        var values = Map.of("values", List.of(UUID.randomUUID(), URI.create("a:b"), Locale.ROOT, Path.of("/a"), new Date(0), Duration.ZERO,
+                LocalDate.EPOCH, ZoneOffset.UTC, java.util.Currency.getInstance("EUR"), new AtomicInteger(), new StringBuilder("a"),
+                Optional.of(1), OptionalInt.of(1), Map.entry("a", 1), String.class, new int[] {1}, Pattern.compile("a"), TimeUnit.DAYS));
+
+        assertEquals(new JsonMapper().writeValueAsString(values), stored(outbox, values));
     }
 
     static class Private {

@@ -28,7 +28,12 @@ public class Orders {
     @Inject
     Event<Changed> changes;
 
+    @Inject
+    Event<ChangedLate> lateChanges;
+
     record Changed(String id, int total) {}
+
+    record ChangedLate(String id, int total) {}
 
     /** An event as a producer for Debezium's extension has it. */
     record Exported(String getAggregateType, String getAggregateId, String getType, Instant getTimestamp, JsonNode getPayload)
@@ -71,6 +76,18 @@ public class Orders {
     }
 
     void beforeCompletion(@Observes(during = TransactionPhase.BEFORE_COMPLETION) Changed changed) {
+        outbox.append("shop.order.placed", changed.id, placed(changed.total));
+    }
+
+    @POST
+    @Path("late")
+    @Transactional
+    public void changeAndAppendLate(String id, int total) {
+        Purchase.<Purchase>findById(id).total = total;
+        lateChanges.fire(new ChangedLate(id, total));
+    }
+
+    void appendLate(@Observes(during = TransactionPhase.AFTER_SUCCESS) ChangedLate changed) {
         outbox.append("shop.order.placed", changed.id, placed(changed.total));
     }
 

@@ -16,10 +16,69 @@ const SCRIPT_PARTS: [&str; 2] = [
 ];
 
 /// Edits of the released suites, each for an entry of the changelog: the file, its released text
-/// and the replacement.
-const INTENDED_BREAKS: [(&str, &str, &str); 1] = [
+/// and the replacement. Each must pass with both the released and the current library.
+const INTENDED_BREAKS: [(&str, &str, &str); 15] = [
     // An append locks its aggregate, so a hook that runs before the write keeps the order too.
     ("python/test/test_model_hooks.py", "[2 if keeps_order else 1]", "[2]"),
+    // A check without contracts fails.
+    (
+        "go/test/contracts_test.go",
+        "check(must(countersign.Load(fstest.MapFS{})).CheckContracts(ctx, connection))",
+        "",
+    ),
+    (
+        "go/test/contracts_test.go",
+        "logged(\"has no contracts\"), \"1\"",
+        "logged(\"has no contracts\"), \"0\"",
+    ),
+    (
+        "java/src/test/java/countersign/ContractsTest.java",
+        "new Outbox(Files.createDirectory(root.resolve(\"empty\"))).checkContracts(connection);",
+        "",
+    ),
+    ("java/src/test/java/countersign/ContractsTest.java", "\"the outbox has no contracts\"", ""),
+    ("python/test/test_contracts.py", "def test_the_check_warns", "def skip_the_check_warns"),
+    (
+        "typescript/test/contracts.test.ts",
+        "await new Outbox(temporaryDirectory(t)).checkContracts(framework.pool as object);",
+        "process.emitWarning(\"has no contracts\");",
+    ),
+    // A payload that would lose data is rejected, and a `bigint` is accepted.
+    (
+        "java/src/test/java/countersign/SerializationTest.java",
+        "@Test\n    void warnsOncePerClass",
+        "void warnsOncePerClass",
+    ),
+    ("typescript/test/payloads.test.ts", "test(\"warns once", "void test.skip(\"warns once"),
+    ("typescript/test/countersign.test.ts", "[\"a\", { total: 1n }], ", ""),
+    // An append after Spring's commit is stored, and one that nothing would commit fails.
+    (
+        "java/src/test/java/countersign/CompletionTest.java",
+        "@Test\n    void rejectsAnAppend",
+        "void rejectsAnAppend",
+    ),
+    (
+        "java/src/test/java/countersign/CompletionTest.java",
+        "@Test\n    void logsAnAppend",
+        "void logsAnAppend",
+    ),
+    (
+        "java/src/test/java/countersign/CompletionTest.java",
+        "@Test\n    void warnsOfABound",
+        "void warnsOfABound",
+    ),
+    // Closing a SQLAlchemy session fails if it discards only events.
+    (
+        "python/test/test_misuse.py",
+        "def test_sqlalchemy_warns_of_an_event",
+        "def skip_sqlalchemy_warns_of_an_event",
+    ),
+    // The test helper marks a database while it is empty.
+    (
+        "go/test/receiver_test.go",
+        "must(migrations.UpByOne(ctx))",
+        "must(migrations.UpByOne(ctx)); must(d.Exec(\"SELECT countersign.prepare_test_database('{}')\"))",
+    ),
 ];
 
 /// The release's tree, changed so that tests which apply its `migrations/*.sql` get the current

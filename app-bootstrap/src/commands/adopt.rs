@@ -276,9 +276,15 @@ impl Adoption {
         let mut contracts = contracts::load(&self.profile.contracts)
             .map_err(|findings| anyhow::anyhow!(findings.0.join("\n")))?;
         contracts.retain(|contract| contract.id.as_str().starts_with(CONTRACT_PREFIX));
-        publish::publish(&self.profile, &self.store, &contracts, publish::PublishMode::Online)
-            .await
-            .map(drop)
+        publish::publish(
+            &self.profile,
+            &self.store,
+            &contracts,
+            publish::PublishMode::Online,
+            publish::AddedPartitions::Unused,
+        )
+        .await
+        .map(drop)
     }
 
     async fn update(

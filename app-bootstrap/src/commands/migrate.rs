@@ -102,7 +102,11 @@ pub(super) async fn apply(
         let profile = &config::load(file).context(reason.clone())?;
         let save = async |contracts: &[contracts::Contract]| {
             let mode = publish::PublishMode::Online;
-            Ok((publish::publish(profile, store, contracts, mode).await?, Vec::new()))
+            Ok((
+                publish::publish(profile, store, contracts, mode, publish::AddedPartitions::Unused)
+                    .await?,
+                Vec::new(),
+            ))
         };
         let published = publish::project(profile).publish(true, save).await;
         published.context(reason)?;

@@ -36,6 +36,7 @@ use inbound_cli::{
 use inbound_operator_http::{fetch, sockets};
 use outbound_persistence_postgres::{SCHEMA_VERSION, migration_script, receipts_script};
 use outbound_schema_registry::incompatibilities;
+use publish::AddedPartitions;
 use registry::PublishMode::{self, Offline, Online, Register};
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
@@ -290,12 +291,24 @@ async fn contracts(
             registry::registrations(profile, &contracts::load(&profile.contracts)?)?;
             Ok(Tuple::of(profile).admit(profile.environment)?)
         }),
-        ContractsCommand::Publish { user, offline, no_lock } => {
+        ContractsCommand::Publish {
+            user,
+            offline,
+            no_lock,
+            use_added_partitions,
+            ignore_lagging_groups,
+        } => {
+            let added = match (use_added_partitions, ignore_lagging_groups) {
+                (false, _) => AddedPartitions::Unused,
+                (true, false) => AddedPartitions::UsedUnlessLagging,
+                (true, true) => AddedPartitions::Used,
+            };
+
             let store = async |contracts: &[contracts::Contract]| {
                 let store = operator::store(profile, &user)?;
                 let existing = store.contract_retirements().await?;
                 let mode = if offline { Offline } else { mode };
-                let bindings = publish::publish(profile, &store, contracts, mode).await?;
+                let bindings = publish::publish(profile, &store, contracts, mode, added).await?;
 
                 let earlier = Vec::from_iter(existing.iter().map(|(stem, _)| stem.clone()));
                 incompatible::warn(profile, &earlier, Some(&store)).await;

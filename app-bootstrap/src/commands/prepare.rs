@@ -44,7 +44,13 @@ pub(super) async fn run(
         return Ok(Exit::NotReady.into());
     }
 
-    let publish = ContractsCommand::Publish { user, offline: false, no_lock: false };
+    let publish = ContractsCommand::Publish {
+        user,
+        offline: false,
+        no_lock: false,
+        use_added_partitions: false,
+        ignore_lagging_groups: false,
+    };
     divert_prose(json, contracts(publish, profile, super::Online)).await.map_err(advise_rerun)?;
     preflight::finish(profile, Stage::Prepared, json).await
 }

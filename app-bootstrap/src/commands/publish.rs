@@ -3,6 +3,7 @@
 
 use super::registry;
 pub(crate) use super::registry::PublishMode;
+pub(crate) use crate::brokers::kafka::partitions::AddedPartitions;
 use crate::brokers::{jetstream, kafka};
 use crate::config::{Environment, Profile};
 use application_core::BrokerKind;
@@ -45,6 +46,7 @@ pub(crate) async fn publish(
     store: &PostgresStore,
     contracts: &[Contract],
     mode: PublishMode,
+    added: AddedPartitions,
 ) -> anyhow::Result<Vec<Binding>> {
     if let Some(reason) = crate::runtime::development_mark::rejection(profile, store).await? {
         anyhow::bail!(reason);
@@ -59,24 +61,28 @@ pub(crate) async fn publish(
     plan.require_unedited()?;
 
     let offline = mode == PublishMode::Offline;
-    if let Some(counts) = partition_counts(profile, store, offline).await? {
+    let is_kafka = profile.broker() == BrokerKind::Kafka;
+    let groups = kafka::topics::handover_groups(profile, store).await?;
+    let mut warnings = Vec::new();
+    if let Some(mut counts) = partition_counts(profile, store, offline).await? {
+        if is_kafka {
+            warnings = kafka::sample::check(profile, store, &counts).await?;
+            let notices = kafka::partitions::decide(profile, store, &mut counts, &groups, added);
+            notices.await?.iter().for_each(|notice| print_stderr(format_args!("note: {notice}")));
+        }
         plan.set_partitions(&counts)?;
     }
     if !offline {
         plan.set_pins(registry::new_pins(profile, store, registrations, mode).await?);
     }
 
-    let is_kafka = profile.broker() == BrokerKind::Kafka;
     let report = |note| match note {
         Note::AddedPartitions(..) if !is_kafka => {}
         note => print_stderr(format_args!("note: {note}")),
     };
-    plan.publish(&kafka::topics::handover_groups(profile, store).await?, report).await?;
-
-    if !offline && is_kafka {
-        for (topic, warning) in kafka::sample::warnings(profile, store).await {
-            print_stderr(format_args!("warning: topic {topic}: {warning}"));
-        }
+    plan.publish(&groups, report).await?;
+    for (topic, warning) in warnings {
+        print_stderr(format_args!("warning: topic {topic}: {warning}"));
     }
 
     let bindings = plan.catalog().destinations().into_iter().map(|destination| Binding {

@@ -136,7 +136,7 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
     let contracts = Arc::new(PublishedContracts::from_catalog(stores.relay.clone()));
     tracing::info!(worker = runtime.worker, tuple = capabilities.tuple_id, "relay started");
     runtime.spawn_relay(stores.relay.clone(), producer, contracts, relay);
-    runtime.spawn_jobs(profile, &stores, broker.topic_watch(live, &stores));
+    runtime.spawn_jobs(live, &stores, broker.topic_watch(live, &stores));
     let unused = unused_partitions::report(stores.relay.clone(), broker.clone());
     runtime.supervisor.spawn_background("unused partitions", unused);
 

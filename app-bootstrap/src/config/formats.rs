@@ -2,6 +2,7 @@
 
 use super::values::Validation;
 use super::{Profile, keys};
+use application_core::history::reconcile::Setting;
 use application_core::wire::{DestinationFormat, DestinationOptions, Format, HeaderSet, KeySource};
 use domain_core::lane::Partitioner;
 use std::collections::BTreeMap;
@@ -31,6 +32,16 @@ impl Profile {
     pub(crate) fn partitioner(&self, destination: &str) -> Partitioner {
         let name = self.find(keys::DESTINATION_PARTITIONER.of(destination));
         name.and_then(Partitioner::from_name).unwrap_or_default()
+    }
+
+    /// Whether the profile states a destination's setting, instead of leaving it at its default.
+    pub(crate) fn sets(&self, destination: &str, setting: Setting) -> bool {
+        let key = match setting {
+            Setting::Format => keys::DESTINATION_FORMAT,
+            Setting::Key => keys::DESTINATION_KEY,
+            Setting::Partitioner => keys::DESTINATION_PARTITIONER,
+        };
+        self.find(key.of(destination)).is_some()
     }
 
     /// Whether a destination may have a compacted topic and tombstone contracts.

@@ -121,15 +121,6 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         let reason = format!("does not work with broker = \"postgresql\", which {first} has");
         validation.reject(&setting.name, format!("{reason}; {remedy}"));
     }
-
-    for (name, start) in values.each(keys::SUBSCRIPTION_START) {
-        if start.starts_with("group:") {
-            validation.reject(
-                keys::SUBSCRIPTION_START.of(name),
-                "broker = \"postgresql\" has no consumer groups; use \"earliest\", \"latest\" or a time",
-            );
-        }
-    }
 }
 
 fn check_destination(validation: &mut Validation<'_>, name: &str, first: &str) {
@@ -234,10 +225,6 @@ mod tests {
             (
                 format!("{DESTINATION}[destinations.mail]\nrecord-bytes = 9000"),
                 "destinations.mail.broker: missing; a profile has one broker",
-            ),
-            (
-                format!("{DESTINATION}{SUBSCRIPTION}start = 'group:old'"),
-                "subscriptions.billing.start: broker = \"postgresql\" has no consumer groups",
             ),
             (
                 "postgres.consumer-memory = 4096\nkafka.brokers = ['kafka.invalid:9092']\n\

@@ -142,10 +142,15 @@ impl Runtime {
     /// actions. `topics` is `None` for a broker without partitions.
     pub(crate) fn spawn_jobs(
         &mut self,
-        profile: &Profile,
+        live: &LiveProfile,
         stores: &Stores,
         topics: Option<TopicWatch>,
     ) {
+        let profile = live.get();
+        let live = live.clone();
+        let destinations =
+            move || live.get().destinations.iter().map(|one| one.id.to_string()).collect();
+
         self.health.set_only_consumes(profile.destinations.is_empty());
         let jobs = BackgroundJobs {
             store: stores.relay.clone(),
@@ -153,6 +158,7 @@ impl Runtime {
             operator_store: stores.operators.clone(),
             queue: Some(stores.relay.clone()),
             topics,
+            destinations: Arc::new(destinations),
             timer: Arc::new(IntervalTimer),
             health: self.health.clone(),
             observer: self.metrics.clone(),

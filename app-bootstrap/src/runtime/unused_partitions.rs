@@ -29,7 +29,7 @@ pub(crate) async fn report(store: Arc<PostgresStore>, broker: Arc<dyn ManagedBro
                     tracing::info!(
                         destination = id.as_str(),
                         "events go to only {} of the {count} partitions of topic {}; to use them all, run \
-                         `countersign contracts publish`",
+                         `countersign contracts publish --use-added-partitions`",
                         one.partitions,
                         one.topic
                     );

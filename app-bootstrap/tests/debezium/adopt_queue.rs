@@ -3,7 +3,8 @@
 //! and in bounded batches. A row that cannot be published is quarantined instead.
 
 use crate::adopt_fixture::{
-    Adopted, BINARY, JSON, OUTBOX, count, execute, wait_for_queue, waiting,
+    Adopted, BINARY, JSON, OUTBOX, adopt_command, count, execute, run_expecting_exit,
+    wait_for_queue, waiting,
 };
 use crate::connect::records;
 use sqlx::PgConnection;
@@ -256,4 +257,25 @@ async fn admits_rows_that_appear_below_those_already_admitted() {
     // Logical replication copies rows, but not sequences.
     execute(database, "ALTER SEQUENCE countersign.outbox_adopted_row_number_seq RESTART").await;
     assert_eq!(admit(database, "k", 1_000).await, 1_904);
+}
+
+/// Debezium reads such rows from the WAL like any others.
+#[tokio::test(flavor = "multi_thread")]
+async fn publishes_rows_that_are_inserted_under_the_replica_role() {
+    let table = Adopted::new(OUTBOX).await;
+    let mut owner = table.app.connect().await;
+    let insert = "SET session_replication_role = replica; \
+                  INSERT INTO outbox SELECT gen_random_uuid(), current_database(), 'k', 'T', '1'";
+    execute(&mut owner, insert).await;
+    assert_eq!(table.wait_for_values("k", 1).await, ["1"]);
+
+    // Without ALWAYS the trigger would miss them.
+    execute(&mut owner, "ALTER TABLE outbox ENABLE TRIGGER countersign_adopt").await;
+    let preflight = table.app.output(&["preflight"]);
+    let report = String::from_utf8_lossy(&preflight.stdout);
+    assert!(report.contains("session_replication_role = replica"), "{report}");
+
+    run_expecting_exit(0, &mut adopt_command(&table.app, &["apply", "outbox"]));
+    execute(&mut owner, insert).await;
+    assert_eq!(table.wait_for_values("k", 2).await, ["1", "1"]);
 }

@@ -1,19 +1,25 @@
 //! A production profile whose broker is PostgreSQL must account for every event. A seed chooses the
 //! faults: killed and frozen processes, restarts and crashes of the database, a stalled receiver,
-//! pauses and retention.
+//! pauses, retention, erasures, replays and renames.
 //!
 //! Invariant: the oracle is the application's table of orders and the receiver's own record. Each
-//! committed order is accepted, first in its key's order, and no other is.
+//! committed order is accepted, first in its key's order, and no other event is, not even one that was
+//! erased unread.
 
 use crate::app::{Serving, TestApp, environment, eventually, within};
 use crate::server::{self, Server};
 use crate::{Random, RunSettings, pass};
+use serde_json::json;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use testkit::service::billing::{Billing, query_column, run_audited};
+use testkit::service::billing::{
+    Billing, await_row_count, await_subscription, query_column, run_audited,
+};
+use testkit::service::receiver::append;
+use testkit::service::second_operator::approve_erasure;
 
 const WRITERS: usize = 3;
 const RECOVERY_LIMIT: Duration = Duration::from_mins(5);
@@ -27,6 +33,9 @@ enum Fault {
     StallReceiver,
     Pause,
     Retention,
+    Erase,
+    Replay,
+    Rename,
 }
 
 struct Run {
@@ -36,6 +45,8 @@ struct Run {
     database: Server,
     billing: Billing,
     random: Random,
+    /// The subscription's present name.
+    name: String,
 }
 
 mod release_tier {
@@ -49,7 +60,10 @@ mod release_tier {
 }
 
 async fn run(settings: RunSettings) {
-    use Fault::{CrashDatabase, Freeze, Kill, Pause, RestartDatabase, Retention, StallReceiver};
+    use Fault::{
+        CrashDatabase, Erase, Freeze, Kill, Pause, Rename, Replay, RestartDatabase, Retention,
+        StallReceiver,
+    };
 
     println!("COUNTERSIGN_FAULT_SEED={}", settings.seed);
     let mut run = Run::start(Random(settings.seed)).await;
@@ -60,7 +74,18 @@ async fn run(settings: RunSettings) {
 
     let (begun, mut faults) = (Instant::now(), 0);
     while faults == 0 || begun.elapsed() < settings.faults {
-        let all = [Kill, Freeze, RestartDatabase, CrashDatabase, StallReceiver, Pause, Retention];
+        let all = [
+            Kill,
+            Freeze,
+            RestartDatabase,
+            CrashDatabase,
+            StallReceiver,
+            Pause,
+            Retention,
+            Erase,
+            Replay,
+            Rename,
+        ];
         for fault in run.random.shuffled(all) {
             run.random.pause(500, 4_000).await;
             run.inject(fault).await;
@@ -84,21 +109,19 @@ impl Run {
         app.use_log();
         app.prepare();
 
-        // One request in twenty fails, so that records are stored and retried.
         let billing = Billing::subscribe(
             &app,
             "allow-http = true\nretry-schedule = ['1s', '1s', '1s', '1s', '1s', '1s', '1s', '1s']",
         )
         .await;
-        let mut failures = Random(random.0);
-        billing.respond(move |_| if failures.one_in(20) { 503 } else { 200 });
+        fail_at_random(&billing, Random(random.0));
         use_production(&app).await;
 
         let processes = vec![app.serve_fast(), app.serve_fast()];
         let started = "SELECT consumer_id FROM countersign.inbox_filter";
         eventually("the subscription starts", async || query_column(&app, started).await.pop())
             .await;
-        Self { processes, app, database, billing, random }
+        Self { processes, app, database, billing, random, name: "billing".to_owned() }
     }
 
     async fn inject(&mut self, fault: Fault) {
@@ -128,13 +151,74 @@ impl Run {
                 self.billing.stall(false);
             }
             Fault::Pause => {
-                run_audited(&self.app, "subscriptions pause billing");
+                run_audited(&self.app, &format!("subscriptions pause {}", self.name));
                 self.random.pause(1_000, 4_000).await;
                 self.remove_old().await;
-                run_audited(&self.app, "subscriptions unpause billing");
+                run_audited(&self.app, &format!("subscriptions unpause {}", self.name));
             }
             Fault::Retention => self.remove_old().await,
+            Fault::Erase => self.erase().await,
+            Fault::Replay => self.replay().await,
+            Fault::Rename => self.rename().await,
         }
+    }
+
+    /// Erases unread events that are not orders, so the oracle rejects them if they are posted.
+    async fn erase(&mut self) {
+        run_audited(&self.app, &format!("subscriptions pause {}", self.name));
+        await_subscription(&self.app, json!({"state": "PAUSED"})).await;
+        let id = format!("erasure{}", self.random.below(1 << 30));
+        append(&self.app, &id, 5, 1).await;
+
+        run_audited(&self.app, &format!("events erase --aggregate {id}-0 --key {id}"));
+        approve_erasure(&self.app, &id).await;
+        run_audited(&self.app, &format!("erasures apply {id} --discard-undelivered"));
+        run_audited(&self.app, &format!("subscriptions unpause {}", self.name));
+    }
+
+    /// Replays what retention has left. Later faults may hit it while it runs.
+    async fn replay(&mut self) {
+        let id = format!("replay{}", self.random.below(1 << 30));
+        run_audited(
+            &self.app,
+            &format!("replay count {} --topic @shop-events --key {id}", self.name),
+        );
+        let counted = format!("inbox_replay WHERE replay_id = '{id}' AND matched IS NOT NULL");
+        await_row_count(&self.app, &counted, 1).await;
+        self.remove_old().await;
+        run_audited(&self.app, &format!("replay begin {id}"));
+    }
+
+    /// Follows the runbook, while the writers go on.
+    async fn rename(&mut self) {
+        // A stored record would be transferred behind later ones of its key.
+        self.billing.respond(|_| 200);
+        await_subscription(&self.app, json!({"stored": 0})).await;
+        for process in self.processes.drain(..) {
+            process.stop().await;
+        }
+
+        let former =
+            std::mem::replace(&mut self.name, format!("billing{}", self.random.below(1 << 30)));
+        let profile = self.app.path().join("countersign.toml");
+        let text = std::fs::read_to_string(&profile).unwrap();
+        let lines = text.lines().filter(|line| !line.starts_with("start = "));
+        std::fs::write(profile, Vec::from_iter(lines).join("\n")).unwrap();
+        let renamed = format!("[subscriptions.{}]\nstart = 'group:{former}'", self.name);
+        self.app.edit(&format!("[subscriptions.{former}]"), &renamed);
+
+        self.processes = vec![self.app.serve_fast(), self.app.serve_fast()];
+        let started = format!("inbox_partition WHERE consumer_id = '{}'", self.name);
+        await_row_count(&self.app, &started, 1).await;
+        let age = format!(
+            "UPDATE countersign.inbox_partition SET reported_at = now() - interval '1 minute' \
+              WHERE consumer_id = '{former}' RETURNING topic"
+        );
+        query_column(&self.app, &age).await;
+        let retire =
+            format!("subscriptions retire {former} --transfer-to {} --approval CHG-1", self.name);
+        run_audited(&self.app, &retire);
+        fail_at_random(&self.billing, self.random.branch());
     }
 
     /// Deletes every event that retention lets go.
@@ -161,6 +245,11 @@ impl Run {
         .await;
         orders.len()
     }
+}
+
+/// One request in twenty fails, so that records are stored and retried.
+fn fail_at_random(billing: &Billing, mut random: Random) {
+    billing.respond(move |_| if random.one_in(20) { 503 } else { 200 });
 }
 
 /// Gives the profile a user for each role, and references to its secrets.

@@ -1,11 +1,12 @@
 //! A webhook subscription to a topic that another producer writes must account for every record. A
 //! seed chooses the records' formats and the order of the faults: a killed process, a truncated
-//! partition, and an erasure or a stalled receiver.
+//! partition, a replay, and an erasure or a stalled receiver. At the end, the subscription is renamed.
 //!
 //! Invariant: the oracle is a plain consumer and the receiver's log. Each record is delivered once
 //! per id and in the order of its key, unless the product names it as held, dead-lettered, erased
 //! or truncated. Every request has its record's metadata.
 
+mod procedures;
 mod records;
 
 use crate::app::{LIMIT, Serving, TestApp, consumer, eventually};
@@ -21,7 +22,6 @@ use testkit::service::billing::{
     Billing, await_row_count, await_subscription, query_column, run_audited,
 };
 use testkit::service::mock_registry::use_mock_with;
-use testkit::service::second_operator::approve_erasure;
 use testkit::tcp_proxy::TcpProxy;
 
 const SETTINGS: &str = r#"start = "latest"
@@ -29,6 +29,7 @@ id = "json:/id"
 types = ["Paid=payment.paid", "Other=payment.other", "Twin=payment.other"]
 forward-headers = ["X-Tenant"]
 unions = "unwrap"
+timeout = "5s"
 retry-schedule = ["10ms"]"#;
 const CONTRACTS: &str = r#"contracts = ["payment.paid", "payment.other"]"#;
 /// Keys as text, in binary, and as Kafka Connect's `JsonConverter` writes them.
@@ -92,11 +93,12 @@ async fn run(seed: u64, setup: Setup) {
     let mut fault_run = SubscriptionFaultRun::with_late_topic(seed, setup).await;
     // With a dead-letter topic, no record is held that could be erased.
     let last = if setup == Setup::Default { "erase" } else { "stall" };
-    for action in fault_run.random.shuffled(["kill", "truncate", last]) {
+    for action in fault_run.random.shuffled(["kill", "truncate", "replay", last]) {
         fault_run.write(15, None).await;
         match action {
             "kill" => fault_run.kill().await,
             "truncate" => fault_run.truncate_new_partition().await,
+            "replay" => fault_run.replay().await,
             "stall" => fault_run.stall().await,
             _ => fault_run.erase().await,
         }
@@ -104,6 +106,7 @@ async fn run(seed: u64, setup: Setup) {
 
     fault_run.settle().await;
     fault_run.check(seed).await;
+    fault_run.rename().await;
 }
 
 impl SubscriptionFaultRun {
@@ -317,31 +320,6 @@ impl SubscriptionFaultRun {
             self.truncated.insert(partition.parse().unwrap());
             run_audited(&self.app, "subscriptions reset billing");
         }
-    }
-
-    /// Erases a rejected record by the aggregate that its request showed.
-    async fn erase(&mut self) {
-        let record = self.draw(Shape::Rejected, 0);
-        let mut config = rdkafka::ClientConfig::new();
-        let producer = config.set("bootstrap.servers", &self.app.brokers).create().unwrap();
-        self.send(&producer, record).await;
-        let Written { number, offset, .. } = *self.written.last().unwrap();
-        let stored = format!("inbox_hold WHERE (partition, record_offset) = (0, {offset})");
-        await_row_count(&self.app, &format!("{stored} AND trouble IS NOT NULL"), 1).await;
-
-        let requests = self.requests.lock().unwrap().clone();
-        let shown = requests.iter().find(|body| body["payload"]["n"] == number);
-        let aggregate = shown.unwrap()["aggregate"]["id"].as_str().unwrap();
-        let kind = ["", " --aggregate-type external"][self.random.below(2)];
-        let preview =
-            run_audited(&self.app, &format!("--json events erase --aggregate {aggregate}{kind}"));
-        let preview: Value = preview.lines().last().unwrap().parse().unwrap();
-        let id = preview["erasureId"].as_str().unwrap();
-        approve_erasure(&self.app, id).await;
-
-        run_audited(&self.app, &format!("erasures apply {id}"));
-        let left = format!("SELECT topic FROM countersign.{stored}");
-        assert_eq!(query_column(&self.app, &left).await, [""; 0], "record {number} was not erased");
     }
 
     /// Waits until the subscription has passed every record, and each stored one is held or behind

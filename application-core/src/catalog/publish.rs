@@ -39,7 +39,7 @@ pub enum PublishError {
 #[derive(Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Note {
-    /// A destination uses more partitions than the given former number. A rollout publishes too.
+    /// A destination uses more partitions than the given former number.
     AddedPartitions(Destination, i32),
     /// These published versions have no files. Another service may append them, so none is retired.
     WithoutFiles(Vec<String>),

@@ -45,12 +45,8 @@ impl Operators {
         id: &CommandId,
         why: Justification,
         request: &ErasureStepCommand,
-    ) -> Result<Result<ActionOutcome, StepError>, Denial> {
-        match self.submit(who, id, without_approval(why), request).await? {
-            Ok(outcome) => Ok(Ok(outcome)),
-            Err(ErasureRefusal::Step(error)) => Ok(Err(error)),
-            Err(ErasureRefusal::Other(refusal)) => Err(refusal.into()),
-        }
+    ) -> Result<Result<ActionOutcome, ErasureRefusal>, Denial> {
+        self.submit(who, id, without_approval(why), request).await
     }
 
     /// The latest erasures, of one aggregate id or of any, that the principal may see.

@@ -61,6 +61,8 @@ pub struct BackgroundJobs {
     pub queue: Option<Arc<dyn MaintenanceStore>>,
     /// Required to use added Kafka partitions. `None` for a broker without partitions.
     pub topics: Option<TopicWatch>,
+    /// Returns the profile's destinations, to which its retention period applies.
+    pub destinations: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     /// Paces the jobs.
     pub timer: Arc<dyn Timer>,
     /// Receives findings.
@@ -154,9 +156,7 @@ impl BackgroundJobs {
             let mut removed = 0;
             let mut more = true;
             while more {
-                let retention =
-                    Retention { older_than: self.settings.retention, limit: size.get() };
-                let step = self.store.retention_step(&retention).await;
+                let step = self.retention_step(size.get()).await;
                 size.adjust(&step);
                 let step = job.check(step).unwrap_or_default();
                 removed += step.removed;
@@ -168,6 +168,18 @@ impl BackgroundJobs {
             }
             self.timer.sleep(RETENTION_INTERVAL).await;
         }
+    }
+
+    /// Another profile may share the store, so the step's period is the store's answer.
+    async fn retention_step(
+        &self,
+        limit: u32,
+    ) -> Result<crate::operator::ports::RetentionStep, StoreError> {
+        let mut older_than = self.settings.retention;
+        if let Some(queue) = &self.queue {
+            older_than = queue.declare_retention(&(self.destinations)(), older_than).await?;
+        }
+        self.store.retention_step(&Retention { older_than, limit }).await
     }
 
     async fn run_bulk_actions(&self, job: Job<'_>) {

@@ -19,6 +19,17 @@ pub trait MaintenanceStore: Send + Sync {
     /// [`StoreError`].
     async fn maintain(&self, truncate: TruncatePolicy) -> Result<(), StoreError>;
 
+    /// Makes `period` the retention period of these destinations, and returns the period of what no
+    /// profile has declared. That MUST NOT be shorter than any destination's.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    async fn declare_retention(
+        &self,
+        destinations: &[String],
+        period: std::time::Duration,
+    ) -> Result<std::time::Duration, StoreError>;
+
     /// Measures the backlog. The cost MUST be bounded by the number of lanes.
     ///
     /// # Errors

@@ -50,6 +50,7 @@ mod tests {
             asked_by: "ada".to_owned(),
             approver: None,
             counted: None,
+            fates: None,
             left: None,
             trouble: None,
         };

@@ -26,6 +26,7 @@ mock! {
     #[async_trait]
     impl MaintenanceStore for Queue {
         async fn maintain(&self, truncate: TruncatePolicy) -> Result<(), StoreError>;
+        async fn declare_retention(&self, destinations: &[String], period: Duration) -> Result<Duration, StoreError>;
         async fn depth(&self) -> Result<Depth, StoreError>;
     }
 }
@@ -76,6 +77,7 @@ fn run_five_rounds(
     let log = Arc::new(Log::default());
 
     let mut jobs = BackgroundJobs {
+        destinations: Arc::new(Vec::new),
         store: store.clone(),
         view: store.clone(),
         operator_store: store,
@@ -113,6 +115,7 @@ fn reports_each_series_of_refusals_once_and_keeps_going() {
         [Err(unavailable()), Err(refused()), Err(refused()), Ok(()), Err(refused())].into_iter();
     let mut queue = MockQueue::new();
     queue.expect_depth().returning(|| Ok(Depth::default()));
+    queue.expect_declare_retention().returning(|_, period| Ok(period));
     queue
         .expect_maintain()
         .withf(|truncate| *truncate == TruncatePolicy::Never)

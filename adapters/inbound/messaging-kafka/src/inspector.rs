@@ -100,6 +100,19 @@ impl Inspector {
         result
     }
 
+    /// The cluster's consumer groups that the principal may describe.
+    ///
+    /// # Errors
+    /// A broker is unavailable.
+    pub async fn groups(&self) -> Result<Vec<String>, String> {
+        let request = self.ask(|client, topic, timeout| {
+            client.fetch_metadata(Some(topic), timeout).map_err(SourceError::unavailable)?;
+            let list = client.fetch_group_list(None, timeout).map_err(SourceError::unavailable)?;
+            Ok(list.groups().iter().map(|group| group.name().to_owned()).collect())
+        });
+        request.await.map_err(|error| error.to_string())
+    }
+
     /// The offsets of these partitions.
     ///
     /// # Errors

@@ -73,12 +73,12 @@ impl Member {
     /// Delivers keys in parallel, with durable retries, instead of applying batches.
     pub fn deliver_by_key(&mut self, policy: Policy, retries: Arc<dyn RetryStore>) {
         self.status.deliver_by_key(policy.attempt_timeout);
-        self.by_key = Some(ByKey { policy, retries });
+        self.by_key = Some(ByKey::new(policy, retries));
     }
 
     /// A member of a replay's own group. It needs the replay's inbox and plan before it consumes.
     pub fn for_replay(&self, replay: &Replay) -> Self {
-        let shares_scheduler = replay.consumer == self.consumer && replay.topic == self.topic;
+        let shares_stored_records = replay.consumer == self.consumer && replay.topic == self.topic;
         let may_dead_letter = replay.may_dead_letter(&self.topic);
 
         Self {
@@ -87,9 +87,7 @@ impl Member {
             group: format!("{}.replay.{}", self.group, replay.id),
             dead_letter_topic: self.dead_letter_topic.clone().filter(|_| may_dead_letter),
             batch_records: replay.batch_size(self.batch_records),
-            // Set only if the live consumer's scheduler delivers the records that this replay
-            // stores.
-            by_key: self.by_key.clone().filter(|_| shares_scheduler),
+            by_key: self.by_key.as_ref().map(|own| own.for_replay(replay, !shares_stored_records)),
             consumer: replay.consumer.clone(),
             status: Arc::new(ConsumerStatus::named(replay.consumer.to_string())),
             start: Start::Earliest,

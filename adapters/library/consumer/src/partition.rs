@@ -16,6 +16,7 @@ use application_core::inbox::ports::{Decisions, Record};
 use application_core::inbox::replay::Plan;
 use application_core::store::StoreError;
 use domain_core::inbox::Grant;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -157,8 +158,14 @@ impl Partition {
             let _ = stopped.changed().await;
             return Ok(());
         }
-        if let Mode::ByKey(keyed) = &self.shared.mode {
-            let feed = KeyedFeed { partition: self, more };
+        if let Mode::ByKey(keyed, delivers_stored) = &self.shared.mode {
+            let end = self.shared.replay.as_ref().map(|plan| plan.end(self.grant.partition));
+            let feed = KeyedFeed {
+                partition: self,
+                more,
+                delivers_stored: *delivers_stored,
+                is_exhausted: AtomicBool::new(end == Some(0)),
+            };
             let stop = async { drop(stopped.changed().await) };
             return keyed.run(&self.shared.topic, self.grant.partition, &feed, stop).await;
         }
@@ -196,8 +203,7 @@ impl Partition {
             lock(&self.feed).holds(0, 0);
 
             // Between batches, retry the records that an operator has released.
-            if matches!(self.shared.mode, Mode::Batched)
-                && polled_at.is_none_or(|polled_at: Instant| polled_at.elapsed() >= pause)
+            if polled_at.is_none_or(|polled_at: Instant| polled_at.elapsed() >= pause)
                 && let Ok(_permit) = timeout(RELEASE_WAIT, self.shared.releases.acquire()).await
             {
                 let begun = Instant::now();
@@ -233,11 +239,18 @@ impl Partition {
 struct KeyedFeed<'a> {
     partition: &'a Partition,
     more: &'a Notify,
+    delivers_stored: bool,
+    /// Whether a replay has read the partition's whole range.
+    is_exhausted: AtomicBool,
 }
 
 #[async_trait::async_trait]
 impl consume::Feed for KeyedFeed<'_> {
     async fn fetch(&self, limit: usize) -> Vec<Record> {
+        if self.is_exhausted.load(Ordering::Relaxed) {
+            return std::future::pending().await;
+        }
+
         loop {
             let records = self.partition.receive(limit);
             if !records.is_empty() {
@@ -248,7 +261,19 @@ impl consume::Feed for KeyedFeed<'_> {
     }
 
     fn read_ahead(&self, limit: usize) -> Vec<Record> {
+        if self.is_exhausted.load(Ordering::Relaxed) {
+            return Vec::new();
+        }
         lock(&self.partition.feed).read_ahead(limit)
+    }
+
+    /// A replay also delivers records that were dead-lettered.
+    fn selects(&self, record: &Record, is_decided: bool) -> bool {
+        let Some(plan) = &self.partition.shared.replay else {
+            return !is_decided;
+        };
+        self.is_exhausted.store(record.offset + 1 >= plan.end(record.partition), Ordering::Relaxed);
+        plan.selects(record)
     }
 
     fn finished(&self, offset: i64) {
@@ -260,7 +285,7 @@ impl consume::Feed for KeyedFeed<'_> {
     }
 
     fn stored_room(&self) -> usize {
-        lock(&self.partition.feed).stored_room()
+        if self.delivers_stored { lock(&self.partition.feed).stored_room() } else { 0 }
     }
 
     fn holds(&self, fetched: usize, stored: usize) -> bool {

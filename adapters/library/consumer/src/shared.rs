@@ -97,11 +97,7 @@ impl Shared {
 
         Self {
             topic: member.topic.as_str().into(),
-            mode: match (by_key, &member.replay) {
-                (None, _) => Mode::Batched,
-                (Some(_), Some(_)) => Mode::BesideScheduler,
-                (Some(by_key), None) => Mode::ByKey(by_key.start(&consume)),
-            },
+            mode: by_key.map_or(Mode::Batched, |by_key| by_key.start(&consume)),
             batch_records: member.batch_records,
             drain_timeout: member.drain_timeout.unwrap_or(default_drain),
             consume,

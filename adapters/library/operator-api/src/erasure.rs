@@ -4,10 +4,13 @@ use crate::schema::{one_of, query_parameters};
 use crate::timestamp;
 use crate::wire::{Reasons, requests};
 use application_core::history::ports::erasure as port;
-use domain_core::erasure::ErasureStep;
+use domain_core::erasure::{ErasureState, ErasureStep};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa::openapi::schema::Schema;
+
+const NOTHING_MATCHES: &str = "No event or stored record matches, so this erasure deletes none. Check the aggregate id \
+                               and the tenant, which must match exactly.";
 
 requests! {
     /// Previews an erasure. It needs `aggregate`, `tenant` or both. Its `erasureId` is the `Idempotency-Key`.
@@ -31,6 +34,9 @@ requests! {
         /// The step to take.
         #[schema(schema_with = steps)]
         step: String,
+        /// With `APPLY`, also erases events that are pending or that a subscription has not finished. Otherwise the step is rejected while there are any.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        discard_undelivered: bool,
     }
 }
 
@@ -98,8 +104,11 @@ pub struct Erasure {
     /// The number of topic records that remain in Kafka.
     pub offsets: u64,
     /// Other places that may still have the data, each with what to do, once it is `DONE`. From the preview on, it also
-    /// names each subscription of a log in PostgreSQL that loses unread events.
+    /// names each subscription that has not finished some of the events.
     pub remaining: Vec<String>,
+    /// Present if nothing matches, as after a mistyped id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// The matching events of one tenant and aggregate type.
@@ -120,7 +129,7 @@ pub struct ErasureMatch {
 pub struct ErasureCounts {
     /// Events, without those under a legal hold.
     pub events: u64,
-    /// Those of `events` that are pending, parked, failed or unread in a log, and will never be delivered.
+    /// Those of `events` that are pending, parked or failed, or that a subscription has not finished.
     pub undelivered: u64,
     /// Events that are kept because of a legal hold.
     pub legal_holds: u64,
@@ -167,7 +176,13 @@ impl From<port::Erasure> for Erasure {
         let matched =
             |(tenant, aggregate_type, events)| ErasureMatch { tenant, aggregate_type, events };
 
+        let extent =
+            if erasure.state == ErasureState::Done { erasure.erased } else { erasure.preview };
+        let is_empty = extent == port::ErasureCounts::default()
+            && !matches!(erasure.state, ErasureState::Counting | ErasureState::Cancelled);
+
         Self {
+            warning: is_empty.then(|| NOTHING_MATCHES.to_owned()),
             erasure_id: erasure.id.to_string(),
             state: erasure.state.to_string(),
             aggregate: erasure.aggregate,

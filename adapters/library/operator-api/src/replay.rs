@@ -2,7 +2,8 @@
 
 use crate::extended::extended;
 use crate::wire::ReplayRequest;
-use application_core::inbox::ports::ReplayStatus;
+use application_core::inbox::ports::{Ignored, ReplayStatus};
+use domain_core::bulk::BulkState;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -76,6 +77,18 @@ pub struct ReplayLine {
     /// A hash of the matching events. Two replays of the same events have the same hash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
+    /// How many of the matching events it is going to deliver. Absent until they are counted, and once it is `DONE`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to_deliver: Option<u64>,
+    /// How many of them it has delivered, once it is `DONE`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delivered: Option<u64>,
+    /// The matching events that it ignores because they were applied or skipped before. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignored_as_applied: Option<IgnoredEvents>,
+    /// The matching events that it ignores because they were erased. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignored_as_erased: Option<IgnoredEvents>,
     /// The number of records still to be read. Absent until the replay starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left: Option<u64>,
@@ -87,7 +100,45 @@ pub struct ReplayLine {
     pub waits_for: Option<String>,
 }
 
+/// Events that a replay does not deliver.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct IgnoredEvents {
+    /// Their number.
+    pub count: u64,
+    /// The ids of up to 20 of them.
+    pub event_ids: Vec<String>,
+}
+
 impl ReplayLine {
+    /// One line for each thing that it will do, or has done, with the matching events.
+    pub fn outcome(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        lines.extend(self.to_deliver.map(|count| format!("to be delivered: {count}")));
+        lines.extend(self.delivered.map(|count| format!("delivered: {count}")));
+
+        let mut accounted = self.delivered;
+        for (cause, ignored) in [
+            ("already applied (--reprocess applies them again)", &self.ignored_as_applied),
+            ("erased", &self.ignored_as_erased),
+        ] {
+            if let Some(IgnoredEvents { count, event_ids }) = ignored {
+                // A record that cannot be decoded may have any characters in its id.
+                let ids = event_ids.join(", ").escape_debug().to_string();
+                let more = if *count > event_ids.len() as u64 { ", …" } else { "" };
+                lines.push(format!("ignored as {cause}: {count} ({ids}{more})"));
+                accounted = accounted.map(|accounted| accounted + count);
+            }
+        }
+
+        let rest = self.matched.zip(accounted).map(|(all, known)| all.saturating_sub(known));
+        lines.extend(
+            rest.filter(|rest| *rest > 0)
+                .map(|rest| format!("skipped, dead-lettered or no longer in the topic: {rest}")),
+        );
+        lines
+    }
+
     /// Whether it applies events again. Only such a replay has its own effect generation.
     #[doc(hidden)]
     pub fn reprocesses(&self) -> bool {
@@ -99,7 +150,19 @@ impl From<ReplayStatus> for ReplayLine {
     fn from(status: ReplayStatus) -> Self {
         let waits_for = status.waits_for();
         let (matched, sha256) = status.counted.unzip();
+
+        let is_done = status.state == BulkState::Done;
+        let fates = status.fates.as_ref();
+        let ignored = |ignored: &Ignored| {
+            (ignored.count > 0)
+                .then(|| IgnoredEvents { count: ignored.count, event_ids: ignored.ids.clone() })
+        };
+
         Self {
+            to_deliver: fates.filter(|_| !is_done).map(|fates| fates.undelivered),
+            delivered: fates.filter(|_| is_done).map(|fates| fates.delivered),
+            ignored_as_applied: fates.and_then(|fates| ignored(&fates.applied)),
+            ignored_as_erased: fates.and_then(|fates| ignored(&fates.erased)),
             id: status.id.to_string(),
             consumer: status.consumer.to_string(),
             topic: status.topic,

@@ -152,6 +152,24 @@ AS $$
                       AND EXISTS (SELECT FROM outbox_window w WHERE w.lane = l.lane OFFSET 0))
 $$;
 
+-- Returns whether a destination may have sent an event to its topic: it has a batch from after a relay last saw another
+-- topic, or an earlier lifetime of this one. A tick is a value of the logical clock, which old batches lack.
+CREATE OR REPLACE FUNCTION has_used_topic(name text) RETURNS boolean
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    SELECT EXISTS (
+        SELECT FROM outbox_lane l,
+               LATERAL (SELECT w.tick FROM outbox_window w WHERE w.lane = l.lane AND w.phase = 'SETTLED'
+                         ORDER BY w.last_position DESC LIMIT 1) AS newest
+         WHERE l.destination = name
+           AND coalesce(newest.tick, 1) > (
+               SELECT coalesce(max(t.last_seen_tick), 0)
+                 FROM outbox_topic t JOIN outbox_destination d USING (destination)
+                WHERE t.destination = name
+                  AND (t.topic <> d.topic COLLATE "C"
+                       OR t.incarnation < (SELECT max(incarnation) FROM outbox_topic WHERE destination = name))))
+$$;
+
 -- Returns a destination's row with the arguments of `publish_binding` applied. `bound` is all nulls for a new
 -- destination. `header_revision` is the start of the declared headers' hash, or null if none are declared.
 CREATE OR REPLACE FUNCTION wanted_binding(

@@ -169,16 +169,28 @@ SELECT substr(s.topic, 2) AS destination, s.consumer_id, coalesce(p.next_offset,
   FROM inbox_subscription s LEFT JOIN inbox_partition p USING (consumer_id, topic)
  WHERE s.topic LIKE '@%' AND s.moved_to IS NULL;
 
--- Returns a JSON object that maps each destination to the first offset that a subscription or a started replay has yet
--- to read, or null if no log has a reader.
+-- Returns where a subscription of this log has stopped, for one that starts in its place. `is_running` says that a
+-- process still delivers it. It returns no row for an unknown name.
+CREATE OR REPLACE FUNCTION log_position(name text, consumer text) RETURNS TABLE (next_offset bigint, is_running boolean)
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    SELECT r.next_offset, EXISTS (SELECT FROM inbox_lease WHERE group_id = consumer AND lease_until > clock_timestamp())
+      FROM outbox_log_reader r WHERE (r.destination, r.consumer_id) = (name, consumer)
+$$;
+
+-- Returns a JSON object that maps each destination to the first offset that a subscription or a replay has yet to read,
+-- or null if no log has a reader. A replay that is not started counts for a day, and needs the whole log until it has
+-- been counted.
 CREATE OR REPLACE FUNCTION first_needed_offsets() RETURNS jsonb LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
     WITH needed (destination, record_offset) AS (
         SELECT destination, next_offset FROM outbox_log_reader
          UNION ALL
         -- A replay's only range is stored as [partition, begin, end].
-        SELECT substr(topic, 2), (parts::json -> 0 ->> 1)::bigint FROM inbox_replay
-         WHERE is_log(topic) AND state IN ('RUNNING', 'PAUSED')
+        SELECT substr(topic, 2), CASE WHEN parts IS NULL THEN 0 ELSE (parts::json -> 0 ->> 1)::bigint END
+          FROM inbox_replay
+         WHERE is_log(topic) AND parts IS DISTINCT FROM '[]'
+           AND (state IN ('RUNNING', 'PAUSED') OR state = 'PREVIEWED' AND asked_at > now() - interval '1 day')
     )
     SELECT jsonb_object_agg(destination, first)
       FROM (SELECT destination, min(record_offset) AS first FROM needed GROUP BY destination) AS logs
@@ -197,7 +209,7 @@ AS $$
 $$;
 
 -- Deletes the entries of deleted events. Returns the positions of those that a subscription had not
--- read, except erased ones, which their erasure accounts for.
+-- read, except erased ones, which their erasure accounts for. It cancels the replays that have counted one of them.
 CREATE OR REPLACE FUNCTION trim_log(positions bigint[]) RETURNS bigint[]
     LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
 AS $$
@@ -208,6 +220,16 @@ DECLARE
          WHERE l.position = ANY (positions) AND l.record_offset >= (needed ->> l.destination)::bigint
            AND NOT EXISTS (SELECT FROM outbox_erased_event m WHERE m.position = l.position));
 BEGIN
+    UPDATE inbox_replay r
+       SET state = 'CANCELLED',
+           trouble = 'some of its events were deleted after they were counted; request a new replay'
+     WHERE is_log(r.topic) AND r.state IN ('PREVIEWED', 'RUNNING', 'PAUSED')
+       AND EXISTS (SELECT FROM outbox_log l
+                    WHERE l.position = ANY (positions) AND l.destination = substr(r.topic, 2)
+                      AND l.record_offset >= coalesce(r.checkpoints ->> '0', r.parts::json -> 0 ->> 1)::bigint
+                      AND l.record_offset < (r.parts::json -> 0 ->> 2)::bigint
+                      AND NOT EXISTS (SELECT FROM outbox_erased_event m WHERE m.position = l.position));
+
     DELETE FROM outbox_log WHERE position = ANY (positions) AND record_offset + 1 < log_end(destination);
 
     -- Each log's last entry stays without its event, until it is no longer the last.

@@ -1,13 +1,11 @@
--- Protects the subscriptions of a log when their destination changes its broker, when the database is copied, and when
--- events are erased.
+-- Protects the subscriptions of a log when their destination changes its broker, and when the database is copied.
 --
 -- Entry points, and their callers:
 -- - `broker_obstacle` and `leave_log`: `publish_binding`, which binds a destination to a topic.
 -- - `take_over_subscription`: a starting subscription.
 -- - `pause_log_readers`: `countersign outbox detach`.
 -- - `pause_copied_subscriptions`: a starting `serve` of 0.1.9.
--- - `unread_events`: also the status, and the retirement of a subscription.
--- - `awaited_events` and `awaited_notes`: an erasure.
+-- - `unread_events`: also the status.
 --
 -- Terms:
 -- - A destination is a named target of events, which is bound to one topic at a time.
@@ -18,7 +16,6 @@
 --   topics, in which `moved_to` is set once it has left that topic.
 -- - A reader (`outbox_log_reader`) is a subscription that has not left a log. `next_offset` is its first unread offset.
 -- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
--- - An open filter (`inbox_filter`, with a null `until_offsets`) has the event types that a subscription now accepts.
 -- - A development database, as `countersign dev` uses, has a row in `outbox_development`.
 SET LOCAL search_path = countersign, pg_temp;
 
@@ -50,7 +47,7 @@ BEGIN
                           'retire it with `countersign subscriptions retire`', reader);
         ELSIF unread_events(reader) > 0 THEN
             RETURN format('subscription %s has unread events; let `serve` deliver them under the former profile, '
-                          'or retire it with `countersign subscriptions retire`', reader);
+                          'or retire it with `countersign subscriptions retire --abandon-unread`', reader);
         -- A stored record blocks only the later records that have its key.
         ELSIF bound.key_source <> wanted.key_source AND EXISTS (SELECT FROM inbox_hold WHERE consumer_id = reader) THEN
             RETURN format('the record key cannot change while subscription %s has held or retrying records; '
@@ -83,7 +80,7 @@ END $$;
 
 -- Gives a subscription that starts on the topic `wanted` the records that it has stored from a log.
 -- In a development database, one that starts on a log also gets those from Kafka, so that a user can
--- change between `dev` and `serve`.
+-- change between `dev` and `serve`. It refuses a subscription that would leave unread events behind.
 --
 -- Unlike `complete_topic_move`, it creates no subscription row, so the subscription's `start` setting still applies.
 CREATE OR REPLACE FUNCTION take_over_subscription(consumer text, wanted text) RETURNS void
@@ -91,8 +88,13 @@ CREATE OR REPLACE FUNCTION take_over_subscription(consumer text, wanted text) RE
 AS $$
 DECLARE
     takes_any_topic boolean := is_log(wanted) AND EXISTS (TABLE outbox_development);
+    obstacle        text := move_obstacle(consumer, wanted);
     former          text;
 BEGIN
+    IF obstacle IS NOT NULL THEN
+        RAISE EXCEPTION '%', obstacle USING ERRCODE = 'CS001';
+    END IF;
+
     -- The subscription may be returning to a topic that it had left.
     UPDATE inbox_subscription SET moved_to = NULL, moved_at = NULL, moved_tick = NULL
      WHERE (consumer_id, topic) = (consumer, wanted) AND moved_to IS NOT NULL AND (is_log(topic) OR is_log(moved_to));
@@ -140,42 +142,4 @@ CREATE OR REPLACE FUNCTION pause_copied_subscriptions(configured text[]) RETURNS
 AS $$
     SELECT pause_log_readers(configured, 'the database is a restored dump or a copy')
       FROM outbox_served_instance WHERE substring(instance FROM '/(.*)') <> database_objects()
-$$;
-
--- Returns each pair of a reader and one of the events that it accepts and has not finished. The outbox has the only
--- copy of such an event, so the reader loses it if it is erased.
-CREATE OR REPLACE FUNCTION awaited_events(positions bigint[]) RETURNS TABLE (consumer text, event_position bigint)
-    LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
-AS $$
-DECLARE
-    reader outbox_log_reader;
-    owed   bigint[];
-BEGIN
-    FOR reader IN TABLE outbox_log_reader LOOP
-        -- The events of the reader's destination that it accepts, and has not applied, skipped or dead-lettered.
-        owed := unconsumed_events(reader.consumer_id, ARRAY(
-            SELECT e.position FROM outbox_event e JOIN outbox_contract c USING (contract_id, payload_version)
-             WHERE e.position = ANY (positions) AND c.destination = reader.destination
-               AND EXISTS (SELECT FROM inbox_filter f
-                            WHERE (f.consumer_id, f.topic) = (reader.consumer_id, '@' || reader.destination)
-                              AND f.until_offsets IS NULL AND filter_accepts(f.contracts, e.contract_id))));
-
-        -- It still gets those that are not in the log yet, are unread, or are stored records.
-        RETURN QUERY
-        SELECT reader.consumer_id COLLATE "default", awaited.position FROM (
-            SELECT u.position FROM unresolved_events(owed) AS u WHERE u.pending
-             UNION
-            SELECT l.position FROM outbox_log l WHERE l.position = ANY (owed) AND l.record_offset >= reader.next_offset
-             UNION
-            SELECT unnest(stored_events(reader.consumer_id, owed))) AS awaited;
-    END LOOP;
-END $$;
-
--- Returns a warning for the operators about each subscription in `awaited`, which maps names to numbers of lost events.
-CREATE OR REPLACE FUNCTION awaited_notes(awaited jsonb) RETURNS text[] LANGUAGE sql STABLE
-AS $$
-    SELECT ARRAY(
-        SELECT format('Subscription %s loses events that it has not received: %s. The outbox has their only copy, '
-                      'also of an event that tells the receiver to delete its data.', key, value)
-          FROM jsonb_each_text(awaited) ORDER BY key)
 $$;

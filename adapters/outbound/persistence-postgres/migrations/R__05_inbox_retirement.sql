@@ -3,6 +3,8 @@
 -- Entry points, and their callers:
 -- - `is_served` and `unserved_subscriptions`: the status, and the relay's subscription check.
 -- - `retire_subscription`: `countersign subscriptions retire`.
+-- - `abandoned_events`: that command, and `move_obstacle`.
+-- - `move_obstacle`: a starting subscription, and `preflight`.
 --
 -- Terms:
 -- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
@@ -50,11 +52,77 @@ AS $$
      WHERE waiting > 0
 $$;
 
+-- Counts what a subscription has not read in one of its topics, and what a `successor`, if any, will not read either.
+-- In a log those are the events that it accepts and has not finished, up to 10,000. In Kafka they are all the offsets
+-- from its checkpoints to the successor's first ones, or else to the last that it has measured or a relay has written.
+CREATE OR REPLACE FUNCTION abandoned_events(consumer text, topic_name text, successor text) RETURNS bigint
+    LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    -- Null without a successor in this topic. A missing element stands for the start of the partition.
+    starts bigint[] := (SELECT coalesce(start_offsets, '{}') FROM inbox_subscription
+                         WHERE (consumer_id, topic) = (successor, topic_name));
+BEGIN
+    IF is_log(topic_name) THEN
+        RETURN cardinality(ARRAY(
+            WITH unread AS MATERIALIZED (
+                SELECT l.position FROM outbox_log_reader r JOIN outbox_log l USING (destination)
+                  JOIN outbox_event e USING (position)
+                 WHERE (r.consumer_id, '@' || r.destination) = (consumer, topic_name)
+                   AND l.record_offset >= r.next_offset AND accepts_now(consumer, topic_name, e.contract_id)
+                   AND (l.record_offset < starts[1] OR NOT accepts_now(successor, topic_name, e.contract_id))
+                 ORDER BY l.record_offset LIMIT 10000
+            )
+            SELECT unnest(unconsumed_events(consumer, ARRAY(TABLE unread)))
+            EXCEPT SELECT unnest(stored_events(consumer, ARRAY(TABLE unread)))));
+    END IF;
+
+    RETURN (
+        SELECT coalesce(sum(greatest(CASE WHEN starts IS NULL THEN greatest(p.end_offset, written.next_offset)
+                                          ELSE starts[p.partition + 1] END - coalesce(p.next_offset, 0), 0)), 0)
+          FROM inbox_partition p CROSS JOIN LATERAL (
+                SELECT max(record_offset) + 1 AS next_offset
+                  FROM outbox_destination d JOIN outbox_lane l USING (destination, binding_revision),
+                       LATERAL (SELECT offsets FROM outbox_window w WHERE w.lane = l.lane AND w.phase = 'SETTLED'
+                                 ORDER BY w.last_position DESC LIMIT 1) AS newest,
+                       unnest(numbers(newest.offsets)) AS record_offset
+                 WHERE d.topic = topic_name AND l.partition = p.partition) AS written
+         WHERE (p.consumer_id, p.topic) = (consumer, topic_name));
+END $$;
+
+-- Returns whether a subscription's current filter (`inbox_filter`) in a topic accepts a contract.
+CREATE OR REPLACE FUNCTION accepts_now(consumer text, topic_name text, contract text) RETURNS boolean
+    LANGUAGE sql STABLE SET search_path FROM CURRENT
+AS $$
+    SELECT EXISTS (SELECT FROM inbox_filter f
+                    WHERE (f.consumer_id, f.topic) = (consumer, topic_name) AND f.until_offsets IS NULL
+                      AND filter_accepts(f.contracts, contract))
+$$;
+
+-- Returns why a subscription must not start on the topic `wanted`, or null: it has unread events in a topic of another
+-- destination. It follows its own destination to a new topic by itself. One that has read both Kafka topics has
+-- changed over already.
+CREATE OR REPLACE FUNCTION move_obstacle(consumer text, wanted text) RETURNS text
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    SELECT format('subscription %1$s has unread events in %2$s (%3$s), which it would abandon by moving to %4$s. Let '
+                  '`serve` deliver them under the former profile, or stop the subscription and run '
+                  '`countersign subscriptions retire %1$s --abandon-unread`', consumer, s.topic, unread, wanted)
+      FROM inbox_subscription s, abandoned_events(consumer, s.topic, NULL) AS unread
+     WHERE s.consumer_id = consumer AND s.topic <> wanted AND s.moved_to IS NULL AND unread > 0
+       AND NOT EXISTS (TABLE outbox_development)
+       AND (is_log(s.topic)
+            OR NOT EXISTS (SELECT FROM inbox_subscription WHERE (consumer_id, topic) = (consumer, wanted)))
+       AND NOT EXISTS (SELECT FROM outbox_topic t JOIN outbox_destination d USING (destination)
+                        WHERE d.topic = wanted AND t.topic = s.topic)
+     LIMIT 1
+$$;
+
 -- Removes a subscription. With a `successor`, the stored records that the successor has neither applied nor stored are
 -- transferred to it, and keep their place in the order of their key. The other stored records are discarded.
 --
 -- Returns the details for the caller's audit row: the numbers of `transferred` and `discarded` records, the ids of the
--- `cancelledReplays`, and the number of `unread` events in its log, if there are any.
+-- `cancelledReplays`, and the number of `unread` events that it abandons, if there are any.
 CREATE OR REPLACE FUNCTION retire_subscription(consumer text, successor text) RETURNS json
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -64,7 +132,8 @@ DECLARE
     transferred bigint := 0;
     discarded   bigint;
     replays     text[];
-    unread      bigint := unread_events(consumer);
+    unread      bigint := (SELECT sum(abandoned_events(consumer, topic, successor)) FROM inbox_subscription
+                            WHERE consumer_id = consumer AND moved_to IS NULL);
 BEGIN
     -- All stored events count as skipped under the old name, so a subscription that reuses it does not apply them.
     INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash,

@@ -59,6 +59,16 @@ BEGIN
     RETURN format('jsonb_object(%L::text[], ARRAY[%s]::text[])', names, array_to_string(texts, ', '));
 END $$;
 
+-- Returns whether a row is being copied into a new database, as a restore or logical replication does under the role
+-- `replica`. Its event is copied too, so the trigger ignores it. The trigger captures any other row under that role.
+CREATE OR REPLACE FUNCTION is_copied_row() RETURNS boolean
+    LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    RETURN current_setting('session_replication_role') = 'replica'
+       AND NOT EXISTS (SELECT FROM outbox_served_instance WHERE substring(instance FROM '/(.*)') = database_objects());
+END $$;
+
 -- Appends a row, or queues it for `release_adopted_rows` if it cannot be appended now or its key has a queued row. A
 -- rejected row never fails the application's transaction.
 CREATE OR REPLACE FUNCTION capture(adopted text, key text, columns jsonb) RETURNS void LANGUAGE plpgsql
@@ -69,7 +79,9 @@ DECLARE
     active jsonb;
 BEGIN
     -- An older snapshot could miss a queued row of this key, and under SERIALIZABLE the reads would add conflicts.
-    IF current_setting('transaction_isolation') = 'read committed' THEN
+    -- Under the role `replica`, the outbox's own triggers do not fire.
+    IF current_setting('transaction_isolation') = 'read committed'
+       AND current_setting('session_replication_role') <> 'replica' THEN
         BEGIN
             SELECT mapping INTO active FROM outbox_adoption WHERE name = adopted AND state = 'ACTIVE'
                AND NOT EXISTS (SELECT FROM outbox_adopted_row WHERE adoption = adopted AND key_hash = hash);
@@ -95,6 +107,9 @@ AS $$
 DECLARE
     columns jsonb;
 BEGIN
+    IF is_copied_row() THEN
+        RETURN NULL;
+    END IF;
     EXECUTE 'SELECT ' || columns_expression(TG_RELID, '($1)') INTO columns USING new;
     PERFORM capture(TG_ARGV[0], columns ->> TG_ARGV[1], columns);
     RETURN NULL;
@@ -121,6 +136,9 @@ BEGIN
 DECLARE
     captured jsonb;
 BEGIN
+    IF current_setting('session_replication_role') = 'replica' AND countersign.is_copied_row() THEN
+        RETURN NULL;
+    END IF;
     BEGIN
         -- Null unless a column was added.
         IF has_column_privilege(coalesce(pg_partition_root(TG_RELID)::oid, TG_RELID),
@@ -194,15 +212,20 @@ BEGIN
             OR (tgfoid = 'capture_insert'::regproc) = inline
                AND tgargs = convert_to(adopted, 'UTF8') || E'\\000'::bytea
                             || convert_to(key_column, 'UTF8') || E'\\000'::bytea);
-    IF FOUND THEN
-        EXECUTE format('ALTER TABLE %s ENABLE TRIGGER %I', target, existing);
-    ELSE
+    IF FOUND AND key_column IS NOT NULL AND NOT inline THEN
+        -- An earlier release may have defined the function.
+        PERFORM define_queue_function(adopted, target);
+    ELSIF NOT FOUND THEN
+        existing := 'countersign_adopt';
         PERFORM remove_capture(adopted);
         EXECUTE format('CREATE CONSTRAINT TRIGGER countersign_adopt AFTER INSERT ON %s DEFERRABLE INITIALLY DEFERRED '
                        'FOR EACH ROW EXECUTE FUNCTION %s(%L, %L)', target,
                        CASE WHEN inline THEN 'capture_insert'::regproc ELSE define_queue_function(adopted, target) END,
                        adopted, key_column);
     END IF;
+
+    -- Debezium and a poller also see the rows that are inserted under the role `replica`.
+    EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', target, existing);
     RETURN pg_current_wal_insert_lsn();
 END $$;
 

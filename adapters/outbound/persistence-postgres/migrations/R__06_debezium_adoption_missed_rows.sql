@@ -3,6 +3,7 @@
 --
 -- Entry points, and their callers:
 -- - `note_missed_rows` and `unadopted_tables`: the relay's check of adopted tables.
+-- - `origin_only_adoptions`: `preflight`, and `adopt apply`.
 -- - `uncaptured_rows` and `acknowledge_missed_rows`: `countersign adopt`, and operators' own SQL.
 --
 -- Terms:
@@ -110,3 +111,23 @@ AS $$
                           AND starts_with(m.relname, root.relname))
     EXCEPT SELECT name FROM outbox_adoption
 $$;
+
+-- Lists the adoptions whose trigger works, but not under the role `replica`. ENABLE TRIGGER without ALWAYS has that
+-- effect.
+CREATE OR REPLACE FUNCTION origin_only_adoptions() RETURNS SETOF text
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    SELECT a.name FROM outbox_adoption a, adoption_triggers(a.name) AS t
+      LEFT JOIN pg_trigger ON (tgrelid, tgname) = (t.relation, t.name)
+     WHERE a.state = 'ACTIVE' GROUP BY a.name HAVING bool_and(t.enabled) AND bool_or(tgenabled = 'O') ORDER BY 1
+$$;
+
+-- Upgrade the triggers of earlier releases, if this user owns their tables.
+DO $$
+BEGIN
+    PERFORM install_capture(a.name, CASE WHEN NOT a.mapping ? 'view' THEN a.mapping #>> '{key,column}' END)
+       FROM outbox_adoption a
+      WHERE a.name IN (SELECT origin_only_adoptions())
+        AND (SELECT bool_and(pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relnamespace, 'USAGE'))
+               FROM adoption_triggers(a.name) AS t JOIN pg_class ON oid = t.relation);
+END $$;

@@ -262,7 +262,9 @@ DECLARE
             THEN format('it was inserted with the status %s, not PENDING; retry it to publish it, or discard it',
                         coalesce(to_json(left(columns ->> 'status', 64))::text, 'null')) END;
 BEGIN
-    IF problem IS NULL AND current_setting('transaction_isolation') = 'read committed' THEN
+    IF is_copied_row() THEN
+        RETURN;
+    ELSIF problem IS NULL AND current_setting('transaction_isolation') = 'read committed' THEN
         IF EXISTS (SELECT FROM outbox_adoption
                     WHERE name = adopted AND state = 'ACTIVE' AND capture_mode = 'inline') THEN
             PERFORM capture(adopted, key, columns);

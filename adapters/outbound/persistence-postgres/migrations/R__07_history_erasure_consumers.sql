@@ -1,7 +1,7 @@
--- Keeps an erased event from returning through a consumer, which may still read its record from Kafka.
+-- Keeps an erased event from a consumer, which may have its record in memory or still read it from Kafka.
 --
 -- Entry points, and their callers:
--- - `is_erased`: a consumer, before it dead-letters or replays a record.
+-- - `erasure_suspects` and `is_erased`: a consumer, before it delivers, dead-letters or replays a record.
 -- - `discard_erased_record`: a trigger on `inbox_hold`.
 -- - `is_erased_record` and `discard_record`: also a running erasure (R__07_history_erasure_job.sql).
 --
@@ -51,8 +51,23 @@ BEGIN
            AND (listed.event_id = h.event_id COLLATE "C" OR record_header(h.record_value) IS NULL));
 END $$;
 
--- Returns `is_erased_record` for a record that is not stored, but about to be dead-lettered or replayed. `at` is its
--- offset, and `value` needs only the envelope's header.
+-- Returns the 1-based places of those records that may be erased, by their event ids and offsets. It needs no values, so
+-- a consumer can afford it for every record, and calls `is_erased` only for these.
+CREATE OR REPLACE FUNCTION erasure_suspects(events text[], partitions integer[], offsets bigint[]) RETURNS bigint[]
+    LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
+AS $$
+BEGIN
+    IF NOT EXISTS (TABLE outbox_erasure) THEN
+        RETURN '{}';
+    END IF;
+    RETURN ARRAY(
+        SELECT place FROM unnest(events, partitions, offsets) WITH ORDINALITY AS given (event, part, at, place)
+         WHERE EXISTS (SELECT FROM outbox_erased_event WHERE event_id = event COLLATE "C" OFFSET 0)
+            OR EXISTS (SELECT FROM outbox_erased_offset WHERE (record_offset, partition) = (at, part) OFFSET 0));
+END $$;
+
+-- Returns `is_erased_record` for a record that is not stored. `at` is its offset, and `value` needs only the envelope's
+-- header.
 CREATE OR REPLACE FUNCTION is_erased(consumer text, topic_name text, part integer, at bigint, event text, value bytea)
     RETURNS boolean
     LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT

@@ -6,6 +6,7 @@
 --   EVENTS   `erase_events`         replaces the events with markers.
 --   OFFSETS  `list_erased_offsets`  lists where Kafka still has their records.
 --   RECORDS  `erase_records`        deletes consumers' stored records.
+--   REQUESTS `step_erasure`         waits for the requests that may be in flight with an erased event.
 --   SOURCES  `advance_erasure`      deletes the rows of adopted tables, and calls `finish_erasure`.
 --
 -- Most functions change a job in memory, and `step_erasure` saves it. Its columns are:
@@ -15,9 +16,11 @@
 -- - `preview` and `erased`: counts of `events`, `undelivered` ones among them, events kept by `legalHolds`,
 --   `heldRecords` (stored records) and, in `erased`, `sourceRows`.
 -- - `matches`: the preview's events by tenant and aggregate type.
--- - `awaited`: for each subscription of a log, the number of events that it loses.
+-- - `awaited`: for each subscription, the number of events that it has not finished.
 -- - `offsets`: the number of its rows in `outbox_erased_offset`, which lists the topic records that it cannot delete.
 -- - `waiting_for` and `remaining`: text for the operators about what delays it, and what it cannot erase.
+-- - `discards_undelivered`: whether it may erase a pending or unfinished event. Otherwise it waits for the event.
+-- - `request_timeout` and `settles_at`: how long, and until when, the phase REQUESTS lasts. They are null without it.
 --
 -- Entry point: `advance_erasure`, which the relay's erasure job and `countersign erasures follow` call. The phases'
 -- functions are in R__07_history_erasure_phases.sql, and R__07_history_erasure_subject.sql finds what a job erases.
@@ -40,7 +43,7 @@ AS $$
       FROM jsonb_each(more)
 $$;
 
--- Finds those of the `candidates` whose erasure takes them from a log's subscription that has not received them. It
+-- Finds those of the `candidates` whose erasure takes them from a subscription that has not finished them. It
 -- adds their numbers to `awaited`, by subscription, and returns their `positions`.
 CREATE OR REPLACE FUNCTION count_awaited(INOUT awaited jsonb, candidates bigint[], OUT positions bigint[])
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
@@ -94,7 +97,7 @@ BEGIN
         job.state := 'PREVIEWED';
 
         -- The erasure counts again when it deletes.
-        job.remaining := awaited_notes(job.awaited);
+        job.remaining := awaited_notes(job.awaited, true);
         job.awaited := '{}';
     END IF;
 END $$;
@@ -143,13 +146,20 @@ BEGIN
         job := list_erased_offsets(job);
     ELSIF job.phase = 'RECORDS' THEN
         job := erase_records(job);
+    ELSIF job.phase = 'REQUESTS' AND clock_timestamp() BETWEEN job.settles_at - 2 * job.request_timeout
+                                                           AND job.settles_at THEN
+        -- The lower bound ends the wait if the clock was set back.
+        job.waiting_for := format('the requests in flight to end, which takes up to %s seconds',
+                                  ceil(extract(epoch FROM job.request_timeout)));
+    ELSIF job.phase = 'REQUESTS' THEN
+        job.phase := 'SOURCES';
     END IF;
 
     UPDATE outbox_erasure
        SET (state, phase, next_position, batches_to, waiting_for, advanced_at, matches, preview, erased, offsets,
-            awaited, remaining)
+            awaited, remaining, request_timeout, settles_at)
          = (job.state, job.phase, job.next_position, job.batches_to, job.waiting_for, clock_timestamp(), job.matches,
-            job.preview, job.erased, job.offsets, job.awaited, job.remaining)
+            job.preview, job.erased, job.offsets, job.awaited, job.remaining, job.request_timeout, job.settles_at)
      WHERE erasure_id = id;
 END $$;
 
@@ -167,7 +177,7 @@ BEGIN
                       job.erased ->> 'legalHolds');
     END IF;
 
-    notes := notes || awaited_notes(job.awaited);
+    notes := notes || awaited_notes(job.awaited, false);
     IF job.offsets > 0 THEN
         notes := notes || format('Kafka keeps the records that were sent, until their topics'' retention deletes them: '
                                  '%s.', job.offsets);

@@ -101,7 +101,13 @@ DECLARE
     in_flight     bigint;
     lost          record;
     marked_events bigint[];
+    undelivered   text[] := CASE WHEN NOT job.discards_undelivered THEN undelivered_events(page.positions) END;
 BEGIN
+    IF undelivered <> '{}' THEN
+        job.waiting_for := 'these events to be delivered or skipped: ' || short_list(undelivered);
+        RETURN;
+    END IF;
+
     IF page.positions <> '{}' THEN
         -- While the lanes are locked, no relay opens a batch.
         PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
@@ -113,6 +119,7 @@ BEGIN
         lost := count_awaited(job.awaited,
                               ARRAY(SELECT one FROM unnest(page.positions) AS one WHERE one > coalesce(in_flight, 0)));
         job.awaited := lost.awaited;
+        job.request_timeout := greatest(job.request_timeout, longest_request(delivering_subscriptions(lost.positions)));
 
         -- Write a marker for each event that has no legal hold, and count them.
         WITH event AS MATERIALIZED (
@@ -261,14 +268,23 @@ BEGIN
         GET DIAGNOSTICS listed = ROW_COUNT;
 
         job.offsets := job.offsets + listed;
+        IF may_be_in_flight(stored) THEN
+            job.request_timeout := greatest(job.request_timeout, longest_request(ARRAY[stored.consumer_id]));
+        END IF;
         PERFORM discard_record(stored);
         erased := erased + 1;
     END LOOP;
 
     job.erased := add_counts(job.erased, jsonb_build_object('heldRecords', erased));
-    IF erased < 5000 THEN
-        job.phase := 'SOURCES';
+    IF erased = 5000 THEN
+        RETURN;
     END IF;
+
+    -- From now on no inbox lets an erased event through. A replay may have any of them in flight.
+    job.request_timeout := greatest(job.request_timeout, longest_request(ARRAY(
+        SELECT consumer_id FROM inbox_replay WHERE state = 'RUNNING'))) + interval '1 second';
+    job.settles_at := clock_timestamp() + job.request_timeout;
+    job.phase := CASE WHEN job.settles_at IS NULL THEN 'SOURCES' ELSE 'REQUESTS' END;
 END $$;
 
 -- Overwrites a job's envelopes in the tables that an import of layout 1 has left behind. `notes` names those that it

@@ -2,16 +2,16 @@
 -- also deletes the inbox rows of retired subscriptions, and old bulk actions and verifications.
 --
 -- A step reads a page before it filters, so its cost does not depend on how many events must be kept. Each
--- period has a cursor (`outbox_retention_cursor`). The events of contracts without a period of their own have
--- the cursor of period 0.
+-- period has a cursor (`outbox_retention_cursor`). An event's period is its contract's own, or else its destination's.
+-- The events of the destinations with the default period (`default_retention`) have the cursor of period 0.
 -- - `next_position`: the events below it have been examined. Those that had to be kept are in `outbox_retention_due`.
 -- - `rechecked_to`: how far the current pass over those kept events has come, or 0 at its start.
 -- - `batches_to`: the same for the pass over old batches, as a time.
 -- - `started_at`: when the cursor last started from position 0 for its daily pass.
 --
 -- Entry points, and their callers:
--- - `retention_step` and `forget_selections`: the relay's retention job. Start at `retention_step`.
--- - `remove_old`: `OperatorStore::remove_old` in Rust, which takes several steps in one call.
+-- - `declare_retention`, `retention_step` and `forget_selections`: the relay's retention job, in that order.
+-- - `remove_old`: `OperatorStore::remove_old` in Rust, which takes several steps with one period for all destinations.
 -- - `publish_retention`: `countersign contracts publish`.
 --
 -- Terms:
@@ -93,9 +93,58 @@ BEGIN
     END LOOP;
 END $$;
 
--- Functions of earlier releases.
+-- Returns the longest period, if every destination has declared one; otherwise null.
+CREATE OR REPLACE FUNCTION longest_declared_retention() RETURNS interval
+    LANGUAGE sql STABLE SET search_path FROM CURRENT
+AS $$
+    SELECT max(r.period) FROM outbox_destination LEFT JOIN outbox_destination_retention r USING (destination)
+    HAVING count(r.period) = count(*)
+$$;
+
+-- Returns the period of what no profile has declared: the history that all destinations share, and the events of a
+-- destination that no relay has served yet. It is never shorter than a declared one.
+CREATE OR REPLACE FUNCTION default_retention(fallback interval) RETURNS interval
+    LANGUAGE sql STABLE SET search_path FROM CURRENT
+AS $$
+    SELECT coalesce(longest_declared_retention(), greatest(fallback, max(period))) FROM outbox_destination_retention
+$$;
+
+-- Records a profile's period for its destinations, and returns the default period. Another profile's destination is
+-- kept for at least 30 days until its own relay has declared a period.
+CREATE OR REPLACE FUNCTION declare_retention(names text[], own_period interval) RETURNS interval
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    IF EXISTS (SELECT FROM unnest(names) AS name LEFT JOIN outbox_destination_retention r ON r.destination = name
+                WHERE r.period IS DISTINCT FROM own_period) THEN
+        -- Waits for `retention_step`, which then starts again from the oldest event.
+        LOCK TABLE outbox_retention_cursor IN EXCLUSIVE MODE;
+        DELETE FROM outbox_retention_cursor;
+        DELETE FROM outbox_retention_due;
+        INSERT INTO outbox_destination_retention SELECT unnest(names), own_period
+            ON CONFLICT (destination) DO UPDATE SET period = own_period;
+    END IF;
+    RETURN CASE WHEN EXISTS (TABLE outbox_destination) THEN default_retention(greatest(own_period, '30 days'))
+                ELSE own_period END;
+END $$;
+
+-- Maps `CONTRACT/VERSION` to the period in seconds, for the versions whose events do not have the cursor of period 0.
+CREATE OR REPLACE FUNCTION contract_periods(by_destination boolean) RETURNS jsonb
+    LANGUAGE sql STABLE SET search_path FROM CURRENT
+AS $$
+    SELECT coalesce(jsonb_object_agg(c.contract_id || '/' || c.payload_version,
+                                     extract(epoch FROM coalesce(own.period, d.period))), '{}')
+      FROM outbox_contract c LEFT JOIN outbox_contract_retention own USING (contract_id, payload_version)
+      LEFT JOIN outbox_destination_retention d
+        ON by_destination AND d.destination = c.destination
+       AND d.period IS DISTINCT FROM (SELECT longest_declared_retention())
+     WHERE coalesce(own.period, d.period) IS NOT NULL
+$$;
+
+-- Functions and signatures of earlier releases.
 DROP FUNCTION IF EXISTS queue_expired(interval, interval, bigint, timestamptz),
-    delete_expired(bigint[], timestamptz[], timestamptz, bigint);
+    delete_expired(bigint[], timestamptz[], timestamptz, bigint),
+    expire_period(outbox_retention_cursor, timestamptz, bigint, bigint), retention_step(interval, bigint, bigint);
 
 -- Deletes the first `most` of the candidates that were resolved before `cutoff`, and returns their positions in order.
 -- `candidates` must be in ascending order.
@@ -151,7 +200,7 @@ END $$;
 -- rotation, and a page of those that it has not reached. Returns the advanced cursor in `progress`, which the caller
 -- saves, the number `removed`, and whether `more` work is ready.
 CREATE OR REPLACE FUNCTION expire_period(
-    INOUT progress outbox_retention_cursor, cutoff timestamptz, most bigint, page bigint,
+    INOUT progress outbox_retention_cursor, periods jsonb, cutoff timestamptz, most bigint, page bigint,
     OUT removed bigint, OUT more boolean
 ) LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -199,9 +248,10 @@ BEGIN
          ORDER BY position LIMIT page
     )
     SELECT CASE WHEN count(*) = page THEN max(position) + 1 ELSE greatest(start, bound) END,
-           array_agg(position ORDER BY position) FILTER (WHERE coalesce(own.period, '0') = progress.period)
-      INTO progress.next_position, unseen
-      FROM next_page LEFT JOIN outbox_contract_retention own USING (contract_id, payload_version);
+           array_agg(position ORDER BY position) FILTER (
+               WHERE coalesce((periods -> (contract_id || '/' || payload_version))::numeric, 0)
+                   = extract(epoch FROM progress.period))
+      INTO progress.next_position, unseen FROM next_page;
 
     deleted := expire_events(unseen, cutoff, most - removed);
     removed := removed + cardinality(deleted);
@@ -285,12 +335,14 @@ AS $$
     SELECT count(*) FROM gone
 $$;
 
--- Deletes up to `most` events that were resolved more than `older_than` ago, or longer ago than their contract's own
--- period. Batch records and proofs are deleted at twice `older_than`, once their events are gone. `page` is how many
+-- Deletes up to `most` events that were resolved longer ago than their period. `older_than` is the default period,
+-- unless `by_destination` is set and the destinations have declared theirs. Batch records and proofs are deleted at
+-- twice the default period, once their events are gone. `page` is how many
 -- rows each scan examines. `removed` counts the deleted events, and `more` means that another step is due at once.
 -- No role has the DELETE privilege on events. Only functions such as this one and an erasure delete them.
 CREATE OR REPLACE FUNCTION retention_step(
-    older_than interval, most bigint, page bigint, OUT removed bigint, OUT more boolean
+    older_than interval, most bigint, page bigint, by_destination boolean DEFAULT true,
+    OUT removed bigint, OUT more boolean
 ) LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
     SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off
     SET jit = off SET plan_cache_mode = force_generic_plan
@@ -298,8 +350,12 @@ AS $$
 DECLARE
     progress outbox_retention_cursor;
     step     record;
+    periods  jsonb;
 BEGIN
     LOCK TABLE outbox_retention_cursor IN EXCLUSIVE MODE;
+    periods := contract_periods(by_destination);
+    older_than := CASE WHEN by_destination THEN default_retention(older_than) ELSE older_than END;
+
     -- The cursors of release 0.1.2 depend on the default period, so they are discarded.
     IF EXISTS (SELECT FROM outbox_retention_cursor WHERE default_period <> '0') THEN
         DELETE FROM outbox_retention_cursor;
@@ -308,7 +364,8 @@ BEGIN
 
     -- Give each period a cursor.
     INSERT INTO outbox_retention_cursor (period, default_period, next_position)
-    SELECT period, '0', 0 FROM (SELECT period FROM outbox_contract_retention UNION SELECT '0') AS periods
+    SELECT seconds::float8 * interval '1 second', '0', 0
+      FROM (SELECT value FROM jsonb_each_text(periods) UNION SELECT '0') AS used (seconds)
         ON CONFLICT DO NOTHING;
     removed := 0;
 
@@ -325,7 +382,8 @@ BEGIN
         END IF;
 
         IF removed < most THEN
-            step := expire_period(progress, clock_timestamp() - coalesce(nullif(progress.period, '0'), older_than),
+            step := expire_period(progress, periods,
+                                  clock_timestamp() - coalesce(nullif(progress.period, '0'), older_than),
                                   most - removed, page);
             progress := step.progress;
             removed := removed + step.removed;
@@ -350,7 +408,7 @@ DECLARE
     step     record;
 BEGIN
     LOOP
-        step := retention_step(older_than, most - removed, least(greatest(most, 5000), 10000000));
+        step := retention_step(older_than, most - removed, least(greatest(most, 5000), 10000000), false);
         removed := removed + step.removed;
         IF removed >= most OR step.removed = 0 OR NOT step.more OR clock_timestamp() > deadline THEN
             RETURN removed;

@@ -56,6 +56,7 @@ GRANT EXECUTE ON FUNCTION maintain, head, revision_here, any_pending, read_lanes
     write_batches
    TO countersign_relay;
 GRANT EXECUTE ON FUNCTION trim_aggregate_locks TO countersign_relay;
+GRANT EXECUTE ON FUNCTION declare_retention TO countersign_relay;
 GRANT EXECUTE ON FUNCTION remove_old, retention_step, forget_selections, check_consistency
    TO countersign_relay, countersign_operator;
 
@@ -68,7 +69,8 @@ GRANT EXECUTE ON FUNCTION are_twins TO countersign_consumer, countersign_operato
 GRANT SELECT ON inbox_hold_count TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION recount_holds, inbox_heartbeat TO countersign_consumer;
 GRANT SELECT, INSERT, UPDATE ON inbox_forgotten TO countersign_consumer;
-GRANT SELECT, UPDATE (state, parts, matched, sha256, records_left, trouble) ON inbox_replay TO countersign_consumer;
+GRANT SELECT, UPDATE (state, parts, matched, sha256, records_left, trouble, fates) ON inbox_replay
+   TO countersign_consumer;
 GRANT SELECT, INSERT, DELETE ON inbox_receipt TO countersign_consumer;
 GRANT SELECT, INSERT, UPDATE ON inbox_receipt_horizon TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION receive, purge_receipts TO countersign_consumer;
@@ -109,7 +111,7 @@ GRANT INSERT ON outbox_contract, outbox_audit, inbox_consumption, command_update
 GRANT INSERT, UPDATE ON outbox_destination, outbox_bulk, outbox_bulk_item TO countersign_operator;
 GRANT UPDATE ON outbox_gate TO countersign_operator;
 GRANT UPDATE (released, row_version, retry_at, attempts), DELETE ON inbox_hold TO countersign_operator;
-GRANT INSERT, UPDATE (state, approver) ON inbox_replay TO countersign_operator;
+GRANT INSERT, UPDATE (state, approver, started_at) ON inbox_replay TO countersign_operator;
 GRANT INSERT, UPDATE (head, taken) ON command_session TO countersign_operator;
 GRANT EXECUTE ON FUNCTION hold_appends, publish_destination, publish_contract, partition_of, release_scope, resend,
     rebind, position_at, document
@@ -161,6 +163,7 @@ END $$;
 GRANT SELECT ON outbox_adoption TO countersign_relay, countersign_reader, countersign_operator;
 GRANT SELECT (adoption, number, state, queued_at, key_hash, row_id, reason, topic) ON outbox_adopted_row
    TO countersign_relay, countersign_reader, countersign_operator;
+GRANT EXECUTE ON FUNCTION origin_only_adoptions TO countersign_relay, countersign_operator;
 GRANT EXECUTE ON FUNCTION adoption_triggers, queued_backlog, queued_depths, queue_floor, unadopted_tables
    TO countersign_relay, countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION release_adopted_rows, note_missed_rows TO countersign_relay, countersign_operator;
@@ -277,12 +280,12 @@ GRANT SELECT ON outbox_erased_event TO countersign_operator;
 GRANT SELECT ON outbox_erasure, outbox_erased_event, outbox_erased_offset, outbox_contract_retention
    TO countersign_reader, countersign_operator;
 GRANT INSERT (erasure_id, aggregate_id, aggregate_sha256, aggregate_type, tenant_scope, requested_by, reference),
-      UPDATE (state, approved_by, applied_by, aggregate_id)
+      UPDATE (state, approved_by, applied_by, aggregate_id, discards_undelivered)
    ON outbox_erasure TO countersign_operator;
 GRANT EXECUTE ON FUNCTION advance_erasure, step_erasure, finish_erasure, erasure_row_key, is_erasable_row,
-    publish_retention
+    erasure_undelivered, publish_retention
    TO countersign_operator;
-GRANT EXECUTE ON FUNCTION is_erased TO countersign_consumer;
+GRANT EXECUTE ON FUNCTION is_erased, erasure_suspects TO countersign_consumer;
 
 -- Database copies and retired subscriptions. Only these functions change their tables.
 GRANT SELECT ON inbox_group, outbox_former_store TO countersign_reader, countersign_operator;
@@ -293,6 +296,8 @@ GRANT EXECUTE ON FUNCTION mark_served, unjoined_groups, unserved_subscriptions T
 GRANT EXECUTE ON FUNCTION enter_service, copy_sign TO countersign_relay, countersign_consumer;
 GRANT EXECUTE ON FUNCTION reported_copy TO countersign_relay, countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION claim_outbox TO countersign_operator;
+GRANT EXECUTE ON FUNCTION abandoned_events, has_used_topic TO countersign_operator;
+GRANT EXECUTE ON FUNCTION move_obstacle TO countersign_relay;
 GRANT EXECUTE ON FUNCTION refusing_group, is_in_service, claim_groups, detach_outbox, is_served, retire_subscription
    TO countersign_operator;
 
@@ -349,7 +354,7 @@ GRANT EXECUTE ON FUNCTION is_retired TO countersign_relay, countersign_reader, c
 
 -- Logs of destinations whose broker is PostgreSQL. Only the relay, which reads payloads anyway, may read one.
 GRANT EXECUTE ON FUNCTION log_batch, log_end, read_log, log_offset_at, log_retention, lease_log, release_log,
-    pause_copied_subscriptions
+    log_position, pause_copied_subscriptions
    TO countersign_relay;
 GRANT EXECUTE ON FUNCTION is_log TO countersign_relay, countersign_consumer, countersign_operator;
 GRANT EXECUTE ON FUNCTION take_over_subscription, leave_topic TO countersign_consumer;

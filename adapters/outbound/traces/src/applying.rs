@@ -3,8 +3,8 @@
 
 use crate::spans::Spans;
 use application_core::inbox::ports::{
-    ApplyError, Decisions, FailedAttempt, HoldOutcome, Inbox, Received, Record, Replay,
-    ReplayReport,
+    ApplyError, Decisions, FailedAttempt, Fate, HoldOutcome, Inbox, Received, Record, Replay,
+    ReplayReport, Selected,
 };
 use application_core::store::StoreError;
 use domain_core::identity::CommandId;
@@ -92,6 +92,14 @@ impl Inbox for TracedInbox {
 
     fn topics(&self) -> Option<&dyn application_core::inbox::ports::TopicStore> {
         self.inbox.topics()
+    }
+
+    async fn fates(
+        &self,
+        replay: &CommandId,
+        events: &[Selected],
+    ) -> Result<Vec<Fate>, StoreError> {
+        self.inbox.fates(replay, events).await
     }
 
     async fn uncounted(&self, topics: &[&str]) -> Result<Option<Replay>, StoreError> {

@@ -4,6 +4,7 @@ mod address;
 pub(crate) mod cdc;
 mod groups;
 pub(crate) mod login;
+pub(crate) mod partitions;
 mod producer;
 mod read_only;
 pub(crate) mod sample;

@@ -1,15 +1,69 @@
-//! Before a destination first writes to a topic, samples its records and warns of another format,
-//! key or partitioner.
+//! Before a destination first writes to a topic, samples its records for another format, key or
+//! partitioner. A default setting that does not fit fails the first publication.
 
 use super::login;
-use crate::config::Profile;
+use crate::config::{Destination, Profile};
 use application_core::history::ports::topic_reader::TopicReadError;
 use application_core::history::reconcile::sample_topic;
 use outbound_messaging_kafka::KafkaTopicReader;
 use outbound_persistence_postgres::PostgresStore;
+use std::collections::BTreeMap;
 
-/// Returns each warning with its topic. Other checks report an unusable database, login or topic.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "nothing was published, because other producers' records differ from what the defaults would send:{}\n\
+     To keep a default, write it in the profile",
+    String::from_iter(.0.iter().map(|(topic, text)| format!("\n  topic {topic}: {text}")))
+)]
+struct UnfitDefaults(Vec<(String, String)>);
+
+struct Warning<'p> {
+    destination: &'p Destination,
+    text: String,
+    /// Whether it is about a setting that the profile leaves at its default.
+    is_unfit_default: bool,
+}
+
+/// Returns each warning with its topic.
 pub(crate) async fn warnings(profile: &Profile, store: &PostgresStore) -> Vec<(String, String)> {
+    sample(profile, store).await.into_iter().map(Warning::with_topic).collect()
+}
+
+/// Like [`warnings`], before a publication with these partition counts.
+///
+/// # Errors
+/// A default does not fit the topic of a destination that is first bound to it.
+pub(crate) async fn check(
+    profile: &Profile,
+    store: &PostgresStore,
+    counts: &BTreeMap<String, i32>,
+) -> anyhow::Result<Vec<(String, String)>> {
+    let published = store.destinations().await?;
+    // An offline publication takes no sample, and assumes one partition.
+    let is_first = |new: &Destination| {
+        !published.iter().any(|old| {
+            (old.name.as_str(), &old.topic) == (new.id.as_str(), &new.topic)
+                && (old.partitions > 1 || counts.get(&old.name) == Some(&1))
+        })
+    };
+
+    let warnings = sample(profile, store).await.into_iter();
+    let (unfit, others): (Vec<_>, Vec<_>) =
+        warnings.partition(|warning| warning.is_unfit_default && is_first(warning.destination));
+    if !unfit.is_empty() {
+        return Err(UnfitDefaults(unfit.into_iter().map(Warning::with_topic).collect()).into());
+    }
+    Ok(others.into_iter().map(Warning::with_topic).collect())
+}
+
+impl Warning<'_> {
+    fn with_topic(self) -> (String, String) {
+        (self.destination.topic.clone(), self.text)
+    }
+}
+
+/// Other checks report an unusable database, login or topic.
+async fn sample<'p>(profile: &'p Profile, store: &PostgresStore) -> Vec<Warning<'p>> {
     let mut warnings = Vec::new();
     let Ok(connection) = login::connection(profile, &profile.relay_login()) else {
         return warnings;
@@ -34,12 +88,15 @@ pub(crate) async fn warnings(profile: &Profile, store: &PostgresStore) -> Vec<(S
         )
         .await
         {
-            Ok(found) => warnings.extend(found.into_iter().map(|text| (topic.clone(), text))),
+            Ok(found) => warnings.extend(found.into_iter().map(|mismatch| Warning {
+                destination,
+                is_unfit_default: mismatch.is_clear && !profile.sets(name, mismatch.setting),
+                text: mismatch.text,
+            })),
             Err(error) => {
-                warnings.push((
-                    topic.clone(),
-                    format!("the check of its format, keys and partitioner was skipped: {error}"),
-                ));
+                let text =
+                    format!("the check of its format, keys and partitioner was skipped: {error}");
+                warnings.push(Warning { destination, text, is_unfit_default: false });
                 if matches!(error, TopicReadError::Unavailable { .. }) {
                     break;
                 }

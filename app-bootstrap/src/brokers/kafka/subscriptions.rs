@@ -1,7 +1,7 @@
 //! Creates the Kafka consumer of a webhook subscription.
 
 use crate::brokers::kafka::login::connection;
-use crate::config::{Profile, Subscription};
+use crate::config::{Profile, Subscription, Webhook};
 use crate::runtime::database::Stores;
 use crate::runtime::subscriptions::{Consumers, Opened};
 use crate::runtime::webhook::{callback, unknown};
@@ -29,7 +29,7 @@ impl Consumers for KafkaConsumers {
     ) -> anyhow::Result<Opened> {
         let consumer = consumer(self, profile, subscription).await?.observed_by(observer);
 
-        // In a development database, `dev` may have stored records from the destination's log.
+        // It may have left a topic with unread events, or `dev` may have stored records from a log.
         let name = subscription.consumer.as_str();
         self.stores.inboxes.take_over_subscription(name, &subscription.topic).await?;
 
@@ -45,11 +45,10 @@ async fn consumer(
 ) -> anyhow::Result<KafkaConsumer> {
     let consumer = Consumer { id: subscription.consumer.clone(), effect_generation: 0 };
     let callback = Arc::new(callback(profile, subscription)?);
-    let inbox = Arc::new(stores.inboxes.forwarding_inbox(
-        consumer.clone(),
-        callback,
-        PostgresInbox::MOST_STORED,
-    ));
+    let Webhook { policy, timeout, .. } = profile.webhook(subscription);
+    let inbox =
+        stores.inboxes.forwarding_inbox(consumer.clone(), callback, PostgresInbox::MOST_STORED);
+    let inbox = Arc::new(inbox.with_handler_timeout(timeout));
 
     let reader = connection(profile, &profile.subscription_login(subscription))?;
     let dead_letters = connection(profile, &profile.dead_letter_login(subscription))?;
@@ -64,8 +63,6 @@ async fn consumer(
     configuration.dead_letter_topic = subscription.dead_letter_topic.clone();
     configuration.record_bytes = subscription.record_bytes;
 
-    // Replays post one event at a time.
-    configuration.window_records = 1;
     let mut contracts = contracts::Subscription::new(if profile.is_external(subscription) {
         subscription.record_bytes as usize
     } else {
@@ -94,7 +91,7 @@ async fn consumer(
 
     Ok(consumer
         .starting_at(profile.start(subscription))
-        .by_key(profile.webhook(subscription).policy, inbox)
+        .by_key(policy, inbox)
         .on_own_destination(!profile.is_external(subscription))
         .with_dead_letter_security(dead_letters.security)
         .with_options(profile.kafka_options()))

@@ -1,6 +1,6 @@
 //! Creates the consumer of a webhook subscription that reads a log.
 
-use crate::config::{Profile, Subscription};
+use crate::config::{Profile, Subscription, Webhook};
 use crate::runtime::database::Stores;
 use crate::runtime::subscriptions::{Consumers, Opened};
 use crate::runtime::webhook::{callback, unknown};
@@ -69,7 +69,8 @@ impl LogConsumers {
         let inboxes = &self.stores.inboxes;
         let inbox =
             inboxes.forwarding_inbox(consumer.clone(), endpoint, PostgresInbox::MOST_STORED);
-        let inbox = Arc::new(inbox);
+        let Webhook { policy, timeout, .. } = profile.webhook(subscription);
+        let inbox = Arc::new(inbox.with_handler_timeout(timeout));
 
         let mut contracts = contracts::Subscription::new(usize::MAX);
         for contract in &subscription.contracts {
@@ -79,7 +80,7 @@ impl LogConsumers {
         let topic = LogTopic { destination: &subscription.destination }.to_string();
         let traced = self.traces.applying(inbox.clone());
         let mut member = Member::new(&topic, consumer, traced, contracts);
-        member.deliver_by_key(profile.webhook(subscription).policy, inbox);
+        member.deliver_by_key(policy, inbox);
         member.memory_budget = usize::try_from(profile.consumer_memory()).ok();
         member.observer = Some(observer);
 

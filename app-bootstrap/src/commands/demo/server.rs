@@ -44,7 +44,14 @@ pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Accoun
         .map(|destination| destination.topic.clone());
     let owner = database::open(profile, DATABASE, &profile.database)?;
     owner.migrate().await?;
-    publish(profile, &owner, &contracts, PublishMode::Online).await?;
+    publish(
+        profile,
+        &owner,
+        &contracts,
+        PublishMode::Online,
+        crate::commands::publish::AddedPartitions::Unused,
+    )
+    .await?;
     owner.close().await;
 
     let health = HealthMonitor::new(Arc::new(ProcessClock::start()));

@@ -96,7 +96,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     runtime.spawn_subscriptions(&live, &stores, &consumers);
 
     runtime.spawn_relay(store.clone(), producer, reloader.contracts(), relay);
-    runtime.spawn_jobs(&profile, &stores, uses_logs.then(|| log::watch(&live, &stores)));
+    runtime.spawn_jobs(&live, &stores, uses_logs.then(|| log::watch(&live, &stores)));
     runtime.supervisor.spawn_background("contract reload", reloader.run());
 
     let blocked = blocked::report(store.clone(), profile.file.clone());

@@ -20,6 +20,17 @@ pub(super) async fn check(store: &PostgresStore, findings: &mut Findings) {
         findings.pass(SUBJECT, "their rows are captured");
     }
 
+    // `statuses` has just shown that the database answers.
+    for table in store.origin_only_adoptions().await.unwrap_or_default() {
+        findings.unpublishable(
+            SUBJECT,
+            format!(
+                "the trigger on {table} misses rows that are inserted with session_replication_role = replica; \
+                 run `countersign adopt apply {table}` as the table's owner"
+            ),
+        );
+    }
+
     for problem in problems {
         match problem.stops {
             [] => findings.warn(SUBJECT, problem.text),

@@ -141,15 +141,15 @@ async fn destinations(
         match (kafka.ready(&lane), known, found) {
             (Err(failure), _, _) => findings.fail(label, with_advice(&failure)),
             (Ok(()), Some(known), Some(found)) if known.partitions != *found => {
-                let counts = format!(
-                    "the topic has {found} partitions, but the outbox assigns events to {}",
-                    known.partitions
-                );
-                if known.partitions < *found {
-                    findings.warn(label, format!("{counts}. Delivery continues; to use the added partitions, run `countersign contracts publish`. The next `countersign prepare` or Helm upgrade does so too, and it cannot be undone"));
-                } else {
+                let bound = known.partitions;
+                if bound < *found {
                     findings
-                        .fail(label, format!("{counts}; add partitions until the counts match"));
+                        .warn(label, kafka::partitions::unused_notice(bound, *found, &known.topic));
+                } else {
+                    findings.fail(label, format!(
+                        "the topic has {found} partitions, but the outbox assigns events to {bound}; \
+                         add partitions until the counts match"
+                    ));
                 }
             }
             _ => findings.pass(label, "exists with the required settings"),

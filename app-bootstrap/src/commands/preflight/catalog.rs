@@ -40,6 +40,14 @@ pub(super) async fn check(
     let differences = compare(&desired, published);
     report(&differences, findings);
     subscriptions(profile, contracts, &files, findings);
+    for subscription in &profile.subscriptions {
+        let name = subscription.consumer.as_str();
+        match store.move_obstacle(name, &subscription.topic).await {
+            Ok(None) => {}
+            Ok(Some(obstacle)) => findings.fail("subscriptions", obstacle),
+            Err(error) => findings.fail("subscriptions", crate::chain(&error)),
+        }
+    }
     super::registry::check(profile, store, &files, findings).await;
 
     if files.is_empty() && published.versions.is_empty() && !profile.destinations.is_empty() {

@@ -419,7 +419,7 @@ async fn an_erasure_clears_the_old_tables_too() {
     let approve = "UPDATE countersign.outbox_erasure SET state = 'APPROVED', approved_by = 'second'; \
                    INSERT INTO countersign.outbox_audit (operator, act, subject, details) VALUES ('second', 'approve_erasure', 'e', '{}')";
     old.connection.execute(approve).await.unwrap();
-    run("erasures apply e");
+    run("erasures apply e --discard-undelivered");
     let payloads = "SELECT event_id FROM outbox_event WHERE position('workLogId' IN envelope_bytes) > 0 \
                     UNION ALL SELECT event_id FROM countersign.outbox_event";
     assert_eq!(old.column(payloads).await, ["kept-1", "kept-1"]);

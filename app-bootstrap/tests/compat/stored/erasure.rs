@@ -88,6 +88,7 @@ pub(super) async fn approve(app: &TestApp, relay: &Serving, aggregate: &str) {
 }
 
 pub(super) fn apply(app: &TestApp, aggregate: &str) {
-    let result = run_action(app, &format!("erasures apply {}", id(app, aggregate)));
+    let result =
+        run_action(app, &format!("erasures apply {} --discard-undelivered", id(app, aggregate)));
     assert_eq!(result.last().unwrap()["state"], "DONE");
 }

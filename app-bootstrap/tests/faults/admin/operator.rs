@@ -159,7 +159,10 @@ pub(super) async fn retire(system: &SystemUnderTest, name: &str) -> bool {
     system.sql.execute(&age).await;
     let transfer = system.former_names[name].as_ref();
     let transfer = transfer.map_or_else(String::new, |to| format!(" --transfer-to {to}"));
-    attempt(system, &format!("subscriptions retire {name}{transfer} --approval CHG-1"))
+    attempt(
+        system,
+        &format!("subscriptions retire {name}{transfer} --abandon-unread --approval CHG-1"),
+    )
 }
 
 pub(super) fn dead_letter_topic(system: &SystemUnderTest) -> String {

@@ -72,7 +72,7 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     receiver.accepts(5).await;
     run_audited(&app, "events erase --aggregate numbered --key erasure-1");
     approve_erasure(&app, "erasure-1").await;
-    run_audited(&app, "erasures apply erasure-1");
+    run_audited(&app, "erasures apply erasure-1 --discard-undelivered");
     await_row_count(&app, "outbox_event", 0).await;
     assert_eq!(relay.warnings(), "");
 

@@ -32,17 +32,17 @@ fn run_json(app: &TestApp, environment: &[(String, String)], command: &str) -> (
 }
 
 /// Requests an erasure as the local user, and approves it as another operator.
-async fn request_and_approve(app: &TestApp, subject: &str) -> String {
+pub(crate) async fn request_and_approve(app: &TestApp, subject: &str) -> String {
     let (_, preview) = run_json(app, &[], &format!("events erase {subject}"));
     let id = preview["erasureId"].as_str().expect("a preview").to_owned();
     approve_erasure(app, &id).await;
     id
 }
 
-/// Runs a whole erasure and returns its result.
+/// Runs a whole erasure, which also discards undelivered events, and returns its result.
 pub(crate) async fn erase(app: &TestApp, subject: &str) -> Value {
     let id = request_and_approve(app, subject).await;
-    let (_, result) = run_json(app, &[], &format!("erasures apply {id}"));
+    let (_, result) = run_json(app, &[], &format!("erasures apply {id} --discard-undelivered"));
     assert_eq!(result["state"], "DONE", "{result}");
     result
 }
@@ -95,7 +95,7 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     std::fs::write(app.path().join("before.jsonl"), app.run(&["audit", "export"])).unwrap();
 
     let (_, preview) = run_json(&app, &[], "events erase --aggregate person-4711");
-    let counts = json!({ "events": 4, "undelivered": 2, "legalHolds": 0, "heldRecords": 2, "sourceRows": 0 });
+    let counts = json!({ "events": 4, "undelivered": 4, "legalHolds": 0, "heldRecords": 2, "sourceRows": 0 });
     assert_eq!(preview["preview"], counts, "{preview}");
 
     let id = preview["erasureId"].as_str().unwrap();
@@ -109,11 +109,14 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     }
 
     assert_eq!(run_json(&app, &server, &format!("erasures approve {id}")).1["state"], "APPROVED");
-    assert_eq!(run_json(&app, &server, &format!("erasures apply {id}")).0, EXIT_REJECTED);
+    assert_eq!(
+        run_json(&app, &server, &format!("erasures apply {id} --discard-undelivered")).0,
+        EXIT_REJECTED
+    );
     assert!(dump_contains(&app, "Secret Name"));
 
-    let (code, result) = run_json(&app, &[], &format!("erasures apply {id}"));
-    let counts = json!({ "events": 5, "undelivered": 3, "legalHolds": 0, "heldRecords": 2, "sourceRows": 0 });
+    let (code, result) = run_json(&app, &[], &format!("erasures apply {id} --discard-undelivered"));
+    let counts = json!({ "events": 5, "undelivered": 5, "legalHolds": 0, "heldRecords": 2, "sourceRows": 0 });
     assert_eq!((code, &result["erased"]), (0, &counts), "{result}");
     assert!(!dump_contains(&app, "Secret Name") && !dump_contains(&app, "person-4711"));
     assert!(dump_contains(&app, "Public Name"));
@@ -211,7 +214,11 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
     let id = request_and_approve(&app, "--tenant acme").await;
     assert_eq!(api.erasures(&limited, None).await.unwrap(), []);
     // An operator who is interrupted leaves the erasure to any other process.
-    let mut apply = app.command(&["erasures", "apply", &id]).args(REASON).spawn().unwrap();
+    let mut apply = app
+        .command(&["erasures", "apply", &id, "--discard-undelivered"])
+        .args(REASON)
+        .spawn()
+        .unwrap();
     wait_for(&app, "(SELECT waiting_for IS NOT NULL FROM countersign.outbox_erasure)").await;
     apply.kill().unwrap();
     apply.wait().unwrap();

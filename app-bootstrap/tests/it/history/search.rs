@@ -63,6 +63,16 @@ async fn run_index_job(database: &mut PgConnection) -> i64 {
     query_number(database, progress).await
 }
 
+/// An application in which one aggregate's events can commit out of order.
+async fn app_without_aggregate_locks() -> TestApp {
+    let app = TestApp::migrated().await;
+    let file = app.path().join("messaging/contracts/shop.order.placed.v1.toml");
+    let settings = std::fs::read_to_string(&file).unwrap();
+    std::fs::write(file, settings + "\naggregate-lock = \"off\"\n").unwrap();
+    app.prepare();
+    app
+}
+
 /// From here on, the app's commands and relays have only these roles.
 async fn restrict_to_roles(app: &mut TestApp, roles: &str) {
     let name = &app.topic;
@@ -75,7 +85,7 @@ async fn restrict_to_roles(app: &mut TestApp, roles: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn search_is_complete_before_during_and_after_indexing() {
-    let mut app = TestApp::ready().await;
+    let mut app = app_without_aggregate_locks().await;
     let (mut database, mut slow) = (app.connect().await, app.connect().await);
     append(&app, "order", 1_000, 500).await;
     assert_eq!(run_index_job(&mut database).await, 960);
@@ -283,7 +293,7 @@ async fn timeline_reaches_each_subscription() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tail_prints_events_that_commit_out_of_order() {
-    let mut app = TestApp::ready().await;
+    let mut app = app_without_aggregate_locks().await;
     let (mut database, mut slow) = (app.connect().await, app.connect().await);
     restrict_to_roles(&mut app, "countersign_operator").await;
     append_one(&mut database, "order-1", PAYLOAD).await;

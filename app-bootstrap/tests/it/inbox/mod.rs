@@ -1,5 +1,22 @@
 //! The inbox: consuming, delivery by key and replays.
 
+/// Runs each `async fn(TestApp)` on Kafka and on a log, with a database user for each role.
+macro_rules! on_both_brokers {
+    ($($test:ident),+ $(,)?) => {$(
+        mod $test {
+            #[tokio::test(flavor = "multi_thread")]
+            async fn on_kafka() {
+                super::$test(crate::inbox::kafka_app().await).await;
+            }
+
+            #[tokio::test(flavor = "multi_thread")]
+            async fn on_the_log() {
+                super::$test(crate::inbox::log::app().await).await;
+            }
+        }
+    )+};
+}
+
 mod advice;
 mod consumer_only;
 pub(crate) mod copies;
@@ -15,6 +32,7 @@ mod liveness;
 mod log;
 mod memory;
 mod renames;
+mod replays;
 mod retirement;
 mod retry_now;
 pub(crate) mod rust_consumer;
@@ -24,3 +42,11 @@ pub(crate) mod subscriptions;
 pub(crate) mod topics;
 mod twins;
 mod webhooks;
+
+use crate::app::TestApp;
+
+async fn kafka_app() -> TestApp {
+    let app = TestApp::ready().await;
+    crate::history::verify::use_least_privilege(&app).await;
+    app
+}

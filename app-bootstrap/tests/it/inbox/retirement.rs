@@ -1,5 +1,6 @@
 //! A subscription that was removed or renamed leaves its stored records behind, and is reported as
 //! unserved. `subscriptions retire` discards them, or transfers them to the new name in order.
+//! Unread events are abandoned only on request.
 
 use super::copies::{assert_rejected, await_finding};
 use super::topics::fixture::{
@@ -8,12 +9,110 @@ use super::topics::fixture::{
 use crate::app::{TestApp, eventually};
 use crate::history::erasure::dump_contains;
 use crate::history::verify::use_least_privilege;
-use crate::wire::sql;
+use crate::wire::{sql, wait_until_delivered};
 use rdkafka::{Offset, TopicPartitionList};
 use serde_json::json;
 use std::iter::repeat_n;
 
 const RETIRE: &str = "subscriptions retire billing --approval CHG-1";
+/// Makes it seem that no process has run for a minute.
+const AGE: &str =
+    "UPDATE countersign.inbox_partition SET reported_at = now() - interval '1 minute'";
+
+on_both_brokers!(
+    a_renamed_subscription_starts_where_the_old_one_has_stopped,
+    unread_events_are_abandoned_only_on_request,
+);
+
+/// `billing` has applied five events and has not read ten. No process runs. Returns its group.
+async fn fall_behind(app: &TestApp) -> (Billing, String) {
+    let billing = Billing::subscribe(app, "").await;
+    let serving = app.serve_fast();
+    app.append(repeat_n(1, 5)).await;
+    await_row_count(app, "inbox_partition WHERE next_offset = 5", 1).await;
+    let group = await_subscription(app, json!({})).await["group"].as_str().unwrap().to_owned();
+    serving.stop().await;
+
+    let relay = app.serve_profile(RELAY_ONLY);
+    app.append(repeat_n(1, 10)).await;
+    wait_until_delivered(app).await;
+    relay.stop().await;
+    sql(app, AGE).await;
+    (billing, group)
+}
+
+async fn a_renamed_subscription_starts_where_the_old_one_has_stopped(app: TestApp) {
+    let (billing, group) = fall_behind(&app).await;
+    app.edit(
+        "[subscriptions.billing]",
+        &format!("[subscriptions.invoicing]\nstart = 'group:{group}'"),
+    );
+    let _serving = app.serve_fast();
+    billing.receives(15).await;
+    await_row_count(&app, "inbox_consumption WHERE consumer_id = 'invoicing'", 10).await;
+
+    let result = run_audited(&app, &format!("{RETIRE} --transfer-to invoicing"));
+    assert!(result.contains("unread events abandoned: 0"), "{result}");
+}
+
+async fn unread_events_are_abandoned_only_on_request(app: TestApp) {
+    let _billing = fall_behind(&app).await;
+    app.edit("[subscriptions.billing]", "[subscriptions.invoicing]\nstart = 'latest'");
+    let _serving = app.serve_fast();
+    let started =
+        "inbox_subscription WHERE consumer_id = 'invoicing' AND start_offsets IS NOT NULL";
+    await_row_count(&app, started, 1).await;
+
+    for retire in [RETIRE.to_owned(), format!("{RETIRE} --transfer-to invoicing")] {
+        let message = assert_rejected(&app, &retire);
+        assert!(message.contains("unread events that nobody takes over: 10."), "{message}");
+    }
+
+    let result = run_audited(&app, &format!("{RETIRE} --abandon-unread"));
+    assert!(result.contains("unread events abandoned: 10"), "{result}");
+}
+
+/// Gives `billing` another destination, which has these settings.
+async fn assert_refuses_to_change_destination(app: TestApp, settings: &str) {
+    let _billing = fall_behind(&app).await;
+    app.edit("[kafka]", &format!("[destinations.other]\n{settings}\n[kafka]"));
+    app.edit("destination = \"shop-events\"", "destination = \"other\"");
+    app.edit("shop.order.placed", "shop.order.paid");
+    for suffix in ["toml", "schema.json"] {
+        let file =
+            |name| app.path().join(format!("messaging/contracts/shop.order.{name}.v1.{suffix}"));
+        let text = std::fs::read_to_string(file("placed")).unwrap();
+        std::fs::write(file("paid"), text.replace("shop-events", "other")).unwrap();
+    }
+    app.run(&["contracts", "lock"]);
+    app.run(&["contracts", "publish"]);
+
+    let refusal = "subscription billing has unread events";
+    let preflight = app.output(&["preflight"]);
+    let report = String::from_utf8_lossy(&preflight.stdout);
+    assert!(!preflight.status.success() && report.contains(refusal), "{report}");
+
+    let serving = app.serve_fast();
+    serving.logged(refusal).await;
+    serving.stop().await;
+
+    run_audited(&app, &format!("{RETIRE} --abandon-unread"));
+    let _serving = app.serve_fast();
+    await_subscription(&app, json!({"state": "ACTIVE"})).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lagging_subscription_cannot_change_its_destination_on_kafka() {
+    let app = super::kafka_app().await;
+    let topic = format!("{}.other", app.topic);
+    app.create_topic(&topic, 1).await;
+    assert_refuses_to_change_destination(app, &format!("topic = '{topic}'")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lagging_subscription_cannot_change_its_destination_on_the_log() {
+    assert_refuses_to_change_destination(super::log::app().await, "broker = 'postgresql'").await;
+}
 
 /// `billing` has one held record and two behind it, and its process has stopped.
 async fn abandoned() -> (TestApp, Billing) {
@@ -27,8 +126,7 @@ async fn abandoned() -> (TestApp, Billing) {
     assert!(assert_rejected(&app, RETIRE).contains("within the last minute"));
 
     serving.stop().await;
-    let age = "UPDATE countersign.inbox_partition SET reported_at = now() - interval '1 minute'";
-    sql(&app, age).await;
+    sql(&app, AGE).await;
     (app, billing)
 }
 

@@ -266,3 +266,21 @@ pub(crate) async fn sends_credentials_and_headers_without_showing_them() {
         assert!(!shown.contains("hunter"), "{shown}");
     }
 }
+
+on_both_brokers!(an_event_that_was_in_flight_during_a_failover_is_sent_again);
+
+/// A receiver that shares the database may have lost its commit. Rewriting `inbox_partition` starts a
+/// new epoch, as a failover does.
+async fn an_event_that_was_in_flight_during_a_failover_is_sent_again(app: TestApp) {
+    let receiver = Receiver::start(Duration::ZERO);
+    receiver.subscribe(&app, "billing", "");
+    receiver.stalled.send_replace(true);
+    let _serving = app.serve();
+    append(&app, "order", 1, 1).await;
+    receiver.accepts(1).await;
+
+    crate::wire::sql(&app, "VACUUM FULL countersign.inbox_partition").await;
+    receiver.stalled.send_replace(false);
+    super::topics::fixture::await_row_count(&app, "inbox_consumption", 1).await;
+    assert_eq!(receiver.requests().len(), 2);
+}

@@ -139,7 +139,7 @@ async fn a_topic_grows_under_load() {
     app.records(300).await;
     app.kafka().grow(9).await;
 
-    let published = app.run(&["contracts", "publish"]);
+    let published = app.run(&["contracts", "publish", "--use-added-partitions"]);
     assert!(published.contains("with 9 partitions"), "{published}");
     assert!(!writing.is_finished(), "too few events");
     writing.await.unwrap();

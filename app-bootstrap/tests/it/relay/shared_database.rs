@@ -105,3 +105,28 @@ async fn reports_a_destination_without_a_relay_and_leaves_its_work_to_its_servic
     await_row_count(&app, "outbox_verification WHERE state = 'DONE'", 2).await;
     await_readiness(&app, SHOP, true, &[]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_destination_has_the_retention_period_of_its_own_profile() {
+    let app = TestApp::ready().await;
+    use_documented_roles(&app).await;
+    add_billing_service(&app).await;
+    copy_with(&app, BILLING, BILLING, &[("[kafka]", "[retention]\nperiod = '1m'\n[kafka]")]);
+    let _relays =
+        [SHOP, BILLING].map(|profile| app.serve_with(profile, &[TestApp::SHORT_INTERVALS]));
+    app.append(0..20).await;
+    append_invoices(&app, 20).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
+
+    let age = "UPDATE countersign.outbox_event SET created_at = now() - interval '1 hour';
+               UPDATE countersign.outbox_window SET written_at = now() - interval '1 hour'";
+    execute(&app, age).await;
+    await_row_count(&app, "outbox_event WHERE contract_id = 'billing.invoice.issued'", 0).await;
+
+    // By the time a second set has gone, retention has passed the shop's events too.
+    append_invoices(&app, 20).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
+    execute(&app, age).await;
+    await_row_count(&app, "outbox_event WHERE contract_id = 'billing.invoice.issued'", 0).await;
+    await_row_count(&app, "outbox_event", 20).await;
+}

@@ -1,5 +1,6 @@
 //! When the relay takes over another producer's topic, each key must stay in its partition.
-//! `preflight` detects that producer's partitioner and names the matching setting.
+//! `preflight` detects that producer's partitioner and names the matching setting. A default
+//! that does not fit fails the first publication.
 
 use super::{
     PAYLOAD, REASON, add_contract, assert_fails, configure, read, sql, wait_until_delivered,
@@ -42,12 +43,17 @@ async fn assert_takes_over_from(theirs: &str, ours: Partitioner) {
         assert!(preflight.contains(advice), "{preflight}");
     }
 
-    configure(&app, "format = \"payload\"\nkey = \"aggregate-id\"");
     add_contract(&app, "clinic.booked", "");
     let publish = || run_as(&app, "operator", &["contracts", "publish"]);
-    assert!(matches!(publish(), (true, output) if output.contains(&setting)));
-
-    configure(&app, &setting);
+    for (advice, remedy) in [
+        ("shop-events.format", "format = \"payload\""),
+        ("key = \"aggregate-id\"", "key = \"aggregate-id\""),
+        (&setting, &setting),
+    ] {
+        let (succeeded, output) = publish();
+        assert!(!succeeded && output.contains(advice), "{output}");
+        configure(&app, remedy);
+    }
     assert!(matches!(publish(), (true, output) if !output.contains("warning")));
 
     let append = "SELECT countersign.append('clinic.booked', key, '{}', event_id => 'e-' || n) FROM unnest($1) WITH ORDINALITY AS k (key, n)";
@@ -87,6 +93,15 @@ async fn crc32_keeps_the_partitions_of_librdkafka() {
 #[tokio::test(flavor = "multi_thread")]
 async fn fnv1a_keeps_the_partitions_of_librdkafka() {
     assert_takes_over_from("fnv1a", Partitioner::Fnv1a).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_explicit_setting_that_does_not_fit_is_only_a_warning() {
+    let app = TestApp::migrated().await;
+    fill(&app, &app.topic, "consistent_random", 60).await;
+    configure(&app, "format = 'payload'\nkey = 'aggregate-id'\npartitioner = 'murmur2'");
+    let (succeeded, output) = run_as(&app, "operator", &["contracts", "publish"]);
+    assert!(succeeded && output.contains("partitioner = \"crc32\""), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

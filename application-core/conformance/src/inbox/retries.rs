@@ -28,6 +28,10 @@ impl Failures {
 
 #[async_trait::async_trait]
 impl RetryStore for FakeInbox {
+    fn of_generation(&self, _: i64) -> std::sync::Arc<dyn RetryStore> {
+        unreachable!("this inbox lists no replays")
+    }
+
     async fn store_failure(
         &self,
         record: &Record,

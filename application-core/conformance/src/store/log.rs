@@ -12,6 +12,15 @@ use std::time::Duration;
 
 #[async_trait::async_trait]
 impl EventLog for FakeStore {
+    /// The fake keeps no subscriptions.
+    async fn position(
+        &self,
+        _: &str,
+        _: &str,
+    ) -> Result<Option<application_core::inbox::ports::LogPosition>, StoreError> {
+        Ok(None)
+    }
+
     async fn lease(&self, group: &str, token: ClaimToken) -> Result<LeaseOutcome, StoreError> {
         let now = self.now();
         let mut tables = self.tables();

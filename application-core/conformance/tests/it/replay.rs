@@ -6,8 +6,8 @@ use application_core::clock::Clock as _;
 use application_core::inbox::consume;
 use application_core::inbox::consume::{Consume, Reader, Reading};
 use application_core::inbox::ports::{
-    ApplyError, AttachOutcome, ContractFilter, HoldOutcome, Inbox, MemberReport, OffsetRange,
-    Received, Record, Replay, ReplayReport, ReplayScope, TopicState, TopicStore,
+    ApplyError, AttachOutcome, ContractFilter, Fates, HoldOutcome, Inbox, MemberReport,
+    OffsetRange, Received, Record, Replay, ReplayReport, ReplayScope, TopicState, TopicStore,
 };
 use application_core::inbox::replay::{
     Bounds, Broker, Observation, Observer, Plan, Replays, Session, Stage, Stop, Tally, pin_topic,
@@ -95,6 +95,7 @@ impl ReplayHarness {
             scope,
             rate: 0,
             parts: None,
+            is_finished: false,
         };
 
         Self {
@@ -157,6 +158,7 @@ fn counts_subscribed_events_in_the_time_range_without_applying_them() {
     let expected = ReplayReport::Counted {
         parts: vec![range(4, 7)],
         matched: 2,
+        fates: Fates { undelivered: 2, ..Fates::default() },
         sha256: Sha256Digest::of(&[&[0; 4][..], chain.as_bytes()].concat()),
         lost: None,
     };

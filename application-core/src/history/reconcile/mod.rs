@@ -7,7 +7,7 @@ mod sample;
 mod verify;
 
 #[doc(hidden)]
-pub use sample::sample_topic;
+pub use sample::{Mismatch, Setting, sample_topic};
 pub use verify::Verifier;
 
 use crate::history::ports::topic_reader::{

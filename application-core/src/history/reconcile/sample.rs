@@ -12,6 +12,28 @@ use std::collections::BTreeSet;
 /// The offsets that are read at the end of each partition.
 const SAMPLE_OFFSETS: i64 = 20;
 
+/// A destination's setting that a sample can contradict.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Setting {
+    /// `format`.
+    Format,
+    /// `key`.
+    Key,
+    /// `partitioner`.
+    Partitioner,
+}
+
+/// A setting that would surprise the topic's consumers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Mismatch {
+    /// The setting.
+    pub setting: Setting,
+    /// The warning, with its remedy.
+    pub text: String,
+    /// False if at most a tenth of the keys disagree, as a console producer's would.
+    pub is_clear: bool,
+}
+
 #[derive(Default)]
 struct Sample {
     partitions: i32,
@@ -32,7 +54,7 @@ pub async fn sample_topic(
     topic: &str,
     format: DestinationFormat,
     partitioner: Partitioner,
-) -> Result<Vec<String>, TopicReadError> {
+) -> Result<Vec<Mismatch>, TopicReadError> {
     let ends = reader.end_offsets(topic).await?;
     if ends.values().all(|end| *end == 0) {
         return Ok(Vec::new());
@@ -72,26 +94,30 @@ impl Sample {
         table: &str,
         format: DestinationFormat,
         partitioner: Partitioner,
-    ) -> Vec<String> {
+    ) -> Vec<Mismatch> {
         let mut warnings = Vec::new();
         if self.has_records && !self.has_envelopes && format.format == Format::Envelope {
-            warnings.push(format!(
+            let text = format!(
                 "its latest records are not Countersign envelopes, so its consumers may reject ours; set {table}.format, for example to \"payload\""
-            ));
+            );
+            warnings.push(Mismatch { setting: Setting::Format, text, is_clear: true });
         }
 
         let is_hash =
             |(key, _): &(Vec<u8>, i32)| key.len() == 64 && key.iter().all(u8::is_ascii_hexdigit);
         let sends_hashes = format.key == KeySource::Hash && format.format != Format::Record;
         if sends_hashes && !self.keys.is_empty() && !self.keys.iter().any(is_hash) {
-            warnings.push(format!("its latest keys are not hashes, but ours would be; set {table}.key = \"aggregate-id\""));
+            let text = format!(
+                "its latest keys are not hashes, but ours would be; set {table}.key = \"aggregate-id\""
+            );
+            warnings.push(Mismatch { setting: Setting::Key, text, is_clear: true });
         }
 
         warnings.extend(self.partitioner_warning(table, partitioner));
         warnings
     }
 
-    fn partitioner_warning(&self, table: &str, configured: Partitioner) -> Option<String> {
+    fn partitioner_warning(&self, table: &str, configured: Partitioner) -> Option<Mismatch> {
         let moved = |partitioner: Partitioner| {
             self.keys
                 .iter()
@@ -121,9 +147,10 @@ impl Sample {
             format!("set {table}.partitioner = {} before the first append", names.join(" or "))
         };
 
-        Some(format!(
+        let text = format!(
             "{} would move {moving} of {keys} sampled keys to another partition, which breaks their order; {remedy}",
             configured.as_str()
-        ))
+        );
+        Some(Mismatch { setting: Setting::Partitioner, text, is_clear: moving * 10 > keys })
     }
 }

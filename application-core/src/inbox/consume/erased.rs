@@ -1,7 +1,5 @@
-//! Keeps erased events, which the topics still contain, out of dead-letter topics and replays.
-//!
-//! Invariant: live delivery does not use this, because a lagging consumer needs the event that
-//! tells it to delete.
+//! Keeps erased events, which the topics still contain, out of dead-letter topics. The inbox itself
+//! keeps them from handlers and receivers.
 
 use super::batch::Consume;
 use super::chain;
@@ -22,7 +20,7 @@ impl Consume {
     }
 
     /// Whether each record of a partition is of an erased event. Waits for an unavailable store.
-    pub(crate) async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {
+    pub(super) async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {
         let Some(first) = records.first() else {
             return Ok(Vec::new());
         };

@@ -14,5 +14,5 @@ mod ports;
 mod state;
 
 pub use batch::Consume;
-pub use keyed::{Feed, Keyed};
+pub use keyed::{Feed, Keyed, Pace};
 pub use ports::{DeadLetters, Observation, Observer, Reader, Reading, Source, chain};

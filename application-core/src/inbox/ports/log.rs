@@ -32,6 +32,13 @@ pub trait EventLog: Send + Sync {
     /// log's end.
     async fn offset_at(&self, destination: &str, time: DatabaseInstant) -> Result<i64, StoreError>;
 
+    /// The checkpoint of the log's subscription with this group, or `None` if there is none.
+    async fn position(
+        &self,
+        destination: &str,
+        group: &str,
+    ) -> Result<Option<LogPosition>, StoreError>;
+
     /// The events from the offset `first` on, in order. Unless `first` is at the log's end or
     /// beyond, [`LogPage::next`] MUST be greater, also if one event exceeds the limit.
     async fn read(
@@ -53,6 +60,15 @@ pub enum LeaseOutcome {
     Granted,
     /// Another token does.
     Taken,
+}
+
+/// The answer to [`EventLog::position`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogPosition {
+    /// A process holds the group's lease.
+    Moving,
+    /// The first offset that the group has not finished.
+    Stopped(i64),
 }
 
 /// Bounds one read.

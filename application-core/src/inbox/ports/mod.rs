@@ -36,10 +36,13 @@ pub use handler::{
     ApplyError, Consumer, Endpoint, FailedAttempt, Handler, Later, Response, call_handler,
 };
 #[doc(hidden)]
-pub use log::{EventLog, LOG_LEASE, LeaseOutcome, LogPage, ReadLimit};
+pub use log::{EventLog, LOG_LEASE, LeaseOutcome, LogPage, LogPosition, ReadLimit};
 pub use moves::{PreviousTopic, TopicMoveStore};
 pub use record::{Headers, Received, Record};
-pub use replay::{OffsetRange, Replay, ReplayReport, ReplayRequest, ReplayScope, ReplayStatus};
+pub use replay::{
+    Fate, Fates, Ignored, OffsetRange, Replay, ReplayReport, ReplayRequest, ReplayScope,
+    ReplayStatus, Selected,
+};
 pub use retry::{DueRecord, HoldOutcome, RetryStore};
 #[doc(hidden)]
 pub use retry::{Outstanding, THROTTLED};

@@ -5,6 +5,7 @@
 //! generation*, which is a separate deduplication namespace.
 
 use super::handler::Consumer;
+use super::record::Record;
 use domain_core::bulk::BulkState;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{CommandId, ConsumerId, EventId};
@@ -66,6 +67,55 @@ pub struct Replay {
     pub rate: u32,
     /// The offset ranges that contain the selected events; `None` until they are counted.
     pub parts: Option<Vec<OffsetRange>>,
+    /// Whether it has read all its records, and none of them is stored any more.
+    pub is_finished: bool,
+}
+
+/// An event that a replay selects.
+#[derive(Debug, Clone)]
+pub struct Selected {
+    /// Its record, with only the start of the value.
+    pub record: Record,
+    /// Its tenant, or `system`.
+    pub tenant: String,
+    /// Its id. A record that cannot be decoded may have none.
+    pub id: Option<String>,
+}
+
+/// What has become of a replay's event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fate {
+    /// It was erased, so the replay ignores it.
+    Erased,
+    /// It was applied or skipped before the replay started, so the replay ignores it.
+    Applied,
+    /// It was applied since the replay started.
+    Delivered,
+    /// None of these.
+    Undelivered,
+}
+
+/// A replay's events by their [`Fate`]. Stores keep it as JSON.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub struct Fates {
+    /// The events that are ignored as erased.
+    pub erased: Ignored,
+    /// The events that are ignored as applied.
+    pub applied: Ignored,
+    /// The number of delivered events.
+    pub delivered: u64,
+    /// The number of the others. Before the start, the replay is going to deliver these.
+    pub undelivered: u64,
+}
+
+/// Events that a replay ignores.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Ignored {
+    /// Their number.
+    pub count: u64,
+    /// The ids of the first ones.
+    pub ids: Vec<String>,
 }
 
 /// A consumer's report on a replay.
@@ -81,6 +131,8 @@ pub enum ReplayReport {
         sha256: Sha256Digest,
         /// A warning for the operator if retention may have deleted some of the requested records.
         lost: Option<String>,
+        /// What the replay would do with them.
+        fates: Fates,
     },
     /// Counting failed for this reason and will be retried.
     Uncounted(String),
@@ -91,6 +143,8 @@ pub enum ReplayReport {
         /// Why the replay is stalled, if it is.
         trouble: Option<String>,
     },
+    /// The replay is finished, with this result.
+    Done(Fates),
     /// The topic no longer contains the requested records, so the replay is cancelled.
     Lost {
         /// Whether the loss was detected while running, rather than while counting.
@@ -117,6 +171,8 @@ pub struct ReplayStatus {
     pub approver: Option<String>,
     /// The number and hash of the selected events; `None` until they are counted.
     pub counted: Option<(u64, Sha256Digest)>,
+    /// The preview, or the result once it is done. A consumer of 0.1.9 reports neither.
+    pub fates: Option<Fates>,
     /// The number of records left to read; `None` until a consumer has started.
     pub left: Option<u64>,
     /// Why the replay is uncounted, stalled or cancelled, or a warning that requested records may
@@ -154,8 +210,8 @@ impl ReplayStatus {
                 )
             }
             BulkState::Running if self.left == Some(0) => {
-                "an operator to retry or skip what it holds; \
-                 `countersign inbox list` shows the held records"
+                "its failed records to be retried, or for an operator to retry or skip those that it holds; \
+                 `countersign inbox list` shows the held records, and `--retrying` the others"
                     .to_owned()
             }
             BulkState::Paused => "an operator to resume it".to_owned(),

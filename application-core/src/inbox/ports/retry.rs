@@ -8,6 +8,7 @@ use super::record::Record;
 use crate::store::StoreError;
 use domain_core::inbox::Trouble;
 use domain_core::inbox::schedule::Retry;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The words by which a member's stall reason shows that it waits for a `Retry-After` to pass.
@@ -53,6 +54,9 @@ pub enum Outstanding {
 /// One consumer's records in backoff. Every call MAY be repeated after an error.
 #[async_trait::async_trait]
 pub trait RetryStore: Send + Sync {
+    /// The same consumer's store for the effect generation of a replay.
+    fn of_generation(&self, generation: i64) -> Arc<dyn RetryStore>;
+
     /// Stores a record with its failure.
     /// It is due again after `retry`; without a `retry`, it is held for an operator.
     ///

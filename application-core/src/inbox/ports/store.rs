@@ -8,7 +8,7 @@ use super::decisions::Decisions;
 use super::groups::GroupStore;
 use super::handler::{ApplyError, FailedAttempt};
 use super::record::{Received, Record};
-use super::replay::{Replay, ReplayReport};
+use super::replay::{Fate, Replay, ReplayReport, Selected};
 use super::retry::HoldOutcome;
 use super::topics::TopicStore;
 use crate::store::StoreError;
@@ -79,8 +79,8 @@ pub trait Inbox: Send + Sync {
     }
 
     /// Whether each record, in the order given, is a copy of an event that an operator has erased
-    /// from the outbox. A store MUST discard such a record instead of storing it. A wrapper MUST
-    /// forward this method.
+    /// from the outbox. A store MUST discard such a record instead of storing it, and answer its
+    /// event as a duplicate instead of applying it. A wrapper MUST forward this method.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -118,6 +118,18 @@ pub trait Inbox: Send + Sync {
         _topics: &[&str],
     ) -> Result<Option<(Replay, Arc<dyn Inbox>)>, StoreError> {
         Ok(None)
+    }
+
+    /// What has become of each of a replay's events, in the order given.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    async fn fates(
+        &self,
+        _replay: &CommandId,
+        events: &[Selected],
+    ) -> Result<Vec<Fate>, StoreError> {
+        Ok(vec![Fate::Undelivered; events.len()])
     }
 
     /// Saves a replay's count, progress or failure.

@@ -1,18 +1,31 @@
-//! Counts the events in a replay's scope, so that an operator can review it before it runs.
+//! Counts the events in a replay's scope, so that an operator can review it before it runs, and
+//! again for its result.
 //!
 //! Invariant: counting has no side effects, and the same events always give the same count and
 //! hash.
 
 use super::plan::Selector;
 use super::{Bounds, ReplayError, Session, Stage, truncated};
-use crate::inbox::ports::{OffsetRange, Record, Replay, ReplayReport};
+use crate::inbox::ports::{
+    Fate, Fates, Ignored, Inbox, OffsetRange, Record, Replay, ReplayReport, Selected,
+};
 use domain_core::hashing::Sha256Digest;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The most offsets of one scan, whose selected events are in memory together.
+const SCAN_OFFSETS: i64 = 10_000;
+/// The start of a value that the inbox needs in order to recognize an erased event.
+const HEADER_BYTES: usize = 2_000;
+/// The most ids that are listed for each reason to ignore an event.
+const LISTED: usize = 20;
 
 /// The selected records that a scan has found so far.
 pub struct Tally {
     selector: Selector,
     partitions: BTreeMap<i32, Matches>,
+    /// The events whose fates are not counted yet.
+    selected: Vec<Selected>,
+    fates: Fates,
 }
 
 struct Matches {
@@ -23,6 +36,7 @@ struct Matches {
 }
 
 pub(super) async fn count(
+    inbox: &dyn Inbox,
     session: &dyn Session,
     replay: &Replay,
     selector: Selector,
@@ -58,8 +72,75 @@ pub(super) async fn count(
         )
     });
 
-    let tally = Tally { selector, partitions: BTreeMap::new() };
-    Ok(session.scan(ranges, tally).await?.report(warning))
+    Ok(scan(inbox, session, replay, selector, ranges).await?.report(warning))
+}
+
+/// The result of a finished replay. The topic may have lost records since they were read.
+pub(super) async fn result(
+    inbox: &dyn Inbox,
+    session: &dyn Session,
+    replay: &Replay,
+    selector: Selector,
+) -> Result<ReplayReport, ReplayError> {
+    let mut ranges = replay.parts.clone().unwrap_or_default();
+    for range in &mut ranges {
+        range.begin = range.begin.max(session.log_start(range.partition).await?);
+    }
+    Ok(ReplayReport::Done(scan(inbox, session, replay, selector, ranges).await?.fates))
+}
+
+async fn scan(
+    inbox: &dyn Inbox,
+    session: &dyn Session,
+    replay: &Replay,
+    selector: Selector,
+    mut ranges: Vec<OffsetRange>,
+) -> Result<Tally, ReplayError> {
+    let mut tally = Tally {
+        selector,
+        partitions: BTreeMap::new(),
+        selected: Vec::new(),
+        fates: Fates::default(),
+    };
+
+    loop {
+        ranges.retain(|range| range.begin < range.end);
+        let Some(step) = SCAN_OFFSETS.checked_div(ranges.len() as i64) else {
+            return Ok(tally);
+        };
+
+        let next = ranges.iter_mut().map(|range| {
+            let part = OffsetRange { end: range.end.min(range.begin + step.max(1)), ..*range };
+            range.begin = part.end;
+            part
+        });
+        tally = session.scan(next.collect(), tally).await?;
+
+        let selected = std::mem::take(&mut tally.selected);
+        let fates = inbox.fates(&replay.id, &selected).await?;
+        add_fates(&mut tally.fates, &selected, fates);
+    }
+}
+
+/// A topic can have an event twice. Its second record is a duplicate of the first.
+fn add_fates(total: &mut Fates, events: &[Selected], fates: Vec<Fate>) {
+    let ignore = |ignored: &mut Ignored, event: &Selected| {
+        ignored.count += 1;
+        if ignored.ids.len() < LISTED {
+            ignored.ids.extend(event.id.clone());
+        }
+    };
+
+    let mut seen = BTreeSet::new();
+    for (event, fate) in events.iter().zip(fates) {
+        let is_first = event.id.as_ref().is_none_or(|id| seen.insert((&event.tenant, id)));
+        match fate {
+            Fate::Erased => ignore(&mut total.erased, event),
+            Fate::Delivered if is_first => total.delivered += 1,
+            Fate::Undelivered if is_first => total.undelivered += 1,
+            _ => ignore(&mut total.applied, event),
+        }
+    }
 }
 
 impl Tally {
@@ -68,9 +149,12 @@ impl Tally {
         let partition = record.partition;
         let offset = record.offset;
         let value = Sha256Digest::of(&record.value);
-        if !self.selector.selects(record) {
+        let Some(mut selected) = self.selector.select(record) else {
             return;
-        }
+        };
+        selected.record.value.truncate(HEADER_BYTES);
+        selected.record.value.shrink_to_fit();
+        self.selected.push(selected);
 
         let matches = self.partitions.entry(partition).or_insert_with(|| Matches {
             range: OffsetRange { partition, begin: offset, end: offset },
@@ -96,6 +180,7 @@ impl Tally {
             matched: matches.map(|matches| matches.count).sum(),
             sha256: Sha256Digest::of(&hashes),
             lost: warning,
+            fates: self.fates.clone(),
         }
     }
 }

@@ -111,7 +111,7 @@ impl Replays<'_> {
         let observed = self.broker.identify(&replay.topic).await?;
         pin_topic(self.inbox, &replay.id, &observed, Stage::Counting).await?;
         let selector = self.selector(replay).await?;
-        count::count(&*self.broker.open(replay)?, replay, selector).await
+        count::count(self.inbox, &*self.broker.open(replay)?, replay, selector).await
     }
 
     /// Consumes as a member of the replay's group until the replay finishes, is paused or is
@@ -143,11 +143,25 @@ impl Replays<'_> {
                 let _ = self.inbox.report(&replay.id, &report).await;
             }
             match self.inbox.replay(&self.topics).await {
-                Ok(Some((current, _))) if current.id == replay.id => {}
+                Ok(Some((current, _))) if current.id == replay.id && !current.is_finished => {}
+                Ok(Some((current, _))) if current.id == replay.id => {
+                    match self.finish(replay, session).await {
+                        Ok(()) => return,
+                        Err(error) => self
+                            .observer
+                            .observe(Observation::Failed(&replay.id, &error.to_string())),
+                    }
+                }
                 Ok(_) => return,
                 Err(_) => {}
             }
         }
+    }
+
+    async fn finish(&self, replay: &Replay, session: &dyn Session) -> Result<(), ReplayError> {
+        let selector = self.selector(replay).await?;
+        let result = count::result(self.inbox, session, replay, selector).await?;
+        Ok(self.inbox.report(&replay.id, &result).await?)
     }
 
     async fn selector(&self, replay: &Replay) -> Result<Selector, StoreError> {

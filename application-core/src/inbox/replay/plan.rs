@@ -4,9 +4,9 @@
 
 use crate::clock::Clock;
 use crate::inbox::consume::{Consume, Reader, Reading, Source};
-use crate::inbox::ports::{ContractFilter, OffsetRange, Record, Replay, ReplayScope};
+use crate::inbox::ports::{ContractFilter, OffsetRange, Record, Replay, ReplayScope, Selected};
 use crate::store::StoreError;
-use domain_core::identity::CommandId;
+use domain_core::identity::{CommandId, SYSTEM_SCOPE};
 use domain_core::instant::MonotonicInstant;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -86,23 +86,27 @@ impl Plan {
             return Ok(false);
         };
 
-        let end = self.range(partition).map_or(0, |range| range.end);
-        // Without a filter, decoding is left to `consume`, which skips unsubscribed contracts
-        // itself.
-        let unfiltered = self.selector.scope.events.is_empty() && self.selector.filter.is_none();
-        records.retain(|record| {
-            record.offset < end && (unfiltered || self.selector.selects(record.clone()))
-        });
-
+        records.retain(|record| self.selects(record));
         if let Some(delay) = self.reserve(records.len()) {
             consume.timer.sleep(delay).await;
         }
 
-        let mut erased = consume.erased(&records).await?.into_iter();
-        records.retain(|_| erased.next() != Some(true));
         consume.take(records, &WithoutLookahead(source)).await?;
         source.passed(next);
-        Ok(next >= end)
+        Ok(next >= self.end(partition))
+    }
+
+    /// Whether a record belongs to the replay. Without a filter it is not decoded here, because the
+    /// consumer skips unsubscribed contracts itself.
+    pub fn selects(&self, record: &Record) -> bool {
+        let unfiltered = self.selector.scope.events.is_empty() && self.selector.filter.is_none();
+        record.offset < self.end(record.partition)
+            && (unfiltered || self.selector.select(record.clone()).is_some())
+    }
+
+    /// The offset after a partition's last selected record, or 0 if it has none.
+    pub fn end(&self, partition: i32) -> i64 {
+        self.range(partition).map_or(0, |range| range.end)
     }
 
     /// Reserves a share of the rate limit and returns the delay until it starts.
@@ -119,24 +123,32 @@ impl Plan {
 
 impl Selector {
     /// A record that cannot be decoded is selected by its headers.
-    pub(super) fn selects(&self, record: Record) -> bool {
+    pub(super) fn select(&self, record: Record) -> Option<Selected> {
         let matches = |id: Option<&str>, contract: Option<&str>, version| {
             let filter = self.filter.as_ref();
             self.scope.wants(id) && filter.is_none_or(|filter| filter.matches(contract, version))
         };
 
         match (self.reader)(record) {
-            Reading::Event(event) => matches(
-                Some(event.event_id.as_str()),
-                Some(event.contract_id.as_str()),
-                Some(event.payload_version.value()),
-            ),
-            Reading::Unreadable(Record { headers, .. }, _) => matches(
-                headers.id.as_deref(),
-                headers.contract_id.as_deref(),
-                headers.payload_version.and_then(|text| text.parse().ok()),
-            ),
-            Reading::NotSubscribed(_) => false,
+            Reading::Event(event) => {
+                let id = event.event_id.as_str();
+                let version = event.payload_version.value();
+                matches(Some(id), Some(event.contract_id.as_str()), Some(version)).then(|| {
+                    Selected {
+                        record: event.record.clone(),
+                        tenant: event.tenant_scope().to_owned(),
+                        id: Some(id.to_owned()),
+                    }
+                })
+            }
+            Reading::Unreadable(record, _) => {
+                let headers = &record.headers;
+                let id = headers.id.clone();
+                let version = headers.payload_version.as_ref().and_then(|text| text.parse().ok());
+                let is_selected = matches(id.as_deref(), headers.contract_id.as_deref(), version);
+                is_selected.then(|| Selected { record, tenant: SYSTEM_SCOPE.to_owned(), id })
+            }
+            Reading::NotSubscribed(_) => None,
         }
     }
 }

@@ -13,18 +13,30 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     title: "Retire subscription",
     summary: "Remove a subscription that no process serves, and discard its stored records or transfer them to another",
     subject: Some(Parameter::SUBSCRIPTION),
-    options: &[Parameter {
-        name: "transferTo",
-        cli: "--transfer-to",
-        label: "Transfer to",
-        help: "Subscription on the same topic that delivers the stored records instead",
-        format: Format::Id,
-        required: false,
-    }],
+    options: &[
+        Parameter {
+            name: "transferTo",
+            cli: "--transfer-to",
+            label: "Transfer to",
+            help: "Subscription on the same topic that delivers the stored records instead",
+            format: Format::Id,
+            required: false,
+        },
+        Parameter {
+            name: "abandonUnread",
+            cli: "--abandon-unread",
+            label: "Abandon unread events",
+            help: "Retire it even if it has unread events that no successor takes over",
+            format: Format::Flag,
+            required: false,
+        },
+    ],
     success: |subscription, outcome| {
         format!(
-            "{subscription}: retired; stored records transferred: {}, discarded: {}",
-            outcome["transferred"], outcome["discarded"]
+            "{subscription}: retired; stored records transferred: {}, discarded: {}; unread events abandoned: {}",
+            outcome["transferred"],
+            outcome["discarded"],
+            outcome["unread"].as_u64().unwrap_or(0)
         )
     },
 };

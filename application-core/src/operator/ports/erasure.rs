@@ -85,6 +85,9 @@ pub struct ErasureStepCommand {
     pub erasure: CommandId,
     /// The step.
     pub step: ErasureStep,
+    /// Whether [`ErasureStep::Apply`] may erase events that are pending, or that a subscription has
+    /// not finished.
+    pub discard_undelivered: bool,
 }
 
 /// Why a step was rejected. Nothing was changed.
@@ -92,6 +95,8 @@ pub struct ErasureStepCommand {
 pub enum ErasureRefusal {
     /// The erasure's rules do not allow it.
     Step(StepError),
+    /// It would erase the undelivered events that this text names.
+    Undelivered(String),
     /// The idempotency key is in use.
     Other(Refusal),
 }
@@ -149,7 +154,7 @@ pub struct Erasure {
 pub struct ErasureCounts {
     /// Events without a legal hold.
     pub events: u64,
-    /// Those of them that are pending, parked or failed.
+    /// Those of them that are pending, parked or failed, or that a subscription has not finished.
     pub undelivered: u64,
     /// Events under a legal hold.
     pub legal_holds: u64,
@@ -227,6 +232,11 @@ impl ErasureStepCommand {
     /// The request as it is stored under its idempotency key, to detect duplicates.
     pub fn command(&self, id: &CommandId, context: &ActionContext) -> Command {
         let name = CommandName::parse(self.name()).expect("a valid literal");
-        context.command(id, name, self.erasure.as_str(), &json!({}))
+        let arguments = if self.discard_undelivered {
+            json!({ "discardUndelivered": true })
+        } else {
+            json!({})
+        };
+        context.command(id, name, self.erasure.as_str(), &arguments)
     }
 }

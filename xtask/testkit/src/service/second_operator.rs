@@ -24,7 +24,11 @@ pub fn why() -> Justification {
 }
 
 pub async fn approve_erasure(app: &TestApp, id: &str) {
-    let approve = ErasureStepCommand { erasure: id.parse().unwrap(), step: ErasureStep::Approve };
+    let approve = ErasureStepCommand {
+        erasure: id.parse().unwrap(),
+        step: ErasureStep::Approve,
+        discard_undelivered: false,
+    };
     let (second, key) =
         (Principal::owner("second".parse().unwrap()), format!("{id}-approve").parse().unwrap());
     let outcome = operators(app).step_erasure(&second, &key, why(), &approve).await;

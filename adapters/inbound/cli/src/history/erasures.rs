@@ -52,7 +52,14 @@ pub enum Erasures {
     Approve(Step),
     /// Delete the data of an erasure that another operator approved, and wait until it is done.
     /// Cannot be undone
-    Apply(Step),
+    Apply {
+        #[command(flatten)]
+        step: Step,
+        /// Also erase events that are pending or that a subscription has not finished; they are
+        /// never delivered
+        #[arg(long)]
+        discard_undelivered: bool,
+    },
     /// Cancel an erasure that has not been applied
     Cancel(Step),
     /// Wait for an erasure that is counting or running; without --server, also do its work
@@ -105,9 +112,11 @@ impl Erasures {
                 Ok(Exit::Done)
             }
             Self::Show { id } => session.show(&path(&id), details).await,
-            Self::Approve(step) => step.run(session, ErasureStep::Approve).await,
-            Self::Apply(step) => step.run(session, ErasureStep::Apply).await,
-            Self::Cancel(step) => step.run(session, ErasureStep::Cancel).await,
+            Self::Approve(step) => step.run(session, ErasureStep::Approve, false).await,
+            Self::Apply { step, discard_undelivered } => {
+                step.run(session, ErasureStep::Apply, discard_undelivered).await
+            }
+            Self::Cancel(step) => step.run(session, ErasureStep::Cancel, false).await,
             Self::Follow { id } => follow(session, &id).await,
             Self::Offsets { id, limit } => {
                 let path = path(&id) + "/offsets";
@@ -119,10 +128,19 @@ impl Erasures {
 }
 
 impl Step {
-    async fn run(self, session: &Session, step: ErasureStep) -> anyhow::Result<Exit> {
+    async fn run(
+        self,
+        session: &Session,
+        step: ErasureStep,
+        discard_undelivered: bool,
+    ) -> anyhow::Result<Exit> {
         let path = path(&self.id) + "/steps";
         let key = self.why.key();
-        let request = ErasureStepRequest { step: step.to_string(), ..self.why.request() };
+        let request = ErasureStepRequest {
+            step: step.to_string(),
+            discard_undelivered,
+            ..self.why.request()
+        };
         with_retry_hint(session.post(&path, &key, &request).await, None, &key)?;
         Ok(after_acceptance(follow(session, &self.id).await, "erasures follow", &self.id))
     }
@@ -176,10 +194,9 @@ fn headline(erasure: &Erasure) -> String {
 fn details(erasure: &Erasure) -> String {
     let id = &erasure.erasure_id;
     let state = erasure.state.as_str();
-    let mut lines = vec![
-        headline(erasure),
-        format!("  requested by {} at {}", erasure.requested_by, erasure.requested_at),
-    ];
+    let mut lines = vec![headline(erasure)];
+    lines.extend(erasure.warning.iter().map(|warning| format!("! WARNING: {warning}")));
+    lines.push(format!("  requested by {} at {}", erasure.requested_by, erasure.requested_at));
     for (label, value) in [
         ("approved by", &erasure.approved_by),
         ("applied by", &erasure.applied_by),

@@ -3,7 +3,6 @@
 
 use crate::operator::render::{INDENT, approval, one_line, plural, prefixed};
 use crate::operator::suggestion::AUDIT_FLAGS;
-use domain_core::bulk::BulkState;
 use domain_core::topic::LogTopic;
 use library_operator_api::attempts::{FailedAttempt, RetryLine, next_attempt};
 use library_operator_api::inbox::HeldDetails;
@@ -21,16 +20,9 @@ pub(super) fn replay(replay: &ReplayLine) -> String {
         lines.push(format!("{}, SHA-256 {sha256}", plural(matched, "matching event")));
     }
 
+    lines.extend(replay.outcome());
     lines.extend(approval(replay.approver.as_deref(), state));
     lines.extend(replay.left.map(|left| plural(left, "record") + " left to read"));
-    // The consumer of a reprocessing replay is named `NAME@GENERATION`.
-    if state == BulkState::Done.as_str() && !consumer.contains('@') {
-        lines.push(
-            "events that were already applied were ignored; --reprocess applies them again"
-                .to_owned(),
-        );
-    }
-
     lines.extend(replay.trouble.clone());
     lines.join(INDENT) + &prefixed("\n  waiting for ", replay.waits_for.as_ref())
 }

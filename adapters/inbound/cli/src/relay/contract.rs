@@ -25,8 +25,8 @@ pub enum ContractsCommand<S: SecretRef> {
     Check,
     /// Record new contract versions in contracts.lock, which makes them immutable
     Lock,
-    /// Store the contracts and their topics' partition counts in the database, so that events can
-    /// be appended
+    /// Store the contracts and the destinations' topics in the database, so that events can be
+    /// appended
     ///
     /// In production, run `contracts lock` first.
     /// In development, publishing also locks the contracts.
@@ -41,6 +41,14 @@ pub enum ContractsCommand<S: SecretRef> {
         /// With --offline, for a test database: do not write contracts.lock
         #[arg(long, requires = "offline")]
         no_lock: bool,
+        /// Send to the partitions that were added to a topic in use. This moves most keys, and
+        /// cannot be undone
+        #[arg(long, conflicts_with = "offline")]
+        use_added_partitions: bool,
+        /// With --use-added-partitions: go on although a consumer group that the profile does not
+        /// list has unread records
+        #[arg(long, requires = "use_added_partitions")]
+        ignore_lagging_groups: bool,
     },
 }
 

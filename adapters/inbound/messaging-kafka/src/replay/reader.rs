@@ -90,7 +90,9 @@ impl Reader {
             assignment.add_partition_offset(&self.topic, range.partition, begin)?;
         }
 
+        // An earlier scan has paused its finished partitions.
         self.client.assign(&assignment)?;
+        self.client.resume(&assignment)?;
         let (identity, _) =
             library_kafka::identify(self.client.client(), &self.topic, self.timeout)
                 .map_err(|failure| KafkaError::Subscription(failure.to_string()))?;

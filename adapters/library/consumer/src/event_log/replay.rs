@@ -1,10 +1,13 @@
-//! Connects the replay use case to a log. A replay has a lease of its own, so it may run in another
-//! process than its subscription.
+//! Connects the replay use case to a log. A replay runs in the process that delivers its
+//! subscription, so that the two share one rate limit.
 
 use super::source::destination_of;
 use super::{LogConsumer, Logs, PARTITION};
 use crate::checkpoints::store_of;
 use crate::member::Member;
+use crate::status::ConsumerStatus;
+use crate::time::Sleep;
+use application_core::clock::Timer as _;
 use application_core::inbox::consume::chain;
 use application_core::inbox::ports::{Inbox, OffsetRange, ReadLimit, Replay};
 use application_core::inbox::replay::{Bounds, Broker, Plan, Session, Stop, Tally};
@@ -13,12 +16,16 @@ use domain_core::instant::DatabaseInstant;
 use domain_core::topic::{LogTopic, TopicIdentity};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// One read of a count.
 const SCAN_LIMIT: ReadLimit = ReadLimit { records: 1_000, bytes: 1 << 20 };
+/// How often a replay checks whether this process delivers its subscription.
+const OWNER_INTERVAL: Duration = Duration::from_millis(500);
 
 struct LogSession<'a> {
     logs: &'a Logs,
+    live: &'a ConsumerStatus,
     destination: String,
     replay: Replay,
     /// A member of the replay's group, which still has the live consumer's inbox.
@@ -35,6 +42,7 @@ impl Broker for LogConsumer {
         let destination = destination_of(&replay.topic).map_err(|error| error.to_string())?;
         Ok(Box::new(LogSession {
             logs: &self.logs,
+            live: &self.member.status,
             destination: destination.to_owned(),
             replay: replay.clone(),
             member: self.member.for_replay(replay),
@@ -90,8 +98,24 @@ impl Session for LogSession<'_> {
         &self,
         plan: Arc<Plan>,
         inbox: Arc<dyn Inbox>,
-        stop: Stop<'_>,
+        mut stop: Stop<'_>,
     ) -> Result<(), String> {
+        let until_owner_is = async |is_here: bool| {
+            while self.live.partitions().is_empty() == is_here {
+                Sleep.sleep(OWNER_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = &mut stop => return Ok(()),
+            () = until_owner_is(true) => {}
+        }
+
+        let stop = async {
+            tokio::select! {
+                () = stop => {}
+                () = until_owner_is(false) => {}
+            }
+        };
         let member = Member { inbox, replay: Some(plan), ..self.member.clone() };
         member.consume(self.logs, stop).await.map_err(|error| chain(&error))
     }
@@ -107,7 +131,7 @@ impl Session for LogSession<'_> {
         store.replay_checkpoints(&self.replay.id).await.map_err(|error| chain(&error))
     }
 
-    /// Retention keeps a started replay's events, and erased ones are passed.
+    /// Deleting a replay's events cancels it, and erased ones are passed.
     async fn log_start(&self, _: i32) -> Result<i64, String> {
         Ok(0)
     }

@@ -12,7 +12,7 @@ use crate::shared::Shared;
 use crate::source::{Commits, SourceError, SourceFactory, TopicSource};
 use crate::start::Start;
 use application_core::inbox::consume::{DeadLetters, chain};
-use application_core::inbox::ports::AssignedPartition;
+use application_core::inbox::ports::{AssignedPartition, LogPosition};
 use application_core::inbox::replay::Stop;
 use application_core::jobs::ports::PartitionOffsets;
 use application_core::store::StoreError;
@@ -80,8 +80,17 @@ impl TopicSource for LogSource {
             Start::Time(time) => {
                 self.logs.reader.offset_at(&self.destination, instant(*time)).await
             }
-            Start::Group(_) => {
-                return Err(SourceError::unavailable("a log has no consumer groups"));
+            Start::Group(group) => {
+                let position = self.logs.reader.position(&self.destination, group).await;
+                let obstacle = match position.map_err(unavailable)? {
+                    Some(LogPosition::Stopped(offset)) => return Ok(vec![offset]),
+                    Some(LogPosition::Moving) => "is still running; stop it",
+                    None => "has never read this log; correct `start`",
+                };
+                let reason = format!(
+                    "cannot start where subscription {group} has stopped, because it {obstacle}"
+                );
+                return Err(SourceError::unavailable(reason));
             }
         };
         Ok(vec![first.map_err(unavailable)?])

@@ -3,8 +3,8 @@
 //! Invariant: a handler can commit only when its event is alone in the transaction, so that no
 //! other event's inbox row commits without its effects.
 
-use super::forgotten;
 use super::handle::PostgresInbox;
+use super::{erased, forgotten};
 use crate::columns::{from_row, scalar};
 use crate::errors::Fault;
 use crate::guard::{self, ABORTED, Ended, Guard};
@@ -13,7 +13,7 @@ use application_core::Cause;
 use application_core::inbox::ports::{Received, call_handler};
 use domain_core::inbox::{Answer, Trouble};
 use sqlx::{FromRow as _, Postgres, Transaction};
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -309,7 +309,7 @@ fn is_deferred_failure(error: &sqlx::Error) -> bool {
 }
 
 /// Inserts inbox rows for the events that are new and not blocked by a held record.
-/// Returns their tenants and ids.
+/// Returns their tenants and ids. An erased event gets its row but is left out, like a duplicate.
 async fn insert_new<'e>(
     tx: &mut store::Tx,
     inbox: &PostgresInbox,
@@ -334,19 +334,25 @@ async fn insert_new<'e>(
         .bind(hashes)
         .bind(scopes)
         .bind(inbox.epoch())
-        .bind(Vec::from_iter(events.iter().map(|event| event.record.twin_hash())));
+        .bind(Vec::from_iter(events.iter().map(|event| event.record.twin_hash())))
+        .bind(Vec::from_iter(events.iter().map(|event| event.record.partition)))
+        .bind(Vec::from_iter(events.iter().map(|event| event.record.offset)));
     let rows = tx.fetch(insert).await?.0;
 
-    let mut new = HashSet::with_capacity(rows.len());
-    if rows.len() == events.len() {
-        new.extend(tenants.into_iter().zip(ids));
-        return Ok(new);
+    let mut inserted = HashMap::with_capacity(rows.len());
+    for row in &rows {
+        let (tenant, id, may_be_erased) = <(&str, &str, bool)>::from_row(row)?;
+        inserted.insert((tenant, id), may_be_erased);
     }
 
-    let inserted =
-        rows.iter().map(<(&str, &str)>::from_row).collect::<sqlx::Result<HashSet<_>>>()?;
-    let is_new = |key: &(&str, &str)| inserted.contains(key);
-    new.extend(tenants.into_iter().zip(ids).filter(is_new));
+    let key = |event: &'e Received| (event.tenant_scope(), event.event_id.as_str());
+    let events = || events.iter().map(|event| &**event);
+    let mut new = HashSet::from_iter(events().map(key).filter(|key| inserted.contains_key(key)));
+
+    let suspects = events().filter(|event| inserted.get(&key(event)) == Some(&true)).collect();
+    for event in erased::among(tx, &inbox.consumer, suspects).await.map_err(BatchError::Fault)? {
+        new.remove(&key(event));
+    }
     Ok(new)
 }
 

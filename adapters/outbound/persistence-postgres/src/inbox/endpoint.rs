@@ -1,5 +1,5 @@
 //! Delivers events to an endpoint outside the database, such as a webhook. Each event is *screened*
-//! (is it a duplicate, or blocked behind an earlier record of its key?), then sent, and then
+//! (is it a duplicate, erased, or blocked behind an earlier record of its key?), then sent, and then
 //! recorded in the inbox.
 //!
 //! Invariant: no connection is held while the endpoint works. Concurrent deliveries share their
@@ -7,14 +7,14 @@
 //! attempt in flight for each event id.
 
 use super::handle::PostgresInbox;
-use super::{forgotten, holds};
+use super::{erased, forgotten, holds};
 use crate::errors::Fault;
 use crate::store::{Statement, Tx};
 use application_core::inbox::ports::{ApplyError, Endpoint, FailedAttempt, Received};
 use application_core::store::StoreError;
 use domain_core::identity::{EventId, TenantId};
 use domain_core::inbox::{Answer, Trouble};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -29,8 +29,9 @@ pub(super) struct Forwarder {
     pub(super) endpoint: Arc<dyn Endpoint>,
     /// Feeds the task that runs the transactions. The task ends when this is dropped.
     queue: OnceLock<mpsc::UnboundedSender<Request>>,
-    /// Accepted events that could not be recorded yet. Their next attempt does not send them again.
-    unrecorded: Mutex<BTreeSet<Identity>>,
+    /// Accepted events that could not be recorded yet, each with the database's epoch at the time.
+    /// Their next attempt does not send them again.
+    unrecorded: Mutex<BTreeMap<Identity, Option<String>>>,
     in_flight: Mutex<BTreeSet<(Option<TenantId>, EventId)>>,
     attempt_ended: Notify,
 }
@@ -56,6 +57,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 struct Request {
     event: Arc<Received>,
     step: Step,
+    /// The database's epoch from before the event was screened.
+    epoch: Option<String>,
     reply: oneshot::Sender<Result<Screening, StoreError>>,
 }
 
@@ -71,6 +74,8 @@ enum Screening {
     Answered(Answer),
     Full,
     Rejected(Trouble),
+    /// The database was restarted or has failed over since the event was screened.
+    Outdated,
 }
 
 impl Forwarder {
@@ -98,22 +103,26 @@ impl Forwarder {
         );
 
         // An event that the endpoint has accepted is not sent again if only recording that failed.
-        if !lock(&self.unrecorded).contains(&identity) {
-            match self.submit(inbox, event, Step::Screen).await? {
+        let accepted_in = lock(&self.unrecorded).get(&identity).cloned();
+        let epoch = accepted_in.clone().unwrap_or_else(|| inbox.epoch());
+        if accepted_in.is_none() {
+            match self.submit(inbox, event, Step::Screen, &epoch).await? {
                 Screening::Deliverable => self.endpoint.send(event).await?,
                 Screening::Answered(answer) => return Ok(answer),
                 Screening::Full => return Err(ApplyError::Full.into()),
                 Screening::Rejected(failure) => return Err(ApplyError::Failed(failure).into()),
+                Screening::Outdated => return Err(outdated().into()),
             }
-            lock(&self.unrecorded).insert(identity.clone());
+            lock(&self.unrecorded).insert(identity.clone(), epoch.clone());
         }
 
-        let recorded = self.submit(inbox, event, Step::Record).await?;
+        let recorded = self.submit(inbox, event, Step::Record, &epoch).await?;
         lock(&self.unrecorded).remove(&identity);
         match recorded {
             // Another process delivered other content under this id meanwhile, so the receiver may
             // have dropped this one.
             Screening::Rejected(failure) => Err(ApplyError::Failed(failure).into()),
+            Screening::Outdated => Err(outdated().into()),
             _ => Ok(Answer::Applied),
         }
     }
@@ -134,6 +143,7 @@ impl Forwarder {
         inbox: &PostgresInbox,
         event: &Arc<Received>,
         step: Step,
+        epoch: &Option<String>,
     ) -> Result<Screening, StoreError> {
         let queue = self.queue.get_or_init(|| {
             let (queue, requests) = mpsc::unbounded_channel();
@@ -142,9 +152,15 @@ impl Forwarder {
             queue
         });
         let (reply, answer) = oneshot::channel();
-        drop(queue.send(Request { event: Arc::clone(event), step, reply }));
+        drop(queue.send(Request { event: Arc::clone(event), step, epoch: epoch.clone(), reply }));
         answer.await.map_err(|_| StoreError::Unavailable("the runtime is shutting down".into()))?
     }
+}
+
+fn outdated() -> StoreError {
+    StoreError::Unavailable(
+        "the database was restarted during a request, which is sent again".into(),
+    )
 }
 
 async fn serve(inbox: PostgresInbox, mut requests: mpsc::UnboundedReceiver<Request>) {
@@ -191,8 +207,22 @@ async fn transact(
 
         for (index, row) in screened.into_iter().zip(rows) {
             let event = &*group[index].event;
-            let (same_document, is_next, cutoff): (Option<bool>, Option<bool>, _) =
-                sqlx::FromRow::from_row(&row)?;
+            let (same_document, is_next, cutoff, may_be_erased): (
+                Option<bool>,
+                Option<bool>,
+                _,
+                bool,
+            ) = sqlx::FromRow::from_row(&row)?;
+
+            // An erased event is recorded without a request.
+            let suspect =
+                Vec::from_iter((may_be_erased && same_document.is_none()).then_some(event));
+            if !erased::among(&mut tx, &inbox.consumer, suspect).await?.is_empty() {
+                delivered.push(index);
+                results[index] = Screening::Answered(Answer::Duplicate);
+                continue;
+            }
+
             let mut is_forgotten = same_document.is_none() && forgotten::is_old(event, cutoff);
             if is_forgotten && let Some(proof) = forgotten::never_read(&inbox.consumer, event) {
                 is_forgotten = !tx.exists(proof).await?;
@@ -222,10 +252,14 @@ async fn transact(
         if !delivered.is_empty() {
             let record = inbox.query(include_str!("sql/delivered.sql"));
             let mut contested = Vec::new();
-            let record = with_events(record, group, &delivered);
-            for (number,) in tx.all::<(i64,)>(record).await? {
-                let index = usize::try_from(number - 1).ok();
-                contested.extend(index.and_then(|index| delivered.get(index)));
+            let epochs = delivered.iter().map(|index| group[*index].epoch.clone());
+            let record = with_events(record, group, &delivered).bind(Vec::from_iter(epochs));
+            for (number, is_outdated) in tx.all::<(i64, bool)>(record).await? {
+                let place = usize::try_from(number - 1).ok();
+                match place.and_then(|place| delivered.get(place)) {
+                    Some(index) if is_outdated => results[*index] = Screening::Outdated,
+                    index => contested.extend(index),
+                }
             }
             delivered = contested;
         }

@@ -51,7 +51,7 @@ impl PostgresInbox {
     /// The default limit of held, retrying and blocked records per partition.
     pub const MOST_STORED: u32 = 10_000;
 
-    /// Sets the handler's time limit.
+    /// Sets the handler's time limit, or states the endpoint's.
     #[doc(hidden)]
     #[must_use]
     pub fn with_handler_timeout(mut self, timeout: Duration) -> Self {
@@ -82,6 +82,14 @@ impl PostgresInbox {
     /// It leaves most of the drain timeout for the last call and the commit.
     pub(super) fn batch_time(&self) -> Duration {
         (self.handler_timeout / 4).min(self.drain_timeout / 5)
+    }
+
+    /// How long an event can stay with the endpoint or the handler once it has been screened.
+    pub(super) fn request_timeout(&self) -> Duration {
+        match self.forwarder {
+            Some(_) => self.handler_timeout,
+            None => self.handler_timeout + self.batch_time(),
+        }
     }
 
     pub(super) fn committing(&self) -> MutexGuard<'_, HashSet<ContractId>> {

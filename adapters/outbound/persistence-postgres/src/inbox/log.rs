@@ -6,7 +6,7 @@ use crate::columns::Columns;
 use crate::literal::text;
 use crate::store::Tx;
 use application_core::inbox::ports::{
-    EventLog, Headers, LOG_LEASE, LeaseOutcome, LogPage, ReadLimit, Record,
+    EventLog, Headers, LOG_LEASE, LeaseOutcome, LogPage, LogPosition, ReadLimit, Record,
 };
 use application_core::operator::ports::rows::Decoded;
 use application_core::store::StoreError;
@@ -62,6 +62,18 @@ impl EventLog for PostgresStore {
         Ok(self.run_query(find).await?.scalar()?)
     }
 
+    async fn position(
+        &self,
+        destination: &str,
+        group: &str,
+    ) -> Result<Option<LogPosition>, StoreError> {
+        let find = "SELECT next_offset, is_running FROM countersign.log_position($1, $2)";
+        let found = self.run_query(|| sqlx::query(find).bind(destination).bind(group)).await?;
+        Ok(found.optional()?.map(|(offset, is_running)| {
+            if is_running { LogPosition::Moving } else { LogPosition::Stopped(offset) }
+        }))
+    }
+
     async fn read(
         &self,
         destination: &str,
@@ -93,7 +105,8 @@ impl EventLog for PostgresStore {
 }
 
 impl PostgresStore {
-    /// Gives a subscription that starts on `topic` the records that it has stored from a log.
+    /// Gives a subscription that starts on `topic` the records that it has stored from a log. It is
+    /// refused if it would leave unread events behind in another topic.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -104,6 +117,20 @@ impl PostgresStore {
             tx.fetch_and_commit(call.bind(name).bind(topic)).await
         };
         self.run_for(TAKEOVER_DEADLINE, take_over).await.map(drop)
+    }
+
+    /// Why [`Self::take_over_subscription`] would refuse the subscription.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn move_obstacle(
+        &self,
+        name: &str,
+        topic: &str,
+    ) -> Result<Option<String>, StoreError> {
+        let find =
+            || sqlx::query("SELECT countersign.move_obstacle($1, $2)").bind(name).bind(topic);
+        Ok(self.run_query(find).await?.scalar()?)
     }
 }
 

@@ -27,8 +27,8 @@ pub(crate) use replays::discard_cancelled_holds;
 
 use crate::history::search::record_dead_letter;
 use application_core::inbox::ports::{
-    ApplyError, Decisions, FailedAttempt, HoldOutcome, Inbox, Received, Record, Replay,
-    ReplayReport,
+    ApplyError, Decisions, FailedAttempt, Fate, HoldOutcome, Inbox, Received, Record, Replay,
+    ReplayReport, Selected,
 };
 use application_core::store::StoreError;
 use domain_core::identity::CommandId;
@@ -91,8 +91,14 @@ impl Inbox for PostgresInbox {
     }
 
     async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {
-        let check = async |tx| erased::erased(tx, &self.consumer, records).await;
-        self.store.run(check).await
+        let records = records.iter().map(|record| (record, record.headers.id.as_deref()));
+        let records = Vec::from_iter(records);
+        self.store
+            .run(async |mut tx| {
+                let erased = erased::erased(&mut tx, &self.consumer, &records).await?;
+                tx.commit().await.map(|()| erased)
+            })
+            .await
     }
 
     fn groups(&self) -> Option<&dyn application_core::inbox::ports::GroupStore> {
@@ -128,6 +134,14 @@ impl Inbox for PostgresInbox {
                 self.forwarder.as_ref().map(|own| Forwarder::new(Arc::clone(&own.endpoint)));
             (replay, Arc::new(inbox) as Arc<dyn Inbox>)
         }))
+    }
+
+    async fn fates(
+        &self,
+        replay: &CommandId,
+        events: &[Selected],
+    ) -> Result<Vec<Fate>, StoreError> {
+        self.store.run(async |tx| replays::fates(tx, self, replay, events).await).await
     }
 
     async fn report(&self, replay: &CommandId, report: &ReplayReport) -> Result<(), StoreError> {

@@ -1,15 +1,18 @@
 //! The consumer's side of replays. It first counts a requested replay's records for the operator's
 //! preview, and then reports its progress once an operator has started it.
 
+use super::erased;
 use super::handle::PostgresInbox;
 use crate::columns::Columns;
 use crate::errors::Fault;
 use crate::store::Tx;
-use application_core::inbox::ports::{Consumer, OffsetRange, Replay, ReplayReport, ReplayScope};
+use application_core::inbox::ports::{
+    Consumer, Fate, OffsetRange, Replay, ReplayReport, ReplayScope, Selected,
+};
 use application_core::operator::ports::InvalidData;
 use application_core::operator::ports::rows::Decoded;
 use domain_core::identity::CommandId;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The next replay to count. Untried replays come first, and failed ones follow in random order so
 /// that none starves.
@@ -18,7 +21,7 @@ pub(super) async fn uncounted(
     inbox: &PostgresInbox,
     topics: &[&str],
 ) -> Result<Option<Replay>, Fault> {
-    let next = "SELECT * FROM countersign.inbox_replay \
+    let next = "SELECT *, false AS is_finished FROM countersign.inbox_replay \
                  WHERE consumer_id = $1 AND topic = ANY ($2) AND state = 'PREVIEWED' AND parts IS NULL \
                  ORDER BY trouble IS NOT NULL, CASE WHEN trouble IS NULL THEN asked_at END, random() LIMIT 1";
     let next = sqlx::query(next).bind(inbox.consumer.id.as_str()).bind(topics);
@@ -83,7 +86,32 @@ fn read(row: Columns<'_>, inbox: &PostgresInbox) -> Decoded<Replay> {
         scope: ReplayScope::from_json(&json(row.get("scope")?)?).ok_or_else(damaged)?,
         rate: u32::try_from(row.get::<i64>("rate")?).unwrap_or(u32::MAX),
         parts,
+        is_finished: row.get("is_finished")?,
     })
+}
+
+pub(super) async fn fates(
+    mut tx: Tx,
+    inbox: &PostgresInbox,
+    replay: &CommandId,
+    events: &[Selected],
+) -> Result<Vec<Fate>, Fault> {
+    let records = Vec::from_iter(events.iter().map(|event| (&event.record, event.id.as_deref())));
+    let erased = erased::erased(&mut tx, &inbox.consumer, &records).await?;
+
+    let applied = sqlx::query(include_str!("sql/replayed.sql"))
+        .bind(replay.as_str())
+        .bind(Vec::from_iter(events.iter().map(|event| event.tenant.as_str())))
+        .bind(Vec::from_iter(events.iter().map(|event| event.id.as_deref())));
+    let applied: Vec<Option<bool>> = tx.fetch_and_commit(applied).await?.scalars()?;
+
+    let fates = erased.into_iter().zip(applied).map(|found| match found {
+        (true, _) => Fate::Erased,
+        (false, Some(false)) => Fate::Applied,
+        (false, Some(true)) => Fate::Delivered,
+        (false, None) => Fate::Undelivered,
+    });
+    Ok(fates.collect())
 }
 
 pub(super) async fn report(
@@ -92,9 +120,9 @@ pub(super) async fn report(
     report: &ReplayReport,
 ) -> Result<(), Fault> {
     let report = match report {
-        ReplayReport::Counted { parts, matched, sha256, lost } => {
+        ReplayReport::Counted { parts, matched, sha256, lost, fates } => {
             let parts: Vec<_> = parts.iter().map(|part| part.to_json()).collect();
-            let counted = "UPDATE countersign.inbox_replay SET parts = $2, matched = $3, sha256 = $4, trouble = $5 \
+            let counted = "UPDATE countersign.inbox_replay SET parts = $2, matched = $3, sha256 = $4, trouble = $5, fates = $6 \
                             WHERE replay_id = $1 AND state = 'PREVIEWED' AND parts IS NULL";
             sqlx::query(counted)
                 .bind(replay.as_str())
@@ -102,6 +130,7 @@ pub(super) async fn report(
                 .bind(i64::try_from(*matched).unwrap_or(i64::MAX))
                 .bind(&sha256.as_bytes()[..])
                 .bind(lost)
+                .bind(json!(fates).to_string())
         }
         ReplayReport::Uncounted(trouble) => {
             let uncounted = "UPDATE countersign.inbox_replay SET trouble = $2 \
@@ -109,16 +138,17 @@ pub(super) async fn report(
             sqlx::query(uncounted).bind(replay.as_str()).bind(trouble)
         }
         ReplayReport::Left { records, trouble } => {
-            // A replay stays running while it has held records, because it has to retry them.
-            let left = "UPDATE countersign.inbox_replay r \
-                           SET records_left = $2, trouble = $3, \
-                               state = CASE WHEN $2 = 0 AND NOT EXISTS (SELECT FROM countersign.inbox_replay_hold h \
-                                    WHERE h.replay_id = r.replay_id) THEN 'DONE' ELSE state END \
+            let left = "UPDATE countersign.inbox_replay SET records_left = $2, trouble = $3 \
                          WHERE replay_id = $1 AND state = 'RUNNING'";
             sqlx::query(left)
                 .bind(replay.as_str())
                 .bind(i64::try_from(*records).unwrap_or(i64::MAX))
                 .bind(trouble)
+        }
+        ReplayReport::Done(fates) => {
+            let done = "UPDATE countersign.inbox_replay SET state = 'DONE', fates = $2 \
+                         WHERE replay_id = $1 AND state = 'RUNNING'";
+            sqlx::query(done).bind(replay.as_str()).bind(json!(fates).to_string())
         }
         ReplayReport::Lost { running, what } => {
             // A late count must not cancel a replay that another member has already counted.

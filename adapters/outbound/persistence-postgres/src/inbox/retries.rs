@@ -22,6 +22,12 @@ impl PostgresInbox {
 
 #[async_trait::async_trait]
 impl RetryStore for PostgresInbox {
+    fn of_generation(&self, generation: i64) -> Arc<dyn RetryStore> {
+        let mut inbox = self.clone();
+        inbox.consumer.effect_generation = generation;
+        Arc::new(inbox)
+    }
+
     async fn store_failure(
         &self,
         record: &Record,

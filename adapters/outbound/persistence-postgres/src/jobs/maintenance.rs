@@ -10,6 +10,7 @@ use application_core::jobs::ports::{Depth, MaintenanceStore, TruncatePolicy};
 use application_core::operator::ports::rows::Row as _;
 use application_core::store::StoreError;
 use domain_core::lane::Lane;
+use std::time::Duration;
 
 #[async_trait::async_trait]
 impl MaintenanceStore for PostgresStore {
@@ -25,6 +26,16 @@ impl MaintenanceStore for PostgresStore {
         // A transaction of its own, because an append waits for the deletion of its lock's row.
         let trim = || sqlx::query("SELECT countersign.trim_aggregate_locks()");
         self.run_query(trim).await.map(drop)
+    }
+
+    async fn declare_retention(
+        &self,
+        destinations: &[String],
+        period: Duration,
+    ) -> Result<Duration, StoreError> {
+        let declare = "SELECT date_part('epoch', countersign.declare_retention($1, $2 * interval '1 second'))";
+        let declare = || sqlx::query(declare).bind(destinations).bind(period.as_secs_f64());
+        Ok(Duration::from_secs_f64(self.run_query(declare).await?.scalar()?))
     }
 
     async fn depth(&self) -> Result<Depth, StoreError> {

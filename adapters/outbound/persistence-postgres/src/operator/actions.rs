@@ -35,9 +35,7 @@ impl Effect<Tx> for Invocation {
                 reconciliation::repair(tx, id, context, self).await?
             }
             ActionKind::AcknowledgeDiscrepancies => reconciliation::acknowledge(tx, self).await?,
-            ActionKind::RetireSubscription => {
-                retirement::retire(tx, self.subject(), self.option("transferTo")).await?
-            }
+            ActionKind::RetireSubscription => retirement::retire(tx, self).await?,
             ActionKind::CompensateBulk => compensation::preview(tx, id, context, self).await?,
             ActionKind::RetryNow => retries::retry_now(tx, self).await?,
             ActionKind::HoldRecord => retries::hold(tx, self.subject()).await?,

@@ -57,6 +57,10 @@ fn read(row: Columns<'_>) -> Decoded<ReplayStatus> {
         }
     };
 
+    let fates = row.get::<Option<&str>>("fates")?.map(serde_json::from_str).transpose();
+    let fates =
+        fates.map_err(|error| InvalidData(format!("inbox_replay.fates is invalid: {error}")))?;
+
     Ok(ReplayStatus {
         id: row.id("replay_id")?,
         consumer: Consumer {
@@ -68,6 +72,7 @@ fn read(row: Columns<'_>) -> Decoded<ReplayStatus> {
         asked_by: row.get("asked_by")?,
         approver: row.get("approver")?,
         counted,
+        fates,
         left: row.get::<Option<i64>>("records_left")?.map(i64::unsigned_abs),
         trouble: row.get("trouble")?,
     })
@@ -132,7 +137,9 @@ pub(super) async fn step(
     };
 
     let write = "UPDATE countersign.inbox_replay \
-                    SET state = $2, approver = CASE WHEN $3 THEN $4 ELSE approver END WHERE replay_id = $1";
+                    SET state = $2, approver = CASE WHEN $3 THEN $4 ELSE approver END, \
+                        started_at = coalesce(started_at, CASE $2 WHEN 'RUNNING' THEN clock_timestamp() END) \
+                  WHERE replay_id = $1";
     let write = sqlx::query(write)
         .bind(id.as_str())
         .bind(after.as_str())

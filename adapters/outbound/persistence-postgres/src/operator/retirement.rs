@@ -3,15 +3,14 @@
 
 use crate::errors::Result;
 use crate::store::Tx;
-use application_core::operator::actions::Rejection;
+use application_core::operator::actions::{Invocation, Rejection};
 use serde_json::Value;
 
-pub(super) async fn retire(
-    tx: &mut Tx,
-    name: &str,
-    successor: Option<&str>,
-) -> Result<Result<Value, Rejection>> {
-    if let Some(rejection) = obstacle(tx, name, successor).await? {
+pub(super) async fn retire(tx: &mut Tx, action: &Invocation) -> Result<Result<Value, Rejection>> {
+    let name = action.subject();
+    let successor = action.option("transferTo");
+    let may_abandon = action.option("abandonUnread").is_some();
+    if let Some(rejection) = obstacle(tx, name, successor, may_abandon).await? {
         return Ok(Err(rejection));
     }
     let retire = sqlx::query("SELECT countersign.retire_subscription($1, $2)::text")
@@ -20,7 +19,12 @@ pub(super) async fn retire(
     Ok(Ok(tx.fetch(retire).await?.json()?))
 }
 
-async fn obstacle(tx: &mut Tx, name: &str, successor: Option<&str>) -> Result<Option<Rejection>> {
+async fn obstacle(
+    tx: &mut Tx,
+    name: &str,
+    successor: Option<&str>,
+    may_abandon: bool,
+) -> Result<Option<Rejection>> {
     let status = sqlx::query(include_str!("sql/retirement.sql")).bind(name).bind(successor);
     let status = tx.fetch(status).await?;
     let status = status.row()?;
@@ -31,6 +35,7 @@ async fn obstacle(tx: &mut Tx, name: &str, successor: Option<&str>) -> Result<Op
     };
 
     let unread_topic: Option<&str> = status.get("unread_topic")?;
+    let abandoned: i64 = status.get("abandoned")?;
     Ok(Some(match (successor, unread_topic) {
         _ if !status.get::<bool>("known")? => not_found(name),
         _ if status.get("served")? => Rejection::NotAllowed(format!(
@@ -45,6 +50,10 @@ async fn obstacle(tx: &mut Tx, name: &str, successor: Option<&str>) -> Result<Op
         (Some(successor), Some(topic)) => Rejection::NotAllowed(format!(
             "{name} has stored records of topic {topic}, which {successor} does not read. Transfer them to a \
              subscription of that topic."
+        )),
+        _ if abandoned > 0 && !may_abandon => Rejection::NotAllowed(format!(
+            "{name} has unread events that nobody takes over: {abandoned}. Let it deliver them, or give its successor \
+             start = \"group:GROUP\" and name that with --transfer-to. To give them up, pass --abandon-unread."
         )),
         _ => return Ok(None),
     }))

@@ -260,6 +260,15 @@ impl PostgresStore {
         Ok(BTreeMap::from_iter(rows.all()?))
     }
 
+    /// The destinations that may have sent an event to the present incarnation of their topic.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub async fn destinations_in_use(&self) -> Result<Vec<String>, StoreError> {
+        let query = "SELECT destination FROM countersign.outbox_destination WHERE countersign.has_used_topic(destination)";
+        Ok(self.run_query(|| sqlx::query(query)).await?.scalars()?)
+    }
+
     /// The current binding revision of each published destination.
     ///
     /// # Errors

@@ -19,7 +19,7 @@ pub(super) async fn erase(system: &mut SystemUnderTest, pick: usize) {
     let before: Ids = system.sql.texts(&events).await;
     system.run_audited(&format!("events erase --aggregate {aggregate} --key {id}"));
     approve_erasure(&system.app, &id).await;
-    system.run_audited(&format!("erasures apply {id}"));
+    system.run_audited(&format!("erasures apply {id} --discard-undelivered"));
 
     let stored = "SELECT event_id FROM countersign.outbox_event
                   UNION SELECT event_id FROM countersign.inbox_hold WHERE event_id IS NOT NULL";

@@ -12,7 +12,7 @@ use crate::app::TestApp;
 use crate::history::verify::use_least_privilege;
 
 /// A published application whose broker is PostgreSQL, with a user for each role.
-async fn app() -> TestApp {
+pub(super) async fn app() -> TestApp {
     let app = TestApp::migrated().await;
     app.use_log();
     app.run(&["contracts", "publish"]);

@@ -78,13 +78,14 @@ async fn an_erasure_names_each_subscription_that_loses_an_event() {
     append(&app, "kept", 2, 1).await;
     await_checkpoint(&app, "current", 5).await;
 
-    let note = "Subscription lagging loses events that it has not received: 3.";
+    let note = "Subscription lagging has not finished some of the events: 3.";
     let preview = run_audited(&app, "events erase --aggregate erased-0");
     assert!(preview.contains(note) && preview.contains("(3 undelivered)"), "{preview}");
     assert!(!preview.contains("Subscription current"), "{preview}");
 
     let result = erase(&app, "--aggregate erased-0").await;
     assert_eq!((&result["erased"]["undelivered"], &result["offsets"]), (&json!(3), &json!(0)));
+    let note = "Subscription lagging will never get the events that it had not finished: 3.";
     assert!(result["remaining"].to_string().contains(note), "{result}");
     assert!(!result.to_string().contains("Kafka"), "{result}");
 

@@ -59,14 +59,14 @@ async fn finishes_its_requests_and_stays_paused_across_a_restart() {
     testkit::wait::pass(Duration::from_secs(6)).await;
     await_findings(&app, &["SUBSCRIPTION_PAUSED"]).await;
     app.kafka().grow(7).await;
-    assert_fails(&app, &["contracts", "publish"], "are paused: billing");
+    assert_fails(&app, &["contracts", "publish", "--use-added-partitions"], "are paused: billing");
 
     await_row_count(&app, "outbox_destination WHERE partitions = 6", 1).await;
     assert_eq!(receiver.requests().len(), 1);
     run_audited(&app, "replay cancel again");
 
     run_audited(&app, "subscriptions unpause billing");
-    app.run(&["contracts", "publish"]);
+    app.run(&["contracts", "publish", "--use-added-partitions"]);
     receiver.accepts(13).await;
     receiver.assert_each_once_in_order();
     for action in ["pause_subscription", "unpause_subscription"] {

@@ -263,6 +263,38 @@ async fn keeps_order_when_partitions_are_added() {
     billing.assert_order();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deploy_ignores_added_partitions_and_their_use_is_refused_while_an_unlisted_group_lags() {
+    let app = app(1).await;
+    let _relay = app.serve();
+    let publishes = async |arguments: &[&str], partitions: &str| {
+        let output = app.output(&[&["contracts", "publish"], arguments].concat());
+        let bound = "SELECT partitions::text FROM countersign.outbox_destination";
+        assert_eq!(fixture::query_column(&app, bound).await, [partitions]);
+        (output.status.success(), String::from_utf8(output.stderr).unwrap())
+    };
+
+    // Nothing has been sent, so no key can move.
+    app.kafka().grow(2).await;
+    assert!(publishes(&[], "2").await.0);
+    app.append(0..20).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
+    commit(&app, &app.topic, 1).await;
+
+    app.kafka().grow(3).await;
+    let (succeeded, notice) = publishes(&[], "2").await;
+    assert!(succeeded && notice.contains("only 2 of the 3 partitions"), "{notice}");
+    assert!(notice.contains("Other producers now place the same keys differently"), "{notice}");
+
+    let (succeeded, refusal) = publishes(&["--use-added-partitions"], "2").await;
+    assert!(!succeeded && refusal.contains(&format!("old ones: {}.", app.topic)), "{refusal}");
+
+    // Delivery does not wait for the group.
+    assert!(publishes(&["--use-added-partitions", "--ignore-lagging-groups"], "3").await.0);
+    app.append(0..20).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
+}
+
 /// `consumer-groups` names a group outside Countersign that handovers must wait for. Partitions are
 /// added twice, which splits the events into runs of four, three and two. The group's commit
 /// releases the second run, and `force-handover` releases the third.

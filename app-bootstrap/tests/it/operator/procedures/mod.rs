@@ -65,7 +65,7 @@ async fn restore_by_the_runbook(has_kafka: bool) {
     run_audited(&app, "events skip a-skipped --approval CHG-1");
     run_audited(&app, "events erase --aggregate gone --key original");
     approve_erasure(&app, "original").await;
-    run_audited(&app, "erasures apply original");
+    run_audited(&app, "erasures apply original --discard-undelivered");
     append_orders(&app, &["b-lost"]).await;
 
     let relay = app.serve_fast();

@@ -290,6 +290,10 @@ impl Inbox for Simulation {
 
 #[async_trait::async_trait]
 impl RetryStore for Simulation {
+    fn of_generation(&self, _: i64) -> std::sync::Arc<dyn RetryStore> {
+        unreachable!("this inbox lists no replays")
+    }
+
     async fn store_failure(
         &self,
         record: &Record,

@@ -47,7 +47,7 @@ impl Keyed {
                         shared.unanswered.clear();
                         shared.blocker = None;
                     }
-                    Answer::Duplicate | Answer::Stored => self.shared().scheduler.not_attempted(),
+                    Answer::Duplicate | Answer::Stored => self.shared().not_attempted(),
                 }
 
                 self.consume.observer.observe(Observation::Applied(record.partition, &[answer]));
@@ -61,7 +61,7 @@ impl Keyed {
         let (failure, kind) = match error {
             ApplyError::Store(error) => return Err(error),
             ApplyError::Full => {
-                self.shared().scheduler.not_attempted();
+                self.shared().not_attempted();
                 return Ok((Outcome::Full { attempted: false }, None));
             }
             ApplyError::Later(later) => {

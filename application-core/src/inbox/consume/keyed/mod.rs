@@ -6,7 +6,10 @@
 //! cancels exactly those.
 
 mod attempt;
+mod pace;
 mod stall;
+
+pub use pace::Pace;
 
 use super::batch::Consume;
 use super::ports::Reading;
@@ -49,6 +52,12 @@ pub trait Feed: Send + Sync {
         Vec::new()
     }
 
+    /// Whether a fetched record is to be delivered. `is_decided` says that it has been dead-lettered,
+    /// skipped or stored before.
+    fn selects(&self, _record: &Record, is_decided: bool) -> bool {
+        !is_decided
+    }
+
     /// Prepares a stored record for reading. Returns `false` if it has to stay stored for now.
     #[doc(hidden)]
     fn admit(&self, _record: &mut Record) -> bool {
@@ -79,6 +88,9 @@ pub struct Keyed {
 
 struct Shared {
     scheduler: Scheduler<Item>,
+    /// The rate limit that this scheduler shares with another, and the turn that it has reserved.
+    pace: Option<Arc<Pace>>,
+    turn: Option<Duration>,
     /// Each partition's dispatched tasks and waker.
     /// Any partition may dispatch a task, but only its own runs it.
     mailboxes: BTreeMap<Assignment, (Vec<Task<Item>>, Waker)>,
@@ -139,6 +151,8 @@ impl Keyed {
     ) -> Self {
         let shared = Mutex::new(Shared {
             scheduler: Scheduler::new(policy, consume.tries, seed),
+            pace: None,
+            turn: None,
             mailboxes: BTreeMap::new(),
             last_failure: String::new(),
             is_rejecting: false,
@@ -148,6 +162,13 @@ impl Keyed {
             store_failed_at: BTreeMap::new(),
         });
         Self { consume, retries, clock, shared }
+    }
+
+    /// Shares a rate limit with other schedulers that have the same clock.
+    #[must_use]
+    pub fn paced_by(self, pace: Option<Arc<Pace>>) -> Self {
+        self.shared().pace = pace;
+        self
     }
 
     /// Consumes one partition until `stop` completes and the attempts in flight have ended.
@@ -204,6 +225,30 @@ impl Keyed {
     }
 }
 
+impl Shared {
+    /// The next task that may start now, within the shared rate limit.
+    fn dispatch(&mut self, now: Duration) -> Option<Task<Item>> {
+        if let Some(pace) = &self.pace
+            && self.scheduler.next_deadline().is_some_and(|at| at <= now)
+            && *self.turn.get_or_insert_with(|| pace.reserve(now)) > now
+        {
+            return None;
+        }
+        self.scheduler.dispatch(now).inspect(|_| self.turn = None)
+    }
+
+    /// When [`Self::dispatch`] has work if nothing else happens.
+    fn next_deadline(&self) -> Option<Duration> {
+        self.scheduler.next_deadline().map(|at| at.max(self.turn.unwrap_or_default()))
+    }
+
+    /// Notes that a task ended without a request, so it does not count against the rate limit.
+    fn not_attempted(&mut self) {
+        self.scheduler.not_attempted();
+        self.pace.iter().for_each(|pace| pace.refund());
+    }
+}
+
 impl Run<'_> {
     /// One round of work. It asks for another round instead of looping, so that it cannot
     /// monopolize its thread.
@@ -238,7 +283,7 @@ impl Run<'_> {
         let mut shared = keyed.shared();
         let now = keyed.now();
         shared.scheduler.set_crowded(self.assignment, is_crowded);
-        while let Some(task) = shared.scheduler.dispatch(now) {
+        while let Some(task) = shared.dispatch(now) {
             if let Some((mailbox, waker)) = shared.mailboxes.get_mut(&task.assignment()) {
                 mailbox.push(task);
                 waker.wake_by_ref();
@@ -253,7 +298,7 @@ impl Run<'_> {
         let offset = shared.scheduler.offset(self.assignment);
         let reads_ahead = !self.draining && shared.scheduler.should_read_ahead(self.assignment);
         let load = (!self.draining && self.load.is_none()).then_some(self.next_load);
-        let dispatch = shared.scheduler.next_deadline();
+        let dispatch = shared.next_deadline();
         drop(shared);
 
         if let Some(offset) = offset {
@@ -308,7 +353,7 @@ impl Run<'_> {
     fn push_fetched(&mut self, records: Vec<Record>) {
         self.fetch = None;
         for record in records {
-            if self.decisions.contains(&record) {
+            if !self.feed.selects(&record, self.decisions.contains(&record)) {
                 self.keyed.shared().scheduler.skip(self.assignment, record.offset);
                 continue;
             }

@@ -5,7 +5,9 @@ use crate::api::Api;
 use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Body, Key, PathId, Query, Reasoned as _, Who, optional, variant};
 use crate::operator::api::actions::respond;
-use application_core::history::ports::erasure::{ErasureStepCommand, ErasureSubject};
+use application_core::history::ports::erasure::{
+    ErasureRefusal, ErasureStepCommand, ErasureSubject,
+};
 use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
@@ -50,7 +52,12 @@ pub(crate) async fn step_erasure(
     Body(request): Body<ErasureStepRequest>,
 ) -> Result<Response, ApiError> {
     let step = variant("step", ErasureStep::ALL, &request.step)?;
-    let command = ErasureStepCommand { erasure, step };
+    let discard_undelivered = request.discard_undelivered;
+    if discard_undelivered && step != ErasureStep::Apply {
+        return Err(ApiError::invalid("/discardUndelivered: applies only to the step APPLY"));
+    }
+
+    let command = ErasureStepCommand { erasure, step, discard_undelivered };
     let outcome = api.step_erasure(&who, &key, request.why()?, &command).await?;
     outcome.map(respond).map_err(rejection)
 }
@@ -117,11 +124,23 @@ fn subject(request: EraseRequest) -> Result<ErasureSubject, ApiError> {
     }
 }
 
-fn rejection(error: StepError) -> ApiError {
-    let StepError::State(state) = error else {
-        let detail = "An erasure must be approved by a second person, who neither requested it nor applies it. \
-                      An approval reference does not count.";
-        return ApiError::detailed(Code::NO_APPROVAL, detail.to_owned());
+fn rejection(refusal: ErasureRefusal) -> ApiError {
+    let state = match refusal {
+        ErasureRefusal::Step(StepError::State(state)) => state,
+        ErasureRefusal::Step(StepError::SecondPerson) => {
+            let detail = "An erasure must be approved by a second person, who neither requested it nor applies it. \
+                          An approval reference does not count.";
+            return ApiError::detailed(Code::NO_APPROVAL, detail.to_owned());
+        }
+        ErasureRefusal::Undelivered(events) => {
+            let detail = format!(
+                "Nothing was erased, because these are not delivered yet: {events}. One of them may tell a receiver \
+                 to delete its data. Apply the erasure again once they are delivered, or pass \
+                 --discard-undelivered to erase them undelivered."
+            );
+            return ApiError::detailed(Code::NOT_DRAINED, detail);
+        }
+        ErasureRefusal::Other(refusal) => return refusal.into(),
     };
 
     let next = match state {

@@ -1,7 +1,7 @@
 //! Describes the console's forms that preview, approve, apply and cancel the erasure of an
 //! aggregate or a tenant.
 
-use crate::console::action::{Action, field, missing};
+use crate::console::action::{Action, FLAG, Field, field, missing};
 use crate::console::context::segment;
 use crate::console::page::{count, quantity};
 use application_core::operator::Principal;
@@ -95,8 +95,23 @@ pub(crate) fn erasure_steps(who: &Principal, erasure: &Erasure) -> Vec<Action> {
         quantity(&count(erasure.preview.events), "events"),
         quantity(&count(erasure.preview.held_records), "stored consumer records"),
     );
-    let apply = step("apply", "Erase", effect, apply);
+    let apply =
+        Action { fields: vec![undelivered_field()], ..step("apply", "Erase", effect, apply) };
     let effect = "Withdraws the request. Nothing is deleted.";
     let cancel = step("cancel", "Cancel", effect.to_owned(), None);
     approve.into_iter().chain([apply, cancel]).collect()
+}
+
+fn undelivered_field() -> Field {
+    Field {
+        choices: FLAG.into(),
+        read: |input| (input == "true").into(),
+        ..field(
+            "discardUndelivered",
+            "Discard undelivered events",
+            "Also erase events that are pending, or that a subscription has not finished. Otherwise nothing is erased while there are any.",
+            "--discard-undelivered",
+        )
+        .optional()
+    }
 }

@@ -87,7 +87,7 @@ pub(crate) async fn show(
         (summary(&erasure))
         (buttons(&format!("/console{path}"), &params.reasons(), &actions))
         @if !erasure.remaining.is_empty() {
-            h2 { @if erasure.state == "DONE" { "Where the data may remain" } @else { "Subscriptions that lose events" } }
+            h2 { @if erasure.state == "DONE" { "Where the data may remain" } @else { "Subscriptions that have not finished" } }
             ul.bullets { @for place in &erasure.remaining { li { (prose(place)) } } }
         }
         @if !offsets.offsets.is_empty() {
@@ -118,6 +118,7 @@ fn summary(erasure: &Erasure) -> Markup {
 
     html! {
         p.subject { strong { (target(erasure)) } " " (badge(&erasure.state)) }
+        @if let Some(warning) = &erasure.warning { p.notice role="alert" { strong { (warning) } } }
         @if let Some(what) = &erasure.waiting_for { p.notice { "Waiting for " (prose(what)) ". The erasure continues automatically." } }
         @if counts.legal_holds > 0 {
             p.notice { "Kept because of a legal hold: " (quantity(&count(counts.legal_holds), "events")) "." }

@@ -112,9 +112,9 @@ pub(crate) fn replay_steps(who: &Principal, replay: &ReplayDetails) -> Vec<Actio
         begin: (
             "begin",
             format!(
-                "Makes {} consume {} again.",
-                replay.consumer,
-                quantity(&count(replay.matched.unwrap_or(0)), "events")
+                "Delivers {} to {}.",
+                quantity(&count(replay.to_deliver.or(replay.matched).unwrap_or(0)), "events"),
+                replay.consumer
             ),
         ),
         uncounted: waits(replay.waits_for.as_ref().filter(|_| uncounted)),

@@ -42,6 +42,7 @@ fn line(replay: &ReplayLine) -> Markup {
             @if let Some(left) = replay.left { ", " (quantity(&count(left), "records")) " left" }
             @if let Some(approver) = &replay.approver { ", approved by " (approver) }
         }
+        @for outcome in replay.outcome() { p.fine { (outcome) } }
     }
 }
 

@@ -4,7 +4,7 @@
 //!
 //! | From | Transaction | To |
 //! |---|---|---|
-//! | old trigger, old mapping | 1. Validates the change and notes any missed rows. Reinstalls the trigger if it is missing or disabled, or if the key column or the view has changed. | new trigger, old mapping |
+//! | old trigger, old mapping | 1. Validates the change and notes any missed rows. Reinstalls the trigger if it is missing, disabled or not enabled ALWAYS, or if the key column or the view has changed. | new trigger, old mapping |
 //! | new trigger, old mapping | 2. Returns `QUARANTINED` and `BLOCKED` rows to `WAITING`, stores the mapping, renames columns in queued rows and writes the audit entry. | new trigger, new mapping |
 //!
 //! If the first transaction cannot lock the table in time, it rolls back and the update returns
@@ -75,7 +75,7 @@ impl PostgresStore {
             })?;
 
             let enabled = "SELECT FROM countersign.adoption_triggers($1) \
-                           HAVING bool_and(enabled)";
+                           HAVING bool_and(enabled) AND $1 NOT IN (SELECT countersign.origin_only_adoptions())";
             let repaired = !tx.exists(sqlx::query(enabled).bind(&plan.table)).await?;
             tx.execute(sqlx::query(NOTE_MISSED_ROWS).bind(&plan.table)).await?;
 

@@ -15,7 +15,7 @@ use application_core::operator::execute::Effect;
 use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::operator::ports::{ActionContext, ActionOutcome, InvalidData, Refusal};
 use application_core::store::StoreError;
-use domain_core::erasure::ErasureState;
+use domain_core::erasure::{ErasureState, ErasureStep};
 use domain_core::identity::{AggregateId, CommandId, TenantScope};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -208,9 +208,22 @@ impl Effect<Tx> for ErasureStepCommand {
             Ok(state) => state.as_str(),
             Err(error) => return Ok(Err(ErasureRefusal::Step(error))),
         };
+
+        let is_applied = self.step == ErasureStep::Apply;
+        if is_applied && !self.discard_undelivered {
+            let find = sqlx::query("SELECT countersign.erasure_undelivered($1)").bind(id);
+            if let Some(events) = tx.scalar(find).await? {
+                return Ok(Err(ErasureRefusal::Undelivered(events)));
+            }
+        }
+
         let step = sqlx::query(include_str!("step.sql")).bind(id).bind(state).bind(operator);
-        tx.execute(step).await?;
-        Ok(Ok(json!({ "erasureId": id, "state": state })))
+        tx.execute(step.bind(self.discard_undelivered)).await?;
+        let mut outcome = json!({ "erasureId": id, "state": state });
+        if is_applied && self.discard_undelivered {
+            outcome["discardUndelivered"] = true.into();
+        }
+        Ok(Ok(outcome))
     }
 }
 

@@ -1,8 +1,13 @@
 -- Records that an endpoint accepted these events, and deletes their stored copies. Returns the 1-based places of the
--- events whose id belongs to other content, or to a row that this statement cannot see yet.
-WITH given AS MATERIALIZED (
-    SELECT * FROM unnest($3::text[], $4::text[], $5::bytea[], $6::text[], $7::integer[], $8::bigint[], $9::bytea[], $10::bytea[])
-        WITH ORDINALITY AS one (tenant, event, sha256, topic, partition, record_offset, scope, twin, place)
+-- events that it has not recorded:
+-- - Their id belongs to other content, or to a row that this statement cannot see yet.
+-- - They are `outdated`: sent in another epoch ($11). A receiver that shares the database may have lost their effects.
+WITH sent AS MATERIALIZED (
+    SELECT *, countersign.inbox_lost_progress(NULL, NULL, epoch) AS outdated
+      FROM unnest($3::text[], $4::text[], $5::bytea[], $6::text[], $7::integer[], $8::bigint[], $9::bytea[], $10::bytea[], $11::text[])
+           WITH ORDINALITY AS one (tenant, event, sha256, topic, partition, record_offset, scope, twin, epoch, place)
+), given AS MATERIALIZED (
+    SELECT * FROM sent WHERE NOT outdated
 ), consumed AS (
     INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash)
     SELECT $1, $2, tenant, event, sha256, twin FROM given ON CONFLICT DO NOTHING
@@ -22,4 +27,4 @@ WITH given AS MATERIALIZED (
                    AND h.record_offset = given.record_offset AND h.envelope_sha256 = given.sha256)
           FROM given WHERE place NOT IN (SELECT place FROM contested)))
 )
-SELECT place FROM contested
+SELECT place, false AS outdated FROM contested UNION ALL SELECT place, true FROM sent WHERE outdated

@@ -11,7 +11,8 @@ SELECT (SELECT envelope_sha256 = given.sha256 AND NOT countersign.are_twins(twin
        ) AS is_next,
        (SELECT (extract(epoch FROM before) * 1000)::bigint FROM countersign.inbox_forgotten
          WHERE consumer_id = $1 AND effect_generation = $2
-       ) AS forgotten_before
+       ) AS forgotten_before,
+       place = ANY ((SELECT countersign.erasure_suspects($4, $7, $8))::bigint[]) AS may_be_erased
   FROM unnest($3::text[], $4::text[], $5::bytea[], $6::text[], $7::integer[], $8::bigint[], $9::bytea[], $10::bytea[])
        WITH ORDINALITY AS given (tenant, event, sha256, topic, partition, record_offset, scope, twin, place)
  WHERE (SELECT countersign.require_inbox_epoch($11))

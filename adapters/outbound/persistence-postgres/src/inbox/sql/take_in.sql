@@ -17,4 +17,5 @@ SELECT $1, $2, given.tenant, given.event, given.sha256, given.twin
                           AND c.event_id = given.event OFFSET 0))
  ORDER BY given.place
     ON CONFLICT DO NOTHING
-RETURNING tenant_scope, event_id
+RETURNING tenant_scope, event_id,
+          event_id = ANY (ARRAY(SELECT ($5)[place] FROM unnest(countersign.erasure_suspects($5, $10, $11)) AS place)) AS may_be_erased

@@ -2,6 +2,8 @@
 SELECT EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1)
        OR EXISTS (SELECT FROM countersign.inbox_hold WHERE consumer_id = $1) AS known,
        countersign.is_served($1) AS served,
+       (SELECT coalesce(sum(countersign.abandoned_events($1, topic, $2)), 0)::bigint FROM countersign.inbox_subscription
+         WHERE consumer_id = $1 AND moved_to IS NULL) AS abandoned,
        EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $2) AS successor_known,
        (SELECT min(topic) FROM countersign.inbox_hold
          WHERE consumer_id = $1 AND effect_generation = 0

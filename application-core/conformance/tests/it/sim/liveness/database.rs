@@ -84,6 +84,10 @@ impl Simulation {
 
 #[async_trait::async_trait]
 impl RetryStore for Simulation {
+    fn of_generation(&self, _: i64) -> std::sync::Arc<dyn RetryStore> {
+        unreachable!("this inbox lists no replays")
+    }
+
     async fn store_failure(
         &self,
         record: &Record,

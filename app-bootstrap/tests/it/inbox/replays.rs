@@ -1,0 +1,125 @@
+//! A subscription's replay says what it will deliver and has delivered, and treats its receiver as
+//! live delivery does.
+
+use super::topics::fixture::{await_row_count, await_subscription, query_column, run_audited};
+use crate::app::{Serving, TestApp, eventually};
+use crate::history::erasure::erase;
+use crate::receiver::{Receiver, append};
+use crate::wire::{sql, wait_until_delivered};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+
+on_both_brokers!(
+    counts_what_it_delivers_and_what_it_ignores,
+    retries_and_holds_a_failing_event_while_other_keys_continue,
+    shares_the_rate_limit_with_live_requests,
+);
+
+/// Starts a subscription after `events` events of three keys, so that only a replay delivers those.
+async fn subscribe_late(app: &TestApp, events: usize, settings: &str) -> (Serving, Arc<Receiver>) {
+    let relay = app.serve_fast();
+    append(app, "old", events, 3).await;
+    wait_until_delivered(app).await;
+    relay.stop().await;
+
+    let receiver = Receiver::start(Duration::ZERO);
+    receiver.subscribe(app, "billing", &format!("start = 'latest'\n{settings}"));
+    let serving = app.serve_fast();
+    await_subscription(app, json!({"state": "ACTIVE"})).await;
+    (serving, receiver)
+}
+
+/// Previews a replay of the whole topic, with the id `again`.
+async fn count(app: &TestApp) -> Value {
+    let topic = query_column(app, "SELECT topic FROM countersign.inbox_subscription").await;
+    run_audited(app, &format!("replay count billing --topic {} --key again", topic[0]));
+    await_replay(app, "matched IS NOT NULL").await
+}
+
+async fn await_replay(app: &TestApp, condition: &str) -> Value {
+    await_row_count(app, &format!("inbox_replay WHERE {condition}"), 1).await;
+    app.run(&["--json", "replay", "show", "again"]).parse().unwrap()
+}
+
+async fn counts_what_it_delivers_and_what_it_ignores(app: TestApp) {
+    let (_serving, receiver) = subscribe_late(&app, 6, "timeout = '1s'").await;
+    append(&app, "new", 5, 1).await;
+    await_row_count(&app, "inbox_consumption", 5).await;
+    erase(&app, "--aggregate old-0").await;
+
+    // An erasure deletes an event from a log, but not from Kafka.
+    let is_log = app.run(&["subscriptions", "list"]).contains("@shop-events");
+    let erased = if is_log { Value::Null } else { json!(2) };
+    let ignored = |replay: &Value| {
+        ["ignoredAsApplied", "ignoredAsErased"].map(|cause| replay[cause]["count"].clone())
+    };
+
+    let preview = count(&app).await;
+    assert_eq!(preview["toDeliver"], 4, "{preview}");
+    assert_eq!(ignored(&preview), [json!(5), erased], "{preview}");
+    assert_eq!(preview["ignoredAsApplied"]["eventIds"].as_array().unwrap().len(), 5);
+
+    run_audited(&app, "replay begin again");
+    let result = await_replay(&app, "state = 'DONE'").await;
+    assert_eq!((&result["delivered"], ignored(&result)), (&json!(4), ignored(&preview)));
+    assert_eq!(receiver.requests().len(), 5 + 4);
+
+    let text = app.run(&["replay", "show", "again"]);
+    assert!(text.contains("delivered: 4") && text.contains("ignored as already applied"), "{text}");
+}
+
+async fn retries_and_holds_a_failing_event_while_other_keys_continue(app: TestApp) {
+    let (_serving, receiver) = subscribe_late(&app, 9, "retry-schedule = ['10ms', '10ms']").await;
+    receiver.answer(|aggregate, _| if aggregate == "old-1" { "500 Broken" } else { "200 OK" });
+    count(&app).await;
+    run_audited(&app, "replay begin again");
+
+    receiver.accepts(6).await;
+    await_subscription(&app, json!({"held": 1, "stored": 3})).await;
+    assert_eq!(receiver.requests().iter().filter(|request| !request.accepted).count(), 3);
+
+    receiver.answer(|_, _| "200 OK");
+    run_audited(&app, "inbox retry --all --no-input");
+    assert_eq!(await_replay(&app, "state = 'DONE'").await["delivered"], 9);
+    receiver.assert_each_once_in_order();
+}
+
+async fn shares_the_rate_limit_with_live_requests(app: TestApp) {
+    let (_serving, receiver) = subscribe_late(&app, 20, "rate-limit = 20").await;
+    count(&app).await;
+    run_audited(&app, "replay begin again");
+    receiver.accepts(1).await;
+    append(&app, "new", 20, 5).await;
+    receiver.accepts(40).await;
+
+    // Forty requests take two seconds. With a limit of its own, each half would take one.
+    let requests = receiver.requests();
+    let elapsed = requests[39].at - requests[0].at;
+    assert!(elapsed > Duration::from_millis(1_500), "{elapsed:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retention_keeps_a_counted_selection_for_a_day_and_then_cancels_it() {
+    let app = super::log::app().await;
+    let (_serving, receiver) = subscribe_late(&app, 6, "").await;
+    let remove_all = "SELECT countersign.remove_old('0 s', 1000)";
+    let reconciled = "outbox_account WHERE checked_below <= (SELECT max(position) FROM countersign.outbox_event)";
+    await_row_count(&app, reconciled, 0).await;
+
+    assert_eq!(count(&app).await["matched"], 6);
+    sql(&app, remove_all).await;
+    await_row_count(&app, "outbox_event", 6).await;
+
+    sql(&app, "UPDATE countersign.inbox_replay SET asked_at = now() - interval '2 days'").await;
+    eventually("retention deletes the events", async || {
+        sql(&app, remove_all).await;
+        let left = query_column(&app, "SELECT event_id FROM countersign.outbox_event").await;
+        left.is_empty().then_some(())
+    })
+    .await;
+
+    let cancelled = await_replay(&app, "state = 'CANCELLED'").await;
+    assert!(cancelled.to_string().contains("deleted after they were counted"), "{cancelled}");
+    assert!(receiver.requests().is_empty());
+}

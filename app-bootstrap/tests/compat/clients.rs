@@ -17,7 +17,24 @@ const SCRIPT_PARTS: [&str; 2] = [
 
 /// Edits of the released suites, each for an entry of the changelog: the file, its released text
 /// and the replacement. Each must pass with both the released and the current library.
-const INTENDED_BREAKS: [(&str, &str, &str); 15] = [
+const INTENDED_BREAKS: [(&str, &str, &str); 19] = [
+    // A receipt does not commit alone, as these tests' setup made it do.
+    ("go/test/frameworks_test.go", "countersign.receive(", "countersign.receive_in_transaction("),
+    (
+        "java/src/test/java/countersign/FrameworksTest.java",
+        "countersign.receive(",
+        "countersign.receive_in_transaction(",
+    ),
+    (
+        "java/src/test/java/countersign/HandleTest.java",
+        "countersign.receive(",
+        "countersign.receive_in_transaction(",
+    ),
+    (
+        "python/test/test_transactions.py",
+        "countersign.receive(",
+        "countersign.receive_in_transaction(",
+    ),
     // An append locks its aggregate, so a hook that runs before the write keeps the order too.
     ("python/test/test_model_hooks.py", "[2 if keeps_order else 1]", "[2]"),
     // A check without contracts fails.

@@ -92,6 +92,7 @@ async fn applications_append_and_consumers_deduplicate() {
         ("consumer", "SELECT countersign.receive('billing', 'e-1', sha256(''))"),
     ] {
         let mut connection = PgConnection::connect(&user(&app, role).await).await.unwrap();
+        connection.execute("BEGIN").await.unwrap();
         assert_eq!(connection.fetch_all(statement).await.expect(role).len(), 1);
     }
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-const receiveEvent = `SELECT countersign.receive($1, $2, $3::bytea, $4, $5::timestamptz, make_interval(secs => $6))::text`
+const receiveEvent = `SELECT countersign.receive_in_transaction($1, $2, $3::bytea, $4, $5::timestamptz, make_interval(secs => $6))::text`
 
 var (
 	// ErrInbox matches the three errors below. Retrying will not help: set the event aside for an operator.

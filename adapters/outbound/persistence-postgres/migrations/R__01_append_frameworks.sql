@@ -75,7 +75,7 @@ DECLARE
     hint   text;
     broken text;
 BEGIN
-    RETURN json_build_object('value', receive(
+    RETURN json_build_object('value', receive_in_transaction(
         consumer, event_id, decode(content, 'base64'), tenant_id, written_at::timestamptz, retention::interval)::text);
 EXCEPTION WHEN OTHERS THEN
     GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL, hint = PG_EXCEPTION_HINT, broken = CONSTRAINT_NAME;

@@ -1,9 +1,10 @@
 -- Lets a consumer in any language discard duplicates, in its own transaction. `migrate --only receipts`
--- installs `purge_receipts` and `receive` on their own, so any change to their text, even a comment, needs a
+-- installs all but `receive_only_consumers` on their own, so any change to their text, even a comment, needs a
 -- new receipts revision.
 --
 -- Entry points, and their callers:
--- - `receive` and `purge_receipts`: applications, directly or through a client library.
+-- - `receive` and `purge_receipts`: applications.
+-- - `receive_in_transaction`: the client libraries, which check the transaction themselves.
 -- - `receive_only_consumers`: the list of subscriptions.
 --
 -- Terms:
@@ -47,7 +48,7 @@ END $$;
 
 -- Records an event in the caller's transaction. Returns true if the caller must apply it, and false for a duplicate. A
 -- concurrent call for the same event waits until the first one's transaction ends. `content` is the record's value or
--- the request's body, and `written_at` the record's timestamp.
+-- the request's body, `written_at` the record's timestamp, and `stamp` the receipt's time.
 --
 -- Errors:
 -- - CS001: an argument is invalid.
@@ -55,9 +56,9 @@ END $$;
 -- - CS021: the event has no receipt, but `written_at` is before the horizon, so its receipt may have been deleted.
 --
 -- It also deletes old receipts, 256 for every 64 new ones on average, but only under READ COMMITTED.
-CREATE OR REPLACE FUNCTION receive(
+CREATE OR REPLACE FUNCTION receive_in_transaction(
     consumer text, event_id text, content bytea, tenant_id text DEFAULT NULL, written_at timestamptz DEFAULT NULL,
-    retention interval DEFAULT '60 days'
+    retention interval DEFAULT '60 days', stamp timestamptz DEFAULT clock_timestamp()
 ) RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 #variable_conflict use_variable
@@ -77,7 +78,7 @@ BEGIN
     END IF;
     -- It repeats only if the receipt is purged between the two statements.
     LOOP
-        INSERT INTO inbox_receipt VALUES (consumer, scope, event_id, digest) ON CONFLICT DO NOTHING;
+        INSERT INTO inbox_receipt VALUES (consumer, scope, event_id, digest, stamp) ON CONFLICT DO NOTHING;
         EXIT WHEN FOUND;
         SELECT r.content_sha256 INTO known FROM inbox_receipt r
          WHERE r.consumer_id = consumer AND r.tenant_scope = scope AND r.event_id = event_id;
@@ -99,6 +100,57 @@ BEGIN
     END IF;
     RETURN true;
 END $$;
+
+-- Like `receive_in_transaction`, but the commit fails with 25P01 if the receipt would commit alone, as in autocommit
+-- mode. It marks the receipt for that check by giving it the statement's start time.
+CREATE OR REPLACE FUNCTION receive(
+    consumer text, event_id text, content bytea, tenant_id text DEFAULT NULL, written_at timestamptz DEFAULT NULL,
+    retention interval DEFAULT '60 days'
+) RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    callers text;
+BEGIN
+    -- A calling function is the handler, and may rightly decide that an event has no effect.
+    GET DIAGNOSTICS callers = PG_CONTEXT;
+    IF strpos(callers, chr(10)) > 0 THEN
+        RETURN receive_in_transaction(consumer, event_id, content, tenant_id, written_at, retention);
+    END IF;
+
+    -- The transaction may have run SET CONSTRAINTS ALL IMMEDIATE.
+    SET CONSTRAINTS refuse_lone_receipt DEFERRED;
+    RETURN receive_in_transaction(consumer, event_id, content, tenant_id, written_at, retention, statement_timestamp());
+END $$;
+
+-- Fails the commit if no statement has begun since the receipt's, and the transaction has no other write. A write that
+-- matches no row counts, because it locks its table too.
+CREATE OR REPLACE FUNCTION refuse_lone_receipt() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+BEGIN
+    IF NEW.received_at <> statement_timestamp() THEN
+        RETURN NULL;
+    END IF;
+
+    IF NOT EXISTS (SELECT FROM pg_locks l JOIN pg_class c ON c.oid = l.relation
+                    WHERE l.pid = pg_backend_pid() AND l.mode <> 'AccessShareLock' AND c.relkind IN ('r', 'p', 'f')
+                      AND c.oid NOT IN (TG_RELID, 'inbox_receipt_horizon'::regclass)) THEN
+        RAISE EXCEPTION 'countersign.receive was called outside a transaction, so the event was not recorded'
+            USING ERRCODE = 'no_active_sql_transaction',
+                  HINT = 'Begin a transaction, call receive, apply the event in it, and commit. Otherwise an event '
+                         'whose effect fails would be dropped as a duplicate.';
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- A constraint trigger cannot be replaced, and creating one blocks the table's writers.
+DO $trigger$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_trigger
+                    WHERE (tgrelid, tgname) = ('inbox_receipt'::regclass, 'refuse_lone_receipt')) THEN
+        CREATE CONSTRAINT TRIGGER refuse_lone_receipt AFTER INSERT ON inbox_receipt DEFERRABLE INITIALLY DEFERRED
+            FOR EACH ROW WHEN (NEW.received_at = statement_timestamp()) EXECUTE FUNCTION refuse_lone_receipt();
+    END IF;
+END $trigger$;
 
 -- Returns the first 1,000 consumers that have receipts but no subscription, each with its latest receipt. A webhook's
 -- receiver that shares its subscription's name is left out, because it is monitored as that subscription.

@@ -73,7 +73,7 @@ GRANT SELECT, UPDATE (state, parts, matched, sha256, records_left, trouble, fate
    TO countersign_consumer;
 GRANT SELECT, INSERT, DELETE ON inbox_receipt TO countersign_consumer;
 GRANT SELECT, INSERT, UPDATE ON inbox_receipt_horizon TO countersign_consumer;
-GRANT EXECUTE ON FUNCTION receive, purge_receipts TO countersign_consumer;
+GRANT EXECUTE ON FUNCTION receive, receive_in_transaction, purge_receipts TO countersign_consumer;
 
 -- Batch appends, and the wrappers of `append` and `receive` that return errors instead of raising them.
 GRANT EXECUTE ON FUNCTION try_append, fail_commit TO countersign_business;

@@ -4,7 +4,7 @@
 
 use super::scenario;
 use crate::app::TestApp;
-use crate::postgres::{ROLES, column, execute};
+use crate::postgres::{ROLES, execute};
 use crate::release::read;
 use crate::service::run_command;
 use std::path::Path;
@@ -39,6 +39,10 @@ async fn resume_after_upgrade(fixture: &Path) {
 }
 
 async fn is_new(app: &TestApp, id: &str) -> bool {
-    let receive = format!("SELECT countersign.receive('billing', '{id}', 'body')::text");
-    column(app, &receive).await == ["true"]
+    let mut database = app.connect().await;
+    let mut tx = sqlx::Connection::begin(&mut database).await.unwrap();
+    let receive = sqlx::query_scalar("SELECT countersign.receive('billing', $1, 'body')").bind(id);
+    let is_new = receive.fetch_one(&mut *tx).await.unwrap();
+    tx.commit().await.unwrap();
+    is_new
 }

@@ -7,9 +7,10 @@ use super::{app_on, assert_fails, create_database, create_user, dump_and_restore
 use crate::app::TestApp;
 use crate::server::Server;
 use sqlx::Executor as _;
+use sqlx::{Connection as _, PgConnection};
 
 const INSTALL: [&str; 3] = ["migrate", "--only", "receipts"];
-const RECEIVE: &str = "countersign.receive('billing', 'e-1', 'body')";
+const RECEIVE: &str = "SELECT countersign.receive('billing', 'e-1', 'body')::text";
 const TABLES: &str = "SELECT string_agg(tablename, ' ' ORDER BY tablename) FROM pg_tables WHERE schemaname = 'countersign'";
 
 /// Migration 10 sets a TOAST option on all tables that exist by then, and so on receipts that were
@@ -28,7 +29,7 @@ async fn a_full_migration_keeps_the_receipts_and_gives_the_usual_schema() {
     let mut app = TestApp::migrated().await;
     let (url, expected) = (app.url.clone(), schema(&app.url));
     let script = app.run(&["migrate", "--sql", "--only", "receipts"]);
-    assert!(script.lines().count() < 320 && !script.contains("${"));
+    assert!(script.lines().count() < 380 && !script.contains("${"));
 
     for tool in ["command", "script"] {
         app.url = create_database(&url, tool, "").await;
@@ -36,7 +37,7 @@ async fn a_full_migration_keeps_the_receipts_and_gives_the_usual_schema() {
         let service =
             create_user(&app.url, &format!("{}_{tool}", app.topic), "IN ROLE countersign_consumer")
                 .await;
-        assert_eq!(value(&service, RECEIVE).await, "true");
+        assert_eq!(receive(&service).await, "true");
         assert_eq!(value(&service, "countersign.purge_receipts('billing')").await, "0");
 
         let may_reset =
@@ -53,7 +54,7 @@ async fn a_full_migration_keeps_the_receipts_and_gives_the_usual_schema() {
         app.run(&INSTALL);
         assert!(schema(&app.url) == expected, "{tool}");
         assert!(app.run(&["migrate"]).starts_with("Schema `countersign` is up to date"));
-        assert_eq!(value(&service, RECEIVE).await, "false");
+        assert_eq!(receive(&service).await, "false");
     }
 }
 
@@ -95,7 +96,7 @@ async fn works_without_roles_after_a_restore_and_under_another_administrator() {
     app.url = create_user(&administrator, "billing", "").await;
     execute(&administrator, "CREATE SCHEMA countersign AUTHORIZATION billing").await;
     assert!(app.run(&INSTALL).contains("must connect as this user"));
-    assert_eq!(value(&app.url, RECEIVE).await, "true");
+    assert_eq!(receive(&app.url).await, "true");
 
     app.url = create_database(&administrator, "copy", "").await;
     dump_and_restore(&administrator, &app.url, &["--schema-only", "--no-acl"]);
@@ -104,7 +105,7 @@ async fn works_without_roles_after_a_restore_and_under_another_administrator() {
     let roles = "SELECT rolname FROM pg_roles WHERE rolname LIKE 'countersign%'";
     assert_eq!(value(&app.url, roles).await, "countersign_consumer");
     let service = create_user(&app.url, "service", "IN ROLE countersign_consumer").await;
-    assert_eq!(value(&service, RECEIVE).await, "true");
+    assert_eq!(receive(&service).await, "true");
 
     app.run(&["migrate"]);
     let owners = "SELECT DISTINCT tableowner FROM pg_tables WHERE schemaname = 'countersign'";
@@ -136,22 +137,41 @@ async fn the_test_helper_empties_only_a_database_that_it_has_marked() {
     for (kind, install) in [("full", &["migrate"][..]), ("receipts", &INSTALL)] {
         app.url = create_database(&server, &format!("{kind}_in_use"), "").await;
         app.run(install);
-        assert_eq!(value(&app.url, RECEIVE).await, "true");
+        assert_eq!(receive(&app.url).await, "true");
 
         let error = sqlx::query(PREPARE).execute(&mut app.connect().await).await.unwrap_err();
         let message = error.as_database_error().unwrap().message();
-        assert_eq!(value(&app.url, RECEIVE).await, "false", "{kind}: the receipt is kept");
+        assert_eq!(receive(&app.url).await, "false", "{kind}: the receipt is kept");
 
         let (_, mark) = message.split_once("mark it with: ").expect(message);
         execute(&app.url, mark).await;
         execute(&app.url, PREPARE).await;
-        assert_eq!(value(&app.url, RECEIVE).await, "true", "{kind}: the receipt is deleted");
+        assert_eq!(receive(&app.url).await, "true", "{kind}: the receipt is deleted");
 
         app.url = create_database(&server, &format!("{kind}_empty"), "").await;
         app.run(install);
         for _ in 0..2 {
             execute(&app.url, PREPARE).await;
-            assert_eq!(value(&app.url, RECEIVE).await, "true", "{kind}: the first use marks it");
+            assert_eq!(receive(&app.url).await, "true", "{kind}: the first use marks it");
         }
     }
+}
+
+/// Receives the event in a transaction, and returns whether it was new.
+async fn receive(url: &str) -> String {
+    let mut connection = PgConnection::connect(url).await.unwrap();
+    let mut tx = connection.begin().await.unwrap();
+    let is_new = sqlx::query_scalar(RECEIVE).fetch_one(&mut *tx).await.unwrap();
+    tx.commit().await.unwrap();
+    is_new
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_receipt_does_not_commit_alone_without_an_outbox_either() {
+    let app = TestApp::new().await;
+    app.run(&INSTALL);
+
+    let error = sqlx::query(RECEIVE).execute(&mut app.connect().await).await.unwrap_err();
+    assert!(error.to_string().contains("outside a transaction"), "{error}");
+    assert_eq!(receive(&app.url).await, "true");
 }

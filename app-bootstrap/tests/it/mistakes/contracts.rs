@@ -193,3 +193,17 @@ fn misplaced_arguments_are_named() {
     assert_mentions(&add(&format!(" --sample {schema}")), &["pass it with --schema"]);
     assert_mentions(&add(" order.json"), &["--sample <FILE>"]);
 }
+
+#[test]
+fn a_model_in_source_code_gets_the_call_that_exports_its_schema() {
+    let project = project();
+    for (file, export) in [("events.ts", "z.toJSONSchema"), ("events.py", "model_json_schema")] {
+        fs::write(project.path().join(file), "class Paid {}").unwrap();
+        for arguments in [format!("--name shop.order.paid --schema {file}"), format!("{file} Paid")]
+        {
+            let line = format!("cs contracts add {arguments} --to shop-events --aggregate order");
+            let (code, output) = run(project.path(), &line);
+            assert!(code != Some(0) && output.contains(export), "{line}: {output}");
+        }
+    }
+}

@@ -292,7 +292,7 @@ var cases = map[string]func(*testing.T, framework, database){
 	},
 	"inbox caught rejection": func(t *testing.T, f framework, d database) {
 		must(d.Exec(`INSERT INTO countersign.inbox_receipt VALUES ('billing', '', 'old', '', '2020-01-01');
-			SELECT countersign.purge_receipts('billing'); SELECT countersign.receive('billing', 'e-1', 'other')`))
+			SELECT countersign.purge_receipts('billing'); SELECT countersign.receive_in_transaction('billing', 'e-1', 'other')`))
 		reject := func(inbox countersign.Inbox, event countersign.Event) error {
 			return doomed(t, f, d, func(tx transaction) error { _, err := tx.receive(inbox, event); return err })
 		}

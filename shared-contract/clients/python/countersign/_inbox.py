@@ -183,7 +183,8 @@ class Inbox:
         if re.search(r"[\0\ud800-\udfff]", event.id + (event.tenant_id or "")):
             raise MalformedEvent("the event id or tenant id contains a NUL character or an unpaired surrogate")
         return (
-            "SELECT countersign.receive(%s::text, %s::text, %s::bytea, %s::text, %s::timestamptz, %s::interval)",
+            "SELECT countersign.receive_in_transaction(%s::text, %s::text, %s::bytea, %s::text, "
+            "%s::timestamptz, %s::interval)",
             [self._consumer, event.id, event.content, event.tenant_id, event.written_at, self._retention],
         )
 

@@ -219,7 +219,7 @@ def test_inbox_deduplicates(framework: Any) -> None:
 def test_inbox_caught_rejection(framework: Any, query: Query, event: Event, error: type[Exception]) -> None:
     query("INSERT INTO countersign.inbox_receipt VALUES ('billing', '', 'e-2', '', '2020-01-01') RETURNING 1")
     assert query("SELECT countersign.purge_receipts('billing')") == [1]
-    query("SELECT countersign.receive('billing', %s, %s)", [EVENT.id, EVENT.content])
+    query("SELECT countersign.receive_in_transaction('billing', %s, %s)", [EVENT.id, EVENT.content])
     fired = []
     with suppress(PendingRollbackError), framework.transaction() as handle:
         framework.on_commit(handle, lambda: fired.append(1))

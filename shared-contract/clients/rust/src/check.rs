@@ -32,9 +32,8 @@ impl Outbox {
         contracts: &[&Contract],
     ) -> Result<(), CheckError> {
         if contracts.is_empty() {
-            tracing::warn!(
-                "check_contracts was given no contracts, so it checks nothing; pass the contract of each event type"
-            );
+            let finding = "no contracts were given, so nothing would be checked; pass the contract of each event type";
+            return Err(CheckError::Mismatch(finding.to_owned().into()));
         }
 
         let mut schemas = serde_json::Map::new();

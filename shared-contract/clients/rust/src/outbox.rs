@@ -46,8 +46,7 @@ impl Outbox {
     /// `sequence` is the aggregate's version; `None` leaves the order to the outbox. The
     /// aggregate's other writers wait until this transaction ends.
     ///
-    /// On a connection without a transaction, the event commits by itself, and the first such event
-    /// of each contract logs a `tracing` warning.
+    /// A connection without a transaction is refused.
     ///
     /// # Errors
     /// [`Error`]; the transaction cannot commit then.

@@ -7,8 +7,6 @@ use sqlx::error::DatabaseError;
 use sqlx::pool::PoolConnection;
 use sqlx::postgres::{PgConnection, PgDatabaseError, Postgres};
 use sqlx::{Connection as _, Executor as _, Row as _};
-use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
 const APPEND: &str = "SELECT countersign.append($1, $2, $3, $4, $5, $6, $7, \
      timestamptz 'epoch' + $8::bigint * interval '1 microsecond', $9, $10, $11, $12, $13, $14)";
@@ -77,7 +75,7 @@ pub(crate) async fn store(
     number: Option<i64>,
     name: &str,
 ) -> Result<String, Error> {
-    warn_in_autocommit(connection, event).await?;
+    require_transaction(connection).await?;
     let query = sqlx::query_scalar(statement)
         .bind(event.contract.id())
         .bind(event.aggregate_id)
@@ -97,9 +95,7 @@ pub(crate) async fn store(
 }
 
 async fn append_many(connection: &mut PgConnection, events: &[Append<'_>]) -> Result<(), Error> {
-    if let Some(event) = events.first() {
-        warn_in_autocommit(connection, event).await?;
-    }
+    require_transaction(connection).await?;
 
     let members = events.iter().map(arguments);
     let times: Vec<_> =
@@ -114,16 +110,9 @@ async fn append_many(connection: &mut PgConnection, events: &[Append<'_>]) -> Re
     })
 }
 
-/// Warns once per contract. It is not an error, because an event without a business row needs no
-/// transaction.
-async fn warn_in_autocommit(
-    connection: &mut PgConnection,
-    event: &Append<'_>,
-) -> Result<(), Error> {
-    static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    let warned = || WARNED.lock().unwrap_or_else(PoisonError::into_inner);
-    let contract = event.contract.id();
-    if connection.is_in_transaction() || warned().contains(contract) {
+/// In autocommit mode, an event and its business row would commit separately.
+async fn require_transaction(connection: &mut PgConnection) -> Result<(), Error> {
+    if connection.is_in_transaction() {
         return Ok(());
     }
 
@@ -131,12 +120,10 @@ async fn warn_in_autocommit(
     // times are equal only in a transaction's first statement.
     let probe = connection.fetch_one("SELECT transaction_timestamp() = statement_timestamp()");
     let autocommit = probe.await.and_then(|row| row.try_get::<bool, _>(0));
-    if autocommit.map_err(Error::Database)? && warned().insert(contract.to_owned()) {
-        tracing::warn!(
-            contract,
-            "event appended in autocommit mode, so it does not commit together with a business row; pass the \
-             transaction from `begin()` that writes the row"
-        );
+    if autocommit.map_err(Error::Database)? {
+        let finding = "connection: it has no transaction, so the event would not commit together with a business \
+                       row; pass the transaction from `begin()`";
+        return Err(Error::Refused(Findings(vec![finding.to_owned()])));
     }
     Ok(())
 }

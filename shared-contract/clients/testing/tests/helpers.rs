@@ -48,8 +48,9 @@ async fn preparing_names_a_subdirectory_and_deletes_earlier_events() {
 
     for total in ["1", "2"] {
         prepare_database(&pool, "../messaging/contracts").await.unwrap();
-        let mut connection = pool.acquire().await.unwrap();
-        Outbox::new().append(&mut connection, "o", 1, &paid(total)).await.unwrap();
+        let mut tx = pool.begin().await.unwrap();
+        Outbox::new().append(&mut tx, "o", 1, &paid(total)).await.unwrap();
+        tx.commit().await.unwrap();
         assert_eq!(appended::<Paid>(&pool).await.unwrap(), [paid(total)]);
     }
 }

@@ -82,7 +82,7 @@ export interface KafkaMessage {
 
 const RECEIVE: Call = {
   expression:
-    "countersign.receive($1::text, $2::text, decode($3::text, 'base64'), $4::text, $5::text::timestamptz, $6::text::interval)",
+    "countersign.receive_in_transaction($1::text, $2::text, decode($3::text, 'base64'), $4::text, $5::text::timestamptz, $6::text::interval)",
   guarded: "countersign.try_receive",
 };
 const HAS_RECEIPT =

@@ -129,6 +129,26 @@ pub struct Binding {
     pub partitions: i32,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{file} is source code, not a JSON Schema; write the result of `{export}` to a .json file, and pass that to --schema"
+)]
+struct ModelSource {
+    file: String,
+    export: &'static str,
+}
+
+fn refuse_model_source(file: &Path) -> Result<(), ModelSource> {
+    let export = match file.extension().and_then(|extension| extension.to_str()) {
+        Some("ts" | "mts" | "cts" | "tsx" | "js" | "mjs" | "cjs") => {
+            "JSON.stringify(z.toJSONSchema(Model))"
+        }
+        Some("py") => "json.dumps(Model.model_json_schema(mode=\"serialization\"))",
+        _ => return Ok(()),
+    };
+    Err(ModelSource { file: file.display().to_string(), export })
+}
+
 impl Project<'_> {
     /// Runs `contracts add`.
     ///
@@ -141,6 +161,7 @@ impl Project<'_> {
         );
 
         self.validate_destination(&add)?;
+        add.schema.iter().chain(&add.source).try_for_each(|file| refuse_model_source(file))?;
         let report = match (add.source.zip(add.type_name), add.name) {
             (Some((source, type_name)), _) => command::add_type(
                 self.contracts,

@@ -14,8 +14,16 @@ use application_core::store::StoreError;
 /// The migration that ends with the receipt tables.
 pub(super) const VERSION: i64 = 21;
 
-const FUNCTIONS: [&str; 6] =
-    ["purge_receipts", "receive", "refuse", "fail_commit", "try_receive", "require_test_database"];
+const FUNCTIONS: [&str; 8] = [
+    "purge_receipts",
+    "receive_in_transaction",
+    "receive",
+    "refuse_lone_receipt",
+    "refuse",
+    "fail_commit",
+    "try_receive",
+    "require_test_database",
+];
 
 /// A `DO` statement that installs or repairs the receipts.
 /// It leaves a full schema, or that of a later release, alone.
@@ -31,6 +39,7 @@ pub fn receipts_script() -> String {
         .expect("a released migration does not change");
 
     let functions = FUNCTIONS.map(definition).join("\n\n");
+    let trigger = cut("DO $trigger$", "END $trigger$;");
     let guard = super::citus::script();
     let rest = include_str!("receipts.sql");
 
@@ -44,6 +53,8 @@ CREATE TABLE {tables}END IF;
 
 {functions}
 
+{trigger}
+
 {guard};
 
 {rest}
@@ -55,12 +66,15 @@ END IF;"
 }
 
 fn definition(name: &str) -> String {
-    let start = format!("CREATE OR REPLACE FUNCTION {name}(");
-    let end = "\nEND $$;";
+    cut(&format!("CREATE OR REPLACE FUNCTION {name}("), "\nEND $$;")
+}
+
+/// The text of the repeatable migrations from `start` to the next `end`, with both.
+fn cut(start: &str, end: &str) -> String {
     let (body, _) = REPEATABLE
-        .split_once(&start)
+        .split_once(start)
         .and_then(|(_, rest)| rest.split_once(end))
-        .expect("a repeatable migration defines the function");
+        .expect("a repeatable migration has the statement");
     format!("{start}{body}{end}")
 }
 

@@ -14,7 +14,8 @@ IF to_regrole('countersign_consumer') IS NOT NULL THEN
     GRANT USAGE ON SCHEMA countersign TO countersign_consumer;
     GRANT SELECT, INSERT, DELETE ON inbox_receipt TO countersign_consumer;
     GRANT SELECT, INSERT, UPDATE ON inbox_receipt_horizon TO countersign_consumer;
-    GRANT EXECUTE ON FUNCTION receive, purge_receipts, try_receive, fail_commit, refuse TO countersign_consumer;
+    GRANT EXECUTE ON FUNCTION receive, receive_in_transaction, purge_receipts, try_receive, fail_commit, refuse
+       TO countersign_consumer;
 END IF;
 
 -- This is not the checksum of migration 1, so a release that does not know the row refuses before it changes anything.

@@ -5,7 +5,7 @@
 
 use crate::test_db::{Login, TestDatabase, run};
 use serde_json::Value;
-use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 
 fn sqlstate(error: sqlx::Error) -> String {
     let code = error.as_database_error().and_then(|error| error.code());
@@ -90,8 +90,54 @@ fn a_jsonb_payload_is_accepted_and_untyped_ones_stay_text() {
 }
 
 async fn receive(session: &mut PgConnection, arguments: &str) -> Result<bool, String> {
+    let mut tx = session.begin().await.expect("begun");
+    let is_new = receive_in(&mut tx, arguments).await?;
+    tx.commit().await.map(|()| is_new).map_err(sqlstate)
+}
+
+async fn receive_in(session: &mut PgConnection, arguments: &str) -> Result<bool, String> {
     let receive = AssertSqlSafe(format!("SELECT countersign.receive({arguments})"));
-    sqlx::query_scalar(receive).fetch_one(session).await.map_err(sqlstate)
+    let rows = sqlx::query_scalar(receive).fetch_all(session).await.map_err(sqlstate)?;
+    Ok(rows[0])
+}
+
+#[test]
+fn a_receipt_does_not_commit_alone_in_autocommit_mode() {
+    run(async |test_db: &TestDatabase| {
+        let mut session = test_db.session(Login::Consumer).await;
+        let simple = session.execute("SELECT countersign.receive('billing', 'e-1', 'a')").await;
+        assert_eq!(simple.map(drop).map_err(sqlstate), Err("25P01".into()));
+        assert_eq!(receive_in(&mut session, "'billing', 'e-1', 'a'").await, Err("25P01".into()));
+
+        assert_eq!(receive(&mut session, "'billing', 'e-1', 'a'").await, Ok(true));
+    });
+}
+
+#[test]
+fn the_check_for_a_lone_receipt_passes_correct_handlers() {
+    run(async |test_db: &TestDatabase| {
+        let mut session = test_db.session(Login::Owner).await;
+        session.execute("CREATE TABLE effect (id text)").await.expect("a table");
+
+        let handlers: [&[&str]; 6] = [
+            &["BEGIN", "SELECT RECEIVE", "COMMIT"],
+            &["BEGIN", "SET CONSTRAINTS ALL IMMEDIATE", "SELECT RECEIVE", "COMMIT"],
+            &["BEGIN", "SELECT RECEIVE", "SET CONSTRAINTS ALL IMMEDIATE", "COMMIT"],
+            &["INSERT INTO effect SELECT 'applied' WHERE RECEIVE"],
+            &["WITH receipt AS (SELECT RECEIVE AS is_new), unmatched AS \
+               (UPDATE effect SET id = '' FROM receipt WHERE is_new AND id = 'none') TABLE receipt"],
+            &["DO $$ BEGIN IF RECEIVE THEN NULL; END IF; END $$"],
+        ];
+        for (number, statements) in handlers.into_iter().enumerate() {
+            let arguments = format!("'billing', 'e-{number}', 'a'");
+            for statement in statements {
+                let sql =
+                    statement.replace("RECEIVE", &format!("countersign.receive({arguments})"));
+                session.execute(AssertSqlSafe(sql)).await.expect(statement);
+            }
+            assert_eq!(receive(&mut session, &arguments).await, Ok(false), "{statements:?}");
+        }
+    });
 }
 
 #[test]
@@ -129,7 +175,7 @@ fn a_concurrent_duplicate_waits_for_the_first_transaction() {
         for (end, is_new) in [("ROLLBACK", true), ("COMMIT", false)] {
             let arguments = format!("'billing', '{end}', 'a'");
             first.execute("BEGIN").await.expect("begun");
-            assert_eq!(receive(&mut first, &arguments).await, Ok(true));
+            assert_eq!(receive_in(&mut first, &arguments).await, Ok(true));
             let (received, ()) = tokio::join!(receive(&mut second, &arguments), async {
                 test_db.await_lock_wait().await;
                 first.execute(end).await.expect("ended");
@@ -152,7 +198,9 @@ fn old_receipts_are_purged_and_their_events_are_not_applied_again() {
         // Only some calls purge old receipts. 5,000 calls make about 78 purges, and the 300
         // receipts need two.
         let traffic = "SELECT countersign.receive('billing', 'new-' || n, 'a') FROM generate_series(1, 5000) AS n";
-        session.execute(traffic).await.expect("received");
+        for statement in ["BEGIN", traffic, "COMMIT"] {
+            session.execute(statement).await.expect("received");
+        }
 
         let left =
             "SELECT consumer_id, count(*) FROM countersign.inbox_receipt GROUP BY 1 ORDER BY 1";

@@ -3,7 +3,7 @@
 use crate::database::with_outbox;
 use countersign::{Error, Event, Outbox};
 use serde::Serialize;
-use sqlx::{Connection, PgConnection, PgPool, Postgres, Transaction};
+use sqlx::{Connection, Executor as _, PgConnection, PgPool, Postgres, Transaction};
 use testkit::cancellation::at_each_message;
 
 #[derive(Serialize, Event)]
@@ -105,9 +105,14 @@ fn a_row_and_its_event_commit_together() {
 
         // Pooled and standalone connections can append too.
         let mut pooled = pool.acquire().await.expect("a connection");
+        pooled.execute("BEGIN").await.expect("begun");
         outbox.append(&mut pooled, "b", None, &GOOD).await.expect("appended");
+        pooled.execute("COMMIT").await.expect("committed");
+
         let mut own = PgConnection::connect_with(&pool.connect_options()).await.expect("connected");
+        own.execute("BEGIN").await.expect("begun");
         outbox.append(&mut own, 7, None, &GOOD).await.expect("appended");
+        own.execute("COMMIT").await.expect("committed");
         own.close().await.expect("closed");
         assert_eq!(orders_and_events(&pool).await.1, 4);
     });
@@ -201,17 +206,20 @@ fn a_lock_timeout_names_its_cause() {
 fn a_freeze_and_a_duplicate_have_different_errors() {
     with_outbox("errors", |pool| async move {
         let outbox = Outbox::new();
-        let mut connection = pool.acquire().await.expect("a connection");
-        let id = outbox.append(&mut connection, "a", 1, &GOOD).await.expect("appended");
-        let again = outbox.event_id(id).append(&mut connection, "a", 2, &GOOD).await;
+        let begin = async || pool.begin().await.expect("begun");
+        let mut tx = begin().await;
+        let id = outbox.append(&mut tx, "a", 1, &GOOD).await.expect("appended");
+        tx.commit().await.expect("committed");
+
+        let again = outbox.event_id(id).append(&mut begin().await, "a", 2, &GOOD).await;
         assert!(matches!(again, Err(Error::Exists(_))), "{again:?}");
 
-        let again = outbox.append(&mut connection, "a", 1, &GOOD).await;
+        let again = outbox.append(&mut begin().await, "a", 1, &GOOD).await;
         assert!(matches!(again, Err(Error::Exists(_))), "{again:?}");
         let frozen =
             sqlx::query("UPDATE countersign.outbox_gate SET admission = 'FROZEN'").execute(&pool);
         frozen.await.expect("frozen");
-        let frozen = outbox.append(&mut connection, "a", 2, &GOOD).await;
+        let frozen = outbox.append(&mut begin().await, "a", 2, &GOOD).await;
         assert!(matches!(frozen, Err(Error::Frozen)), "{frozen:?}");
     });
 }

@@ -1,4 +1,4 @@
-//! An append that cannot commit together with a business row is reported.
+//! An append that cannot commit together with a business row is refused.
 
 use crate::database::with_outbox;
 use countersign::{Contract, Event, Outbox};
@@ -8,8 +8,6 @@ use sqlx::{Connection as _, Executor as _};
 const SCHEMA: &str = r#"{"$schema": "https://json-schema.org/draft/2020-12/schema", "type": "object",
     "properties": {"pages": {"type": "integer"}}, "additionalProperties": false}"#;
 
-/// No other test appends this contract in autocommit mode, because the warning is logged once per
-/// process.
 #[derive(Serialize)]
 struct VisitEnded {
     pages: u8,
@@ -58,15 +56,7 @@ fn refuses_a_transaction_that_a_cancelled_begin_has_rolled_back() {
 }
 
 #[test]
-fn warns_once_in_autocommit_and_never_in_a_transaction() {
-    let log = tempfile::NamedTempFile::new().expect("a file");
-    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().expect("a file"));
-    let _logging = tracing::subscriber::set_default(subscriber.finish());
-    let warnings = || {
-        let log = std::fs::read_to_string(log.path()).expect("the log");
-        log.matches("autocommit mode").count()
-    };
-
+fn refuses_a_connection_without_a_transaction() {
     with_outbox("autocommit", |pool| async move {
         let publish = "SELECT countersign.publish_contract('shop.visit.ended', 1, 'shop-events', 'visit', true, \
                        '7 days', 'internal', $1)";
@@ -84,18 +74,17 @@ fn warns_once_in_autocommit_and_never_in_a_transaction() {
         let appended = outbox.append(&mut connection, "b", None, &event).await;
         appended.expect("appended");
         connection.execute("COMMIT").await.expect("committed");
-        assert_eq!(warnings(), 0);
 
         let batch = [outbox.event("c", None, &event)];
-        let appended = outbox.append_many(&mut connection, &batch).await;
-        appended.expect("appended");
-        assert_eq!(warnings(), 1);
-
-        let appended = outbox.append(&mut connection, "d", None, &event).await;
-        appended.expect("appended");
-        assert_eq!(warnings(), 1);
+        for result in [
+            outbox.append_many(&mut connection, &batch).await.map(drop),
+            outbox.append(&mut connection, "d", None, &event).await.map(drop),
+        ] {
+            let error = result.expect_err("refused").to_string();
+            assert!(error.contains("it has no transaction"), "{error}");
+        }
 
         let stored = sqlx::query_scalar::<_, i64>("SELECT count(*) FROM countersign.outbox_event");
-        assert_eq!(stored.fetch_one(&pool).await.expect("counted"), 4);
+        assert_eq!(stored.fetch_one(&pool).await.expect("counted"), 2);
     });
 }

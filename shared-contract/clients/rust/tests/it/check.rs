@@ -49,7 +49,7 @@ async fn findings(pool: &PgPool, contracts: &[&Contract]) -> Vec<String> {
 #[test]
 fn reports_unpublished_edited_and_retired_versions() {
     with_outbox("check", async |pool| {
-        assert_eq!(findings(&pool, &[]).await, [""; 0]);
+        assert!(findings(&pool, &[]).await[0].starts_with("no contracts were given"));
         assert_eq!(findings(&pool, &[&FIRST, &SECOND]).await, [""; 0]);
         assert_eq!(
             findings(&pool, &[Unpublished::contract(), &SECOND, &EDITED]).await,
@@ -80,20 +80,6 @@ fn an_unpublished_version_does_not_blame_the_request_ids() {
                 assert_eq!(findings.0, ["version: not published in this database"])
             }
             other => panic!("{other:?}"),
-        }
-    });
-}
-
-#[test]
-fn warns_if_it_is_given_no_contracts() {
-    let log = tempfile::NamedTempFile::new().expect("a file");
-    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().expect("a file"));
-    let _logging = tracing::subscriber::set_default(subscriber.finish());
-    with_outbox("no_contracts", async |pool| {
-        for (contracts, warnings) in [(&[&FIRST][..], 0), (&[], 1)] {
-            findings(&pool, contracts).await;
-            let log = std::fs::read_to_string(log.path()).expect("the log");
-            assert_eq!(log.matches("no contracts").count(), warnings);
         }
     });
 }

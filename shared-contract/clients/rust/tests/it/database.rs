@@ -19,10 +19,6 @@ pub(crate) fn golden(name: &str) -> Value {
 
 /// Runs a test on a database of its own, which stays behind only when the test fails.
 pub(crate) fn with_outbox<F: Future<Output = ()>>(test: &str, run: impl FnOnce(PgPool) -> F) {
-    // While only one subscriber exists, `tracing` disables a log line for all threads if a thread
-    // without it is the first to reach that line. Tests that capture their log would then miss it.
-    let _ = tracing::subscriber::set_global_default(tracing::subscriber::NoSubscriber::new());
-
     let url = testkit::postgres::server();
     let server: PgConnectOptions = url.parse().expect("a URL");
 

@@ -98,7 +98,7 @@ async fn lists_consumers_without_a_subscription_by_their_latest_receipt() {
     with_database(async |database| {
         let receive = "
             INSERT INTO countersign.inbox_subscription (consumer_id, topic, group_id) VALUES ('billing', 'shop.events', 'billing');
-            SELECT countersign.receive(consumer, event, '') FROM (VALUES ('search', 'z'), ('billing', 'b'), ('mail', 'm'), ('search', 'a'))
+            SELECT countersign.receive_in_transaction(consumer, event, '') FROM (VALUES ('search', 'z'), ('billing', 'b'), ('mail', 'm'), ('search', 'a'))
                 AS receipts (consumer, event);
             UPDATE countersign.inbox_receipt SET received_at = '2026-01-31T03:00:00Z'::timestamptz - (ascii(event_id) - 97) * interval '1 s'";
 

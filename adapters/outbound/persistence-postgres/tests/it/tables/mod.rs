@@ -267,7 +267,7 @@ fn restores_every_constraint_index_trigger_and_view() {
         DO $$ DECLARE statement text; BEGIN
             FOR statement IN
                 SELECT format('ALTER TABLE %s DROP CONSTRAINT IF EXISTS %I', conrelid::regclass, conname)
-                  FROM pg_constraint WHERE connamespace = 'countersign'::regnamespace AND contype <> 'n'
+                  FROM pg_constraint WHERE connamespace = 'countersign'::regnamespace AND contype NOT IN ('n', 't')
                  UNION ALL
                 SELECT format('DROP INDEX IF EXISTS %I', indexname) FROM pg_indexes WHERE schemaname = 'countersign'
                  UNION ALL

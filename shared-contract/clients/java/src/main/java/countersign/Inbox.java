@@ -19,7 +19,7 @@ import org.postgresql.util.PSQLException;
  */
 public final class Inbox {
     private static final String RECEIVE =
-            "SELECT countersign.receive(?, ?, ?, ?, ?::timestamptz, make_interval(secs => ?))::text";
+            "SELECT countersign.receive_in_transaction(?, ?, ?, ?, ?::timestamptz, make_interval(secs => ?))::text";
 
     private final String consumer;
     private final Duration retention;

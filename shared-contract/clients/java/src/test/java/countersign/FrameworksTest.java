@@ -317,7 +317,8 @@ class FrameworksTest {
     @MethodSource("all")
     void inboxCaughtRejection(Framework framework) throws Exception {
         database.jdbc.execute("INSERT INTO countersign.inbox_receipt VALUES ('billing', '', 'old', '', '2020-01-01');"
-                + " SELECT countersign.purge_receipts('billing'); SELECT countersign.receive('billing', 'e-1', 'x')");
+                + " SELECT countersign.purge_receipts('billing');"
+                + " SELECT countersign.receive_in_transaction('billing', 'e-1', 'x')");
         var old = new Event("old", new byte[0], null, Instant.parse("2020-01-01T00:00:00Z"), null, null, null, null);
         for (var one : Map.of(EVENT, InboxException.IdentityCollision.class, old, InboxException.TooOld.class,
                 new Event("e".repeat(513), new byte[0]), InboxException.MalformedEvent.class,

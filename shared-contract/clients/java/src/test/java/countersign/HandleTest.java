@@ -470,7 +470,7 @@ class HandleTest {
                 assertThrows(SQLException.class, () -> place.delivery.run(open -> execute(open, DUPLICATE_KEY)))));
         assertFalse(Inbox.isPermanentFailure(assertThrows(Refused.class,
                 () -> place.delivery.run(open -> outbox.append(open, "shop.order.placed", "a", new Placed(-1))))));
-        database.jdbc.execute("SELECT countersign.receive('billing', 'e-1', 'other content')");
+        database.jdbc.execute("SELECT countersign.receive_in_transaction('billing', 'e-1', 'other content')");
         assertTrue(Inbox.isPermanentFailure(
                 assertThrows(InboxException.IdentityCollision.class, () -> place.delivery.run(open -> {}))));
     }

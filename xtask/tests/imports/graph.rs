@@ -49,18 +49,6 @@ pub(crate) fn build(files: &BTreeMap<String, String>) -> Graph {
     graph
 }
 
-/// The modules that a file declares, and the names that it re-exports.
-pub(crate) fn exports(text: &str) -> BTreeSet<String> {
-    let (syntax, mut modules) = (syn::parse_file(text).unwrap(), BTreeMap::new());
-    let mut reader = Reader { file: "", path: Vec::new(), modules: &mut modules };
-    reader.visit_file(&syntax);
-    let declared = syntax.items.iter().filter_map(|item| match item {
-        Item::Mod(module) => Some(module.ident.to_string()),
-        _ => None,
-    });
-    declared.chain(reader.module().bindings.keys().cloned()).collect()
-}
-
 /// The module that defines what `reference` names in `from`, unless that is in another crate.
 fn resolve(
     modules: &BTreeMap<ItemPath, Module>,

@@ -90,7 +90,7 @@ async fn serve_names_unused_partitions_and_accepts_spaces_after_a_signing_secret
     receiver::append(&app, "order", 1, 1).await;
     receiver.accepts(1).await;
     relay.logged(&format!("only 1 of the {PARTITIONS} partitions")).await;
-    assert_mentions(&relay.log(), &["to use them all, run `countersign contracts publish`"]);
+    assert_mentions(&relay.log(), &["run `countersign contracts publish --use-added-partitions`"]);
 }
 
 /// A receipts-only database has just the client libraries' inbox, and no outbox.

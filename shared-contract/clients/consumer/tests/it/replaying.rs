@@ -333,7 +333,7 @@ async fn held_record_does_not_block_other_replays() {
 
     let status = all.status().await;
     assert_eq!(status.state, BulkState::Running);
-    assert!(status.waits_for().unwrap().contains("what it holds"));
+    assert!(status.waits_for().unwrap().contains("those that it holds"));
 
     fixture.clear_bad().await;
     fixture.resume(&fixture.holds().await[0], Resume::Retry).await;

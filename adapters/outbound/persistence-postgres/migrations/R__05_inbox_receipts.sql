@@ -48,7 +48,8 @@ END $$;
 
 -- Records an event in the caller's transaction. Returns true if the caller must apply it, and false for a duplicate. A
 -- concurrent call for the same event waits until the first one's transaction ends. `content` is the record's value or
--- the request's body, `written_at` the record's timestamp, and `stamp` the receipt's time.
+-- the request's body, and `written_at` the record's timestamp. Only a receipt that `is_checked` gets the statement's
+-- start time, which marks it for `refuse_lone_receipt`. The clock may not have advanced since then.
 --
 -- Errors:
 -- - CS001: an argument is invalid.
@@ -58,13 +59,15 @@ END $$;
 -- It also deletes old receipts, 256 for every 64 new ones on average, but only under READ COMMITTED.
 CREATE OR REPLACE FUNCTION receive_in_transaction(
     consumer text, event_id text, content bytea, tenant_id text DEFAULT NULL, written_at timestamptz DEFAULT NULL,
-    retention interval DEFAULT '60 days', stamp timestamptz DEFAULT clock_timestamp()
+    retention interval DEFAULT '60 days', is_checked boolean DEFAULT false
 ) RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 #variable_conflict use_variable
 DECLARE
     digest bytea := sha256(coalesce(content, ''));
     scope  text := coalesce(tenant_id, '');
+    stamp  timestamptz := CASE WHEN is_checked THEN statement_timestamp()
+                               ELSE greatest(clock_timestamp(), statement_timestamp() + '1 microsecond') END;
     known  bytea;
     wrong  text := concat_ws(E'\n',
         CASE WHEN octet_length(consumer) BETWEEN 1 AND 128 IS NOT TRUE THEN 'consumer: must be 1 to 128 bytes' END,
@@ -102,7 +105,7 @@ BEGIN
 END $$;
 
 -- Like `receive_in_transaction`, but the commit fails with 25P01 if the receipt would commit alone, as in autocommit
--- mode. It marks the receipt for that check by giving it the statement's start time.
+-- mode.
 CREATE OR REPLACE FUNCTION receive(
     consumer text, event_id text, content bytea, tenant_id text DEFAULT NULL, written_at timestamptz DEFAULT NULL,
     retention interval DEFAULT '60 days'
@@ -119,7 +122,7 @@ BEGIN
 
     -- The transaction may have run SET CONSTRAINTS ALL IMMEDIATE.
     SET CONSTRAINTS refuse_lone_receipt DEFERRED;
-    RETURN receive_in_transaction(consumer, event_id, content, tenant_id, written_at, retention, statement_timestamp());
+    RETURN receive_in_transaction(consumer, event_id, content, tenant_id, written_at, retention, is_checked => true);
 END $$;
 
 -- Fails the commit if no statement has begun since the receipt's, and the transaction has no other write. A write that

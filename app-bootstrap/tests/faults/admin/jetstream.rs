@@ -143,6 +143,7 @@ impl JetStreamSystem {
         ])
         .await;
 
+        self.shop.run_audited("outbox claim --approval CHG-1");
         self.committed = committed;
         self.wait_for_account("unexplained", BURST as usize).await;
         (self.shop).run_audited("reconciliation acknowledge --kind UNEXPLAINED");

@@ -140,8 +140,9 @@ async fn upgrade_by_another_administrator_survives_a_kill_and_an_open_transactio
     let mut reader = app.connect().await;
     reader.execute("BEGIN; SELECT FROM countersign.outbox_waiting").await.unwrap();
 
-    // `migrate` queues for the lock only briefly, and then sleeps until the transaction ends.
-    let blocked = "EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event IN ('relation', 'PgSleep'))";
+    // `migrate` queues for the lock only briefly, and then polls until the transaction ends.
+    let blocked = "EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() \
+                   AND query LIKE 'SELECT DISTINCT virtualtransaction%')";
     let start = || app.command(&["migrate"]).stdout(Stdio::null()).spawn().unwrap();
     let mut killed = start();
     wait_until(&app.url, blocked).await;

@@ -139,7 +139,8 @@ async fn a_topic_grows_under_load() {
     app.records(300).await;
     app.kafka().grow(9).await;
 
-    let published = app.run(&["contracts", "publish", "--use-added-partitions"]);
+    let published =
+        app.run(&["contracts", "publish", "--use-added-partitions", "--ignore-lagging-groups"]);
     assert!(published.contains("with 9 partitions"), "{published}");
     assert!(!writing.is_finished(), "too few events");
     writing.await.unwrap();

@@ -17,6 +17,9 @@ from ._transactions import AsyncHandle, Handle, detail, is_statement_error, run,
 _Sync = TypeVar("_Sync", bound=Handle)
 _Async = TypeVar("_Async", bound=AsyncHandle)
 
+_RECEIVE = (
+    "SELECT countersign.receive_in_transaction(%s::text, %s::text, %s::bytea, %s::text, %s::timestamptz, %s::interval)")
+
 
 class InboxError(ValueError):
     """The event cannot be applied, and retrying will not help. Set it aside for an operator."""
@@ -183,8 +186,7 @@ class Inbox:
         if re.search(r"[\0\ud800-\udfff]", event.id + (event.tenant_id or "")):
             raise MalformedEvent("the event id or tenant id contains a NUL character or an unpaired surrogate")
         return (
-            "SELECT countersign.receive_in_transaction(%s::text, %s::text, %s::bytea, %s::text, "
-            "%s::timestamptz, %s::interval)",
+            _RECEIVE,
             [self._consumer, event.id, event.content, event.tenant_id, event.written_at, self._retention],
         )
 

@@ -113,6 +113,19 @@ fn a_receipt_does_not_commit_alone_in_autocommit_mode() {
     });
 }
 
+/// A prepared statement can reach the function within the microsecond in which it started.
+#[test]
+fn the_libraries_call_is_never_checked() {
+    run(async |test_db: &TestDatabase| {
+        let mut session = test_db.session(Login::Consumer).await;
+        for number in 0..500 {
+            let receive =
+                sqlx::query("SELECT countersign.receive_in_transaction('billing', $1, 'a')");
+            receive.bind(format!("e-{number}")).execute(&mut session).await.expect("received");
+        }
+    });
+}
+
 #[test]
 fn the_check_for_a_lone_receipt_passes_correct_handlers() {
     run(async |test_db: &TestDatabase| {

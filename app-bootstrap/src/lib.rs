@@ -4,7 +4,6 @@
 #![forbid(unsafe_code)]
 
 mod brokers;
-#[doc(hidden)]
 pub mod commands;
 pub mod config;
 mod release;

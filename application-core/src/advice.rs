@@ -8,13 +8,10 @@ pub(crate) const QUOTA_ADVICE: &str = "Delivery continues at the rate the quota 
 
 /// The advice for an invalid payload in a database that `countersign dev` has marked, where a
 /// schema can be edited.
-#[doc(hidden)]
 pub const DEVELOPMENT_PAYLOAD_ADVICE: &str = "The payload does not match the contract's schema. Skip the event, or edit the \
     schema while `countersign dev` runs and requeue the event.";
 
 /// The kind of broker whose tools the advice names.
-#[doc(hidden)]
-#[non_exhaustive]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum BrokerKind {
     /// Apache Kafka.

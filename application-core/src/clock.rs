@@ -9,7 +9,6 @@ pub trait Clock: Send + Sync {
     fn now(&self) -> MonotonicInstant;
 
     /// The date and time after `delay`, for a message. `None` if the clock has no calendar.
-    #[doc(hidden)]
     fn date_after(&self, _delay: Duration) -> Option<String> {
         None
     }

@@ -8,7 +8,6 @@
 mod advice;
 mod audit;
 mod borrowing;
-#[doc(hidden)]
 pub mod catalog;
 pub mod clock;
 pub mod copies;
@@ -21,19 +20,14 @@ pub mod nats;
 pub mod operator;
 pub mod relay;
 pub mod sessions;
-#[doc(hidden)]
 pub mod signal;
-#[doc(hidden)]
 pub mod status;
-#[doc(hidden)]
 pub mod stop;
 pub mod store;
-#[doc(hidden)]
 pub mod watchdog;
 pub mod wire;
 
 pub use advice::{BrokerKind, DEVELOPMENT_PAYLOAD_ADVICE, advice};
-#[doc(hidden)]
 pub use borrowing::SendHandler;
 
 /// The cause of a technical error, as its adapter saw it. Adapters keep secrets and payloads out.
@@ -45,7 +39,6 @@ pub fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
 }
 
 /// An error, followed by its causes.
-#[doc(hidden)]
 pub fn causes<'e>(
     error: &'e (dyn std::error::Error + 'static),
 ) -> impl Iterator<Item = &'e (dyn std::error::Error + 'static)> {

@@ -3,7 +3,6 @@
 use crate::Cause;
 
 /// The reason in [`StoreError::Refused`] if the database has only the receipts.
-#[doc(hidden)]
 pub const RECEIPTS_ONLY: &str = "This is a receipts-only database, in which a receiving service deduplicates events. It has no \
     outbox, relay or subscriptions. Connect to the database of the service that publishes the events, or \
     add the full schema as in docs/guides/consuming.md.";

@@ -45,7 +45,6 @@ impl Step {
 
 /// The other end of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Service {
     Kafka,
     Nats,

@@ -46,9 +46,6 @@ pub enum StepError {
 
 impl ErasureState {
     /// The state after `operator` takes a step.
-    ///
-    /// # Errors
-    /// [`StepError`].
     pub fn after(
         self,
         step: ErasureStep,

@@ -12,7 +12,6 @@ pub mod cdc;
 pub mod command;
 pub mod consumption;
 pub mod cutover;
-#[doc(hidden)]
 pub mod diagnosis;
 pub mod duration;
 pub mod envelope;
@@ -26,7 +25,6 @@ pub mod interaction;
 pub mod journal;
 pub mod lane;
 pub mod permission;
-#[doc(hidden)]
 pub mod severity;
 pub mod subject;
 pub mod tail;

@@ -8,7 +8,6 @@ use Severity::{Notice, Page, Ticket};
 
 named!(
     /// How urgent a finding is if it lasts.
-    #[non_exhaustive]
     Severity {
         /// Events are missing or stalled, or appends fail.
         Page = "page",

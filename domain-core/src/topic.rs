@@ -18,7 +18,6 @@ pub struct TopicIdentity {
 ///
 /// The outbox stores them as the topic name `STREAM/SUBJECT`.
 /// No Kafka topic and no stream has a slash in its name.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamSubject<'a> {
     /// The stream's name.
@@ -30,7 +29,6 @@ pub struct StreamSubject<'a> {
 /// The log of a destination whose broker is PostgreSQL.
 ///
 /// The outbox stores it as the topic name `@DESTINATION`. No Kafka topic or stream starts with `@`.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogTopic<'a> {
     /// The destination's name.

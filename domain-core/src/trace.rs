@@ -14,7 +14,6 @@ pub fn is_tracestate(text: &str) -> bool {
 
 /// Returns the `traceparent` and `tracestate` to send.
 /// An unusable header is dropped, and is never an error.
-#[doc(hidden)]
 pub fn normalize(
     traceparent: Option<&str>,
     tracestate: Option<&str>,

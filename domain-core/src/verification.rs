@@ -101,7 +101,6 @@ pub struct TopicRead<'a> {
 }
 
 /// A former cleanup setting of a topic, which still explains the deletions made while it applied.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct CleanupRule {
     facts: TopicFacts,
@@ -157,7 +156,6 @@ impl TopicRead<'_> {
     /// Whether a missing event is old enough for another producer's tombstone to have deleted its
     /// key and expired too. If the topic has no record with that key, nothing tells such a deletion
     /// from a loss.
-    #[doc(hidden)]
     pub fn key_may_be_deleted(&self, event: &UnmatchedEvent, rules: &[CleanupRule]) -> bool {
         let is_old = |read: TopicRead<'_>| {
             let limit = read.facts.and_then(|facts| facts.cleanup.tombstone_millis);
@@ -170,7 +168,6 @@ impl TopicRead<'_> {
 
     /// Explains an event's absence by the current settings, or else by former ones.
     /// `None` if those are unknown.
-    #[doc(hidden)]
     pub fn judge(&self, event: &UnmatchedEvent, rules: &[CleanupRule]) -> Option<Absence> {
         let mut verdict = Some(self.explain(event));
         if verdict != Some(Absence::Missing) {

@@ -6,7 +6,6 @@
 //! same bytes.
 #![forbid(unsafe_code)]
 
-#[doc(hidden)]
 pub mod bounded;
 pub mod findings;
 pub mod header;

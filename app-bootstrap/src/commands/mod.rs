@@ -4,6 +4,7 @@
 
 mod adopt;
 mod cdc;
+mod contract;
 mod cutover;
 #[cfg(feature = "demo")]
 mod demo;
@@ -24,20 +25,16 @@ mod serve;
 pub use serve::serve_in_service;
 
 use crate::config::{self, Profile, Secret};
-use crate::release::cards::{QUALIFICATION, Tuple, cards, scenarios};
+use crate::release::cards::{QUALIFICATION, cards, scenarios};
 use crate::release::evidence::{Identity, SOURCES, Status};
 use crate::runtime::{Host, webhook};
 use anyhow::Context as _;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use inbound_cli::{
-    Command, ConfigCommand, ContractsCommand, Exit, GlobalOptions, SecretRef, WithContractActions,
-    print_line, print_stderr,
+    Command, ConfigCommand, Exit, GlobalOptions, SecretRef, print_line, print_stderr,
 };
 use inbound_operator_http::{fetch, sockets};
 use outbound_persistence_postgres::{SCHEMA_VERSION, migration_script, receipts_script};
-use outbound_schema_registry::incompatibilities;
-use publish::AddedPartitions;
-use registry::PublishMode::{self, Offline, Online, Register};
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
@@ -47,17 +44,11 @@ use tracing_subscriber::EnvFilter;
 /// A transactional outbox and inbox for PostgreSQL and Kafka
 #[derive(Debug, Parser)]
 #[command(name = "countersign", version, arg_required_else_help = true)]
-#[command(mut_subcommand("contracts", inbound_cli::RequiredCompatibility::declare))]
-#[command(mut_subcommand("init", inbound_cli::InitOptions::declare))]
 pub struct Cli {
     #[command(flatten)]
     options: GlobalOptions,
-    #[command(flatten)]
-    compatibility: inbound_cli::RequiredCompatibility,
-    #[command(flatten)]
-    init: inbound_cli::InitOptions,
     #[command(subcommand)]
-    command: WithContractActions<RootCommand, Secret>,
+    command: RootCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -98,7 +89,6 @@ enum RootCommand {
 
 impl Cli {
     /// Like [`Parser::parse`], with a help text that groups the commands by task.
-    #[doc(hidden)]
     pub fn parse_arguments() -> Self {
         let mut command = help::grouped(Self::command());
         let parsed = Self::from_arg_matches(&command.get_matches_mut());
@@ -110,13 +100,9 @@ impl Cli {
     pub fn start_log(&self) -> WorkerGuard {
         // The adapters report their errors themselves, so the drivers' lines would be duplicates.
         let default = match self.command {
-            WithContractActions::Other(RootCommand::Outbox(Command::Serve)) => {
-                "info,sqlx=off,async_nats=off"
-            }
+            RootCommand::Outbox(Command::Serve) => "info,sqlx=off,async_nats=off",
             // `dev` prints its subscriptions' failures itself.
-            WithContractActions::Other(RootCommand::Dev(_)) => {
-                "warn,sqlx=off,async_nats=off,library_consumer=off"
-            }
+            RootCommand::Dev(_) => "warn,sqlx=off,async_nats=off,library_consumer=off",
             _ => "warn,sqlx=off,async_nats=off",
         };
 
@@ -153,17 +139,8 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     let json = cli.options.json;
     let profile = named.unwrap_or(Path::new(config::DEFAULT_FILE));
     let connect = |endpoint| operator::connect(endpoint, profile, json);
-    let command = match cli.command {
-        WithContractActions::Action(action) => return Ok(action.run(connect).await?.into()),
-        WithContractActions::List => {
-            publish::project(&config::load(profile)?).list(json)?;
-            return Ok(ExitCode::SUCCESS);
-        }
-        WithContractActions::Other(command) => command,
-        _ => anyhow::bail!("this program does not support the command"),
-    };
 
-    match command {
+    match cli.command {
         RootCommand::Outbox(Command::Migrate(options)) if options.script.is_requested() => {
             let statement = if options.script.is_receipts_only() {
                 receipts_script()
@@ -175,20 +152,6 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         }
         RootCommand::Outbox(Command::Migrate(options)) if options.script.is_receipts_only() => {
             migrate::receipts(profile, &options.user).await?;
-            Ok(ExitCode::SUCCESS)
-        }
-        RootCommand::Outbox(Command::Contracts(ContractsCommand::Check)) => {
-            let profile = config::load(profile)?;
-            contracts(ContractsCommand::Check, &profile, Online).await?;
-            cli.compatibility.enforce(&profile.contracts, Some(incompatibilities))?;
-            Ok(ExitCode::SUCCESS)
-        }
-        RootCommand::Outbox(Command::Contracts(command)) if cli.compatibility.registers() => {
-            contracts(command, &config::load(profile)?, Register).await?;
-            Ok(ExitCode::SUCCESS)
-        }
-        RootCommand::Outbox(Command::Init { folder }) => {
-            cli.init.run(&folder)?;
             Ok(ExitCode::SUCCESS)
         }
         RootCommand::Outbox(command) => dispatch(command, profile, json).await,
@@ -240,7 +203,7 @@ async fn dispatch(
 
     let load = || config::load(profile);
     match command {
-        Command::Init { folder } => inbound_cli::init(&folder)?,
+        Command::Init { folder, broker } => inbound_cli::init(&folder, broker)?,
         Command::Migrate(options) => migrate::run(profile, options).await?,
         Command::Preflight => return preflight::preflight(&load()?, json).await,
         Command::Serve => serve::run(profile, &Host::Binary).await?,
@@ -252,12 +215,12 @@ async fn dispatch(
             for problem in webhook::unusable_literal_secrets(profile) {
                 print_stderr(format_args!("warning: {problem}"));
             }
-            contracts(ContractsCommand::Check, profile, Online).await?;
+            contract::check(profile)?;
         }
         Command::Config(ConfigCommand::Convert { file, to }) => {
             config::layout1::convert(&file)?.write(&to)?;
         }
-        Command::Contracts(command) => contracts(command, &load()?, Online).await?,
+        Command::Contracts(command) => return contract::run(command, profile, json).await,
         Command::Describe => return Ok(describe(&load()?, json).await?.into()),
         Command::Operator(command) => {
             let connect = |endpoint| operator::connect(endpoint, profile, json);
@@ -268,55 +231,6 @@ async fn dispatch(
         Command::Manual { folder } => inbound_cli::write_man_pages(Cli::command(), &folder)?,
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// `mode` applies unless the command has `--offline`.
-async fn contracts(
-    command: ContractsCommand<Secret>,
-    profile: &Profile,
-    mode: PublishMode,
-) -> anyhow::Result<()> {
-    let project = publish::project(profile);
-    match command {
-        ContractsCommand::Add(add) => registry::add(profile, add).await,
-        ContractsCommand::Lock => {
-            let earlier = incompatible::locked(profile);
-            project.lock()?;
-            incompatible::warn(profile, &earlier, None).await;
-            Ok(())
-        }
-        // A profile that only reads has nothing to check or publish.
-        _ if profile.destinations.is_empty() => Ok(Tuple::of(profile).admit(profile.environment)?),
-        ContractsCommand::Check => project.check(Some(incompatibilities), || {
-            registry::registrations(profile, &contracts::load(&profile.contracts)?)?;
-            Ok(Tuple::of(profile).admit(profile.environment)?)
-        }),
-        ContractsCommand::Publish {
-            user,
-            offline,
-            no_lock,
-            use_added_partitions,
-            ignore_lagging_groups,
-        } => {
-            let added = match (use_added_partitions, ignore_lagging_groups) {
-                (false, _) => AddedPartitions::Unused,
-                (true, false) => AddedPartitions::UsedUnlessLagging,
-                (true, true) => AddedPartitions::Used,
-            };
-
-            let store = async |contracts: &[contracts::Contract]| {
-                let store = operator::store(profile, &user)?;
-                let existing = store.contract_retirements().await?;
-                let mode = if offline { Offline } else { mode };
-                let bindings = publish::publish(profile, &store, contracts, mode, added).await?;
-
-                let earlier = Vec::from_iter(existing.iter().map(|(stem, _)| stem.clone()));
-                incompatible::warn(profile, &earlier, Some(&store)).await;
-                Ok((bindings, existing))
-            };
-            project.publish(!no_lock, store).await
-        }
-    }
 }
 
 async fn describe(profile: &Profile, json: bool) -> anyhow::Result<Exit> {

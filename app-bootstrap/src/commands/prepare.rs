@@ -5,12 +5,14 @@
 //! not depend on it.
 
 use super::preflight::{self, Stage};
-use super::{contracts, migrate};
+use super::publish::AddedPartitions;
+use super::registry::PublishMode;
+use super::{contract, migrate};
 use crate::config::{Profile, Secret};
 use crate::runtime::database;
 use anyhow::Context as _;
 use application_core::store::StoreError;
-use inbound_cli::{ContractsCommand, Database, Exit, divert_prose, print_stderr};
+use inbound_cli::{Database, Exit, divert_prose, print_stderr};
 use outbound_persistence_postgres::{Layout1, PostgresStore, SCHEMA_VERSION};
 use std::process::ExitCode;
 
@@ -20,7 +22,7 @@ pub(super) async fn run(
     json: bool,
 ) -> anyhow::Result<ExitCode> {
     let owner = migrate::open_as_owner(profile, &user)?;
-    divert_prose(json, contracts(ContractsCommand::Check, profile, super::Online)).await?;
+    divert_prose(json, async { contract::check(profile) }).await?;
     if !preflight::passes(profile, Stage::BeforeMigration, json).await? {
         print_stderr("nothing was changed");
         return Ok(Exit::NotReady.into());
@@ -44,14 +46,13 @@ pub(super) async fn run(
         return Ok(Exit::NotReady.into());
     }
 
-    let publish = ContractsCommand::Publish {
+    let publish = contract::Publish {
         user,
-        offline: false,
-        no_lock: false,
-        use_added_partitions: false,
-        ignore_lagging_groups: false,
+        mode: PublishMode::Online,
+        added_partitions: AddedPartitions::Unused,
+        writes_lock: true,
     };
-    divert_prose(json, contracts(publish, profile, super::Online)).await.map_err(advise_rerun)?;
+    divert_prose(json, publish.run(profile)).await.map_err(advise_rerun)?;
     preflight::finish(profile, Stage::Prepared, json).await
 }
 

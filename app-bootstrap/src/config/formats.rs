@@ -19,11 +19,14 @@ impl Profile {
     /// The other settings that `contracts publish` stores, by destination.
     pub(crate) fn destination_options(&self) -> BTreeMap<String, DestinationOptions> {
         let entry = |name: &str| {
-            let mut options = DestinationOptions::default();
-            options.partitioner = self.partitioner(name);
-            options.headers =
-                declarations(self.find(keys::DESTINATION_HEADERS.of(name)).unwrap_or_default());
-            options.normalizes_request_ids = self.find(keys::REQUEST_IDS) == Some("normalize");
+            let options = DestinationOptions {
+                partitioner: self.partitioner(name),
+                headers: declarations(
+                    self.find(keys::DESTINATION_HEADERS.of(name)).unwrap_or_default(),
+                ),
+                normalizes_request_ids: self.find(keys::REQUEST_IDS) == Some("normalize"),
+                ..DestinationOptions::default()
+            };
             (name.to_owned(), options)
         };
         self.destinations.iter().map(|destination| entry(destination.id.as_str())).collect()

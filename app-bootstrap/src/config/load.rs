@@ -59,9 +59,6 @@ impl fmt::Display for Problems {
 }
 
 /// Reads and validates a profile.
-///
-/// # Errors
-/// [`ProfileError`].
 pub fn load(file: &Path) -> Result<Profile, ProfileError> {
     parse_file(&read_file(file)?, file, Needs::Everything)
 }

@@ -31,7 +31,6 @@ pub(crate) const fn login_key<T: ValueType>(key: OptionalKey<T>) -> &'static str
 
 /// How a client authenticates to the brokers. Every kind except `Plaintext` uses TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum LoginKind {
     /// No TLS and no login; development only.
     Plaintext,

@@ -99,9 +99,6 @@ impl Secret {
     }
 
     /// Reads the secret's current value.
-    ///
-    /// # Errors
-    /// [`SecretError`].
     pub fn read(&self) -> Result<SecretString, SecretError> {
         let encoding = |problem| SecretError::Encoding { reference: self.to_string(), problem };
         let text = match self {

@@ -353,9 +353,6 @@ impl FakeInboxes {
     }
 
     /// Retries or skips a held record.
-    ///
-    /// # Errors
-    /// [`Refusal`].
     pub fn resume(&self, request: &ResumeRequest, approved: bool) -> Result<Value, Refusal> {
         let HeldRecord { consumer, partition, offset, .. } = &request.record;
         let mut tables = self.tables();

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 /// One way in which the published catalog differs from the desired one. The first field names the
 /// destination or the contract version. A desired value comes before a published one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Difference {
     /// A destination has another topic.
     #[error(

@@ -20,7 +20,6 @@ pub struct Catalog {
 
 /// A destination with all its settings.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Binding {
     /// Its topic and limits.
     pub destination: Destination,
@@ -34,7 +33,6 @@ pub struct Binding {
 
 /// A contract version with all its settings.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct ContractVersion {
     /// The schema and the terms, which cannot change once they are published.
     pub contract: PublishedContract,
@@ -50,7 +48,6 @@ pub struct ContractVersion {
 
 /// The catalog of a profile and its contract files.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Desired {
     /// Each destination has one partition, until a [`Plan`](super::Plan) knows better.
     pub catalog: Catalog,
@@ -63,7 +60,6 @@ pub struct Desired {
 
 /// Why a desired catalog cannot be published in any database.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Violation {
     /// The named version is a tombstone, and the named destination does not allow compaction.
     #[error(

@@ -19,7 +19,6 @@ pub struct Plan<'s> {
 
 /// Why a catalog was not published.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum PublishError {
     /// The desired catalog is invalid.
     #[error(transparent)]
@@ -37,7 +36,6 @@ pub enum PublishError {
 
 /// A result of publishing that the operator may not have intended.
 #[derive(Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Note {
     /// A destination uses more partitions than the given former number.
     AddedPartitions(Destination, i32),
@@ -78,9 +76,6 @@ impl<'s> Plan<'s> {
 
     /// Checks that no published version was edited. [`Self::publish`] does so too, but a caller
     /// should know before it registers schemas.
-    ///
-    /// # Errors
-    /// [`PublishError::Edited`].
     pub fn require_unedited(&self) -> Result<(), PublishError> {
         for difference in &self.differences {
             if let Difference::EditedSchema(version) | Difference::EditedTerm(version, _) =
@@ -93,9 +88,6 @@ impl<'s> Plan<'s> {
     }
 
     /// Uses the partition counts that the brokers report, by destination.
-    ///
-    /// # Errors
-    /// [`PublishError::NoPartitions`].
     pub fn set_partitions(&mut self, counts: &BTreeMap<String, i32>) -> Result<(), PublishError> {
         for binding in &mut self.desired.catalog.bindings {
             let destination = &mut binding.destination;
@@ -146,9 +138,6 @@ impl<'s> Plan<'s> {
 
     /// Publishes to a development database, where an edit replaces its version. `switch_relay`
     /// runs before the database accepts appends under the edited schemas.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn publish_replacing(
         &self,
         switch_relay: impl Future<Output = Result<(), StoreError>>,

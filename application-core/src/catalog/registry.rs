@@ -172,9 +172,6 @@ impl Rules {
 }
 
 /// The id that a version is sent with: that of its `pin`, or else the registry's.
-///
-/// # Errors
-/// [`PinError`].
 pub async fn schema_id<R: SchemaRegistry>(
     registry: &R,
     subject: &str,

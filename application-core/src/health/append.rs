@@ -4,7 +4,6 @@ use super::{About, Finding, Role};
 use domain_core::severity::code;
 
 /// Why applications cannot append. A freeze is reported with the backlog.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AppendObstacle {
     /// This database user's transactions are read-only by default.

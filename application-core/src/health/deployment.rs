@@ -90,7 +90,6 @@ impl Finding {
     }
 
     /// The store has an unresolved suspicion that CDC has missed events.
-    #[doc(hidden)]
     pub fn cdc_gap() -> Self {
         Self {
             code: code::DATA_GAP_SUSPECTED,

@@ -6,7 +6,6 @@ use domain_core::severity::code;
 
 impl Finding {
     /// A destination's topic has settings that risk losing delivered records. Delivery continues.
-    #[doc(hidden)]
     pub fn topic_not_durable(destination: LogicalDestinationId, warning: &str) -> Self {
         Self {
             code: code::TOPIC_NOT_DURABLE,

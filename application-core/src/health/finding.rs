@@ -36,7 +36,6 @@ pub enum About {
 
 impl About {
     /// The check for database copies that precedes a relay's start.
-    #[doc(hidden)]
     pub const CONSUMER_GROUPS: Self = Self::Whole("consumer groups");
     /// Rows that were inserted into an adopted table while it had no trigger.
     pub(crate) const MISSED_ROWS: Self = Self::Whole("missed rows");
@@ -48,7 +47,6 @@ impl About {
 
 impl Finding {
     /// The relay waits for the first result of the check for database copies.
-    #[doc(hidden)]
     pub fn relay_starting() -> Self {
         Self {
             code: code::RELAY_STARTING,
@@ -104,7 +102,6 @@ impl Finding {
 
     /// A subscription makes no progress and reports no error.
     /// A restart may not help, so it stays ready.
-    #[doc(hidden)]
     pub fn subscription_without_progress(name: &str, reason: String) -> Self {
         Self {
             code: Self::stall_code(&reason),
@@ -115,7 +112,6 @@ impl Finding {
 
     /// Begins the reason of a partition that has read everything before another producer's open
     /// transaction.
-    #[doc(hidden)]
     pub const OPEN_TRANSACTION: &'static str = "another producer has an open Kafka transaction";
 
     /// The code for the reasons that a subscription's members stored.

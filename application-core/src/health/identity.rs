@@ -5,7 +5,6 @@ use domain_core::severity::code;
 
 impl Finding {
     /// The database may be a copy, or another copy owns one of its consumer groups.
-    #[doc(hidden)]
     pub fn database_copy(text: String) -> Self {
         Self {
             code: code::DATABASE_COPY,
@@ -16,7 +15,6 @@ impl Finding {
     }
 
     /// A subscription has stored records, and no process to deliver them.
-    #[doc(hidden)]
     pub fn subscription_unserved(name: &str, records: u64) -> Self {
         Self {
             code: code::SUBSCRIPTION_UNSERVED,

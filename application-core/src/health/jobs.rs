@@ -6,7 +6,6 @@ use std::time::Duration;
 
 /// A result of a job, for logs and metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Observation<'a> {
     /// The store rejected a job's request.
     /// Reported once until the job succeeds; the relay reports outages.
@@ -31,7 +30,6 @@ pub enum Observation<'a> {
     /// This destination now uses its topic's added partitions.
     HandoverCompleted(&'a str),
     /// The accounts of this process's destinations; empty if the store did not provide them.
-    #[doc(hidden)]
     Reconciled(&'a [Account]),
 }
 

@@ -21,15 +21,12 @@ mod state_tests;
 mod subscription;
 mod successes;
 
-#[doc(hidden)]
 pub use append::AppendObstacle;
 pub use finding::{About, Finding};
-#[doc(hidden)]
 pub use progress::{DELIVERY_LIMIT, LaneHead};
 pub use readiness::Role;
 pub use report::{LaneReport, Level, LogEntry, Reason, Report};
 pub use state::HealthState;
-#[doc(hidden)]
 pub use subscription::SubscriptionHealth;
 
 use crate::clock::Clock;
@@ -56,7 +53,6 @@ pub struct HealthMonitor {
 ///
 /// The watchdog watches it too, so each of its calls must end in [`Job::check`] or
 /// [`Liveness::call`].
-#[doc(hidden)]
 pub struct Job<'a> {
     id: u64,
     name: &'static str,
@@ -73,13 +69,11 @@ impl HealthMonitor {
     }
 
     /// Records that the process has no destinations, and so needs no published contracts.
-    #[doc(hidden)]
     pub fn set_only_consumes(&self, only_consumes: bool) {
         self.only_consumes.store(only_consumes, Ordering::Relaxed);
     }
 
     /// Shortens the readiness debounce, for tests.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_max_debounce(self, maximum: std::time::Duration) -> Self {
         let mut state = self.state();
@@ -89,7 +83,6 @@ impl HealthMonitor {
     }
 
     /// Replaces the time after which a job, lane or subscription counts as stalled, for tests.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_stall_limit(self, limit: Option<Duration>) -> Self {
         self.state().progress.limit = limit;
@@ -97,20 +90,17 @@ impl HealthMonitor {
     }
 
     /// How long a lane or a subscription with work may go without a success.
-    #[doc(hidden)]
     pub fn delivery_limit(&self) -> Duration {
         self.state().progress.delivery_limit()
     }
 
     /// The watchdog of the jobs and the relay. It does nothing unless it is run.
-    #[doc(hidden)]
     pub fn watchdog(&self) -> &Watchdog {
         &self.watchdog
     }
 
     /// Starts watching a job. The store's refusals go to `observer` if there is one, and other
     /// failures to the log lines.
-    #[doc(hidden)]
     pub fn job<'a>(
         &'a self,
         name: &'static str,
@@ -147,13 +137,11 @@ impl HealthMonitor {
     }
 
     /// Selects the broker whose tools the findings name.
-    #[doc(hidden)]
     pub fn set_broker_kind(&self, kind: crate::BrokerKind) {
         self.state().broker = kind;
     }
 
     /// Selects the advice for `countersign dev`.
-    #[doc(hidden)]
     pub fn set_development(&self) {
         self.state().is_development = true;
     }

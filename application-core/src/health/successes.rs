@@ -14,13 +14,11 @@ pub(super) struct Successes {
 
 impl HealthMonitor {
     /// The time since the relay last recorded a broker's acknowledgement.
-    #[doc(hidden)]
     pub fn since_acknowledgement(&self) -> Option<Duration> {
         Some(self.state().successes.acknowledgement?.until(self.clock.now()))
     }
 
     /// The time since the production connector's slot was last seen to advance.
-    #[doc(hidden)]
     pub fn since_connector_progress(&self) -> Option<Duration> {
         Some(self.state().successes.connector_progress?.until(self.clock.now()))
     }

@@ -22,9 +22,6 @@ const NEEDED: &[Permission] = &[Permission::Read, Permission::Dispose, Permissio
 impl Operators {
     /// Requests an erasure. Nothing is deleted until it is approved and applied.
     /// A denial is audited.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn request_erasure(
         &self,
         who: &Principal,
@@ -50,9 +47,6 @@ impl Operators {
     }
 
     /// The latest erasures, of one aggregate id or of any, that the principal may see.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn erasures(
         &self,
         who: &Principal,

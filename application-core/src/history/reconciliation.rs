@@ -9,10 +9,6 @@ use crate::operator::{Denial, Operators, Principal, Reach};
 
 impl Operators {
     /// The accounts that the principal may see.
-    ///
-    /// # Errors
-    /// [`Denial`].
-    #[doc(hidden)]
     pub async fn reconciliation_accounts(&self, who: &Principal) -> Result<Vec<Account>, Denial> {
         may_read(who)?;
         let Some(store) = self.store.reconciliation() else {
@@ -27,10 +23,6 @@ impl Operators {
     }
 
     /// A page of the discrepancies that the principal may see.
-    ///
-    /// # Errors
-    /// [`Denial`].
-    #[doc(hidden)]
     pub async fn discrepancies(
         &self,
         who: &Principal,

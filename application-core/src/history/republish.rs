@@ -31,9 +31,6 @@ impl Operators {
     }
 
     /// The details of those bulk actions that are republishes, by id.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn republish_statuses(
         &self,
         who: &Principal,

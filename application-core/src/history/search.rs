@@ -42,9 +42,6 @@ impl Operators {
     }
 
     /// The consumers' outcomes for the events at these positions. Empty for a limited principal.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn consumer_outcomes(
         &self,
         who: &Principal,
@@ -61,9 +58,6 @@ impl Operators {
 
     /// The erasures that removed events with the query's aggregate or event id, among those the
     /// principal could see.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn erased_events(
         &self,
         who: &Principal,

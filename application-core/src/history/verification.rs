@@ -17,9 +17,6 @@ use domain_core::permission::Permission;
 impl Operators {
     /// Requests a verification, which a [`Verifier`](crate::history::reconcile::Verifier) then
     /// runs. A denial is audited.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn request_verification(
         &self,
         who: &Principal,
@@ -31,9 +28,6 @@ impl Operators {
     }
 
     /// The latest verifications that the principal may see.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn verifications(&self, who: &Principal) -> Result<Vec<Verification>, Denial> {
         may_read(who)?;
         let Some(store) = self.store.verifications() else {

@@ -1,15 +1,12 @@
 //! The inbox: consuming, delivery by key and replays.
 
 pub mod consume;
-#[doc(hidden)]
 pub mod pending_holds;
 pub mod ports;
 mod received;
 pub mod replay;
 
 /// The default time limit of a handler.
-#[doc(hidden)]
 pub const HANDLER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 /// The default time for a revoked partition to finish its batch in flight.
-#[doc(hidden)]
 pub const DRAIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);

@@ -24,7 +24,6 @@ impl Record {
     /// A hash that distinguishes twins: records with the same value and derived id, but another key
     /// or event type. Two hashes are comparable only if their first four bytes, which stand for the
     /// configured type header, are equal.
-    #[doc(hidden)]
     pub fn twin_hash(&self) -> Option<&[u8]> {
         self.captured()?.header(TWIN_HASH_HEADER)
     }
@@ -59,7 +58,6 @@ impl Received {
 
     /// Whether the event's id stands for its position in this topic, so that no record at another
     /// offset has it.
-    #[doc(hidden)]
     pub fn has_offset_id(&self) -> bool {
         let record = &self.record;
         let id = self.event_id.as_str();
@@ -72,7 +70,6 @@ impl Received {
     }
 
     /// Why the event is held when its id belongs to an event with other content.
-    #[doc(hidden)]
     pub fn collision(&self) -> Trouble {
         let mut reason =
             "an event with the same id but different content was already applied".to_owned();

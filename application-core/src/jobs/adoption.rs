@@ -80,10 +80,6 @@ impl BackgroundJobs {
 
 /// Reads the adopted tables and their findings, including rows that a restored trigger may have
 /// missed.
-///
-/// # Errors
-/// [`StoreError`].
-#[doc(hidden)]
 pub async fn inspect_adoptions(
     queue: &dyn AdoptionQueue,
 ) -> Result<(Vec<Status>, Vec<Finding>), StoreError> {

@@ -19,7 +19,6 @@ mod step_size;
 
 pub use crate::health::jobs::{FailureReporter, Observation, Observer};
 pub use adoption::adoption_findings;
-#[doc(hidden)]
 pub use adoption::inspect_adoptions;
 pub use handover::TopicWatch;
 
@@ -91,7 +90,6 @@ impl BackgroundJobs {
     }
 
     /// Like [`Self::run`], and raises `appended` whenever an adopted table's rows become events.
-    #[doc(hidden)]
     pub async fn run_and_wake(self, appended: &Signal) {
         let mut jobs = vec![
             self.start("retention", |job| self.apply_retention(job)),

@@ -14,16 +14,10 @@ use domain_core::topic::{Commit, TopicIdentity};
 pub trait MaintenanceStore: Send + Sync {
     /// Continues large releases of parked events and reclaims queue space. Each call MUST do a
     /// bounded amount of work, and several processes MAY call it at once.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn maintain(&self, truncate: TruncatePolicy) -> Result<(), StoreError>;
 
     /// Makes `period` the retention period of these destinations, and returns the period of what no
     /// profile has declared. That MUST NOT be shorter than any destination's.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn declare_retention(
         &self,
         destinations: &[String],
@@ -31,34 +25,20 @@ pub trait MaintenanceStore: Send + Sync {
     ) -> Result<std::time::Duration, StoreError>;
 
     /// Measures the backlog. The cost MUST be bounded by the number of lanes.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn depth(&self) -> Result<Depth, StoreError>;
 
     /// Does a bounded step of indexing events for search, and returns whether another is due at
     /// once.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn index_history(&self) -> Result<bool, StoreError> {
         Ok(false)
     }
 
     /// The conditions that make applications' appends fail.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    #[doc(hidden)]
     async fn append_obstacles(&self) -> Result<Vec<AppendObstacle>, StoreError> {
         Ok(Vec::new())
     }
 
     /// The first pending event of each lane, except those that are paused or wait for other lanes.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    #[doc(hidden)]
     async fn lane_heads(&self) -> Result<Vec<LaneHead>, StoreError> {
         Ok(Vec::new())
     }
@@ -73,9 +53,6 @@ pub trait MaintenanceStore: Send + Sync {
 #[async_trait::async_trait]
 pub trait HandoverStore: Send + Sync {
     /// Records which incarnation of its topic a destination's events go to now.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn record_topic(
         &self,
         destination: &str,
@@ -84,21 +61,12 @@ pub trait HandoverStore: Send + Sync {
     ) -> Result<(), StoreError>;
 
     /// The handovers that wait only for their consumer groups.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn due_handovers(&self) -> Result<Vec<Handover>, StoreError>;
 
     /// Saves a handover's end offsets and their incarnation.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn save_handover(&self, handover: &Handover) -> Result<(), StoreError>;
 
     /// Opens a handover's lanes.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn complete_handover(&self, handover: &Handover) -> Result<(), StoreError>;
 }
 
@@ -124,13 +92,11 @@ pub trait TopicInspector: Send + Sync {
     ) -> Result<(TopicIdentity, Vec<PartitionOffsets>), String>;
 
     /// The topic's offsets now, without reading a record. `None` if the broker is unavailable.
-    #[doc(hidden)]
     async fn log_bounds(&self, _topic: &str) -> Option<LogBounds> {
         None
     }
 
     /// Whether other outboxes publish to a destination's topic under the same name.
-    #[doc(hidden)]
     fn is_shared(&self, _destination: &str) -> bool {
         false
     }

@@ -168,9 +168,6 @@ impl Executor {
     ///
     /// `None` does not mean that it never ran: it may have been purged, or kept in the memory of
     /// another process. Treat its outcome as indeterminate.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub async fn show(&self, id: &str) -> Result<Option<Operation>, Error> {
         Ok(self.locate(id).await?.and_then(|transaction| transaction.view()))
     }
@@ -205,9 +202,6 @@ impl Executor {
     }
 
     /// Lists a page of operations from both stores, newest first.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub async fn list(&self, filter: &ListFilter) -> Result<Vec<Summary>, Error> {
         let mut rows = self.setup.store.list(filter).await?;
         rows.extend(self.setup.memory.list(filter).await?);

@@ -28,7 +28,6 @@ const SELECTING: &[&str] = &[
 
 /// How an audited action was approved. At least one of the two kinds is present.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Approval {
     /// The number of the action's audit row.
     pub number: i64,
@@ -54,9 +53,6 @@ impl Operators {
     }
 
     /// The approvals of audit rows that the principal has read.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn approvals(
         &self,
         who: &Principal,
@@ -73,9 +69,6 @@ impl Operators {
 
     /// The audit rows of the requests for bulk actions that the principal has read, so that an
     /// approver sees who asked and why.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn bulk_requests(
         &self,
         who: &Principal,

@@ -11,7 +11,6 @@ use domain_core::trouble::{Disposition, State};
 
 /// The actions that can succeed on an event, whatever the principal's permissions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AvailableActions {
     /// The actions.
     pub actions: Vec<Disposition>,
@@ -21,7 +20,6 @@ pub struct AvailableActions {
 
 /// Why a requeue cannot succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum RequeueObstacle {
     /// The stored event itself is at fault.
     #[error("a requeue sends the same bytes, which would fail again with {0}")]

@@ -62,7 +62,6 @@ enum Report {
 type Changed<T> = Result<Report, NotApplied<<T as CommandTransaction>::Error>>;
 
 /// The changes that an action makes in a transaction `T`.
-#[doc(hidden)]
 #[async_trait::async_trait]
 pub trait Effect<T: CommandTransaction>: Sync {
     /// Why the action can be rejected.
@@ -101,7 +100,6 @@ impl<T: ActionTransaction> Effect<T> for OperatorAction {
 ///
 /// # Errors
 /// The store's error; inside, why the action was rejected.
-#[doc(hidden)]
 pub async fn apply_once<T: CommandTransaction, E: Effect<T>>(
     tx: &mut T,
     command: &Command,

@@ -16,7 +16,6 @@ impl Operators {
     ///
     /// # Errors
     /// [`Denial::Unknown`] also for a bulk action that the principal may not see.
-    #[doc(hidden)]
     pub async fn export_bulk(
         &self,
         who: &Principal,

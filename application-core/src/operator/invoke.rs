@@ -15,7 +15,6 @@ impl Operators {
     ///
     /// # Errors
     /// [`Denial`]; inside, why the action was rejected.
-    #[doc(hidden)]
     pub async fn invoke(
         &self,
         who: &Principal,

@@ -16,7 +16,6 @@ impl Operators {
     ///
     /// # Errors
     /// [`Denial`]; inside, why the selection was rejected.
-    #[doc(hidden)]
     pub async fn select_listed(
         &self,
         who: &Principal,

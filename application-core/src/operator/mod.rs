@@ -9,7 +9,6 @@
 
 pub(crate) mod access;
 pub(crate) mod action;
-#[doc(hidden)]
 pub mod actions;
 pub(crate) mod approval;
 mod audit;

@@ -39,7 +39,6 @@ impl Operators {
     ///
     /// # Errors
     /// [`Denial::Unknown`] also for an event that the principal may not see.
-    #[doc(hidden)]
     pub async fn scheduled_payload(
         &self,
         who: &Principal,

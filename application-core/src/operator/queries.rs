@@ -44,10 +44,6 @@ impl Operators {
     }
 
     /// The legal hold and the failures of an event from [`Self::seen`].
-    ///
-    /// # Errors
-    /// [`Denial`].
-    #[doc(hidden)]
     pub async fn notes(&self, who: &Principal, event: &EventDetails) -> Result<EventNotes, Denial> {
         let in_reach =
             who.destinations.covers(&event.destination) && who.tenants.covers(&event.tenant);
@@ -57,9 +53,6 @@ impl Operators {
 
     /// A page of the failed and resolved events that match the filter and that the principal may
     /// see.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn events(
         &self,
         who: &Principal,
@@ -73,9 +66,6 @@ impl Operators {
     }
 
     /// The first event of each blocked or paused aggregate that the principal may see.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn scopes(&self, who: &Principal, after: i64, limit: u32) -> Result<Page, Denial> {
         may_read(who)?;
         let destinations = narrowed(&who.destinations, None);
@@ -85,9 +75,6 @@ impl Operators {
     }
 
     /// The failed events that the principal may see, grouped by cause.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn causes(&self, who: &Principal) -> Result<Groups, Denial> {
         may_read(who)?;
         let destinations = narrowed(&who.destinations, None);
@@ -97,10 +84,6 @@ impl Operators {
     }
 
     /// The failing fields of a group from [`Self::causes`].
-    ///
-    /// # Errors
-    /// [`Denial`].
-    #[doc(hidden)]
     pub async fn failing_fields(
         &self,
         who: &Principal,
@@ -130,9 +113,6 @@ impl Operators {
     }
 
     /// The latest bulk actions that the principal may see, newest first.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn bulks(&self, who: &Principal) -> Result<Vec<BulkStatus>, Denial> {
         may_read(who)?;
         let destinations = narrowed(&who.destinations, None);
@@ -159,9 +139,6 @@ impl Operators {
 
     /// The outbox's status, with the pauses that the principal may see.
     /// Counting stops at `count_limit`.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn standing(
         &self,
         who: &Principal,
@@ -179,9 +156,6 @@ impl Operators {
     }
 
     /// The whole outbox's recent throughput, per minute.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn minutes(&self, who: &Principal) -> Result<[Minute; Minute::TOLD], Denial> {
         may_read(who)?;
         Ok(self.view.minutes().await?)

@@ -13,7 +13,6 @@ impl Operators {
     ///
     /// # Errors
     /// As [`Self::held`].
-    #[doc(hidden)]
     pub async fn search_held(
         &self,
         who: &Principal,
@@ -33,7 +32,6 @@ impl Operators {
     ///
     /// # Errors
     /// As [`Self::held`].
-    #[doc(hidden)]
     pub async fn search_retrying(
         &self,
         who: &Principal,

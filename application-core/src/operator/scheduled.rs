@@ -8,10 +8,6 @@ use domain_core::permission::Permission;
 
 impl Operators {
     /// The matching scheduled events of the principal's destinations and tenants.
-    ///
-    /// # Errors
-    /// [`Denial`].
-    #[doc(hidden)]
     pub async fn scheduled_events(
         &self,
         who: &Principal,
@@ -33,7 +29,6 @@ impl Operators {
     ///
     /// # Errors
     /// [`Denial::Unknown`] also for an event that the principal may not see.
-    #[doc(hidden)]
     pub async fn scheduled_event(
         &self,
         who: &Principal,

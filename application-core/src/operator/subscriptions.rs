@@ -19,9 +19,6 @@ use std::collections::BTreeMap;
 
 impl Operators {
     /// Lists subscriptions with their state and lag.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn subscriptions(&self, who: &Principal) -> Result<Vec<SubscriptionStatus>, Denial> {
         may_read_all(who)?;
         match self.store.subscription_admin() {
@@ -31,10 +28,6 @@ impl Operators {
     }
 
     /// How many records each subscription has filtered out, by its name and topic.
-    ///
-    /// # Errors
-    /// [`Denial`].
-    #[doc(hidden)]
     pub async fn filtered_counts(
         &self,
         who: &Principal,
@@ -47,10 +40,6 @@ impl Operators {
     }
 
     /// The last hour of each subscription's deliveries, by its name.
-    ///
-    /// # Errors
-    /// [`Denial`].
-    #[doc(hidden)]
     pub async fn delivery_history(
         &self,
         who: &Principal,
@@ -63,10 +52,6 @@ impl Operators {
     }
 
     /// Lists the consumers that only call `countersign.receive`.
-    ///
-    /// # Errors
-    /// [`Denial`].
-    #[doc(hidden)]
     pub async fn receive_only_consumers(
         &self,
         who: &Principal,
@@ -79,9 +64,6 @@ impl Operators {
     }
 
     /// Lists up to `limit` records in backoff.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn pending_retries(
         &self,
         who: &Principal,
@@ -95,9 +77,6 @@ impl Operators {
     }
 
     /// The details of stored records, by record id. A limited principal gets none.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn retry_details(
         &self,
         who: &Principal,
@@ -114,9 +93,6 @@ impl Operators {
     }
 
     /// The filters of those bulk decisions that are about held records, by id.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn hold_filters(
         &self,
         who: &Principal,
@@ -131,9 +107,6 @@ impl Operators {
     }
 
     /// Performs an action if the principal is permitted to. A denial is audited.
-    ///
-    /// # Errors
-    /// [`Denial`].
     pub async fn administer(
         &self,
         who: &Principal,

@@ -31,7 +31,6 @@ const WAKE_UP_GRACE: Duration = Duration::from_millis(5);
 
 /// How a relay without a backlog schedules its cycles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Polling {
     /// Polls at [`Settings::look_every`](super::Settings::look_every), and sends and records events
     /// at once.

@@ -18,9 +18,7 @@ mod worker;
 
 pub use cadence::Polling;
 pub use check::GIVE_UP_AFTER;
-#[doc(hidden)]
 pub use fast_polls::FastPolls;
-#[doc(hidden)]
 pub use log_producer::LogProducer;
 pub use observe::{Observation, Observer, Times};
 
@@ -85,7 +83,6 @@ impl Relay {
 
     /// Like [`Self::run_with`], and stamps each finished call for a watchdog. With
     /// [`Polling::Adaptive`], raising `appended` starts the next cycle early.
-    #[doc(hidden)]
     pub async fn run_watched(
         &self,
         polling: Polling,

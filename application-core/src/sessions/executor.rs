@@ -29,7 +29,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long the commands of a crashed worker stay leased.
-#[doc(hidden)]
 pub const LEASE: Duration = Duration::from_secs(20);
 /// The interval between lease renewals, which also detect cancellations.
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -83,18 +82,12 @@ enum Decision<Tx> {
 
 impl<Tx: Send + 'static> Executor<Tx> {
     /// Leases the next command, if one is ready. `worker` must be new for each call.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn claim(&self, worker: ClaimToken) -> Result<Option<ClaimedCommand>, StoreError> {
         let routes: Vec<_> = self.handlers.keys().cloned().collect();
         self.queue.claim(&routes, worker, LEASE).await
     }
 
     /// Like [`claim`](Self::claim), for up to `limit` commands.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn claim_many(
         &self,
         worker: ClaimToken,
@@ -171,10 +164,6 @@ impl<Tx: Send + 'static> Executor<Tx> {
 
     /// Saves `uncertain` for a command whose handler outlasts a shutdown, so that no other process
     /// runs it meanwhile.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    #[doc(hidden)]
     pub async fn abandon(&self, claim: &ClaimedCommand) -> Result<Executed, StoreError> {
         let kind = UpdateKind::Uncertain;
         let settlement = only_outcome(kind, &payload::error("uncertain", STILL_RUNNING, false));

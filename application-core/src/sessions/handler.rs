@@ -159,7 +159,6 @@ impl Execution {
 
     /// Declares that the handler may commit its transaction, so that a failed attempt is not known
     /// to be without effect.
-    #[doc(hidden)]
     pub fn watch(&self, transaction: Box<dyn OwnedTransaction>) {
         // Keep the first transaction.
         // A second is an external handler's, whose failure is treated as uncertain anyway.
@@ -168,7 +167,6 @@ impl Execution {
 
     /// Declares that a call can continue after its future is dropped. `ended` is first polled after
     /// the attempt's last step, and completes when no call for this command is running.
-    #[doc(hidden)]
     pub fn watch_calls(&self, ended: BoxFuture<'static, ()>) {
         self.calls_ended.get_or_init(|| ended.shared());
     }

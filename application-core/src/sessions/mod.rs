@@ -19,13 +19,11 @@ mod submitter;
 mod work;
 
 pub use actor::{Actor, CANCEL};
-#[doc(hidden)]
 pub use executor::LEASE;
 pub use executor::{Executed, Executor};
 pub use handler::{CommandHandler, Evidence, Execution, HandlerError, Step};
 pub use operators::operators;
 pub use refusal::Refusal;
-#[doc(hidden)]
 pub use request::Request;
 pub use work::Outcome;
 
@@ -126,9 +124,6 @@ impl Host {
 
     /// The CloudEvents `source` of all replies and updates. It is the same for every process on one
     /// store, and differs for a store that was recreated.
-    ///
-    /// # Errors
-    /// [`Refusal::Unavailable`].
     pub async fn source(&self) -> Result<String, Refusal> {
         Ok(request::source_of(self.store.identity().await?.as_deref()))
     }
@@ -153,9 +148,6 @@ impl Host {
     }
 
     /// Opens or reopens a session, and returns the sequence of its last update.
-    ///
-    /// # Errors
-    /// [`Refusal`].
     pub async fn open(
         &self,
         who: &Principal,
@@ -188,9 +180,6 @@ impl Host {
 
     /// Up to `limit` updates after the sequence `after`, and the sequence of the session's last
     /// update.
-    ///
-    /// # Errors
-    /// [`Refusal`].
     pub async fn updates(
         &self,
         who: &Principal,
@@ -202,9 +191,6 @@ impl Host {
     }
 
     /// A command's admission, and its outcome if it has one.
-    ///
-    /// # Errors
-    /// [`Refusal`].
     pub async fn standing(
         &self,
         who: &Principal,
@@ -215,9 +201,6 @@ impl Host {
     }
 
     /// The session's state and the cursor that it belongs to.
-    ///
-    /// # Errors
-    /// [`Refusal`].
     pub async fn view(&self, who: &Principal, session: &SessionId) -> Result<View, Refusal> {
         if let Some(actors) = self.actors_for(session) {
             let (stored, _) = actors.enter(who, session).await?;

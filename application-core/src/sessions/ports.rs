@@ -25,9 +25,7 @@ pub struct StoredSession {
 }
 
 /// What a request needs from the store, read at one instant.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct SessionSnapshot {
     /// The store's identity.
     pub identity: Option<String>,
@@ -45,7 +43,6 @@ impl SessionSnapshot {
 }
 
 /// Updates that this process has just committed, with what their transaction read.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct SessionCommit {
     /// The session has no state, and an admission has no input.
@@ -55,7 +52,6 @@ pub struct SessionCommit {
 }
 
 /// Tells a follower how likely it is that another process commits next.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaitsFor {
     /// There is no command, or this process has leased it.
@@ -79,11 +75,9 @@ impl SessionCommit {
 }
 
 /// A session's commits in this process. `None` stands for any that a follower must read itself.
-#[doc(hidden)]
 pub type SessionCommits = BoxStream<'static, Option<Arc<SessionCommit>>>;
 
 /// The admission of a new command.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct NewAdmission {
     /// The store's identity, as the admitting transaction read it.
@@ -93,7 +87,6 @@ pub struct NewAdmission {
 }
 
 /// A worker in the process that admits commands, which has a handler for each of them.
-#[doc(hidden)]
 pub trait LocalWorker: Send + Sync {
     /// Whether it is claiming commands.
     fn is_active(&self) -> bool;
@@ -103,7 +96,6 @@ pub trait LocalWorker: Send + Sync {
 }
 
 /// Room to run one command at once. Dropping it frees the slot.
-#[doc(hidden)]
 pub trait ReservedSlot: Send + Sync {
     /// A new token for the command's lease.
     fn token(&self) -> ClaimToken;
@@ -135,7 +127,6 @@ pub trait SessionStore: Send + Sync {
     async fn cancel(&self, command: &Command, target: &CommandId) -> Result<Receipt, StoreError>;
 
     /// Like [`submit`](Self::submit), with the check of `CommandStore::admit_expecting`.
-    #[doc(hidden)]
     async fn submit_expecting(
         &self,
         _identity: Option<&str>,
@@ -146,7 +137,6 @@ pub trait SessionStore: Send + Sync {
     }
 
     /// Like [`cancel`](Self::cancel), with the check of `CommandStore::admit_expecting`.
-    #[doc(hidden)]
     async fn cancel_expecting(
         &self,
         _identity: Option<&str>,
@@ -158,7 +148,6 @@ pub trait SessionStore: Send + Sync {
 
     /// Reads a session, up to `limit` of its updates after the sequence `after`, and the store's
     /// identity. `None` if the store can only read them separately.
-    #[doc(hidden)]
     async fn snapshot(
         &self,
         _id: &SessionId,
@@ -170,13 +159,11 @@ pub trait SessionStore: Send + Sync {
 
     /// Yields after this process has committed updates of the session, and never ends. Several
     /// commits may yield once.
-    #[doc(hidden)]
     fn commits(&self, _id: &SessionId) -> BoxStream<'static, ()> {
         Box::pin(stream::pending())
     }
 
     /// Like [`snapshot`](Self::snapshot), but the session's state may be left empty.
-    #[doc(hidden)]
     async fn snapshot_without_state(
         &self,
         id: &SessionId,
@@ -187,7 +174,6 @@ pub trait SessionStore: Send + Sync {
     }
 
     /// Like [`commits`](Self::commits), with their contents where possible.
-    #[doc(hidden)]
     fn follow(&self, id: &SessionId) -> SessionCommits {
         self.commits(id).map(|()| None).boxed()
     }
@@ -195,7 +181,6 @@ pub trait SessionStore: Send + Sync {
     /// A shortcut for [`submit_expecting`](Self::submit_expecting). It changes nothing and returns
     /// `None` unless the command is new, and its session has room and still has the actor, profile
     /// and creator of `authorized`.
-    #[doc(hidden)]
     async fn admit_new(
         &self,
         _identity: Option<&str>,
@@ -341,7 +326,6 @@ pub trait CommandQueue<Tx>: Send + Sync {
 }
 
 /// The transaction of a handler that is able to commit it.
-#[doc(hidden)]
 #[async_trait::async_trait]
 pub trait OwnedTransaction: Send + Sync {
     /// Whether it was committed. Call it after the handler has ended. Fails with [`StoreError`].
@@ -350,8 +334,6 @@ pub trait OwnedTransaction: Send + Sync {
 
 /// The cause of a [`StoreError::Unavailable`] from [`CommandQueue::settle`] that says nothing about
 /// the handler.
-#[doc(hidden)]
 #[derive(Debug, Default, thiserror::Error)]
 #[error("the handler's transaction conflicted with a concurrent one")]
-#[non_exhaustive]
 pub struct SerializationFailure;

@@ -29,9 +29,6 @@ impl<'a> Request<'a> {
     }
 
     /// Reads the source, the session and up to `limit` updates at once, if the store is able to.
-    ///
-    /// # Errors
-    /// [`Refusal::Unavailable`].
     pub async fn prefetch(
         &mut self,
         session: &SessionId,
@@ -54,9 +51,6 @@ impl<'a> Request<'a> {
 
     /// Admits a command to a recent session without reading it first, and returns the source with
     /// the receipt. After `None`, nothing was changed, and [`admit`](Self::admit) must decide.
-    ///
-    /// # Errors
-    /// [`Refusal::Unavailable`].
     pub async fn admit_unread(
         &self,
         command: &Command,
@@ -89,9 +83,6 @@ impl<'a> Request<'a> {
     }
 
     /// See [`Host::source`].
-    ///
-    /// # Errors
-    /// [`Refusal::Unavailable`].
     pub async fn source(&self) -> Result<String, Refusal> {
         match &self.snapshot {
             Some(snapshot) => Ok(source_of(snapshot.identity.as_deref())),
@@ -100,9 +91,6 @@ impl<'a> Request<'a> {
     }
 
     /// See [`Host::admit`].
-    ///
-    /// # Errors
-    /// [`Refusal`].
     pub async fn admit(&self, command: &Command) -> Result<Admitted, Refusal> {
         let receipt = match self.host.actors_for(&command.session) {
             Some(actors) => self.admit_for_actor(actors, command).await?,
@@ -119,9 +107,6 @@ impl<'a> Request<'a> {
     }
 
     /// See [`Host::updates`].
-    ///
-    /// # Errors
-    /// [`Refusal`].
     pub async fn updates(
         &self,
         session: &SessionId,
@@ -147,9 +132,6 @@ impl<'a> Request<'a> {
     }
 
     /// See [`Host::standing`].
-    ///
-    /// # Errors
-    /// [`Refusal`].
     pub async fn standing(
         &self,
         session: &SessionId,
@@ -161,9 +143,6 @@ impl<'a> Request<'a> {
     }
 
     /// A command's outcome, or `None` while it is pending.
-    ///
-    /// # Errors
-    /// [`Refusal`].
     pub async fn outcome(
         &self,
         session: &SessionId,

@@ -35,10 +35,6 @@ pub struct Status {
 impl Operators {
     /// The status of the deployment.
     /// `local` has the findings of the calling process, if it runs a relay.
-    ///
-    /// # Errors
-    /// [`Denial`].
-    #[doc(hidden)]
     pub async fn status(
         &self,
         who: &Principal,

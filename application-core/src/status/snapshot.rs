@@ -63,7 +63,6 @@ impl Snapshot {
 
     /// Whether a change to the tables kept them from being read. The lists are then empty, and
     /// `outbox` has only the time.
-    #[doc(hidden)]
     pub fn is_unknown(&self) -> bool {
         self.is_unknown
     }
@@ -156,7 +155,6 @@ impl Snapshot {
 
     /// The broker of a destination or, without one, the broker that all destinations share.
     /// It is Kafka if that is unknown.
-    #[doc(hidden)]
     pub fn broker_of(&self, destination: Option<&str>) -> BrokerKind {
         let mut brokers = self
             .deployment

@@ -16,29 +16,23 @@ const NULL: u32 = u32::MAX;
 
 /// The header that a consumer adds to another producer's record: `TOPIC_ID/PARTITION/OFFSET`.
 /// It stays with a dead letter.
-#[doc(hidden)]
 pub const ORIGIN_HEADER: &str = "dead-letter-origin";
 
 /// The last header of a stored record whose key was decoded.
 /// It holds the aggregate id, where erasure finds it.
-#[doc(hidden)]
 pub const DECODED_KEY_HEADER: &str = "countersign-decoded-key";
 
 /// The full name of the value's type in its registry schema. It is empty if the type has no name.
-#[doc(hidden)]
 pub const SCHEMA_TYPE_HEADER: &str = "countersign-schema-type";
 
 /// Present if the decoded value is a union's branch, in the form `{"TYPE": record}`.
-#[doc(hidden)]
 pub const UNION_HEADER: &str = "countersign-union";
 
 /// See [`Record::twin_hash`](crate::inbox::ports::Record::twin_hash).
-#[doc(hidden)]
 pub const TWIN_HASH_HEADER: &str = "countersign-twin-hash";
 
 /// The headers in which a consumer stores its own results.
 /// They are never read from a topic or written to one.
-#[doc(hidden)]
 pub const DERIVED_HEADERS: [&str; 4] =
     [DECODED_KEY_HEADER, SCHEMA_TYPE_HEADER, UNION_HEADER, TWIN_HASH_HEADER];
 

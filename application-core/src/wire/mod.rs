@@ -18,13 +18,11 @@ pub(crate) mod record;
 mod registry;
 
 pub use captured::{Captured, Content, RawHeader};
-#[doc(hidden)]
 pub use captured::{
     DECODED_KEY_HEADER, DERIVED_HEADERS, ORIGIN_HEADER, SCHEMA_TYPE_HEADER, TWIN_HASH_HEADER,
     UNION_HEADER,
 };
 pub(crate) use encoding::quote;
-#[doc(hidden)]
 pub use {
     converter::{key_text, unwrap_converter},
     headers::HeaderSet,

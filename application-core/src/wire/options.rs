@@ -13,7 +13,6 @@ pub const CAPABILITY_LEVEL: i32 = 2;
 /// Settings that make a destination's records match the conventions of a topic's other producers
 /// and consumers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DestinationOptions {
     /// Assigns record keys to partitions.
     pub partitioner: Partitioner,

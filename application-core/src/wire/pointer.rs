@@ -12,7 +12,6 @@ pub struct Pointer(String);
 
 /// The value is an object, an array or a string with invalid Unicode.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct NotScalar;
 
 impl Pointer {
@@ -24,9 +23,6 @@ impl Pointer {
     }
 
     /// The text of the string, number or boolean, or `None` if it is absent or null.
-    ///
-    /// # Errors
-    /// [`NotScalar`].
     pub fn scalar_in(&self, document: &str) -> Result<Option<String>, NotScalar> {
         match self.0.split('/').skip(1).try_fold(document, child) {
             None | Some("null") => Ok(None),

@@ -17,7 +17,6 @@ const KEY_SCHEMA_ID_HEADER: &str = "__key_schema_id";
 /// A schema language, under its name in the registry's API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-#[non_exhaustive]
 pub enum SchemaType {
     /// Avro.
     Avro,
@@ -30,7 +29,6 @@ pub enum SchemaType {
 /// A schema with everything that it refers to: the content of `NAME.vN.registry.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RegistrySchema {
     /// The language.
     pub schema_type: SchemaType,
@@ -53,7 +51,6 @@ pub struct RegistrySchema {
 /// A schema that another one imports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Reference {
     /// The import path or type name.
     pub name: String,
@@ -68,7 +65,6 @@ pub struct Reference {
 
 /// The registry id under which a contract version is sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SchemaPin {
     /// The contract's id and version.
     pub contract: (String, u32),
@@ -80,7 +76,6 @@ pub struct SchemaPin {
 
 /// How a record names its schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum SchemaId {
     /// After the magic byte 0.
     Number(u32),
@@ -104,32 +99,20 @@ pub type Encoders = fn(&RegistrySchema) -> Result<Box<dyn Encoder>, String>;
 /// Converts records of any registered schema to JSON.
 pub trait Decoder: Send + Sync {
     /// Decodes the bytes that follow the schema id. It MUST NOT block.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     fn decode(&self, id: SchemaId, body: &[u8]) -> Result<String, DecodeError>;
 
     /// Like [`Self::decode`], for a record that was written to `topic`. A registry with several
     /// contexts needs the topic, because each context has its own ids.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     fn decode_from(&self, _topic: &str, id: SchemaId, body: &[u8]) -> Result<String, DecodeError> {
         self.decode(id, body)
     }
 
     /// Like [`Self::decode_from`], for a record's key.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     fn decode_key(&self, _topic: &str, id: SchemaId, body: &[u8]) -> Result<String, DecodeError> {
         self.decode(id, body)
     }
 
     /// The type of the value that [`Self::decode_from`] would return. It MUST NOT block.
-    ///
-    /// # Errors
-    /// [`DecodeError`].
     fn record_type(
         &self,
         _topic: &str,
@@ -142,7 +125,6 @@ pub trait Decoder: Send + Sync {
 
 /// The type that a registry schema gives one record.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RecordType {
     /// The full name of the Avro record or Protobuf message, or the JSON Schema's title.
     /// It is empty if there is none.
@@ -153,7 +135,6 @@ pub struct RecordType {
 
 /// Why a record was not decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum DecodeError {
     /// The schema is being fetched. Call again soon.
     #[error("the record's schema was not loaded; retry the record")]
@@ -169,7 +150,6 @@ pub enum DecodeError {
 impl RegistrySchema {
     /// Compares the texts of two schemas and of their references, regardless of JSON formatting and
     /// of the references' versions.
-    #[doc(hidden)]
     pub fn has_same_text(&self, other: &Self) -> bool {
         let parse = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text));
         let texts = |schema: &Self| {
@@ -218,7 +198,6 @@ impl SchemaId {
     }
 
     /// Like [`Self::split`], for the record's key.
-    #[doc(hidden)]
     pub fn split_key<'a>(record: &Captured<'a>, key: &'a [u8]) -> Option<(Self, [&'a [u8]; 2])> {
         Self::unframe(key, record.header(KEY_SCHEMA_ID_HEADER))
     }

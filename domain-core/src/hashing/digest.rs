@@ -41,17 +41,11 @@ impl Sha256Digest {
     }
 
     /// Reads a stored hash.
-    ///
-    /// # Errors
-    /// [`DigestError::Length`].
     pub fn from_slice(bytes: &[u8]) -> Result<Self, DigestError> {
         bytes.try_into().map(Self).map_err(|_| DigestError::Length(bytes.len()))
     }
 
     /// Reads 64 lower-case hexadecimal characters.
-    ///
-    /// # Errors
-    /// [`DigestError::Text`].
     pub fn from_hex(text: &str) -> Result<Self, DigestError> {
         let digits = text.as_bytes();
         if digits.len() != 64 {

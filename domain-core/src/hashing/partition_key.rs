@@ -36,9 +36,6 @@ impl PartitionKey {
     }
 
     /// Reads a stored key.
-    ///
-    /// # Errors
-    /// [`PartitionKeyError`].
     pub fn from_stored(text: &str) -> Result<Self, PartitionKeyError> {
         Sha256Digest::from_hex(text).map(|_| Self(text.to_owned())).map_err(|_| PartitionKeyError)
     }

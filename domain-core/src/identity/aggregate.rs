@@ -102,9 +102,6 @@ pub struct AggregateSequence(i64);
 
 impl AggregateSequence {
     /// Accepts a non-negative number that JSON carries exactly.
-    ///
-    /// # Errors
-    /// [`IdentityError::OutOfRange`].
     pub fn new(number: i64) -> Result<Self, IdentityError> {
         if (0..=MAXIMUM_SAFE_INTEGER).contains(&number) {
             Ok(Self(number))
@@ -130,9 +127,6 @@ pub struct EventIndex(i32);
 
 impl EventIndex {
     /// Accepts a non-negative number that fits a signed 32-bit column.
-    ///
-    /// # Errors
-    /// [`IdentityError::OutOfRange`].
     pub fn new(number: i64) -> Result<Self, IdentityError> {
         match i32::try_from(number) {
             Ok(index) if index >= 0 => Ok(Self(index)),

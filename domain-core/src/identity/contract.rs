@@ -42,9 +42,6 @@ pub struct PayloadVersion(u32);
 
 impl PayloadVersion {
     /// Accepts a positive version that fits a signed 32-bit column.
-    ///
-    /// # Errors
-    /// [`IdentityError::OutOfRange`].
     pub fn new(number: i64) -> Result<Self, IdentityError> {
         match u32::try_from(number) {
             Ok(version) if version >= 1 && i32::try_from(version).is_ok() => Ok(Self(version)),

@@ -27,7 +27,6 @@ impl OperatorId {
 /// Case is ignored, because identity providers vary it. A local operator is named
 /// `local:USER@HOST`, and is the same person as that user on any other host, or with a token for
 /// `USER` or `USER@DOMAIN`.
-#[doc(hidden)]
 pub fn is_same_person(one: &str, other: &str) -> bool {
     const LOCAL: &str = "local:";
     fn user(name: &str) -> &str {

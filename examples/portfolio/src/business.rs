@@ -86,9 +86,6 @@ impl Business {
     }
 
     /// Commits a change with its event; does nothing when the same line was executed before.
-    ///
-    /// # Errors
-    /// [`Error`].
     pub async fn execute(&self, command: &Command) -> Result<(), Error> {
         let (statement, id, text, number, rule) = match &command.action {
             Action::Reserve(it) => (

@@ -4,7 +4,6 @@
 //! both with one process per test (nextest) and with one process per test binary (`cargo test`).
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a fixture fails by panicking")]
-#![expect(missing_docs, reason = "no API is offered outside the workspace")]
 #![allow(clippy::new_without_default, reason = "creating a fixture has side effects")]
 
 pub mod authority;

@@ -30,25 +30,17 @@ pub use debezium::cdc::{CdcCommand, CdcSession};
 pub use debezium::cutover::{CutoverCommand, CutoverJustification, CutoverPrinter, CutoverSession};
 pub use exit::Exit;
 pub use health::describe;
-#[doc(hidden)]
 pub use history::reconciliation::Reconciliation;
-#[doc(hidden)]
-pub use init::InitOptions;
 pub use init::init;
-#[doc(hidden)]
 pub use library_operator_api::shell::quoted as shell_word;
 pub use manual::{print_completions, write_man_pages};
 pub use migrate::script::MigrationScript;
 pub use migrate::{Migrate, migrate};
 pub use nats::OperationCommand;
+pub use operator::scheduled::Scheduled;
 pub use operator::{Endpoint, Group, OperatorCommand, Session};
-#[doc(hidden)]
-pub use operator::{contract_actions::WithContractActions, scheduled::Scheduled};
 pub use output::{divert_prose, print_line, print_stderr};
-#[doc(hidden)]
 pub use relay::compatibility::RequiredCompatibility;
-#[doc(hidden)]
 pub use relay::contract::Add as AddContract;
 pub use relay::contract::{Binding, ContractsCommand, Project};
-#[doc(hidden)]
 pub use status::StatusCommand;

@@ -12,7 +12,6 @@ static DIVERTED: AtomicBool = AtomicBool::new(false);
 
 /// Runs a step that reports in prose.
 /// With `json`, its lines go to standard error, so that standard output stays JSON.
-#[doc(hidden)]
 pub async fn divert_prose<T>(json: bool, step: impl Future<Output = T>) -> T {
     DIVERTED.store(json, Ordering::Relaxed);
     let result = step.await;

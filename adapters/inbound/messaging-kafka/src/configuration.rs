@@ -108,7 +108,7 @@ impl ClientSettings {
     pub(crate) fn consumer(&self, group: &str) -> ClientConfig {
         let strategy = if self.eager { "range" } else { "cooperative-sticky" };
 
-        let mut config = self.connection.client_config();
+        let mut config = library_kafka::client_config(&self.connection);
         config
             .set("group.id", group)
             .set("partition.assignment.strategy", strategy)
@@ -144,7 +144,7 @@ impl ClientSettings {
         let bytes = self.record_bytes + 4_096;
         let deadline = connection.timeout * 3;
 
-        let mut config = connection.client_config();
+        let mut config = library_kafka::client_config(connection);
         config
             .set("enable.idempotence", "true")
             .set("acks", "all")

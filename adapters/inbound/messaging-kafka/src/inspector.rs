@@ -202,7 +202,7 @@ impl Inspector {
             return Ok(Arc::clone(client));
         }
 
-        let mut config = self.shared.connection.client_config();
+        let mut config = library_kafka::client_config(&self.shared.connection);
         config
             .set("group.id", &self.group)
             .set("enable.auto.commit", "false")

@@ -33,17 +33,11 @@ pub enum Caller {
 
 impl Caller {
     /// Reads a resource.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub async fn see<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
         <dyn Client>::get(self, path).await
     }
 
     /// Executes an action at most once per `key`.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub async fn act(
         &self,
         path: &str,

@@ -5,7 +5,6 @@ use axum::{Extension, Router};
 use std::sync::Arc;
 
 /// A deployment's name and its kind of broker.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct Installation {
     pub(crate) environment: Option<String>,

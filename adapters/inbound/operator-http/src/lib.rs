@@ -30,19 +30,14 @@ pub use application_core::advice;
 pub use caller::Caller;
 pub use client::{fetch, sockets};
 pub use identity::{Authenticator, Issuer, KeySource, Tokens};
-#[doc(hidden)]
 pub use identity::{SignIn, SsoClient};
-#[doc(hidden)]
 pub use installation::Installation;
 pub use library_operator_api::CallError;
-#[doc(hidden)]
 pub use limits::{REQUESTS_PER_SECOND, SessionLimits};
 pub use listener::OperatorServer;
 pub use operator::api::findings::{About, Finding, Findings};
-#[doc(hidden)]
 pub use request_scope::is_handling_request;
 pub use routers::{local, sessions, surface};
 pub use server::{Answer, Body, LocalServer, Page, pages};
-#[doc(hidden)]
 pub use sessions::REPLY_SCHEMA;
 pub use sessions::{SESSIONS, work};

@@ -7,7 +7,6 @@ tokio::task_local! {
 
 /// Whether the calling code is handling an HTTP request or a WebSocket.
 /// A panic there only closes that connection.
-#[doc(hidden)]
 pub fn is_handling_request() -> bool {
     REQUEST.try_with(|()| ()).is_ok()
 }

@@ -18,44 +18,30 @@
 
 mod attach;
 mod attach_error;
-#[doc(hidden)]
 pub mod changes;
-#[doc(hidden)]
 pub mod checkpoints;
 mod cleanup;
 mod delivery_counts;
 mod error;
-#[doc(hidden)]
 pub mod event_log;
 mod feed;
 mod filter;
 mod log;
-#[doc(hidden)]
 pub mod member;
-#[doc(hidden)]
 pub mod memory;
-#[doc(hidden)]
 pub mod mode;
 mod monitor;
-#[doc(hidden)]
 pub mod partition;
 mod permanent;
-#[doc(hidden)]
 pub mod record;
-#[doc(hidden)]
 pub mod replay_requests;
-#[doc(hidden)]
 pub mod session;
-#[doc(hidden)]
 pub mod shared;
-#[doc(hidden)]
 pub mod source;
 mod start;
 mod status;
 mod supervisor;
-#[doc(hidden)]
 pub mod sync;
-#[doc(hidden)]
 pub mod time;
 mod topic_status;
 

@@ -12,11 +12,9 @@ use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-#[doc(hidden)]
 pub use crate::{compatibility::Direction, versions::EncodingRules};
 
 /// The source of a contract's schema. With `open`, objects accept undeclared fields.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub enum Origin<'a> {
     Schema { file: &'a Path, open: bool },
@@ -76,7 +74,6 @@ pub fn add_sample(
 ///
 /// # Errors
 /// An input cannot be read or converted, or the version is locked with another schema.
-#[doc(hidden)]
 pub fn add(
     folder: &Path,
     origin: Origin<'_>,
@@ -116,7 +113,6 @@ pub fn add(
 ///
 /// # Errors
 /// Those of [`add`].
-#[doc(hidden)]
 pub fn add_registered(
     folder: &Path,
     stem: String,
@@ -164,7 +160,6 @@ pub fn add_registered(
 
 /// Says how to withdraw a version that cannot be published, unless it is unlocked and can simply be
 /// added again.
-#[doc(hidden)]
 pub fn withdrawal_advice(folder: &Path, contract: &Contract) -> Option<String> {
     let lock = Lock::read(folder).ok()?;
     let stem = contract.stem();
@@ -180,9 +175,7 @@ pub fn withdrawal_advice(folder: &Path, contract: &Contract) -> Option<String> {
 }
 
 /// A contract version in a folder.
-#[doc(hidden)]
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct ListedVersion {
     pub name: String,
     pub version: u32,
@@ -195,7 +188,6 @@ pub struct ListedVersion {
 ///
 /// # Errors
 /// The folder or its lock file cannot be read.
-#[doc(hidden)]
 pub fn list(folder: &Path) -> Result<Vec<ListedVersion>, Findings> {
     let lock = Lock::read(folder)?;
     let listed = |stem: &String| {
@@ -288,7 +280,6 @@ pub fn require_compatibility(
 ///
 /// # Errors
 /// A registry schema cannot be read.
-#[doc(hidden)]
 pub fn incompatible<'c>(
     folder: &Path,
     contracts: &'c [Contract],

@@ -25,21 +25,17 @@ mod subscription;
 mod versions;
 
 pub use capture::capture;
-#[doc(hidden)]
 pub use capture::names_contract;
 pub use contract::{Contract, Sensitivity};
 pub use envelope::{Event, decode};
-#[doc(hidden)]
 pub use folder::registry_schema;
 pub use folder::{formats, load};
 pub use foreign::Mapping;
 pub use lock::locked;
 pub use published::{Published, Source};
-#[doc(hidden)]
 pub use reading::Preparation;
 pub use retention::retention_periods;
 pub use retention::{aggregate_locks, required_sequences};
 pub use shared_contract::findings::Findings;
-#[doc(hidden)]
 pub use shared_contract::schema::identity as schema_identity;
 pub use subscription::{Check, Subscription};

@@ -39,7 +39,6 @@ pub enum Preparation {
 
 impl Subscription {
     /// Decodes and identifies a record in place, unless it has to wait for its schema.
-    #[doc(hidden)]
     pub fn prepare(&self, record: &mut Record) -> Preparation {
         match self.resolve(record) {
             Ok(preparation) => preparation.unwrap_or(Preparation::Ready),

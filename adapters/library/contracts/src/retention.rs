@@ -25,7 +25,6 @@ pub fn retention_periods(
 ///
 /// # Errors
 /// A contract file that can no longer be read.
-#[doc(hidden)]
 pub fn required_sequences(
     folder: &Path,
     contracts: &[Contract],

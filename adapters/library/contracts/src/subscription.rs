@@ -71,19 +71,16 @@ impl Subscription {
     }
 
     /// The ids of the contracts, in ascending order.
-    #[doc(hidden)]
     pub fn contract_ids(&self) -> Vec<&str> {
         self.contracts.keys().map(String::as_str).collect()
     }
 
     /// Whether any version of a contract is accepted.
-    #[doc(hidden)]
     pub fn accepts(&self, contract_id: &str) -> bool {
         self.versions(contract_id).is_some()
     }
 
     /// The rule of [`Mapping::id`], as the inbox stores it.
-    #[doc(hidden)]
     pub fn id_rule(&self) -> Option<String> {
         let rule = self.mapping.id_rule.as_ref()?;
         Some(if self.mapping.ignores_id_header {
@@ -94,13 +91,11 @@ impl Subscription {
     }
 
     /// Whether [`Mapping::unwrap_unions`] is set.
-    #[doc(hidden)]
     pub fn unwraps_unions(&self) -> bool {
         self.mapping.unwraps_unions
     }
 
     /// Whether [`Mapping::forward_header`] lists any header.
-    #[doc(hidden)]
     pub fn forwards_headers(&self) -> bool {
         !self.mapping.forwarded_headers.is_empty()
     }
@@ -110,14 +105,12 @@ impl Subscription {
     }
 
     /// Reads the records of a schema registry's formats as JSON.
-    #[doc(hidden)]
     pub fn set_decoder(&mut self, decoder: Arc<dyn Decoder>) {
         self.decoder = Some(decoder);
     }
 
     /// Like [`capture`](crate::capture), but keeps the headers that this subscription forwards or
     /// may need for an id.
-    #[doc(hidden)]
     pub fn capture(&self, record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -> Record {
         pack(record, headers, is_null, &self.mapping)
     }

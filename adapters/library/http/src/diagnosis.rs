@@ -11,7 +11,6 @@ const CONNECT_FAILED: [&str; 3] =
     ["client error (Connect)", "client error (SendRequest)", "tcp connect error"];
 
 /// A diagnosis with the URL's host and port, and no other part of it.
-#[doc(hidden)]
 pub fn diagnosis(service: Service, step: Step, url: &Uri, cause: &str) -> Diagnosis {
     let default_port = if url.scheme_str() == Some("https") { 443 } else { 80 };
     let (host, port) = (url.host().unwrap_or_default(), url.port_u16().unwrap_or(default_port));
@@ -20,7 +19,6 @@ pub fn diagnosis(service: Service, step: Step, url: &Uri, cause: &str) -> Diagno
 
 impl Error {
     /// Explains why a request to `url` got no usable response.
-    #[doc(hidden)]
     pub fn diagnose(&self, service: Service, url: &Uri) -> Diagnosis {
         let first = match self {
             Self::Connect(cause) => &**cause,

@@ -6,7 +6,6 @@ pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Why a client could not be built or a request got no complete response.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The system trust store is missing or empty.
     #[error("cannot load the system CA certificates; install them or set SSL_CERT_FILE")]

@@ -17,15 +17,12 @@ mod reuse_tests;
 mod tests;
 mod tls;
 
-#[doc(hidden)]
 pub use diagnosis::diagnosis;
-#[doc(hidden)]
 pub use domain_core::diagnosis::{Diagnosis, Service, Step};
 pub use error::Error;
 pub use hyper::body::{Bytes, Incoming};
 pub use hyper::{Request, Response, StatusCode, Uri, header};
 pub use proxies::is_loopback;
-#[doc(hidden)]
 pub use retry_after::parse_retry_after;
 pub use tls::tls_config;
 
@@ -51,7 +48,6 @@ const ALERT_WAIT: Duration = Duration::from_millis(500);
 
 /// A request extension: the server may safely receive this request twice, although its method does
 /// not say so.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct Idempotent;
 
@@ -66,17 +62,11 @@ pub struct Client {
 impl Client {
     /// Builds a client that trusts the system CAs and follows `HTTPS_PROXY`, `HTTP_PROXY` and
     /// `NO_PROXY`.
-    ///
-    /// # Errors
-    /// [`Error::Roots`].
     pub fn from_environment() -> Result<Self, Error> {
         Self::with_tls(|| Ok(tls::Roots::System.load()?.with_no_client_auth()))
     }
 
     /// Like [`Self::from_environment`], but trusts only the certificates in `pem`.
-    ///
-    /// # Errors
-    /// [`Error::Certificates`].
     pub fn trusting(pem: &str) -> Result<Self, Error> {
         let roots = tls::Roots::parse(Some(pem))?;
         Self::with_tls(move || Ok(roots.load()?.with_no_client_auth()))
@@ -88,7 +78,6 @@ impl Client {
     ///
     /// # Errors
     /// Those of the two functions, and [`Error::ClientCertificate`].
-    #[doc(hidden)]
     pub fn presenting(
         ca: Option<&str>,
         load: impl Fn() -> Result<(String, String), BoxError> + Send + Sync + RefUnwindSafe + 'static,
@@ -125,7 +114,6 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Connect`] or [`Error::CertificateRequested`].
-    #[doc(hidden)]
     pub async fn handshake(&self, url: &Uri, time_limit: Duration) -> Result<(), Error> {
         let request = Arc::<tls::CertificateRequest>::default();
         let connector = self.pool.connector(Arc::clone(&request));
@@ -168,7 +156,6 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Self::send`], or [`Error::Timeout`] if it had connected in time.
-    #[doc(hidden)]
     pub async fn send_within(
         &self,
         mut request: Request<impl Into<Bytes>>,
@@ -259,7 +246,6 @@ fn was_reused(error: &legacy::Error, started: Instant) -> bool {
 
 impl Error {
     /// Whether either side rejected the other's certificate or TLS messages.
-    #[doc(hidden)]
     pub fn is_tls(&self) -> bool {
         is_tls_error(self)
     }

@@ -78,7 +78,6 @@ pub(crate) fn present(builder: Builder, chain: &str, key: &str) -> Result<Client
 ///
 /// # Errors
 /// A certificate or the key is unusable.
-#[doc(hidden)]
 pub fn tls_config(ca: Option<&str>, identity: Option<(&str, &str)>) -> Result<ClientConfig, Error> {
     let builder = Roots::parse(ca)?.load()?;
     match identity {

@@ -16,7 +16,6 @@ const COMMENT_MARKS: [char; 3] = ['#', ';', '/'];
 const COLUMNS: usize = 64;
 
 /// One block. It has no `Debug`, because it may be a private key.
-#[non_exhaustive]
 pub struct Block {
     /// Its number among all blocks, from 1.
     pub number: usize,

@@ -58,7 +58,6 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 const LEADER_REQUESTS: usize = 20;
 
 /// The health of one client. The client's context must pass its log lines to [`Self::log`].
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct ClientWatch {
     cluster: Arc<ClusterWatch>,
@@ -397,7 +396,7 @@ impl ClientWatch {
     fn leaders(&self, topic: &str) -> Option<Leaders> {
         let known = || lock(&self.state).leaders.get(topic).cloned();
         known().or_else(|| {
-            let config = self.login.client_config();
+            let config = crate::client_config(&self.login);
             let context = Diagnostics::default();
             let fresh = self.login.create(&config, context, BaseConsumer::client).ok()?;
             self.metadata(fresh.client(), topic, LEADER_TIMEOUT).ok()?;

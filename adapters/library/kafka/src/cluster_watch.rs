@@ -269,7 +269,7 @@ fn probe_addresses(login: &Connection, addresses: &[String]) -> Option<Answer> {
 /// Connects to each address about once, and returns the first answer. A new client asks for the
 /// brokers by itself. A request of ours could go to an advertised address instead.
 fn probe_within(login: &Connection, addresses: &[String], limit: Duration) -> Option<Answer> {
-    let mut config = login.client_config();
+    let mut config = crate::client_config(login);
     config.set("reconnect.backoff.ms", "500");
 
     let client =

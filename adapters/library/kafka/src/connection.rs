@@ -59,34 +59,34 @@ impl Connection {
     /// Whether both have the same brokers, timeout and login, so that they can share a client.
     #[doc(hidden)]
     pub fn is_same(&self, other: &Self) -> bool {
-        let one = self.client_config();
-        let two = other.client_config();
+        let one = client_config(self);
+        let two = client_config(other);
         // The map masks secrets, so only its keys are used.
         let mut keys = one.config_map().into_keys().chain(two.config_map().into_keys());
         keys.all(|key| one.get(key) == two.get(key))
             && self.security.has_same_tokens(&other.security)
     }
+}
 
-    /// The base librdkafka settings: client id, brokers, security and timeouts.
-    pub fn client_config(&self) -> ClientConfig {
-        let timeout = self.timeout.as_millis().to_string();
-        let setup = self.timeout.min(Duration::from_secs(5)).as_millis();
-        let mut config = ClientConfig::new();
-        config
-            .set_log_level(RDKafkaLogLevel::Warning)
-            .set("client.id", "countersign")
-            .set("bootstrap.servers", self.brokers.join(","))
-            .set("socket.timeout.ms", timeout)
-            .set("socket.connection.setup.timeout.ms", setup.to_string())
-            .set("socket.keepalive.enable", "true")
-            .set("socket.nagle.disable", "true")
-            .set("reconnect.backoff.ms", "100")
-            .set("reconnect.backoff.max.ms", "2000")
-            .set("allow.auto.create.topics", "false")
-            .set("enable.metrics.push", "false");
-        self.security.configure(&mut config);
-        config
-    }
+/// The base librdkafka settings: client id, brokers, security and timeouts.
+pub fn client_config(connection: &Connection) -> ClientConfig {
+    let timeout = connection.timeout.as_millis().to_string();
+    let setup = connection.timeout.min(Duration::from_secs(5)).as_millis();
+    let mut config = ClientConfig::new();
+    config
+        .set_log_level(RDKafkaLogLevel::Warning)
+        .set("client.id", "countersign")
+        .set("bootstrap.servers", connection.brokers.join(","))
+        .set("socket.timeout.ms", timeout)
+        .set("socket.connection.setup.timeout.ms", setup.to_string())
+        .set("socket.keepalive.enable", "true")
+        .set("socket.nagle.disable", "true")
+        .set("reconnect.backoff.ms", "100")
+        .set("reconnect.backoff.max.ms", "2000")
+        .set("allow.auto.create.topics", "false")
+        .set("enable.metrics.push", "false");
+    connection.security.configure(&mut config);
+    config
 }
 
 fn is_address(text: &str) -> bool {

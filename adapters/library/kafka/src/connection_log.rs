@@ -19,7 +19,6 @@ const UNCONNECTED: [Code; 3] = [Code::BrokerTransportFailure, Code::AllBrokersDo
 const NEEDS_LOGIN: &str = "broker might require SASL authentication";
 
 /// The failed connections of one client.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct ConnectionLog {
     listed: Vec<String>,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 impl Connection {
     /// Creates a client that is supplied with tokens until it is dropped. `config` must come from
-    /// [`Self::client_config`], and `client` returns the librdkafka client inside the result. A
+    /// [`crate::client_config`], and `client` returns the librdkafka client inside the result. A
     /// long-lived client also needs a [`ClientWatch`](crate::ClientWatch), which says when to
     /// replace it.
     ///

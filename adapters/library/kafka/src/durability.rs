@@ -12,7 +12,6 @@ const ADVISED_RETENTION: Duration = Duration::from_hours(24);
 const ADVISED_RETENTION_BYTES: u64 = 1 << 30;
 
 /// The minimums for one topic.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Durability {
     /// The lowest acceptable `retention.ms`.

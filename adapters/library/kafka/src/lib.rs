@@ -35,15 +35,11 @@ mod watched_consumer;
 
 pub use acl::AclError;
 pub use classify::{Phase, failure, names_record, provider_refusal};
-#[doc(hidden)]
 pub use client_watch::ClientWatch;
-pub use connection::{Connection, creation_failure};
-#[doc(hidden)]
+pub use connection::{Connection, client_config, creation_failure};
 pub use connection_log::ConnectionLog;
-#[doc(hidden)]
 pub use durability::Durability;
 pub use evidence::{Evidence, EvidenceError};
-#[doc(hidden)]
 pub use ffi::{FetchQueue, Fetched, MessageRef, Position, tune_allocator};
 pub use ffi::{MessageStatus, all_headers, cluster_id, last_header, message_status};
 pub use identity::identify;
@@ -53,13 +49,10 @@ pub use options::{Compression, Options};
 pub use probe::Diagnostics;
 pub use read_back::{ReadBackError, ReadBackRecord, read_back_topic};
 pub use security::{Authorities, Credentials, MaterialError, Security};
-#[doc(hidden)]
 pub use thread::on_thread;
 pub use throttle::Throttle;
 pub use tls::{ClientCertificate, Sasl, Tls};
 pub use token::{ClientCredentials, MskIam};
-#[doc(hidden)]
 pub use topic::unanswered;
 pub use topic::{TopicBinding, inspect};
-#[doc(hidden)]
 pub use watched_consumer::WatchedConsumer;

@@ -40,7 +40,6 @@ impl Diagnostics {
     }
 
     /// Passes the client's log lines to its watch.
-    #[doc(hidden)]
     #[must_use]
     pub fn watched_by(mut self, watch: &Arc<ClientWatch>) -> Self {
         self.watch = Some(Arc::clone(watch));
@@ -55,7 +54,6 @@ impl Diagnostics {
     }
 
     /// See [`ConnectionLog::diagnose`].
-    #[doc(hidden)]
     pub fn diagnose(&self, error: &impl std::fmt::Display) -> Option<Failure> {
         self.connections.as_ref()?.diagnose(error)
     }
@@ -94,7 +92,7 @@ impl ClientContext for Diagnostics {
 impl Connection {
     /// A client for metadata and admin requests, whose errors reach its context without polling.
     pub(crate) fn admin(&self) -> KafkaResult<(Arc<FutureProducer<Diagnostics>>, Diagnostics)> {
-        let mut config = self.client_config();
+        let mut config = crate::client_config(self);
         let connections = Some(Arc::new(ConnectionLog::new(self, &mut config)));
         let diagnostics = Diagnostics { connections, ..Diagnostics::default() };
         let producer = self.create(&config, diagnostics.clone(), FutureProducer::client)?;

@@ -43,9 +43,6 @@ pub struct Credentials(pub(crate) Tls);
 impl Credentials {
     /// Creates SCRAM-SHA-512 credentials.
     /// The username and password must each be 1 to 1,024 bytes without control characters.
-    ///
-    /// # Errors
-    /// [`MaterialError`].
     pub fn new(
         username: SecretString,
         password: SecretString,

@@ -3,7 +3,6 @@
 /// Runs a blocking request on a thread that ends with it; `None` if that could not be started, or
 /// has panicked. Frequent short requests would keep every thread of the runtime's blocking pool
 /// alive after a burst.
-#[doc(hidden)]
 pub async fn on_thread<T: Send + 'static>(
     request: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {

@@ -51,9 +51,6 @@ impl Tls {
 
     /// Trusts the operating system's CAs, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR` when
     /// either is set.
-    ///
-    /// # Errors
-    /// [`LoginError::NoSystemCas`].
     pub fn with_system_cas() -> Result<Self, LoginError> {
         // The vendored OpenSSL does not know the system's trust store, and librdkafka's own probe
         // ignores both variables and is silent when it finds nothing.
@@ -187,17 +184,11 @@ impl ClientCertificate {
 
 impl Sasl {
     /// `PLAIN`.
-    ///
-    /// # Errors
-    /// [`LoginError::Credential`].
     pub fn plain(username: SecretString, password: SecretString) -> Result<Self, LoginError> {
         Self::password("PLAIN", username, password)
     }
 
     /// `SCRAM-SHA-256`.
-    ///
-    /// # Errors
-    /// [`LoginError::Credential`].
     pub fn scram_sha_256(
         username: SecretString,
         password: SecretString,
@@ -206,9 +197,6 @@ impl Sasl {
     }
 
     /// `SCRAM-SHA-512`.
-    ///
-    /// # Errors
-    /// [`LoginError::Credential`].
     pub fn scram_sha_512(
         username: SecretString,
         password: SecretString,

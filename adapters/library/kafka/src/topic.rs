@@ -109,7 +109,6 @@ fn describe<C: ClientContext>(
 }
 
 /// The failure of a request that got no answer. The client's connection log may know why.
-#[doc(hidden)]
 pub fn unanswered(code: Option<Code>) -> Failure {
     let code = code.unwrap_or(Code::Fail);
     refused(code, format!("no Kafka broker answered: {code}"))

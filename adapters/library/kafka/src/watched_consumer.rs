@@ -14,14 +14,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A consumer with its [`ClientWatch`]. An answer counts only once [`Self::verify`] has passed.
-#[doc(hidden)]
 pub struct WatchedConsumer {
     consumer: Arc<BaseConsumer<Diagnostics>>,
     watch: Arc<ClientWatch>,
 }
 
 impl WatchedConsumer {
-    /// `config` must come from [`Connection::client_config`].
+    /// `config` must come from [`crate::client_config`].
     ///
     /// # Errors
     /// The client or one of its threads could not be created.

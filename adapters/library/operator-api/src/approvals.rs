@@ -5,7 +5,6 @@
 //! Approvals are listed beside the rows.
 
 use crate::audit::AuditPage;
-use crate::extended::extended;
 use crate::history::sort_orders;
 use crate::schema::query_parameters;
 use application_core::operator;
@@ -56,24 +55,9 @@ pub struct AuditSearch {
     pub limit: Option<u32>,
 }
 
-extended! {
-    /// A page of the audit log.
-    AuditResults = AuditPage + Approvals
-}
-
-/// The approvals of a page's rows.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct Approvals {
-    /// One entry for each row that has an approval of either kind.
-    pub approvals: Vec<Approval>,
-}
-
 /// How an action was approved. At least one of `approvedBy` and `unverifiedReference` is present.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Approval {
     /// The number of the action's audit row.
     pub number: i64,
@@ -95,17 +79,10 @@ impl From<operator::Approval> for Approval {
     }
 }
 
-impl AuditResults {
-    /// A page with the approvals of its rows.
-    pub fn new(base: AuditPage, approvals: Vec<operator::Approval>) -> Self {
-        let approvals = approvals.into_iter().map(Approval::from).collect();
-        let extra = Approvals { approvals };
-        Self { base, extra }
-    }
-
+impl AuditPage {
     /// The approval of the row with this number.
     pub fn approval(&self, number: i64) -> Option<&Approval> {
-        self.extra.approvals.iter().find(|approval| approval.number == number)
+        self.approvals.iter().find(|approval| approval.number == number)
     }
 }
 

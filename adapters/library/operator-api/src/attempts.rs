@@ -8,18 +8,15 @@ use utoipa::ToSchema;
 
 /// Replaces the time of a next attempt that has passed. The record then waits for an open circuit
 /// breaker, a pause or a free request slot.
-#[doc(hidden)]
 pub const OVERDUE: &str = "as soon as possible";
 
 /// When a next attempt is made, for a line of text.
-#[doc(hidden)]
 pub fn next_attempt(retry_at: &str) -> String {
     if timestamp::is_past(retry_at) { OVERDUE.to_owned() } else { format!("at {retry_at}") }
 }
 
 /// Records that will be retried automatically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct RetryList {
     /// Oldest first.
     pub records: Vec<RetryLine>,
@@ -34,7 +31,6 @@ pub struct RetryList {
 /// A record in backoff.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct RetryLine {
     /// Consumer, topic, partition and offset.
     pub record: String,
@@ -55,7 +51,6 @@ pub struct RetryLine {
 /// A stored record's aggregate, contract and failed attempts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct RecordDetails {
     /// The aggregate's type, a space and its id, if the record names one.
     pub aggregate: Option<String>,
@@ -71,7 +66,6 @@ pub struct RecordDetails {
 
 /// A stored record's failed attempts.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct FailedAttempts {
     /// Oldest first.
     pub attempts: Vec<FailedAttempt>,
@@ -79,7 +73,6 @@ pub struct FailedAttempts {
 
 /// One failed delivery attempt.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct FailedAttempt {
     /// When it failed.
     pub at: String,

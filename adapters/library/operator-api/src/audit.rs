@@ -2,6 +2,7 @@
 //!
 //! Invariant: a row is sent complete, so that the client can verify its seal.
 
+use crate::approvals::Approval;
 use crate::schema::{one_of, query_parameters};
 use crate::timestamp;
 use domain_core::audit::{AuditEntry, AuditRow};
@@ -50,6 +51,9 @@ pub struct AuditPage {
     /// Pass this as `cursor` to get the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
+    /// One entry for each row that has an approval of either kind.
+    #[serde(default)]
+    pub approvals: Vec<Approval>,
 }
 
 /// An audit row. Its seal chains it to all earlier rows.

@@ -1,5 +1,7 @@
 //! Bulk actions on events: their filter and their progress.
 
+use crate::bulk_records::{RecordFilter, Requested};
+use crate::republish::Republish;
 use crate::timestamp;
 use crate::view::{EventFilter, classes, states};
 use application_core::operator::ports::{BulkStatus, Filter};
@@ -97,13 +99,6 @@ pub(crate) fn describe_filter(members: &[(&str, &Option<String>)]) -> String {
     present.collect::<Vec<_>>().join(", ")
 }
 
-/// The latest bulk actions.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Selections {
-    /// Newest first, without their `refusals`.
-    pub selections: Vec<BulkProgress>,
-}
-
 /// The progress of a bulk action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
@@ -133,6 +128,21 @@ pub struct BulkProgress {
     pub failed: u64,
     /// The first 100 conflicted or rejected events.
     pub refusals: Vec<RefusedEvent>,
+    /// Present if the action applies to held records. `REMEDIATE_AND_REQUEUE` then means retry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub records: Option<RecordFilter>,
+    /// Present if the action sends delivered events again. `REMEDIATE_AND_REQUEUE` then means republish.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub republish: Option<Republish>,
+    /// Who requested it, and why. Absent if Countersign created it, as a CDC backfill does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested: Option<Requested>,
+    /// Present if the requester listed the items instead of giving a filter: each one's id, `@` and its version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listed: Option<Vec<String>>,
+    /// For `COMPENSATE`, the contract version under which the payloads are re-appended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to_version: Option<u64>,
 }
 
 /// A selected event that the bulk action did not change.
@@ -165,6 +175,11 @@ impl From<BulkStatus> for BulkProgress {
             conflicted: status.conflicted,
             failed: status.failed,
             refusals: status.refusals.into_iter().map(refused).collect(),
+            records: None,
+            republish: None,
+            requested: None,
+            listed: None,
+            to_version: None,
         }
     }
 }

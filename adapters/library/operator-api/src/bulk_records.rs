@@ -1,8 +1,6 @@
 //! Bulk actions on held records.
 
 use crate::bulk::BulkProgress;
-use crate::extended::extended;
-use crate::republish::Republish;
 use crate::timestamp;
 use domain_core::audit::AuditRow;
 use domain_core::bulk::BulkState;
@@ -31,30 +29,8 @@ pub struct RecordFilter {
     pub before: Option<String>,
 }
 
-/// A bulk action's request, and its target if that is not failed outbox events.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
-pub struct BulkTarget {
-    /// Present if the action applies to held records. `REMEDIATE_AND_REQUEUE` then means retry.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub records: Option<RecordFilter>,
-    /// Present if the action sends delivered events again. `REMEDIATE_AND_REQUEUE` then means republish.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub republish: Option<Republish>,
-    /// Who requested it, and why. Absent if Countersign created it, as a CDC backfill does.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub requested: Option<Requested>,
-    /// Present if the requester listed the items instead of giving a filter: each one's id, `@` and its version.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub listed: Option<Vec<String>>,
-    /// For `COMPENSATE`, the contract version under which the payloads are re-appended.
-    #[serde(default, rename = "toVersion", skip_serializing_if = "Option::is_none")]
-    pub to_version: Option<u64>,
-}
-
 /// The audited request that created a bulk action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Requested {
     /// The operator.
     pub by: String,
@@ -77,29 +53,18 @@ impl From<&AuditRow> for Requested {
     }
 }
 
-extended! {
-    /// The progress of a bulk action on events or held records.
-    BulkDetails = BulkProgress + BulkTarget
-}
-
 /// The latest bulk actions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Selections)]
 pub struct BulkList {
     /// Newest first, without their `refusals`.
-    pub selections: Vec<BulkDetails>,
+    pub selections: Vec<BulkProgress>,
 }
 
-impl From<Option<RecordFilter>> for BulkTarget {
-    fn from(records: Option<RecordFilter>) -> Self {
-        Self { records, republish: None, requested: None, listed: None, to_version: None }
-    }
-}
-
-impl BulkDetails {
+impl BulkProgress {
     /// Whether a second operator must approve it before it starts.
     pub fn needs_approval(&self) -> bool {
-        match &self.extra.republish {
+        match &self.republish {
             Some(republish) => republish.needs_approval,
             None => {
                 Disposition::from_name(&self.disposition).is_some_and(Disposition::is_destructive)
@@ -109,14 +74,14 @@ impl BulkDetails {
 
     /// The filter in words. Empty if there is none.
     pub fn filter(&self) -> String {
-        if self.extra.listed.is_some() {
+        if self.listed.is_some() {
             return format!("only {}", self.listed_ids().collect::<Vec<_>>().join(", "));
         }
-        if let Some(version) = self.extra.to_version {
+        if let Some(version) = self.to_version {
             return format!("{}, re-appended as version {version}", self.events);
         }
 
-        match (&self.extra.records, &self.extra.republish) {
+        match (&self.records, &self.republish) {
             (Some(records), _) => records.to_string(),
             (_, Some(republish)) => republish.events.to_string(),
             _ => self.events.to_string(),
@@ -125,9 +90,8 @@ impl BulkDetails {
 
     /// The ids of the listed events or records, without their versions.
     /// Empty for a selection by filter.
-    #[doc(hidden)]
     pub fn listed_ids(&self) -> impl Iterator<Item = &str> {
-        let targets = self.extra.listed.iter().flatten();
+        let targets = self.listed.iter().flatten();
         targets.filter_map(|target| Some(target.rsplit_once('@')?.0))
     }
 
@@ -139,8 +103,7 @@ impl BulkDetails {
         }
 
         let events = &self.events;
-        let extra = &self.extra;
-        let requested_at = extra.requested.as_ref().map(|request| &request.at);
+        let requested_at = self.requested.as_ref().map(|request| &request.at);
         let members = [
             ("state", events.state.as_ref()),
             ("failure", events.failure.as_ref()),
@@ -153,27 +116,22 @@ impl BulkDetails {
         let present = members.into_iter().filter_map(|(name, value)| Some((name, value?.as_str())));
 
         let is_preview = self.state == BulkState::Previewed.as_str();
-        (is_preview
-            && extra.records.is_none()
-            && extra.republish.is_none()
-            && extra.listed.is_none())
-        .then(|| present.collect())
+        (is_preview && self.records.is_none() && self.republish.is_none() && self.listed.is_none())
+            .then(|| present.collect())
     }
 
     /// Whether it is about to abandon or replace failed events, so that an export should be
     /// offered.
-    #[doc(hidden)]
     pub fn offers_export(&self) -> bool {
-        let extra = &self.extra;
         self.state == BulkState::Previewed.as_str()
-            && extra.records.is_none()
-            && extra.republish.is_none()
+            && self.records.is_none()
+            && self.republish.is_none()
             && self.needs_approval()
     }
 
     /// The plural noun for the selected items.
     pub fn noun(&self) -> &'static str {
-        self.extra.records.as_ref().map_or("events", |_| "held records")
+        self.records.as_ref().map_or("events", |_| "held records")
     }
 }
 

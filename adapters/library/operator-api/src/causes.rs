@@ -1,22 +1,11 @@
 //! Failed events, grouped by cause.
 
-use crate::extended::extended;
 use crate::timestamp;
 use application_core::operator::ports::Group;
 use domain_core::failure::FailureClass;
 use domain_core::severity::code;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-/// Failed events, grouped by cause.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Causes {
-    /// Up to 100 groups, largest first.
-    pub causes: Vec<Cause>,
-    /// Whether the scan reached its limit. If so, there may be more groups, and more events in these.
-    #[serde(default)]
-    pub more: bool,
-}
 
 /// Failed events with the same failure class, destination and contract. Filter by those three to list them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -38,37 +27,22 @@ pub struct Cause {
     pub last: String,
     /// The runbook's path in the repository, `runbooks/CODE.md`. It is served at `/console/runbooks/CODE`.
     pub runbook: String,
-}
-
-/// Failed events, grouped by cause.
-#[doc(hidden)]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = Causes)]
-pub struct CauseList {
-    /// Up to 100 groups, largest first.
-    pub causes: Vec<CauseDetails>,
-    /// Whether the scan reached its limit. If so, there may be more groups, and more events in these.
-    #[serde(default)]
-    pub more: bool,
-}
-
-extended! {
-    /// A cause with its failing fields.
-    #[doc(hidden)]
-    CauseDetails = Cause + CauseFields
-}
-
-/// The failing fields of a cause.
-#[doc(hidden)]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct CauseFields {
     /// For `INVALID_PAYLOAD`, the ten fields that fail most often in up to 1,000 of the events.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fields: Vec<FieldCause>,
 }
 
+/// Failed events, grouped by cause.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Causes {
+    /// Up to 100 groups, largest first.
+    pub causes: Vec<Cause>,
+    /// Whether the scan reached its limit. If so, there may be more groups, and more events in these.
+    #[serde(default)]
+    pub more: bool,
+}
+
 /// A payload field that fails validation.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FieldCause {
     /// A JSON Pointer, with `*` for array indexes and map keys, or `payload` for the whole.
@@ -98,6 +72,7 @@ impl From<Group> for Cause {
             first: timestamp::format(group.first),
             last: timestamp::format(group.last),
             runbook: format!("runbooks/{code}.md"),
+            fields: Vec::new(),
         }
     }
 }

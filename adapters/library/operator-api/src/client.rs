@@ -26,7 +26,6 @@ pub trait Client: Send + Sync {
 
     /// Whether both the profile and the database are for development, so that a command may omit
     /// its reference, reason and approval.
-    #[doc(hidden)]
     async fn is_development(&self) -> bool {
         false
     }
@@ -98,9 +97,6 @@ impl CallError {
 
 impl dyn Client + '_ {
     /// Reads a resource.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
         let body = self.send(Request::Get { path }).await?;
         serde_json::from_value(body).map_err(|_| CallError::NotUnderstood(200))
@@ -108,9 +104,6 @@ impl dyn Client + '_ {
 
     /// Executes an action at most once per `key`, making up to three attempts while its outcome is
     /// unknown.
-    ///
-    /// # Errors
-    /// [`CallError`].
     pub async fn post(
         &self,
         path: &str,

@@ -8,7 +8,6 @@ use utoipa::ToSchema;
 /// The actions that can succeed on an event in its current state, whatever the caller's permissions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct EventActions {
     /// Values for `disposition` in an action on the event.
     pub actions: Vec<String>,

@@ -4,7 +4,6 @@
 
 use crate::approvals::Approval;
 use crate::attempts::RecordDetails;
-use crate::extended::extended;
 use crate::schema::{one_of, query_parameters};
 use crate::timestamp;
 use crate::view::{EventDetails, HistoryEntry};
@@ -105,7 +104,6 @@ pub struct TailQuery {
 
 /// Events that have committed since the previous response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct TailPage {
     /// In the order of their appends, without subscriptions. An event whose transaction was open follows in a later
     /// response.
@@ -118,7 +116,6 @@ pub struct TailPage {
 
 /// A page of search results.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct HistoryPage {
     /// In the order of their appends. A page can be short or empty even when more pages follow.
     pub events: Vec<HistoryLine>,
@@ -133,7 +130,6 @@ pub struct HistoryPage {
 /// An event in any state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct HistoryLine {
     /// The event's id.
     pub event_id: String,
@@ -169,7 +165,6 @@ pub struct HistoryLine {
 /// An event's state at one subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct SubscriptionDelivery {
     /// The consumer's name.
     pub consumer: String,
@@ -202,7 +197,6 @@ pub struct SubscriptionDelivery {
 /// An erasure that removed events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct ErasureNote {
     /// The erasure's id.
     pub erasure_id: String,
@@ -212,38 +206,9 @@ pub struct ErasureNote {
     pub events: u64,
 }
 
-extended! {
-    /// An event's state, metadata and timeline.
-    EventTimeline = EventDetails + Timeline
-}
-
-/// An event's history, from its append to each subscription.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
-pub struct Timeline {
-    /// The aggregate's id, without its type.
-    pub aggregate_id: String,
-    /// The correlation id. Absent if the store cannot tell.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub correlation_id: Option<String>,
-    /// Whether the event has a legal hold. Absent if the store cannot tell.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub legal_hold: Option<bool>,
-    /// Whether the event was last published to its destination's log in PostgreSQL, as `countersign dev` does.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub in_log: bool,
-    /// The event's state at each subscription. Empty if the caller may not see subscriptions.
-    pub subscriptions: Vec<SubscriptionDelivery>,
-    /// The append, delivery attempts, failures, operator actions and subscription outcomes, oldest first. A subscription's
-    /// failed attempts are included while it stores the record.
-    pub timeline: Vec<TimelineEntry>,
-}
-
 /// One step of an event's timeline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct TimelineEntry {
     /// When it happened.
     pub at: String,
@@ -358,7 +323,6 @@ impl SubscriptionDelivery {
     }
 
     /// Whether there is no outcome because the subscription does not accept the event's contract.
-    #[doc(hidden)]
     pub fn is_unsubscribed(&self) -> bool {
         self.state == Consumption::NotRecorded.as_str()
             && self.reason.as_deref() == Some("NOT_SUBSCRIBED")
@@ -394,24 +358,10 @@ impl fmt::Display for SubscriptionDelivery {
     }
 }
 
-impl EventTimeline {
-    /// Merges the append, delivery attempts, operator actions and consumers' outcomes.
-    pub fn new(
-        event_id: &EventId,
-        details: ports::EventDetails,
-        history: EventHistory,
-        approvals: &[Approval],
-        outcomes: &[ConsumerOutcome],
-    ) -> Self {
-        let notes = EventNotes::default();
-        let records = BTreeMap::new();
-        Self::with_failures(event_id, details, history, approvals, outcomes, notes, records)
-    }
-
-    /// Like [`Self::new`], with the event's failures and the attempts of its stored `records`,
-    /// which are keyed by id.
-    #[doc(hidden)]
-    pub fn with_failures(
+impl EventDetails {
+    /// Merges the append, delivery attempts, operator actions and consumers' outcomes. `records` has the
+    /// attempts of the event's stored records, by id.
+    pub fn with_timeline(
         event_id: &EventId,
         details: ports::EventDetails,
         mut history: EventHistory,
@@ -494,14 +444,14 @@ impl EventTimeline {
         }
 
         let (_, aggregate_id) = base.aggregate.split_once(' ').unwrap_or_default();
-        let extra = Timeline {
+        Self {
             aggregate_id: aggregate_id.to_owned(),
             correlation_id: notes.correlation_id,
             legal_hold: notes.legal_hold,
             in_log: notes.in_log,
             subscriptions,
             timeline: steps.into_iter().map(|(_, step)| step).collect(),
-        };
-        Self { base, extra }
+            ..base
+        }
     }
 }

@@ -1,19 +1,11 @@
 //! Records that consumers hold.
 
 use crate::attempts::RecordDetails;
-use crate::extended::extended;
 use crate::records::RecordCounts;
 use crate::timestamp;
 use application_core::operator::ports::Hold;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-/// Records that consumers could not apply.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct HeldRecords {
-    /// The 1,000 that have been held longest.
-    pub records: Vec<HeldLine>,
-}
 
 impl HeldRecords {
     /// The maximum number of records in a response.
@@ -39,16 +31,16 @@ pub struct HeldLine {
     pub blocks: u64,
     /// Pass this as `rowVersion` to retry or skip the record.
     pub row_version: i64,
+    /// Its aggregate, contract and failed attempts, if the store has them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<RecordDetails>,
 }
 
 /// Records that consumers could not apply.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = HeldRecords)]
-#[non_exhaustive]
-pub struct HeldList {
+pub struct HeldRecords {
     /// Those that have been held longest come first.
-    pub records: Vec<HeldDetails>,
+    pub records: Vec<HeldLine>,
     /// Pass this as `cursor` to get the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
@@ -57,33 +49,10 @@ pub struct HeldList {
     pub counts: RecordCounts,
 }
 
-extended! {
-    /// A held record with its details.
-    #[doc(hidden)]
-    HeldDetails = HeldLine + HeldExtra
-}
-
-/// The members that [`HeldDetails`] adds.
-#[doc(hidden)]
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
-pub struct HeldExtra {
-    /// Its aggregate, contract and failed attempts, if the store has them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub details: Option<RecordDetails>,
-}
-
-impl HeldDetails {
-    /// Combines a record and its details.
-    pub fn new(hold: Hold, details: Option<RecordDetails>) -> Self {
-        Self { base: hold.into(), extra: HeldExtra { details } }
-    }
-}
-
-impl From<Vec<HeldDetails>> for HeldList {
+impl From<Vec<HeldLine>> for HeldRecords {
     /// Keeps only each record's latest attempt, which bounds the size of the response.
-    fn from(mut records: Vec<HeldDetails>) -> Self {
-        for details in records.iter_mut().filter_map(|record| record.extra.details.as_mut()) {
+    fn from(mut records: Vec<HeldLine>) -> Self {
+        for details in records.iter_mut().filter_map(|record| record.details.as_mut()) {
             details.failures = Vec::from_iter(details.failures.pop());
         }
         Self { records, next_cursor: None, counts: RecordCounts::default() }
@@ -100,6 +69,7 @@ impl From<Hold> for HeldLine {
             since: timestamp::format(hold.since),
             blocks: hold.behind,
             row_version: hold.row_version,
+            details: None,
         }
     }
 }

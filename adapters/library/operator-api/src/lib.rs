@@ -12,26 +12,19 @@ pub mod causes;
 mod client;
 pub mod erasure;
 pub mod event_actions;
-#[doc(hidden)]
 pub mod export;
-mod extended;
 pub mod findings;
 pub mod history;
 pub mod inbox;
-#[doc(hidden)]
 pub mod listed;
 pub mod payload;
-#[doc(hidden)]
 pub mod reconciliation;
-#[doc(hidden)]
 pub mod records;
 pub mod replay;
 pub mod republish;
-#[doc(hidden)]
 pub mod scheduled;
 mod schema;
 pub mod shell;
-#[doc(hidden)]
 pub mod status;
 pub mod subscriptions;
 pub mod throughput;

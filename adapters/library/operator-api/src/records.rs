@@ -9,7 +9,6 @@ use utoipa::ToSchema;
 /// Selects a page of records. A record must match every filter that is present. Unknown parameters are ignored.
 #[derive(Debug, Clone, Default, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct RecordQuery {
     /// Only records of this subscription.
     #[schema(max_length = 128)]
@@ -40,7 +39,6 @@ query_parameters!(RecordQuery);
 
 /// The numbers of matching records on all pages.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct RecordCounts {
     /// All of them.
     pub total: u64,

@@ -1,53 +1,9 @@
 //! Replays: consuming part of a topic again.
 
-use crate::extended::extended;
-use crate::wire::ReplayRequest;
 use application_core::inbox::ports::{Ignored, ReplayStatus};
 use domain_core::bulk::BulkState;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-/// Restricts a replay to one contract.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct ReplayContract {
-    /// Only events of this contract.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(max_length = 200)]
-    pub contract: Option<String>,
-    /// Only this payload version of the contract.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(minimum = 1)]
-    pub payload_version: Option<u32>,
-}
-
-extended! {
-    /// A request to count a replay, with its contract filter.
-    ReplayCount = ReplayRequest + ReplayContract
-}
-
-/// The operator who requested a replay.
-#[doc(hidden)]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct ReplayRequester {
-    /// The operator who requested it. Absent in the list of replays.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub requested_by: Option<String>,
-}
-
-extended! {
-    /// A replay, with its requester.
-    #[doc(hidden)]
-    ReplayDetails = ReplayLine + ReplayRequester
-}
-
-impl From<ReplayStatus> for ReplayDetails {
-    fn from(status: ReplayStatus) -> Self {
-        let requested_by = Some(status.asked_by.clone());
-        Self { base: status.into(), extra: ReplayRequester { requested_by } }
-    }
-}
 
 /// The latest replays.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -98,6 +54,9 @@ pub struct ReplayLine {
     /// What the replay is waiting for, such as an approval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
+    /// The operator who requested it. Absent in the list of replays.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested_by: Option<String>,
 }
 
 /// Events that a replay does not deliver.
@@ -140,7 +99,6 @@ impl ReplayLine {
     }
 
     /// Whether it applies events again. Only such a replay has its own effect generation.
-    #[doc(hidden)]
     pub fn reprocesses(&self) -> bool {
         self.consumer.contains('@')
     }
@@ -173,6 +131,7 @@ impl From<ReplayStatus> for ReplayLine {
             left: status.left,
             trouble: status.trouble,
             waits_for,
+            requested_by: None,
         }
     }
 }

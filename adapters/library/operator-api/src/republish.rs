@@ -58,7 +58,6 @@ requests! {
 /// The details of a bulk action that republishes events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Republish {
     /// The filter. The bulk action's own `events` shows how the requester's roles narrowed it.
     pub events: RepublishFilter,
@@ -105,7 +104,6 @@ impl From<RepublishStatus> for Republish {
 
 impl Republish {
     /// A warning for each subscription at which old state can overwrite new.
-    #[doc(hidden)]
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         self.out_of_order.iter().map(|(name, aggregates)| match aggregates {
             Some(aggregates) => format!(

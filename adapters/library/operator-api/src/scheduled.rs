@@ -10,7 +10,6 @@ use utoipa::ToSchema;
 /// Selects scheduled events.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct ScheduledQuery {
     /// Only this event.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -40,7 +39,6 @@ pub struct ScheduledQuery {
 
 /// A page of scheduled events, earliest first.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ScheduledList {
     /// The number of matches from this page onwards. Counting stops at 100,000.
     pub count: u64,
@@ -53,7 +51,6 @@ pub struct ScheduledList {
 /// A scheduled event.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct ScheduledLine {
     /// Its id.
     pub event_id: String,

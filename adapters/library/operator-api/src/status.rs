@@ -161,7 +161,6 @@ pub struct AdoptedTableLine {
 
 impl DeploymentStatus {
     /// Whether only the problems could be read.
-    #[doc(hidden)]
     pub fn is_unknown(&self) -> bool {
         self.authority == UNKNOWN_AUTHORITY
     }

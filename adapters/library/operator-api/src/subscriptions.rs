@@ -12,7 +12,6 @@ use utoipa::ToSchema;
 /// Every subscription that has run against this database.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct SubscriptionList {
     /// Ordered by name.
     pub subscriptions: Vec<SubscriptionLine>,
@@ -25,7 +24,6 @@ pub struct SubscriptionList {
 /// running are not monitored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct ReceiveOnlyLine {
     /// Its name.
     pub name: String,
@@ -50,7 +48,6 @@ impl From<LatestReceipt> for ReceiveOnlyLine {
 /// A webhook subscription or Rust consumer, as its processes last reported it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct SubscriptionLine {
     /// Its name.
     pub name: String,
@@ -102,7 +99,6 @@ pub struct SubscriptionLine {
 
 impl SubscriptionLine {
     /// Adds its pause and its failures.
-    #[doc(hidden)]
     pub fn add_health(&mut self, all: &[SubscriptionHealth]) {
         if let Some(own) = all.iter().find(|subscription| subscription.name == self.name) {
             self.oldest_failure_seconds = own.oldest_failure_seconds;

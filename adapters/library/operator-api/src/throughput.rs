@@ -35,7 +35,6 @@ impl From<Minute> for MinuteLine {
 
 /// The subscriptions' deliveries in the last hour, over all processes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct SubscriptionThroughput {
     /// Sixty one-minute intervals for each subscription's name, oldest first. A subscription that has reported no
     /// deliveries is absent.
@@ -44,7 +43,6 @@ pub struct SubscriptionThroughput {
 
 /// A subscription's deliveries in one minute.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct DeliveryMinute {
     /// Events that were applied, not counting duplicates.
     pub applied: u64,

@@ -18,7 +18,6 @@ pub fn parse(text: &str) -> Option<DatabaseInstant> {
 }
 
 /// Whether a timestamp is before the present.
-#[doc(hidden)]
 pub fn is_past(text: &str) -> bool {
     OffsetDateTime::parse(text, &Rfc3339).is_ok_and(|at| at < OffsetDateTime::now_utc())
 }

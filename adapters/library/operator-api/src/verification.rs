@@ -1,10 +1,10 @@
 //! Verifications: comparisons of a topic with the events recorded as delivered to it.
 
-use crate::extended::extended;
 use crate::schema::query_parameters;
 use crate::timestamp;
 use crate::wire::{Reasons, requests};
 use application_core::history::ports::verification as port;
+use domain_core::verification::VerificationState;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -33,13 +33,6 @@ pub struct PageQuery {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 1000)]
     pub limit: Option<u32>,
-}
-
-/// The latest verifications.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct VerificationList {
-    /// Newest first, at most 100.
-    pub verifications: Vec<Verification>,
 }
 
 /// A verification's progress and result.
@@ -85,18 +78,6 @@ pub struct Verification {
     pub compacted: u64,
     /// Events that were delivered to a topic that the destination used earlier.
     pub other_topic: u64,
-}
-
-extended! {
-    /// A verification with all of its counts.
-    #[non_exhaustive]
-    VerificationDetails = Verification + VerificationCounts
-}
-
-/// Further counts of a verification.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
-pub struct VerificationCounts {
     /// Events whose key is absent from a compacted topic: they were lost, or deleted by another producer's tombstone.
     #[serde(default)]
     pub unknown: u64,
@@ -104,11 +85,9 @@ pub struct VerificationCounts {
 
 /// The latest verifications.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = VerificationList)]
-#[non_exhaustive]
-pub struct VerificationResults {
+pub struct VerificationList {
     /// Newest first, at most 100.
-    pub verifications: Vec<VerificationDetails>,
+    pub verifications: Vec<Verification>,
 }
 
 /// A page of a verification's missing and different events.
@@ -137,20 +116,6 @@ pub struct VerificationItem {
     pub offset: Option<i64>,
 }
 
-impl Verification {
-    /// The events of a finished report that may have been lost, or deleted by another producer's
-    /// tombstone.
-    #[doc(hidden)]
-    pub fn unknown(&self) -> u64 {
-        if self.state != "DONE" {
-            return 0;
-        }
-        let explained = self.expired + self.compacted + self.other_topic;
-        let classified = self.found + self.missing + self.different + explained;
-        self.events.saturating_sub(classified)
-    }
-}
-
 impl PageQuery {
     /// The key after which the page starts, and its size.
     pub fn bounds(&self) -> (i64, u32) {
@@ -163,6 +128,10 @@ query_parameters!(PageQuery);
 
 impl From<port::Verification> for Verification {
     fn from(report: port::Verification) -> Self {
+        let explained = report.expired + report.compacted + report.other_topic;
+        let classified = report.found + report.missing + report.different + explained;
+        let is_done = report.state == VerificationState::Done;
+
         Self {
             report_id: report.id.to_string(),
             state: report.state.to_string(),
@@ -182,20 +151,14 @@ impl From<port::Verification> for Verification {
             expired: report.expired,
             compacted: report.compacted,
             other_topic: report.other_topic,
+            unknown: if is_done { report.events.saturating_sub(classified) } else { 0 },
         }
     }
 }
 
-impl From<Verification> for VerificationDetails {
-    fn from(base: Verification) -> Self {
-        let unknown = base.unknown();
-        Self { base, extra: VerificationCounts { unknown } }
-    }
-}
-
-impl FromIterator<Verification> for VerificationResults {
+impl FromIterator<Verification> for VerificationList {
     fn from_iter<I: IntoIterator<Item = Verification>>(reports: I) -> Self {
-        Self { verifications: reports.into_iter().map(Into::into).collect() }
+        Self { verifications: reports.into_iter().collect() }
     }
 }
 

@@ -3,6 +3,7 @@
 //! Invariant: none of these types carries a payload.
 
 use crate::findings::Finding;
+use crate::history::{SubscriptionDelivery, TimelineEntry};
 use crate::schema::{one_of, query_parameters};
 use crate::timestamp;
 use application_core::advice;
@@ -163,7 +164,7 @@ impl From<EventSummary> for EventLine {
 }
 
 /// An event's state, metadata and history.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 #[schema(as = Story)]
 pub struct EventDetails {
@@ -219,6 +220,25 @@ pub struct EventDetails {
     pub compensating_event_id: Option<String>,
     /// Delivery attempts and operator actions, oldest first.
     pub history: Vec<HistoryEntry>,
+    /// The aggregate's id, without its type.
+    #[serde(default)]
+    pub aggregate_id: String,
+    /// The correlation id. Absent if the store cannot tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub correlation_id: Option<String>,
+    /// Whether the event has a legal hold. Absent if the store cannot tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub legal_hold: Option<bool>,
+    /// Whether the event was last published to its destination's log in PostgreSQL, as `countersign dev` does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_log: bool,
+    /// The event's state at each subscription. Empty if the caller may not see subscriptions.
+    #[serde(default)]
+    pub subscriptions: Vec<SubscriptionDelivery>,
+    /// The append, delivery attempts, failures, operator actions and subscription outcomes, oldest first. A subscription's
+    /// failed attempts are included while it stores the record.
+    #[serde(default)]
+    pub timeline: Vec<TimelineEntry>,
 }
 
 /// A delivery attempt or an operator action.
@@ -374,7 +394,11 @@ impl From<ports::OutboxStatus> for OutboxStatus {
 
 impl EventDetails {
     /// Merges delivery attempts and operator actions into one history.
-    pub fn new(event_id: &EventId, details: ports::EventDetails, history: EventHistory) -> Self {
+    pub(crate) fn new(
+        event_id: &EventId,
+        details: ports::EventDetails,
+        history: EventHistory,
+    ) -> Self {
         let compensating = history.compensating().map(|event| event.to_string());
         let attempts = history
             .attempts
@@ -415,6 +439,7 @@ impl EventDetails {
             kept_back: kept_back.as_ref().map(PauseLine::from),
             compensating_event_id: compensating,
             history: entries.into_iter().map(|(_, entry)| entry).collect(),
+            ..Self::default()
         }
     }
 }

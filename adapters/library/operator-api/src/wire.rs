@@ -138,6 +138,14 @@ requests! {
         #[serde(default)]
         #[schema(minimum = 0)]
         rate: u32,
+        /// Only events of this contract.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[schema(max_length = 200)]
+        contract: Option<String>,
+        /// Only this payload version of the contract.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[schema(minimum = 1)]
+        payload_version: Option<u32>,
     }
 
     /// Previews a bulk action on all events that match a filter.

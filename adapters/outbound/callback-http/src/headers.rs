@@ -21,7 +21,6 @@ const RESERVED: [&str; 8] = [
 
 /// Why custom headers cannot be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum HeaderError {
     /// The line with this number is malformed or names a reserved header.
     #[error("line {0} must be `Name: value`, with a name other than {reserved}", reserved = RESERVED.join(", "))]

@@ -13,7 +13,6 @@ mod response;
 mod tls;
 
 pub use headers::HeaderError;
-#[doc(hidden)]
 pub use tls::HandshakeError;
 
 use application_core::Cause;
@@ -65,9 +64,6 @@ pub struct Callback {
 
 impl Callback {
     /// Creates a callback from the receiver's URL and the shared signing secret.
-    ///
-    /// # Errors
-    /// [`CallbackError`].
     pub fn new(url: &str, secret: &SecretString) -> Result<Self, CallbackError> {
         Self::with_client(url, secret, None)
     }
@@ -100,10 +96,6 @@ impl Callback {
     }
 
     /// Checks a signing secret's format.
-    ///
-    /// # Errors
-    /// [`CallbackError::Secret`].
-    #[doc(hidden)]
     pub fn check_secret(secret: &SecretString) -> Result<(), CallbackError> {
         key(secret.expose_secret()).map(drop).ok_or(CallbackError::Secret)
     }
@@ -122,7 +114,6 @@ impl Callback {
     }
 
     /// Passes these record headers and `CloudEvents` extensions to the receiver.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_forwarded_headers(mut self, names: &[String]) -> Self {
         self.forwarded = names.to_vec();
@@ -137,9 +128,6 @@ impl Callback {
     }
 
     /// Adds request headers, given as one `Name: value` per line.
-    ///
-    /// # Errors
-    /// [`HeaderError`].
     pub fn with_headers(mut self, lines: &SecretString) -> Result<Self, HeaderError> {
         let headers = headers::parse(lines.expose_secret())?;
         if headers.contains_key(AUTHORIZATION) && self.headers.contains_key(AUTHORIZATION) {

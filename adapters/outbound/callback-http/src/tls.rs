@@ -10,7 +10,6 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a TLS handshake with a receiver failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum HandshakeError {
     /// One side rejected the other.
     #[error("{0}")]
@@ -31,7 +30,6 @@ impl Callback {
     ///
     /// # Errors
     /// Those of [`Self::new`], or a certificate or the key is unusable.
-    #[doc(hidden)]
     pub fn with_tls(
         url: &str,
         secret: &SecretString,
@@ -48,10 +46,6 @@ impl Callback {
     }
 
     /// Tries the TLS handshake of an https URL, without sending a request.
-    ///
-    /// # Errors
-    /// [`HandshakeError`].
-    #[doc(hidden)]
     pub async fn handshake(&self) -> Result<(), HandshakeError> {
         if self.url.scheme_str() != Some("https") {
             return Ok(());

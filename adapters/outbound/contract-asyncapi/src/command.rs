@@ -233,7 +233,6 @@ impl ResourceArgs {
     ///
     /// # Errors
     /// See [`ResourcesError`].
-    #[doc(hidden)]
     pub fn resolve(self) -> Result<(Vec<Resource>, Vec<Finding>, String), ResourcesError> {
         let mut values: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (name, value) in self.value {

@@ -39,6 +39,7 @@
 //! Invariant: the modules are layered. [`pde`] does not depend on records, records do not depend on
 //! files, and files do not depend on events. The chain's rules are in [`domain_core::journal`].
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 pub mod broker;
 #[cfg(feature = "command")]

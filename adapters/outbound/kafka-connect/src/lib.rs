@@ -53,9 +53,6 @@ pub enum ClientError {
 
 impl ConnectClient {
     /// Creates a client that trusts the system CAs, or those in `SSL_CERT_FILE`.
-    ///
-    /// # Errors
-    /// [`ClientError`].
     pub fn new(url: &str) -> Result<Self, ClientError> {
         let parsed: Uri = url.parse().map_err(|_| ClientError::Url)?;
         if !matches!(parsed.scheme_str(), Some("http" | "https")) || url.contains(['@', '?', '#']) {

@@ -112,7 +112,7 @@ impl Configuration {
             Role::Isolated => ("false", "1", "0"),
         };
 
-        let mut config = self.connection.client_config();
+        let mut config = library_kafka::client_config(&self.connection);
         config
             .set("enable.idempotence", "true")
             .set("acks", "all")

@@ -121,7 +121,6 @@ impl Kafka {
 
     /// By destination, the settings of its topic that risk losing delivered records, as of the last
     /// probe.
-    #[doc(hidden)]
     pub fn topic_warnings(&self) -> BTreeMap<LogicalDestinationId, String> {
         self.parts.cluster.warnings()
     }
@@ -180,7 +179,6 @@ impl Kafka {
     }
 
     /// When the brokers last returned the topics' metadata.
-    #[doc(hidden)]
     pub fn metadata_read_at(&self) -> Option<Instant> {
         self.parts.cluster.answered_at()
     }

@@ -32,9 +32,7 @@ pub use library_kafka::{
     Credentials, Evidence, EvidenceError, LoginError, MaterialError, MskIam, Options, Sasl,
     Security, Tls, TopicBinding,
 };
-#[doc(hidden)]
 pub use library_kafka::{Durability, tune_allocator};
-#[doc(hidden)]
 pub use log_watch::LogWatch;
 pub use topic_reader::KafkaTopicReader;
 pub use usage::{Told, Usage};

@@ -19,7 +19,7 @@ pub struct LogWatch {
 impl LogWatch {
     /// `None` if the settings are unusable, which the producer reports.
     pub fn new(connection: &Connection) -> Option<Self> {
-        let mut config = connection.client_config();
+        let mut config = library_kafka::client_config(connection);
         // Otherwise another producer's open transaction would look like a lost end.
         config.set("isolation.level", "read_uncommitted");
         let consumer = WatchedConsumer::new(connection, &config).ok()?;
@@ -28,7 +28,6 @@ impl LogWatch {
     }
 
     /// The same as [`Self::new`].
-    #[doc(hidden)]
     pub fn open(connection: &Connection, _topic: Option<&str>) -> Option<Self> {
         Self::new(connection)
     }

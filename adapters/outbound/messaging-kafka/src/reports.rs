@@ -364,7 +364,8 @@ mod tests {
 
     fn reports() -> Reports {
         let nowhere = library_kafka::Connection::plaintext(&[]);
-        let watch = ClientWatch::new(&nowhere, &mut nowhere.client_config()).expect("a watch");
+        let watch = ClientWatch::new(&nowhere, &mut library_kafka::client_config(&nowhere))
+            .expect("a watch");
         Reports::new(Arc::new(ClusterStatus::new()), watch)
     }
 

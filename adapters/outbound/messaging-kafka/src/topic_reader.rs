@@ -152,7 +152,7 @@ impl TopicCursor for Cursor {
 impl Client {
     fn new(connection: &Connection, topic: &str, isolation: &str) -> Result<Self, TopicReadError> {
         let explain = |error| unavailable(topic, creation_failure(&error).reason);
-        let mut config = connection.client_config();
+        let mut config = library_kafka::client_config(connection);
         config
             // librdkafka requires a group id even for a manual assignment.
             .set("group.id", "countersign-topic-reader")

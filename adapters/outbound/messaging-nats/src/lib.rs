@@ -12,7 +12,6 @@ mod connection;
 mod credentials;
 mod diagnosis;
 mod files;
-#[doc(hidden)]
 pub mod jetstream;
 mod permissions;
 mod publish;

@@ -36,7 +36,6 @@ const CONCURRENT_API_REQUESTS: usize = 128;
 const PAGE: usize = 64;
 
 /// Whether a consumer and its stream exist.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
     Present,
@@ -45,9 +44,7 @@ pub enum Presence {
 }
 
 /// How messages get into a stream.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Capture {
     /// The subjects that it listens on, with wildcards.
     pub subjects: Vec<String>,

@@ -19,9 +19,6 @@ impl PostgresStore {
     }
 
     /// The sign for which a new process with this URL would be refused. It records nothing.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn copy_sign(&self) -> Result<Option<CopySign>, StoreError> {
         let addresses = self.addresses();
         let read = || sqlx::query("SELECT countersign.copy_sign($1)").bind(&addresses);

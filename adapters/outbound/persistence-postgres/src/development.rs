@@ -17,9 +17,6 @@ use sqlx::AssertSqlSafe;
 impl PostgresStore {
     /// Whether the database is marked as a development database.
     /// Works on any version of the schema.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn is_development(&self) -> Result<bool, StoreError> {
         self.run(async |mut tx| {
             let marked = is_marked(&mut tx).await?;
@@ -71,9 +68,6 @@ impl PostgresStore {
     }
 
     /// The name of a running `serve` from which `dev` would take events. Requires the schema's owner.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn broker_relay(&self) -> Result<Option<String>, StoreError> {
         let find = || sqlx::query(include_str!("broker_relay.sql"));
@@ -82,9 +76,6 @@ impl PostgresStore {
 
     /// Records that `dev` has taken the events up to a position, so that a later `serve` does not
     /// miss them in a topic.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn mark_journaled(&self, position: i64) -> Result<(), StoreError> {
         let mark = "UPDATE countersign.outbox_reconciliation SET start_position = $1 + 1 WHERE countersign.journal_end() IS NOT NULL AND start_position <= $1";

@@ -29,9 +29,6 @@ from_row!(OpenDatabase: name, is_here, crossing, keeping, losing);
 impl PostgresStore {
     /// Whether a member of our roles can enter this outbox and another, and one of them only
     /// through `PUBLIC`. Works on any version of the schema.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn exposure(&self) -> Result<Option<Exposure>, StoreError> {
         let open = self.look_up(include_str!("sql/exposure.sql")).await?.all()?;
         Ok((!open.is_empty()).then_some(Exposure(open)))

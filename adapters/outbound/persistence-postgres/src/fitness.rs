@@ -21,9 +21,6 @@ pub struct Fitness {
 
 impl PostgresStore {
     /// Reads the properties of the server and the connected user.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn fitness(&self) -> Result<Fitness, StoreError> {
         let read = || sqlx::query(include_str!("sql/fitness.sql"));
         let rows = self.run_query(read).await?;

@@ -38,7 +38,6 @@ pub struct Guard {
 
 /// How a handler ended its transaction without committing it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Ended {
     /// The latest handler did it.
     #[error(
@@ -59,7 +58,6 @@ pub enum Ended {
 }
 
 /// The result of [`Guard::release`].
-#[non_exhaustive]
 pub struct Released {
     /// Whether the handler committed the original transaction.
     pub committed: bool,

@@ -14,7 +14,6 @@ mod development;
 mod errors;
 mod exposure;
 mod fitness;
-#[doc(hidden)]
 pub mod guard;
 mod heartbeat;
 mod history;
@@ -39,12 +38,9 @@ pub use exposure::Exposure;
 pub use fitness::Fitness;
 pub use inbox::PostgresInbox;
 pub use migrate::{Layout1, Layout1Import, Platform, SCHEMA_VERSION, migration_script};
-#[doc(hidden)]
 pub use migrate::{SchemaPresence, receipts_script};
-#[doc(hidden)]
 pub use relay::append_rules::AppendRules;
 pub use relay::clusters::DestinationCluster;
 pub use sessions::queue::PostgresSessions;
 pub use store::PostgresStore;
-#[doc(hidden)]
 pub use tables::TableChange;

@@ -57,7 +57,6 @@ impl SqliteStore {
 
 impl SqliteInbox {
     /// Sets the handler's time limit.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_handler_timeout(mut self, timeout: Duration) -> Self {
         self.handler_timeout = timeout;

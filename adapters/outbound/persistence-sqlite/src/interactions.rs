@@ -33,9 +33,6 @@ pub struct SqliteInteractions {
 
 impl SqliteInteractions {
     /// Opens the file, and creates it and its tables if needed.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         let file = SqliteStore::open_migrated(path.as_ref(), HISTORY, &MIGRATIONS, |_| ()).await?;
         Ok(Self { file, writer: Arc::default() })

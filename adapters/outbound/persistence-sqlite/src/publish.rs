@@ -98,9 +98,6 @@ impl SqliteStore {
     }
 
     /// Every published contract.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn contracts(&self) -> Result<Vec<PublishedContract>, StoreError> {
         let contracts = sqlx::query("SELECT * FROM outbox_contract").fetch_all(self.reads());
         let contracts = contracts.await.map_err(Fault::from)?;

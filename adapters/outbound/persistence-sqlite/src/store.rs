@@ -37,17 +37,11 @@ pub struct SqliteStore {
 
 impl SqliteStore {
     /// Opens the file, creating and migrating it if needed. A layout 1 outbox is imported.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         Self::open_reporting(path, |_| ()).await
     }
 
     /// Like [`open`](Self::open), and passes the progress of a layout 1 import to `report`.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn open_reporting(
         path: impl AsRef<Path>,
         report: impl FnMut(String) + Send,

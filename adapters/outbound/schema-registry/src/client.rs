@@ -135,9 +135,6 @@ impl Registry {
 
     /// The id and rules of a schema under a subject.
     /// With `register`, an absent schema and its references are registered.
-    ///
-    /// # Errors
-    /// [`RegistryError`].
     #[doc(hidden)]
     pub async fn id_and_rules(
         &self,
@@ -194,9 +191,6 @@ impl Registry {
     }
 
     /// The latest version of a subject, with its references and rules.
-    ///
-    /// # Errors
-    /// [`RegistryError`].
     #[doc(hidden)]
     pub async fn latest(&self, subject: &str) -> Result<(RegistrySchema, RuleSet), RegistryError> {
         let path = format!("{}/versions/latest", subject_path(subject));
@@ -207,9 +201,6 @@ impl Registry {
 
     /// The schema that an id names, with its references and rules. A number is unique only within a
     /// context, which the registry finds from `subject`.
-    ///
-    /// # Errors
-    /// [`RegistryError`].
     #[doc(hidden)]
     pub async fn by_id(
         &self,
@@ -223,7 +214,6 @@ impl Registry {
                 format!("/schemas/ids/{number}?subject={subject}")
             }
             (SchemaId::Guid(guid), _) => format!("/schemas/guids/{}", uuid::Uuid::from_bytes(guid)),
-            _ => return Err(RegistryError::NotFound),
         };
         self.fetch(&path).await
     }

@@ -75,7 +75,6 @@ impl Codec {
                 let document: Value = serde_json::from_str(&schema.schema).unwrap_or_default();
                 Ok(Self::Json { title: document["title"].as_str().unwrap_or_default().to_owned() })
             }
-            _ => Err(SchemaError::new("the schema's type is not supported")),
         }
     }
 

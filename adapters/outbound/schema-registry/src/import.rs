@@ -139,7 +139,6 @@ pub fn contract_of(schema: &mut RegistrySchema) -> Result<Option<(Value, Value)>
 
 /// One warning for each logical type of an Avro schema that is unknown or invalid, and is therefore
 /// ignored.
-#[doc(hidden)]
 pub fn ignored_logical_types(schema: &RegistrySchema) -> Vec<String> {
     let Ok(Codec::Avro(avro)) = Codec::compile(schema) else {
         return Vec::new();

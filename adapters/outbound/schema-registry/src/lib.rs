@@ -22,10 +22,7 @@ mod tests;
 
 pub use client::{Registry, RegistryError, RegistryLogin};
 pub use codec::encoder;
-#[doc(hidden)]
 pub use codec::{incompatibilities, is_union};
-#[doc(hidden)]
 pub use import::ignored_logical_types;
 pub use import::{contract_of, read_avro, read_protobuf};
-#[doc(hidden)]
 pub use rules::RuleSet;

@@ -25,11 +25,12 @@ async fn distrusts_another_cluster_that_gets_no_metadata_request() {
     let ask_leader =
         |client: &WatchedConsumer, partition| client.fetch_watermarks(&topic, partition, LIMIT);
     let [first, second, earlier] = [(); 3].map(|()| {
-        let client = WatchedConsumer::new(&connection, &connection.client_config()).unwrap();
+        let client =
+            WatchedConsumer::new(&connection, &library_kafka::client_config(&connection)).unwrap();
         ask_leader(&client, 0).unwrap();
         client
     });
-    let unchecked: BaseConsumer = connection.client_config().create().unwrap();
+    let unchecked: BaseConsumer = library_kafka::client_config(&connection).create().unwrap();
     unchecked.fetch_watermarks(&topic, 0, LIMIT).unwrap();
 
     let assert_distrusted = |client: &WatchedConsumer| {
@@ -58,7 +59,8 @@ async fn distrusts_another_cluster_that_gets_no_metadata_request() {
     assert_distrusted(&first);
 
     // This watch knows no leaders yet, and has no time left to ask through its own client.
-    let watch = ClientWatch::new(&connection, &mut connection.client_config()).unwrap();
+    let watch =
+        ClientWatch::new(&connection, &mut library_kafka::client_config(&connection)).unwrap();
     let long_ago = Instant::now().checked_sub(LIMIT).unwrap();
     watch.confirm_leaders(unchecked.client(), &topic, &[1], long_ago);
     assert!(watch.is_foreign(unchecked.client()));

@@ -351,7 +351,6 @@ macro_rules! inbox {
 }
 
 /// Generates one test per case.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! tests {
     ($run:path; $($suite:ident::$case:ident,)+) => {

@@ -196,7 +196,6 @@ pub async fn rejected_action_changes_nothing(subject: &dyn StoreSubject) {
 
 /// Of several distinct requests for the same generation, one starts the next generation and the
 /// others are rejected.
-#[doc(hidden)]
 pub async fn one_of_several_concurrent_requeues_wins(subject: &dyn StoreSubject) {
     let event = event_in(subject, 1, State::Exhausted).await;
     let acts = subject.acts().await;

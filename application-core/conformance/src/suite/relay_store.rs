@@ -110,7 +110,6 @@ pub async fn fences_writes_after_the_lease_expires(subject: &dyn StoreSubject) {
 
 /// A restarted process has the same name and a new token, and must not keep its predecessor's lease
 /// alive.
-#[doc(hidden)]
 pub async fn only_its_own_token_renews_a_lease(subject: &dyn StoreSubject) {
     let event = commit_one(subject, Append::order("a")).await;
     let owner = Worker::alone(subject).await;
@@ -138,7 +137,6 @@ pub async fn only_its_own_token_renews_a_lease(subject: &dyn StoreSubject) {
 }
 
 /// The time before any relay fetched an event counts towards its age.
-#[doc(hidden)]
 pub async fn age_counts_from_the_append(subject: &dyn StoreSubject) {
     const HOUR: Duration = Duration::from_hours(1);
     let event = commit_one(subject, Append::order("a")).await;

@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 impl Mapping {
     /// Renames a column wherever it is mapped, and returns whether it was.
     /// The records stay the same.
-    #[doc(hidden)]
     pub fn rename_column(&mut self, old: &str, new: &str) -> bool {
         let fields = self.fields_mut().filter(|field| field.column == old);
         let mut found = false;
@@ -24,7 +23,6 @@ impl Mapping {
     ///
     /// # Errors
     /// Why it may not.
-    #[doc(hidden)]
     pub fn check_change(&self, next: &Self, columns: &[String]) -> Result<(), String> {
         let format = |key: &Field| Field {
             column: String::new(),
@@ -48,7 +46,6 @@ impl Mapping {
 
     /// The mapped columns that the table has lost, each with the column that takes its place in
     /// `next`.
-    #[doc(hidden)]
     pub fn renames(&self, next: &Self, columns: &[String]) -> BTreeSet<(String, String)> {
         let mut pairs = vec![
             (&self.id, &next.id),

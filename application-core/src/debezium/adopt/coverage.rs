@@ -37,9 +37,6 @@ pub struct TableLists {
 impl TableLists {
     /// Reads the lists of a plan's connector, if its settings are given, and warns if they can
     /// match future tables.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn of(
         replication: &dyn Replication,
         plan: &Plan,

@@ -21,7 +21,6 @@ mod view;
 
 pub use column::{Column, Publication, Table};
 pub use connector::Published;
-#[doc(hidden)]
 pub use coverage::TableLists;
 pub use mapping::{Connector, Field, Header, Kind, Mapping, Plan, Route, Source, View};
 pub use planner::{CONTRACT_PREFIX, Draft, PlanError, Planner, Request, destination_of};
@@ -32,7 +31,6 @@ pub use store::{
     AdoptionQueue, COUNT_LIMIT, Capture, Lock, Quarantine, QuarantinedRow, RELEASE_BATCH, Slot,
     Slots, State, Status, TableInspector, Undelivered,
 };
-#[doc(hidden)]
 pub use store::{Coverage, Filter, Repairs, Replication};
 pub use takeover::{Handover, Ports, Takeover};
 pub use translate::{Translation, translate};

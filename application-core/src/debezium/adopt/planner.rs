@@ -70,9 +70,6 @@ pub enum PlanError {
 
 impl Planner<'_> {
     /// Plans an adoption.
-    ///
-    /// # Errors
-    /// [`PlanError`].
     pub async fn plan(&self, request: Request) -> Result<Draft, PlanError> {
         let table = self.tables.describe(&request.table).await?;
         if let Some(invalid) = request.topics.iter().find(|topic| !is_topic(topic)) {

@@ -19,7 +19,6 @@ pub const COUNT_LIMIT: u32 = 100_000;
 pub trait TableInspector: Send + Sync {
     /// The database's logical replication.
     /// Without it, coverage is not checked and the slot is not copied.
-    #[doc(hidden)]
     fn replication(&self) -> Option<&dyn Replication> {
         None
     }
@@ -43,19 +42,16 @@ pub trait AdoptionQueue: Send + Sync {
     async fn release(&self) -> Result<Option<u32>, StoreError>;
 
     /// Records that a table may have missed rows, if its trigger is missing or disabled now.
-    #[doc(hidden)]
     async fn note_missed_rows(&self, _table: &str) -> Result<(), StoreError> {
         Ok(())
     }
 
     /// The tables that a former connector would have read, and that are not adopted.
-    #[doc(hidden)]
     async fn unadopted_tables(&self) -> Result<Vec<String>, StoreError> {
         Ok(Vec::new())
     }
 
     /// The tables whose triggers work again, and whose missed rows no operator has acknowledged.
-    #[doc(hidden)]
     async fn tables_with_missed_rows(&self) -> Result<Vec<String>, StoreError> {
         Ok(Vec::new())
     }
@@ -122,7 +118,6 @@ pub trait Capture: Send + Sync {
 pub trait Slots: Send + Sync {
     /// The database's logical replication.
     /// Without it, coverage is not checked and the slot is not copied.
-    #[doc(hidden)]
     fn replication(&self) -> Option<&dyn Replication> {
         None
     }
@@ -146,7 +141,6 @@ pub trait Slots: Send + Sync {
 
 /// Publications and the contents of slots.
 /// The methods that planning calls MUST work without the migrated schema.
-#[doc(hidden)]
 #[async_trait]
 pub trait Replication: TableInspector {
     /// The tables that a connector with these filters reads through a publication.
@@ -194,7 +188,6 @@ pub trait Replication: TableInspector {
 
 /// A connector's pair of include and exclude lists, as anchored PostgreSQL expressions.
 /// `include` takes precedence.
-#[doc(hidden)]
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Filter {
     pub include: Option<String>,
@@ -202,7 +195,6 @@ pub struct Filter {
 }
 
 /// The relations that a connector reads and misses.
-#[doc(hidden)]
 #[derive(Debug, Deserialize)]
 pub struct Coverage {
     /// The table, or those of its partitions, whose inserts the publication lacks.
@@ -218,7 +210,6 @@ pub struct Coverage {
 }
 
 /// An operator's change to an adopted table that needs no new plan.
-#[doc(hidden)]
 #[async_trait]
 pub trait Repairs: Send + Sync {
     /// Ends the finding about rows that were inserted without the trigger.

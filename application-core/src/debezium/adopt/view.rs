@@ -13,9 +13,6 @@ const SETTINGS: [(&str, &str); 3] = [
 
 impl Planner<'_> {
     /// Plans the adoption of `request.table` through a view, whose `row_column` is determined here.
-    ///
-    /// # Errors
-    /// [`PlanError`].
     pub async fn plan_polled(
         &self,
         mut request: Request,

@@ -120,18 +120,12 @@ impl From<ReconcileError> for CdcError {
 
 impl Cdc {
     /// A WAL position that follows every transaction committed so far.
-    ///
-    /// # Errors
-    /// [`CdcError::Store`].
     pub async fn current_lsn(&self) -> Result<Lsn, CdcError> {
         Ok(self.store.current_lsn().await?)
     }
 
     /// Looks for the connector's unconfirmed events in its topics. Records a gap if the connector
     /// has passed one that is not there.
-    ///
-    /// # Errors
-    /// [`CdcError`].
     pub async fn confirm(&self, role: ConnectorRole) -> Result<Comparison, CdcError> {
         let before = self.connector(role).await?;
         if before.unconfirmed.is_none() {
@@ -161,9 +155,6 @@ impl Cdc {
     /// Resends the production connector's events that are missing from its topics, and resolves its
     /// gap. The relay must be the publication authority, and the connector must not be streaming.
     /// Does nothing without a connector.
-    ///
-    /// # Errors
-    /// [`CdcError`].
     pub async fn backfill(&self, context: &ActionContext) -> Result<Backfill, CdcError> {
         let connector = self.store.connector(ConnectorRole::Production).await?;
         let Some(connector) = connector.filter(|connector| connector.epoch.is_some()) else {

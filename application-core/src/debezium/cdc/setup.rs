@@ -25,9 +25,6 @@ pub struct Blueprint {
 impl Cdc {
     /// Generates the publication and properties.
     /// Until the connector exists, the end of its name is random.
-    ///
-    /// # Errors
-    /// [`CdcError`].
     pub async fn blueprint(&self, role: ConnectorRole) -> Result<Blueprint, CdcError> {
         let survey = self.survey(role).await?;
         Ok(Blueprint { config: self.generate(role, &survey)?.1, publication: survey.publication })
@@ -121,9 +118,6 @@ impl Cdc {
 
     /// Applies the current settings to the connector, which also reverts changes made directly in
     /// Kafka Connect.
-    ///
-    /// # Errors
-    /// [`CdcError`].
     pub async fn update(&self, role: ConnectorRole) -> Result<(), CdcError> {
         let connector = self.with_slot(role).await?;
         if connector.epoch.is_some() && !connector.active {
@@ -151,9 +145,6 @@ impl Cdc {
     }
 
     /// Stops the connector's task. Its slot keeps retaining WAL.
-    ///
-    /// # Errors
-    /// [`CdcError`].
     pub async fn stop(&self, role: ConnectorRole) -> Result<(), CdcError> {
         let name = self.connector(role).await?.name;
         match self.connect.apply(&name, ConnectorAction::Stop).await {
@@ -177,9 +168,6 @@ impl Cdc {
 
     /// Like [`Self::retire`] when Kafka Connect is unreachable.
     /// Without its slot, the connector fails if it restarts.
-    ///
-    /// # Errors
-    /// [`CdcError`].
     pub async fn abandon(&self, role: ConnectorRole) -> Result<(), CdcError> {
         if let Some(connector) = self.store.connector(role).await? {
             self.store.begin_retirement(&connector).await?;

@@ -6,7 +6,6 @@ use serde::Serialize;
 /// Progress of a run or an abort.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(tag = "event", content = "detail", rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum Event<'a> {
     /// A step begins.
     Started {
@@ -51,7 +50,6 @@ pub trait Observer: Send + Sync {
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The request is not allowed now. Nothing was changed.
     #[error("{0}")]

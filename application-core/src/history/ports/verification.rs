@@ -58,14 +58,12 @@ pub trait VerificationRun: Send + Sync {
 
     /// Marks these events as undecidable if no observed record had their key.
     /// [`Self::record`] then ignores them.
-    #[doc(hidden)]
     async fn record_unknown(&mut self, _positions: &[i64]) -> Result<(), StoreError> {
         Ok(())
     }
 
     /// Saves the topic's current retention and start offsets, and returns every rule that the
     /// destination's topics have had. `filled` lists the partitions that are known to have records.
-    #[doc(hidden)]
     async fn cleanup_rules(
         &mut self,
         _facts: Option<&TopicFacts>,
@@ -76,20 +74,17 @@ pub trait VerificationRun: Send + Sync {
 
     /// For a verification of recent events: the time, in Unix milliseconds, from which their
     /// records are expected.
-    #[doc(hidden)]
     fn recent_from(&self) -> Option<i64> {
         None
     }
 
     /// Whether any event is left in the expected set.
-    #[doc(hidden)]
     async fn has_unmatched(&mut self) -> Result<bool, StoreError> {
         Ok(true)
     }
 
     /// Reports those of the records that name the verified destination and have no event, unless
     /// the event was erased or may have expired.
-    #[doc(hidden)]
     async fn record_unexplained(&mut self, _records: &[OutboxRecord]) -> Result<(), StoreError> {
         Ok(())
     }
@@ -97,7 +92,6 @@ pub trait VerificationRun: Send + Sync {
     /// Like [`Self::record_unexplained`], but also reports a record whose id belongs to a scheduled
     /// event with other content. A record's fingerprint is its envelope's hash in hexadecimal, or
     /// else its sequence and time, separated by a space.
-    #[doc(hidden)]
     async fn record_unexplained_contents(
         &mut self,
         records: &[OutboxRecord],
@@ -156,7 +150,6 @@ pub struct ObservedRecord {
 }
 
 /// A record that an outbox published, as its event id and destination show.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutboxRecord {
     /// The destination that it names.

@@ -6,7 +6,6 @@
 mod sample;
 mod verify;
 
-#[doc(hidden)]
 pub use sample::{Mismatch, Setting, sample_topic};
 pub use verify::Verifier;
 

@@ -54,7 +54,6 @@ impl Verifier {
     }
 
     /// Like [`Self::run`], as a job whose progress is watched.
-    #[doc(hidden)]
     pub async fn run_job(&self, timer: &dyn Timer, job: Job<'_>) {
         loop {
             job.check(self.drain(&job, &|| job.succeeded()).await);

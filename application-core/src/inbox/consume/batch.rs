@@ -67,7 +67,6 @@ impl Consume {
     ///
     /// # Errors
     /// As [`Self::take`].
-    #[doc(hidden)]
     pub async fn decisions(&self, topic: &str, partition: i32) -> Result<Decisions, StoreError> {
         let mut waited = 0;
         let decisions = loop {
@@ -97,7 +96,6 @@ impl Consume {
     ///
     /// # Errors
     /// As [`Self::take`].
-    #[doc(hidden)]
     pub async fn retry_released(
         &self,
         topic: &str,

@@ -58,20 +58,17 @@ pub trait Source: Send + Sync {
     }
 
     /// Prepares a stored record for reading. Returns `false` if it has to stay stored for now.
-    #[doc(hidden)]
     fn admit(&self, _record: &mut Record) -> bool {
         true
     }
 
     /// Whether a fetched record was dead-lettered, skipped or stored before this assignment.
-    #[doc(hidden)]
     fn is_decided(&self, _record: &Record) -> bool {
         false
     }
 
     /// Whether to start no further batch.
     /// The records that are left are fetched again by the partition's next owner.
-    #[doc(hidden)]
     fn is_stopping(&self) -> bool {
         false
     }

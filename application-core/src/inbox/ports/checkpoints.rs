@@ -14,11 +14,9 @@ use std::time::Duration;
 
 /// Ends the stored id rule of a subscription that ignores `id` headers.
 /// It can be added to a rule, but not removed.
-#[doc(hidden)]
 pub const IGNORES_ID_HEADER: &str = " (ignores the id header)";
 
 /// Whether a subscription still has to resolve its `start`.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StartState {
     /// It has begun to read this topic, or one that this topic replaces.
@@ -30,7 +28,6 @@ pub enum StartState {
 }
 
 /// The consumer group whose checkpoints a member reads and writes.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckpointOwner {
     /// The topic.
@@ -49,12 +46,10 @@ pub struct CheckpointOwner {
 ///
 /// Comparing checkpoints alone would miss a failover that loses only the work since the last
 /// checkpoint.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DatabaseEpoch(pub String);
 
 /// The kind of client that committed an offset.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CommitOrigin {
     /// A consumer that had saved the offset as a checkpoint.
@@ -66,11 +61,9 @@ pub enum CommitOrigin {
 }
 
 /// The reason in the reports of a member that has stopped for an operator's pause.
-#[doc(hidden)]
 pub const PAUSED: &str = "paused by an operator";
 
 /// A newly assigned partition.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AssignedPartition {
     /// The partition.
@@ -81,7 +74,6 @@ pub struct AssignedPartition {
 }
 
 /// Where newly assigned partitions resume.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResumePoints {
     /// The epoch to which the member's work belongs from now on.
@@ -91,7 +83,6 @@ pub struct ResumePoints {
 }
 
 /// A member's progress in one partition.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckpointUpdate {
     /// The partition.
@@ -103,7 +94,6 @@ pub struct CheckpointUpdate {
 }
 
 /// The result of saving checkpoints.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SaveOutcome {
     /// The offsets may be committed to Kafka.
@@ -114,7 +104,6 @@ pub enum SaveOutcome {
 }
 
 /// A member's deliveries in one minute.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeliveryCount {
     /// The minute's number, counted from the member's start.
@@ -128,7 +117,6 @@ pub struct DeliveryCount {
 }
 
 /// One consumer's checkpoints. Each method is one transaction and MAY fail with any [`StoreError`].
-#[doc(hidden)]
 #[async_trait::async_trait]
 pub trait CheckpointStore: Send + Sync {
     /// A value that changes, within about a second, whenever anything that an idle consumer polls

@@ -11,9 +11,7 @@ use domain_core::hashing::Sha256Digest;
 use std::collections::BTreeMap;
 
 /// Identifies a record's content without keeping it.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Fingerprint {
     /// See [`Record::sha256_of`].
     pub value_sha256: [u8; 32],
@@ -44,7 +42,6 @@ impl Fingerprint {
 }
 
 /// One partition's dead-lettered, skipped and stored records, by offset.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Decisions(BTreeMap<i64, Fingerprint>);
 

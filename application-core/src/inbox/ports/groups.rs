@@ -14,7 +14,6 @@ use std::fmt;
 
 /// The database's side of group ownership.
 /// Each method is one transaction and MAY fail with any [`StoreError`].
-#[doc(hidden)]
 #[async_trait::async_trait]
 pub trait GroupStore: Send + Sync {
     /// Why this process must not consume, if the database may be a copy. Otherwise the database
@@ -52,7 +51,6 @@ pub trait GroupStore: Send + Sync {
 
 /// A subscription whose group is named after its database. It displays as the name that a new
 /// subscription gets.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DefaultGroup {
     /// The subscription's name.
@@ -66,7 +64,6 @@ pub struct DefaultGroup {
 }
 
 /// The outcome of [`GroupStore::enter_default_group`].
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GroupEntry {
     /// The member may join the group.
@@ -76,7 +73,6 @@ pub enum GroupEntry {
 }
 
 /// What a process knows about a group.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct GroupCheck<'a> {
     /// The group's name.
@@ -90,7 +86,6 @@ pub struct GroupCheck<'a> {
 }
 
 /// A process's part in a group.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GroupRole {
     /// It takes no rank.
@@ -103,7 +98,6 @@ pub enum GroupRole {
 
 /// A member of a group. Those of earlier releases and of other programs carry no rank, and are
 /// ignored.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RankedMember {
     /// The rank of its database.
@@ -113,7 +107,6 @@ pub struct RankedMember {
 }
 
 /// A group that another database owns. It displays as the message for operators.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopyRefusal {
     /// The group.

@@ -27,7 +27,6 @@ pub use checkpoints::{
     AssignedPartition, CheckpointOwner, CheckpointStore, CheckpointUpdate, CommitOrigin,
     DatabaseEpoch, DeliveryCount, IGNORES_ID_HEADER, PAUSED, ResumePoints, SaveOutcome, StartState,
 };
-#[doc(hidden)]
 pub use decisions::{Decisions, Fingerprint};
 pub use groups::{
     CopyRefusal, DefaultGroup, GroupCheck, GroupEntry, GroupRole, GroupStore, RankedMember,
@@ -35,7 +34,6 @@ pub use groups::{
 pub use handler::{
     ApplyError, Consumer, Endpoint, FailedAttempt, Handler, Later, Response, call_handler,
 };
-#[doc(hidden)]
 pub use log::{EventLog, LOG_LEASE, LeaseOutcome, LogPage, LogPosition, ReadLimit};
 pub use moves::{PreviousTopic, TopicMoveStore};
 pub use record::{Headers, Received, Record};
@@ -44,10 +42,8 @@ pub use replay::{
     ReplayStatus, Selected,
 };
 pub use retry::{DueRecord, HoldOutcome, RetryStore};
-#[doc(hidden)]
 pub use retry::{Outstanding, THROTTLED};
 pub use store::Inbox;
 pub use topic_state::{MemberReport, PartitionReport, PartitionState, TopicState};
-#[doc(hidden)]
 pub use topics::PeerContracts;
 pub use topics::{AttachOutcome, ContractFilter, TopicStore};

@@ -6,7 +6,6 @@
 use crate::store::StoreError;
 
 /// A topic that a consumer must finish before it reads its configured one.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreviousTopic {
     /// The topic's name.
@@ -17,7 +16,6 @@ pub struct PreviousTopic {
 }
 
 /// One consumer's topic moves. Each method is one transaction and MAY fail with any [`StoreError`].
-#[doc(hidden)]
 #[async_trait::async_trait]
 pub trait TopicMoveStore: Send + Sync {
     /// The unfinished predecessors of `topic`, oldest first: those that the outbox in this database

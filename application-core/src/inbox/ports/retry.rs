@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The words by which a member's stall reason shows that it waits for a `Retry-After` to pass.
-#[doc(hidden)]
 pub const THROTTLED: &str = "the receiver asked for a pause";
 
 /// The result of storing a failed record.
@@ -39,9 +38,7 @@ pub struct DueRecord {
 
 /// Whether a partition has stored records that will be sent again without an operator: retrying or
 /// released ones.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Outstanding {
     /// It has none.
     Nothing,
@@ -59,9 +56,6 @@ pub trait RetryStore: Send + Sync {
 
     /// Stores a record with its failure.
     /// It is due again after `retry`; without a `retry`, it is held for an operator.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn store_failure(
         &self,
         record: &Record,
@@ -72,9 +66,6 @@ pub trait RetryStore: Send + Sync {
 
     /// Returns up to `limit` records, in order per key, for the keys whose first record is due.
     /// Skips the ordering keys in `except`.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn due(
         &self,
         topic: &str,
@@ -84,34 +75,20 @@ pub trait RetryStore: Send + Sync {
     ) -> Result<Vec<DueRecord>, StoreError>;
 
     /// Deletes a stored record that has been dead-lettered.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn discard(&self, record: &Record) -> Result<(), StoreError>;
 
     /// Called when the circuit breaker opens, with how long the receiver has been failing.
     /// Schedules new retries for the records that its failures put on hold during that time,
     /// because they were not at fault.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn reopen(&self, topic: &str, outage: Duration) -> Result<(), StoreError>;
 
     /// Tells whether a receiver's stall still affects the partition.
     /// By default, it is reported until a success.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    #[doc(hidden)]
     async fn outstanding(&self, _topic: &str, _partition: i32) -> Result<Outstanding, StoreError> {
         Ok(Outstanding::Unanswered)
     }
 
     /// Whether another record is stored behind this one.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    #[doc(hidden)]
     async fn has_successor(&self, _record: &Record) -> Result<bool, StoreError> {
         Ok(false)
     }

@@ -39,41 +39,25 @@ pub trait Inbox: Send + Sync {
 
     /// Stores a failed record and blocks its key until an operator retries or skips it. If the
     /// record is already stored, its failure is replaced.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn hold(&self, record: &Record, failure: &Trouble) -> Result<HoldOutcome, StoreError>;
 
     /// Returns a batch of a partition's stored records that no hold blocks any more, in order per
     /// key.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn released(&self, topic: &str, partition: i32) -> Result<Vec<Record>, StoreError>;
 
     /// Deletes up to `limit` inbox rows that are older than `older_than`, and returns their number.
     /// From then on a record from before that time fails as `FORGOTTEN`, because the inbox cannot
     /// tell whether it is a duplicate.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn forget(&self, older_than: Duration, limit: u32) -> Result<u64, StoreError>;
 
     /// Records that the dead-letter topic has acknowledged a record, for the event's timeline and
     /// so that a restart does not deliver it again. A wrapper MUST forward it.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn dead_lettered(&self, _record: &Record, _failure: &Trouble) -> Result<(), StoreError> {
         Ok(())
     }
 
     /// The records at or after a partition's checkpoint that are dead-lettered, skipped or stored.
     /// A wrapper MUST forward it.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    #[doc(hidden)]
     async fn decisions(&self, _topic: &str, _partition: i32) -> Result<Decisions, StoreError> {
         Ok(Decisions::default())
     }
@@ -81,16 +65,12 @@ pub trait Inbox: Send + Sync {
     /// Whether each record, in the order given, is a copy of an event that an operator has erased
     /// from the outbox. A store MUST discard such a record instead of storing it, and answer its
     /// event as a duplicate instead of applying it. A wrapper MUST forward this method.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {
         Ok(vec![false; records.len()])
     }
 
     /// Ownership of consumer groups, if this store can tell itself from its copies.
     /// A wrapper MUST forward it.
-    #[doc(hidden)]
     fn groups(&self) -> Option<&dyn GroupStore> {
         None
     }
@@ -101,18 +81,12 @@ pub trait Inbox: Send + Sync {
     }
 
     /// Returns the next requested replay of these topics whose events have not been counted yet.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn uncounted(&self, _topics: &[&str]) -> Result<Option<Replay>, StoreError> {
         Ok(None)
     }
 
     /// Returns the next running replay of these topics, and an inbox that applies events under its
     /// effect generation.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn replay(
         &self,
         _topics: &[&str],
@@ -121,9 +95,6 @@ pub trait Inbox: Send + Sync {
     }
 
     /// What has become of each of a replay's events, in the order given.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn fates(
         &self,
         _replay: &CommandId,
@@ -133,9 +104,6 @@ pub trait Inbox: Send + Sync {
     }
 
     /// Saves a replay's count, progress or failure.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn report(&self, _replay: &CommandId, _report: &ReplayReport) -> Result<(), StoreError> {
         Ok(())
     }

@@ -35,7 +35,6 @@ pub struct ContractFilter {
 }
 
 /// The contracts that only other replicas of a subscription accept, as during a rolling deploy.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PeerContracts {
     /// Their ids.
@@ -78,7 +77,6 @@ pub trait TopicStore: Send + Sync {
 
     /// Records the contracts that a member accepts, and the group's next offset in each partition,
     /// so that reconciliation does not report an event that was filtered out as missing.
-    #[doc(hidden)]
     async fn record_filter(
         &self,
         _topic: &str,
@@ -91,7 +89,6 @@ pub trait TopicStore: Send + Sync {
 
     /// The contracts besides `_accepted` that other members have recorded.
     /// Their records MUST NOT be filtered out.
-    #[doc(hidden)]
     async fn peer_contracts(
         &self,
         _topic: &str,
@@ -114,13 +111,11 @@ pub trait TopicStore: Send + Sync {
     -> Result<Option<ContractFilter>, StoreError>;
 
     /// Checkpoints that survive a restore, if this store keeps them. A wrapper MUST forward it.
-    #[doc(hidden)]
     fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
         None
     }
 
     /// The record of moves between topics, if this store keeps one. A wrapper MUST forward it.
-    #[doc(hidden)]
     fn moves(&self) -> Option<&dyn TopicMoveStore> {
         None
     }

@@ -25,7 +25,6 @@ mod unretire_contract;
 
 pub use descriptor::{Descriptor, Format, Parameter};
 pub use invocation::{InvalidArgument, Invocation, Rejection};
-#[doc(hidden)]
 pub use retry_now::retry_warning;
 
 use reconciliation::{acknowledge, repair};

@@ -28,7 +28,6 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
 };
 
 /// The line to append to a retry's result if it sends nothing yet.
-#[doc(hidden)]
 pub fn retry_warning(outcome: &Value) -> &'static str {
     if outcome["throttled"] != true {
         return "";

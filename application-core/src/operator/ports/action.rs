@@ -223,9 +223,6 @@ impl ActionContext {
 
     /// The state of a bulk action after a step.
     /// A destructive one starts only after another operator's approval.
-    ///
-    /// # Errors
-    /// [`Refusal`].
     pub fn after(
         &self,
         step: BulkStep,

@@ -75,24 +75,15 @@ pub trait CommandStore: Send + Sync {
     /// A random id of ASCII letters and digits that is created and lost together with the sessions,
     /// so that clients can tell a new store from the one they know. `None` if the store has none. A
     /// wrapper MUST forward this call.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn identity(&self) -> Result<Option<String>, StoreError> {
         Ok(None)
     }
 
     /// Opens a session; returns the number of its last update, or `None` when it was opened for
     /// another actor or profile before.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn open(&self, session: &Session) -> Result<Option<i64>, StoreError>;
 
     /// Admits a command at most once. The caller must have authorized and validated it.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn admit(&self, command: &Command) -> Result<Receipt, StoreError>;
 
     /// Like [`admit`](Self::admit). A store that can be replaced under a running process checks in
@@ -100,7 +91,6 @@ pub trait CommandStore: Send + Sync {
     ///
     /// # Errors
     /// [`StoreError::Unavailable`] if it has another one, which the caller's retry then reads.
-    #[doc(hidden)]
     async fn admit_expecting(
         &self,
         _identity: Option<&str>,
@@ -122,9 +112,6 @@ pub trait CommandStore: Send + Sync {
     ) -> Result<Option<Dispatched>, StoreError>;
 
     /// Saves a worker's report. No update can follow an outcome.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn report(
         &self,
         worker: ClaimToken,
@@ -134,9 +121,6 @@ pub trait CommandStore: Send + Sync {
 
     /// Up to `limit` updates after a sequence number, and the session's latest sequence number.
     /// `None` if the session does not exist.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn updates(
         &self,
         session: &SessionId,
@@ -145,9 +129,6 @@ pub trait CommandStore: Send + Sync {
     ) -> Result<Option<(Vec<Update>, i64)>, StoreError>;
 
     /// The status of a command in this session.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn standing(
         &self,
         session: &SessionId,

@@ -8,7 +8,6 @@ use serde_json::{Map, Value};
 /// A cutover and its progress. The JSON form is the output of `countersign cutover status --json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Cutover {
     /// Counts the database's cutovers, from 1.
     pub id: i64,
@@ -53,7 +52,6 @@ pub struct Cutover {
 /// A step as the plan shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct PlannedStep {
     /// The step's name.
     pub name: String,

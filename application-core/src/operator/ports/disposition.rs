@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 
 /// The message for a requeue that gets `Refusal::State(State::Hold)`.
 /// That happens only if the payload is invalid.
-#[doc(hidden)]
 pub const FUTILE_REQUEUE: &str = "A requeue cannot help: it sends the same bytes, which would fail again with INVALID_PAYLOAD. \
     Publish a contract version that accepts the payload and compensate the event, or skip it.";
 
@@ -87,9 +86,6 @@ impl Selection {
 impl DispositionRequest {
     /// The event's status after the disposition.
     /// The caller checks that a compensating event exists.
-    ///
-    /// # Errors
-    /// [`Refusal`].
     pub fn judge(
         &self,
         approved: bool,

@@ -94,9 +94,6 @@ pub struct ResumeRequest {
 
 impl ResumeRequest {
     /// Checks that the record is still held in the expected version, and that a skip is approved.
-    ///
-    /// # Errors
-    /// [`Refusal`].
     pub fn judge(&self, approved: bool, held: Option<i64>) -> Result<(), Refusal> {
         match held {
             _ if self.how == Resume::Skip && !approved => Err(Refusal::NoApproval),
@@ -124,7 +121,6 @@ impl ResumeRequest {
 
     /// Adds a record's contract and the hash of its key to the outcome of a skip. The record is
     /// deleted, so only the audit log can say later where the consumer has a gap.
-    #[doc(hidden)]
     pub fn describe_skipped(
         outcome: &mut Value,
         contract_id: Option<&str>,

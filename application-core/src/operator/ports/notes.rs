@@ -6,7 +6,6 @@ use domain_core::trouble::State;
 
 /// An event's legal hold and failures.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EventNotes {
     /// Whether it has a legal hold; `None` if the store cannot tell.
     pub legal_hold: Option<bool>,

@@ -9,7 +9,6 @@ pub type RecordCursor = (i64, i64);
 
 /// Selects a page of records, oldest first. An absent filter matches every record.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct RecordSearch {
     /// The subscription, including its replays.
     pub subscription: Option<String>,
@@ -27,7 +26,6 @@ pub struct RecordSearch {
 
 /// A page of records.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct RecordPage<T> {
     /// Oldest first.
     pub records: Vec<T>,
@@ -42,7 +40,6 @@ pub type VersionedRetry = (PendingRetry, i64);
 
 /// The numbers of matching records.
 #[derive(Debug, Clone, Default, Deserialize)]
-#[non_exhaustive]
 pub struct RecordCounts {
     /// All of them.
     pub total: u64,

@@ -40,7 +40,6 @@ pub struct RepublishSelection {
 
 /// The fields that a republish adds to its [`BulkStatus`](crate::operator::ports::BulkStatus).
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RepublishStatus {
     /// The filter.
     pub filter: RepublishFilter,
@@ -61,7 +60,6 @@ pub struct RepublishStatus {
 
 /// Why a republish was rejected. Nothing was changed, and its id can be used again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum RepublishRefusal {
     /// No delivered event matches.
     #[error(
@@ -192,9 +190,6 @@ impl RepublishStatus {
 impl RepublishApproval {
     /// The state of a republish after a step. The horizon can pass during a pause, so resuming is
     /// checked like starting, and a paused republish can be approved.
-    ///
-    /// # Errors
-    /// [`Refusal`].
     pub fn after(
         &self,
         step: BulkStep,

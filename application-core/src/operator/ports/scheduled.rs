@@ -29,7 +29,6 @@ pub trait Schedule: Send + Sync {
 
 /// Selects scheduled events. `None` matches all.
 #[derive(Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct ScheduleFilter {
     /// An event id.
     pub event: Option<String>,
@@ -47,7 +46,6 @@ pub struct ScheduleFilter {
 
 /// A page of scheduled events.
 #[derive(Debug, Default, Deserialize)]
-#[non_exhaustive]
 pub struct SchedulePage {
     /// The matches from this page onwards, up to [`Self::COUNTED`].
     pub count: u64,
@@ -62,7 +60,6 @@ impl SchedulePage {
 
 /// A scheduled event, without its payload.
 #[derive(Debug, Deserialize)]
-#[non_exhaustive]
 pub struct ScheduledEvent {
     /// Its id.
     pub event_id: String,

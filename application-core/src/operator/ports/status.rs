@@ -28,7 +28,6 @@ pub trait StatusStore: Send + Sync {
 
     /// The finding for harmful changes to the store's tables, with the store's time. It MUST NOT
     /// depend on the rows that those changes can hide.
-    #[doc(hidden)]
     async fn changed_schema(&self) -> Result<Option<(Finding, DatabaseInstant)>, StoreError> {
         Ok(None)
     }

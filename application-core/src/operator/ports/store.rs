@@ -46,7 +46,6 @@ pub trait OperatorStore: Send + Sync {
     /// Like [`perform`](Self::perform), for the preview of a bulk action on listed items. It MUST
     /// be rejected if an item is missing or has another version. The default suits a store that
     /// selects only by filter.
-    #[doc(hidden)]
     async fn select_listed(
         &self,
         _: &CommandId,
@@ -78,13 +77,11 @@ pub trait OperatorStore: Send + Sync {
 
     /// Saves the identity behind a name, for the two-person rule.
     /// The default suits a store that compares only names.
-    #[doc(hidden)]
     async fn record_identity(&self, _: &OperatorIdentity) -> Result<(), StoreError> {
         Ok(())
     }
 
     /// Whether the saved identities prove that two names belong to one person.
-    #[doc(hidden)]
     async fn share_identity(&self, _: &str, _: &str) -> Result<bool, StoreError> {
         Ok(false)
     }
@@ -100,7 +97,6 @@ pub trait OperatorStore: Send + Sync {
     /// Like [`document`](Self::document), for the events of a bulk action after a position. Each is
     /// audited with a copy of `entry` that has the event as its subject. The default fails, because
     /// an empty page would mean that there is nothing to export.
-    #[doc(hidden)]
     async fn export_bulk(
         &self,
         _: &CommandId,
@@ -122,7 +118,6 @@ pub trait OperatorStore: Send + Sync {
 
     /// One step of [`remove_old`](Self::remove_old).
     /// It may delete nothing and still have more to examine.
-    #[doc(hidden)]
     async fn retention_step(&self, retention: &Retention) -> Result<RetentionStep, StoreError> {
         let removed = self.remove_old(retention).await?;
         let more = removed >= u64::from(retention.limit);
@@ -131,7 +126,6 @@ pub trait OperatorStore: Send + Sync {
 
     /// Like [`perform`](Self::perform), for an action that has a descriptor.
     /// The default suits a store that supports none.
-    #[doc(hidden)]
     async fn invoke(
         &self,
         _: &CommandId,
@@ -148,7 +142,6 @@ pub trait OperatorStore: Send + Sync {
     }
 
     /// Continuous reconciliation, if this store supports it.
-    #[doc(hidden)]
     fn reconciliation(&self) -> Option<&dyn ReconciliationStore> {
         None
     }
@@ -170,7 +163,6 @@ pub trait OperatorStore: Send + Sync {
 }
 
 /// The result of [`OperatorStore::retention_step`].
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RetentionStep {
     /// The events that were deleted.

@@ -20,12 +20,10 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Applied events and failed attempts in each of the last 60 minutes, oldest first.
-#[doc(hidden)]
 pub type DeliveryHistory = [(u64, u64); 60];
 
 /// An operator action on subscriptions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SubscriptionAction {
     /// Accepts a cluster change or log truncation.
     /// The affected partitions restart at the start of their logs.
@@ -109,7 +107,6 @@ pub struct PendingRetry {
 
 /// Why a stored record is retrying. It has nothing from the payload or from a response body.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RetryDetails {
     /// The aggregate's type, a space and its id, if the record names one.
     pub aggregate: Option<String>,
@@ -123,7 +120,6 @@ pub struct RetryDetails {
 
 /// The latest receipt of a consumer that only calls `countersign.receive`.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Deserialize)]
-#[non_exhaustive]
 pub struct LatestReceipt {
     /// The consumer's name.
     pub consumer: String,
@@ -154,13 +150,11 @@ pub trait SubscriptionAdmin: Send + Sync {
     }
 
     /// The deliveries of each subscription that has reported any in the last hour, by its name.
-    #[doc(hidden)]
     async fn delivery_history(&self) -> Result<BTreeMap<String, DeliveryHistory>, StoreError> {
         Ok(BTreeMap::new())
     }
 
     /// Up to 1,000 consumers that have receipts but no subscription, by name.
-    #[doc(hidden)]
     async fn receive_only_consumers(&self) -> Result<Vec<LatestReceipt>, StoreError> {
         Ok(Vec::new())
     }
@@ -169,13 +163,11 @@ pub trait SubscriptionAdmin: Send + Sync {
     async fn pending_retries(&self, limit: u32) -> Result<Vec<PendingRetry>, StoreError>;
 
     /// A page of held records; `None` if the store cannot filter them.
-    #[doc(hidden)]
     async fn search_held(&self, _: &RecordSearch) -> Result<Option<RecordPage<Hold>>, StoreError> {
         Ok(None)
     }
 
     /// A page of records in backoff; `None` if the store cannot filter them.
-    #[doc(hidden)]
     async fn search_retrying(
         &self,
         _: &RecordSearch,

@@ -60,7 +60,6 @@ pub trait CommandTransaction: Send {
 
     /// Whether published schemas can be edited, so that a requeue of an invalid payload can
     /// succeed.
-    #[doc(hidden)]
     async fn has_editable_schemas(&mut self) -> Result<bool, Self::Error> {
         Ok(false)
     }
@@ -193,7 +192,6 @@ pub trait BulkTransaction: CommandTransaction {
 
     /// Whether the saved identities of two operators may belong to one person.
     /// The default suits a store that saves none.
-    #[doc(hidden)]
     async fn may_share_identity(&mut self, _: &str, _: &str) -> Result<bool, Self::Error> {
         Ok(false)
     }
@@ -219,7 +217,6 @@ pub trait BulkTransaction: CommandTransaction {
 
     /// Puts a replacement in a locked event's place, marks the event as compensated and returns the
     /// replacement's id. The default suits a store that cannot compensate in bulk.
-    #[doc(hidden)]
     async fn replace_event(
         &mut self,
         _: &CommandId,

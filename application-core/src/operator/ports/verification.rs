@@ -112,7 +112,6 @@ impl VerificationRequest {
     pub const ACTION: &'static str = "verify_topic";
 
     /// Why a store refuses to verify a log.
-    #[doc(hidden)]
     pub const NO_TOPIC: &'static str = "`outbox verify` compares a topic with the outbox, but this destination has \
         broker = \"postgresql\", so the outbox holds its only copy. Use `countersign reconciliation status` instead.";
 

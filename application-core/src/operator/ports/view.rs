@@ -282,14 +282,12 @@ pub trait OperatorView: Send + Sync {
 
     /// The legal hold and the failures of the event at a position.
     /// The default suits a store that cannot tell.
-    #[doc(hidden)]
     async fn notes(&self, _: i64) -> Result<EventNotes, StoreError> {
         Ok(EventNotes::default())
     }
 
     /// The database's name and the address of its server, which are known even while it is
     /// unavailable.
-    #[doc(hidden)]
     fn location(&self) -> Option<(String, String)> {
         None
     }
@@ -323,7 +321,6 @@ pub trait OperatorView: Send + Sync {
 
     /// Whether published schemas can be edited, so that a requeue of an invalid payload can
     /// succeed.
-    #[doc(hidden)]
     async fn has_editable_schemas(&self) -> Result<bool, StoreError> {
         Ok(false)
     }
@@ -346,14 +343,12 @@ pub trait OperatorView: Send + Sync {
 
     /// The contracts of which a large share of events has failed.
     /// The default suits a store that cannot tell.
-    #[doc(hidden)]
     async fn failing_contracts(&self) -> Result<Vec<FailingContract>, StoreError> {
         Ok(Vec::new())
     }
 
     /// The fields that make a contract's payloads invalid, in up to 1,000 events.
     /// `None` matches every tenant.
-    #[doc(hidden)]
     async fn failing_fields(
         &self,
         _: &LogicalDestinationId,
@@ -368,7 +363,6 @@ pub trait OperatorView: Send + Sync {
 
     /// Like [`bulks`](Self::bulks), for those whose filters are within these destinations and
     /// tenants. A store MAY add older ones that wait for a second operator.
-    #[doc(hidden)]
     async fn bulks_within(
         &self,
         destinations: Option<&[LogicalDestinationId]>,
@@ -394,7 +388,6 @@ pub trait OperatorView: Send + Sync {
     }
 
     /// The latest `limit` replays that reprocess events and have not started.
-    #[doc(hidden)]
     async fn unstarted_reprocessing(&self, _limit: u32) -> Result<Vec<ReplayStatus>, StoreError> {
         Ok(Vec::new())
     }
@@ -430,13 +423,11 @@ pub trait OperatorView: Send + Sync {
     }
 
     /// The scheduled events, if this store supports them.
-    #[doc(hidden)]
     fn schedule(&self) -> Option<&dyn super::scheduled::Schedule> {
         None
     }
 
     /// The relays and destinations of the deployment, if this store records them.
-    #[doc(hidden)]
     fn status_store(&self) -> Option<&dyn super::status::StatusStore> {
         None
     }

@@ -57,7 +57,6 @@ pub trait Broker: Send + Sync {
     /// Whether the store publishes a batch when it settles it. The relay then settles each batch
     /// before it fetches the next, which could otherwise overtake one that a failover has undone.
     /// Such a broker MUST answer without waiting, and a wrapper MUST forward this method.
-    #[doc(hidden)]
     fn publishes_on_settle(&self) -> bool {
         false
     }

@@ -40,9 +40,6 @@ pub trait Catalog: Send + Sync {
     }
 
     /// Every published contract version.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn contracts(&self) -> Result<Vec<PublishedContract>, StoreError>;
 }
 

@@ -20,9 +20,6 @@ pub struct DeliveryGeneration {
 #[async_trait::async_trait]
 pub trait DeliveryGenerations: Send + Sync {
     /// The generations by position, without the events that are in their first delivery.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     async fn generations(
         &self,
         positions: &[i64],

@@ -10,7 +10,6 @@ mod store;
 pub use broker::{Batch, BatchOutcome, Broker, PublishResult, SendFailure, TopicCheck};
 pub use catalog::{Catalog, Destination, Publication};
 pub use contracts::{Contracts, LONGEST_HORIZON, PublishedContract};
-#[doc(hidden)]
 pub use generations::{DeliveryGeneration, DeliveryGenerations};
 pub use routes::{RouteProblem, RouteProblemKind, Routes};
 pub use store::{

@@ -8,7 +8,6 @@ use domain_core::identity::LogicalDestinationId;
 /// The destinations that a broker client is configured for, and the cluster that it is connected
 /// to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Routes {
     /// The destinations, whether or not their topics are usable now.
     pub destinations: Vec<LogicalDestinationId>,
@@ -18,7 +17,6 @@ pub struct Routes {
 
 /// A problem that the store found in the routes of its workers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RouteProblem {
     /// The affected destination.
     pub destination: LogicalDestinationId,
@@ -28,7 +26,6 @@ pub struct RouteProblem {
 
 /// The kinds of [`RouteProblem`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RouteProblemKind {
     /// This worker is connected to another cluster, and gets none of the destination's lanes.
     ClusterRefused {

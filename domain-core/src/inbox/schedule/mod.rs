@@ -167,7 +167,6 @@ impl<T> Scheduler<T> {
 
     /// Whether a request slot is idle while the partition's full buffer may hide other keys.
     /// Ask after dispatching.
-    #[doc(hidden)]
     pub fn should_read_ahead(&self, assignment: Assignment) -> bool {
         let partition = &self.partitions[&assignment];
         (partition.is_crowded || self.room(assignment, Origin::Fetched) == 0)
@@ -178,14 +177,12 @@ impl<T> Scheduler<T> {
     }
 
     /// The bytes of the partition's records from this origin that are queued or in flight.
-    #[doc(hidden)]
     pub fn bytes(&self, assignment: Assignment, origin: Origin) -> usize {
         self.partitions[&assignment].buffered[origin as usize].1
     }
 
     /// Notes whether a limit of the caller's keeps further fetched records out of the partition's
     /// buffer.
-    #[doc(hidden)]
     pub fn set_crowded(&mut self, assignment: Assignment, is_crowded: bool) {
         self.partition(assignment).is_crowded = is_crowded;
     }
@@ -406,7 +403,6 @@ impl<T> Scheduler<T> {
     }
 
     /// When the longest pause that the receiver has asked for ends.
-    #[doc(hidden)]
     pub fn paused_until(&self) -> Duration {
         self.paused_until
     }

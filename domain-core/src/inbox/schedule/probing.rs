@@ -14,13 +14,11 @@ const HANGS_AFTER: Duration = Duration::from_secs(10);
 impl<T> Scheduler<T> {
     /// Whether an outage has ended since the task started.
     /// Its failure then says nothing about its event or the receiver.
-    #[doc(hidden)]
     pub fn is_leftover(&self, task: &Task<T>) -> bool {
         task.recoveries != self.breaker.recoveries()
     }
 
     /// Whether a later record of the task's key is buffered.
-    #[doc(hidden)]
     pub fn has_successor(&self, task: &Task<T>) -> bool {
         let queues = self.keys.get(&task.key).into_iter().flat_map(|key| &key.queues);
         // After a restart, a stored record and earlier ones may be fetched again.
@@ -29,14 +27,12 @@ impl<T> Scheduler<T> {
 
     /// Whether the open circuit has lacked an untried event for so long that this failed probe may
     /// be given up.
-    #[doc(hidden)]
     pub fn may_give_up(&mut self, task: &Task<T>) -> bool {
         self.breaker.impasse().is_some_and(|impasse| impasse.is_reached(task.started))
     }
 
     /// Notes that a failed probe is given up, so that its successor becomes a probe.
     /// Returns `false` if it may not be.
-    #[doc(hidden)]
     pub fn give_up(&mut self, task: &Task<T>, now: Duration) -> bool {
         let impasse = self.breaker.impasse();
         let Some(impasse) = impasse.filter(|impasse| impasse.is_reached(task.started)) else {

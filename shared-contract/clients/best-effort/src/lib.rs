@@ -23,6 +23,7 @@
 //! An event is not stored, not sent again and not part of any transaction. If anything depends on
 //! its delivery, append it to the outbox instead.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod configuration;
 mod metadata;

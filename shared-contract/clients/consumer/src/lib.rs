@@ -60,6 +60,7 @@
 //! Each call of a handler runs in the `tracing` span `handle_event`.
 //! To test handlers without Kafka, see [`testing`].
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod handlers;
 pub mod testing;

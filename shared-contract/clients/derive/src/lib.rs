@@ -2,6 +2,7 @@
 //!
 //! Use it through the crate `countersign`.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod attribute;
 mod nearest;

@@ -25,6 +25,7 @@
 //! # Ok(()) }
 //! ```
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod ambient;
 mod attestation;
@@ -152,17 +153,11 @@ impl Config {
 
 impl Operations {
     /// Checks the bundle, opens the store and connects. Then poll [`Executor::run`].
-    ///
-    /// # Errors
-    /// [`OpenError`].
     pub async fn open(config: Config) -> Result<Self, OpenError> {
         Self::open_with(config, |_| {}).await
     }
 
     /// Like [`open`](Self::open), and lets `customize` register adapters or replace the observer.
-    ///
-    /// # Errors
-    /// [`OpenError`].
     pub async fn open_with(
         config: Config,
         customize: impl FnOnce(&mut Setup),

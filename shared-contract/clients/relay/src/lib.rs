@@ -15,6 +15,7 @@
 //!
 //! This crate pins sqlx and rdkafka to the exact versions that a production profile requires.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -23,9 +23,6 @@ impl Outbox {
     /// Call it at start-up, so that a deployment fails before its business transactions do. It
     /// changes nothing, and needs only the role `countersign_business`.
     /// [`Event::contract`](crate::Event::contract) returns a type's contract.
-    ///
-    /// # Errors
-    /// [`CheckError`].
     pub async fn check_contracts(
         &self,
         database: impl PgExecutor<'_>,

@@ -39,6 +39,7 @@
 //! A rejected append aborts the transaction, even if the caller ignores the error. To continue
 //! after a rejection, put the business write and its append in one savepoint, and roll that back.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 #[cfg(feature = "postgres")]
 mod check;

@@ -111,9 +111,6 @@ impl Outbox {
 
     /// Cancels a scheduled event of this outbox's tenant.
     /// Returns false if it is unknown or has entered the outbox.
-    ///
-    /// # Errors
-    /// [`Error::Database`].
     pub async fn cancel_scheduled(
         &self,
         transaction: &mut PgConnection,

@@ -45,6 +45,7 @@
 //!
 //! A handler's transaction commits at most once per command, together with its `completed` outcome.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod actor;
 mod calls;

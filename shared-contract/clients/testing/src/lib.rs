@@ -7,6 +7,7 @@
 //! | That rows and events commit together | [`prepare_database`] and [`appended`] | PostgreSQL |
 //! | A consumer's handlers | [`prepare_database`] and `countersign_consumer::testing` | PostgreSQL |
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod database;
 mod recording;

@@ -1,7 +1,6 @@
 //! The top-level commands and their shared arguments.
 //!
-//! Doc comments on commands and arguments are their help text. A renamed command or flag keeps its
-//! released spelling as a hidden alias.
+//! Doc comments on commands and arguments are their help text.
 
 mod database;
 #[cfg(test)]
@@ -44,6 +43,9 @@ pub enum Command<S: SecretRef> {
         /// Directory to write to; existing files are never overwritten
         #[arg(default_value = ".")]
         folder: PathBuf,
+        /// Where the profile's destination publishes
+        #[arg(long, value_enum, default_value_t)]
+        broker: crate::init::Broker,
     },
     /// Create or upgrade the outbox tables, functions and roles in the database
     Migrate(crate::Migrate<S>),

@@ -14,7 +14,6 @@ use library_operator_api::reconciliation::{
 pub(crate) const DISCREPANCIES: &str = "reconciliation/discrepancies";
 
 // A doc comment here would replace the group's help text.
-#[doc(hidden)]
 #[derive(Debug, Subcommand)]
 pub enum Reconciliation {
     /// Show how far each destination and subscription is checked; exits with 7 while anything is

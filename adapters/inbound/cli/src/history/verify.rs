@@ -10,7 +10,7 @@ use clap::Args;
 use domain_core::identity::CommandId;
 use library_operator_api::reconciliation::{DiscrepancyQuery, ReconciliationStatus};
 use library_operator_api::verification::{
-    PageQuery, Verification, VerificationDetails, VerificationItem, VerifyRequest,
+    PageQuery, Verification, VerificationItem, VerifyRequest,
 };
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -66,8 +66,7 @@ impl Verify {
             bail!("the verification failed: {}", report.error.unwrap_or_default());
         }
 
-        let report = VerificationDetails::from(report);
-        session.print(&report, |report| summary(report))?;
+        session.print(&report, summary)?;
         let unexplained = list_unexplained(session, &report.destination, self.limit).await?;
         if report.missing + report.different == 0 {
             return Ok(unexplained);
@@ -177,7 +176,7 @@ fn summary(report: &Verification) -> String {
         (report.compacted, false, "deleted by the topic's compaction"),
         (report.other_topic, false, "delivered to an earlier topic"),
         (
-            report.unknown(),
+            report.unknown,
             false,
             "unknown: lost, or deleted by another producer's tombstone or a former setting",
         ),

@@ -5,7 +5,7 @@ use crate::operator::render::{INDENT, approval, one_line, plural, prefixed};
 use crate::operator::suggestion::AUDIT_FLAGS;
 use domain_core::topic::LogTopic;
 use library_operator_api::attempts::{FailedAttempt, RetryLine, next_attempt};
-use library_operator_api::inbox::HeldDetails;
+use library_operator_api::inbox::HeldLine;
 use library_operator_api::records::RecordCounts;
 use library_operator_api::replay::ReplayLine;
 use library_operator_api::subscriptions::{ReceiveOnlyLine, SubscriptionLine};
@@ -27,8 +27,8 @@ pub(super) fn replay(replay: &ReplayLine) -> String {
     lines.join(INDENT) + &prefixed("\n  waiting for ", replay.waits_for.as_ref())
 }
 
-pub(super) fn held_record(held: &HeldDetails) -> String {
-    let details = held.extra.details.as_ref();
+pub(super) fn held_record(held: &HeldLine) -> String {
+    let details = held.details.as_ref();
     let retrying = if held.released { "queued for retry  " } else { "" };
     format!(
         "{}  blocks {} of its key  held since {}{}{}  {retrying}{}",
@@ -41,10 +41,10 @@ pub(super) fn held_record(held: &HeldDetails) -> String {
     )
 }
 
-pub(super) fn held_details(held: &HeldDetails) -> String {
+pub(super) fn held_details(held: &HeldLine) -> String {
     let record = &held.record;
     let mut attempts = String::new();
-    for attempt in held.extra.details.iter().flat_map(|details| &details.failures) {
+    for attempt in held.details.iter().flat_map(|details| &details.failures) {
         let _ = write!(
             attempts,
             "{INDENT}{}  attempt failed: {}",

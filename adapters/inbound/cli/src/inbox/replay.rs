@@ -7,7 +7,6 @@ use crate::operator::suggestion::SERVER;
 use crate::{Exit, print_line};
 use clap::{Args, Subcommand};
 use domain_core::bulk::BulkStep;
-use library_operator_api::replay::{ReplayContract, ReplayCount};
 use library_operator_api::wire::{ReplayRequest, StepRequest};
 
 #[derive(Debug, Subcommand)]
@@ -109,24 +108,20 @@ impl Count {
             self.consumer, self.topic
         );
 
-        let request = ReplayCount {
-            base: ReplayRequest {
-                consumer: self.consumer,
-                topic: self.topic,
-                since: self.since,
-                until: self.until,
-                partition: self.partition,
-                begin: self.from,
-                end: self.to,
-                events: self.events,
-                anew: self.reprocess,
-                rate: self.rate,
-                ..self.why.request()
-            },
-            extra: ReplayContract {
-                contract: self.contract,
-                payload_version: self.payload_version,
-            },
+        let request = ReplayRequest {
+            consumer: self.consumer,
+            topic: self.topic,
+            since: self.since,
+            until: self.until,
+            partition: self.partition,
+            begin: self.from,
+            end: self.to,
+            events: self.events,
+            anew: self.reprocess,
+            rate: self.rate,
+            contract: self.contract,
+            payload_version: self.payload_version,
+            ..self.why.request()
         };
         let outcome = with_retry_hint(session.post("replays", &id, &request).await, None, &id)?;
 

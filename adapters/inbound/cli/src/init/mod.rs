@@ -1,26 +1,28 @@
 //! `countersign init`: creates a profile, a sample contract and an example append.
 
-mod broker;
-
-pub use broker::InitOptions;
-
 use crate::print_line;
 use anyhow::{Context as _, ensure};
-use broker::Broker;
+use clap::ValueEnum;
 use std::fs;
 use std::path::Path;
 
 const CONTRACTS: &str = "messaging/contracts";
 
+/// The broker of a new profile.
+#[derive(Debug, Clone, Copy, Default, ValueEnum)]
+pub enum Broker {
+    /// Publish events to Kafka topics
+    #[default]
+    Kafka,
+    /// Keep events in the database, and deliver them as webhooks
+    Postgresql,
+}
+
 /// Writes the starter files into `folder`.
 ///
 /// # Errors
 /// One of them exists, in which case nothing is written, or a write fails.
-pub fn init(folder: &Path) -> anyhow::Result<()> {
-    write_files(folder, Broker::Kafka)
-}
-
-fn write_files(folder: &Path, broker: Broker) -> anyhow::Result<()> {
+pub fn init(folder: &Path, broker: Broker) -> anyhow::Result<()> {
     let (profile, introduction) = match broker {
         Broker::Kafka => (
             include_str!("countersign.toml"),

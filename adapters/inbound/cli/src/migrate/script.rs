@@ -52,7 +52,6 @@ impl MigrationScript {
     }
 
     /// Whether `--only receipts` was given.
-    #[doc(hidden)]
     pub fn is_receipts_only(&self) -> bool {
         self.only == Some(Part::Receipts)
     }

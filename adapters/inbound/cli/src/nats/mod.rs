@@ -36,7 +36,6 @@ Exit codes:
 
 /// A subcommand of `operation`.
 #[derive(Debug, Subcommand)]
-#[non_exhaustive]
 pub enum OperationCommand {
     /// Start an interaction, a pipeline or a request, and wait for its outcome
     #[command(after_help = START_EXIT_CODES)]

@@ -6,8 +6,9 @@ use crate::{Exit, print_line};
 use anyhow::{Context as _, ensure};
 use clap::Subcommand;
 use domain_core::audit::{AuditCheck, AuditRow};
-use library_operator_api::approvals::{AuditResults, AuditSearch};
+use library_operator_api::approvals::AuditSearch;
 use library_operator_api::audit::AuditLine;
+use library_operator_api::audit::AuditPage;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
@@ -93,7 +94,7 @@ struct Listed<'a> {
 
 async fn list(session: &Session, query: &AuditSearch, limit: usize) -> anyhow::Result<Exit> {
     let print = |page| {
-        let page: AuditResults = serde_json::from_value(page)?;
+        let page: AuditPage = serde_json::from_value(page)?;
         for row in &page.rows {
             let approval = page.approval(row.number);
             let listed = Listed {

@@ -17,7 +17,7 @@ use application_core::jobs::{BULK_STEP_EVENTS, BULK_STEP_PAUSE};
 use clap::{Args, Subcommand};
 use domain_core::bulk::{BulkState, BulkStep};
 use library_operator_api::CallError;
-use library_operator_api::bulk_records::BulkDetails;
+use library_operator_api::bulk::BulkProgress;
 use library_operator_api::export::{Export, ExportRequest};
 use library_operator_api::wire::StepRequest;
 use serde::Serialize;
@@ -116,7 +116,7 @@ pub(crate) async fn create_and_apply(
     }
 
     with_retry_hint(created, None, &id)?;
-    let bulk: BulkDetails = session.get(&path(&id)).await?;
+    let bulk: BulkProgress = session.get(&path(&id)).await?;
 
     // An earlier run with the same key may have started it already.
     if bulk.state == BulkState::Previewed.as_str() {
@@ -135,7 +135,7 @@ pub(crate) async fn create_and_apply(
             return Ok(if dry_run { Exit::Done } else { Exit::Rejected });
         }
 
-        for warning in bulk.extra.republish.iter().flat_map(|republish| republish.warnings()) {
+        for warning in bulk.republish.iter().flat_map(|republish| republish.warnings()) {
             print_stderr(format_args!("warning: {warning}"));
         }
 
@@ -223,8 +223,8 @@ async fn show_when_stopped(session: &Session, id: &str) -> anyhow::Result<Exit> 
 
 /// Whether a republish has partly resent aggregates, which it finishes even if it is paused or
 /// cancelled.
-fn is_finishing(bulk: &BulkDetails) -> bool {
-    let republish = bulk.extra.republish.as_ref();
+fn is_finishing(bulk: &BulkProgress) -> bool {
+    let republish = bulk.republish.as_ref();
     republish.is_some_and(|republish| republish.open_aggregates > 0)
 }
 
@@ -239,16 +239,16 @@ async fn follow(session: &Session, id: &str) -> anyhow::Result<Exit> {
 }
 
 /// Waits until the bulk action stops running, and executes it if the session is on the database.
-async fn wait(session: &Session, id: &str) -> anyhow::Result<BulkDetails> {
+async fn wait(session: &Session, id: &str) -> anyhow::Result<BulkProgress> {
     let terminal = io::stderr().is_terminal();
     let bulk = loop {
-        let bulk: BulkDetails = session.get(&path(id)).await?;
+        let bulk: BulkProgress = session.get(&path(id)).await?;
         if terminal {
             let processed = bulk.applied + bulk.conflicted + bulk.failed;
             let _ = write!(io::stderr(), "\rprocessed {processed} of {}", bulk.matched);
         }
 
-        let republish = bulk.extra.republish.as_ref();
+        let republish = bulk.republish.as_ref();
         if republish.is_some_and(|republish| republish.blocked_by.is_some())
             || bulk.state != BulkState::Running.as_str() && !is_finishing(&bulk)
         {

@@ -1,6 +1,5 @@
-//! Adds `list` and generated operator actions, such as `retire`, to the `contracts` command. They
-//! are parsed here because a new variant in its released enum would break programs that match on
-//! it.
+//! The operator actions of the `contracts` command, such as `retire`. They are generated from their
+//! descriptors. Each takes the options of an [`Endpoint`], which the other subcommands do not.
 
 use super::described::{self, Described, descriptors};
 use super::group::{Commands, EXIT_CODES, Endpoint, Group};
@@ -8,21 +7,12 @@ use super::omitted::Omitted;
 use super::session::Session;
 use crate::Exit;
 use crate::command::SecretRef;
+use clap::error::ErrorKind;
 use clap::{ArgMatches, Args as _, Command, Error, FromArgMatches, Subcommand};
 
-const LIST: &str = "list";
-
-/// The root's subcommands `C`, or an added subcommand of `contracts`.
+/// A parsed action on a contract.
 #[derive(Debug)]
-#[non_exhaustive]
-pub enum WithContractActions<C, S: SecretRef> {
-    /// Such as `contracts retire`.
-    Action(Box<Group<Contracts, S>>),
-    /// `contracts list`.
-    List,
-    /// Any other command.
-    Other(C),
-}
+pub struct ContractAction<S: SecretRef>(pub Box<Group<Contracts, S>>);
 
 /// The group has only actions with a descriptor.
 #[derive(Debug, Subcommand)]
@@ -36,51 +26,40 @@ impl Commands for Contracts {
     }
 }
 
-impl<C: FromArgMatches, S: SecretRef> FromArgMatches for WithContractActions<C, S> {
-    fn from_arg_matches(root: &ArgMatches) -> Result<Self, Error> {
-        let subcommand = root.subcommand_matches(Contracts::GROUP).and_then(ArgMatches::subcommand);
-        if let Some((LIST, _)) = subcommand {
-            return Ok(Self::List);
-        }
+impl<S: SecretRef> FromArgMatches for ContractAction<S> {
+    fn from_arg_matches(group: &ArgMatches) -> Result<Self, Error> {
+        let (name, arguments) =
+            group.subcommand().ok_or(Error::new(ErrorKind::MissingSubcommand))?;
+        let descriptor = descriptors(Contracts::GROUP)
+            .find(|descriptor| descriptor.command[1] == name)
+            .ok_or(Error::new(ErrorKind::InvalidSubcommand))?;
 
-        if let Some((name, arguments)) = subcommand
-            && let Some(descriptor) =
-                descriptors(Contracts::GROUP).find(|descriptor| descriptor.command[1] == name)
-        {
-            let action = Group::of(
-                Endpoint::from_arg_matches(arguments)?,
-                Described::parse(descriptor, arguments)?,
-                Omitted::of(descriptor.command, arguments),
-            );
-            return Ok(Self::Action(Box::new(action)));
-        }
-        C::from_arg_matches(root).map(Self::Other)
+        Ok(Self(Box::new(Group::of(
+            Endpoint::from_arg_matches(arguments)?,
+            Described::parse(descriptor, arguments)?,
+            Omitted::of(descriptor.command, arguments),
+        ))))
     }
 
-    fn update_from_arg_matches(&mut self, root: &ArgMatches) -> Result<(), Error> {
-        Self::from_arg_matches(root).map(|parsed| *self = parsed)
+    fn update_from_arg_matches(&mut self, group: &ArgMatches) -> Result<(), Error> {
+        Self::from_arg_matches(group).map(|parsed| *self = parsed)
     }
 }
 
-impl<C: Subcommand, S: SecretRef> Subcommand for WithContractActions<C, S> {
-    fn augment_subcommands(root: Command) -> Command {
-        let actions = descriptors(Contracts::GROUP).map(|descriptor| {
+impl<S: SecretRef> Subcommand for ContractAction<S> {
+    fn augment_subcommands(group: Command) -> Command {
+        group.subcommands(descriptors(Contracts::GROUP).map(|descriptor| {
             Endpoint::<S>::augment_args(described::subcommand(descriptor))
                 .about(descriptor.summary)
                 .after_help(EXIT_CODES)
-        });
-        let list = Command::new(LIST).about(
-            "List the contract versions, each with its destination and whether it is locked",
-        );
-        C::augment_subcommands(root)
-            .mut_subcommand(Contracts::GROUP, |group| group.subcommand(list).subcommands(actions))
+        }))
     }
 
-    fn augment_subcommands_for_update(root: Command) -> Command {
-        Self::augment_subcommands(root)
+    fn augment_subcommands_for_update(group: Command) -> Command {
+        Self::augment_subcommands(group)
     }
 
     fn has_subcommand(name: &str) -> bool {
-        C::has_subcommand(name)
+        descriptors(Contracts::GROUP).any(|descriptor| descriptor.command[1] == name)
     }
 }

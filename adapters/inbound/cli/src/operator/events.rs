@@ -9,7 +9,7 @@ use crate::output::print_unescaped;
 use crate::{Exit, print_line, print_stderr};
 use clap::Subcommand;
 use domain_core::trouble::Disposition;
-use library_operator_api::causes::CauseList;
+use library_operator_api::causes::Causes;
 use library_operator_api::payload::Payload;
 use library_operator_api::view::EventFilter;
 use library_operator_api::wire::PayloadRequest;
@@ -137,7 +137,7 @@ pub(super) async fn payload(
 }
 
 async fn causes(session: &Session) -> anyhow::Result<Exit> {
-    let CauseList { causes, more } = session.get("causes").await?;
+    let Causes { causes, more } = session.get("causes").await?;
     for cause in causes {
         session.print(&cause, render::cause)?;
     }

@@ -42,7 +42,6 @@ pub trait Commands: Subcommand {
 }
 
 // A doc comment here would replace each group's help text.
-#[doc(hidden)]
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]
 pub struct Group<C: Commands, S: SecretRef> {

@@ -11,13 +11,15 @@ use domain_core::severity::code;
 use domain_core::trouble::{Disposition, State};
 use library_operator_api::approvals::Approval;
 use library_operator_api::audit::AuditLine;
-use library_operator_api::bulk_records::{BulkDetails, Requested};
-use library_operator_api::causes::CauseDetails;
+use library_operator_api::bulk::BulkProgress;
+use library_operator_api::bulk_records::Requested;
+use library_operator_api::causes::Cause;
 use library_operator_api::event_actions::EventActions;
-use library_operator_api::history::{EventTimeline, HistoryLine, TimelineEntry};
+use library_operator_api::history::{HistoryLine, TimelineEntry};
 use library_operator_api::inbox::HeldRecords;
 use library_operator_api::shell::quoted;
-use library_operator_api::view::{EventDetails, EventLine, OutboxStatus};
+use library_operator_api::view::EventDetails;
+use library_operator_api::view::{EventLine, OutboxStatus};
 use std::fmt::Write as _;
 
 /// The API stops counting parked events, the events of a cause, and blocked aggregates at this
@@ -103,7 +105,7 @@ pub(crate) fn aggregate(first: &EventLine) -> String {
     }
 }
 
-pub(crate) fn cause(cause: &CauseDetails) -> String {
+pub(crate) fn cause(cause: &Cause) -> String {
     let mut text = format!(
         "{}  {} failed  {} parked  {}  {}  since {}",
         cause.failure.as_deref().unwrap_or("HOLD"),
@@ -114,7 +116,7 @@ pub(crate) fn cause(cause: &CauseDetails) -> String {
         cause.first
     );
 
-    for one in &cause.extra.fields {
+    for one in &cause.fields {
         let events = plural(one.events, "event");
         let _ = write!(text, "{INDENT}{} is {} in {events}", one.field, one.problem);
     }
@@ -131,7 +133,7 @@ pub(crate) fn cause(cause: &CauseDetails) -> String {
 }
 
 /// `actions` are those that can succeed, if the server listed them.
-pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventTimeline) -> String {
+pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventDetails) -> String {
     let appended = format!(
         "{}{} as {} v{}, sensitivity {}",
         event.appended_at,
@@ -155,10 +157,10 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventTimelin
         ("blocking", blocks),
         ("parked behind", event.waits_for.clone()),
         ("replaced by", event.compensating_event_id.clone()),
-        ("legal hold", (event.extra.legal_hold == Some(true)).then(|| "yes".to_owned())),
+        ("legal hold", (event.legal_hold == Some(true)).then(|| "yes".to_owned())),
     ];
     let mut text = format!("{}  {}{}", event.event_id, event.state, labelled(fields));
-    for delivery in &event.extra.subscriptions {
+    for delivery in &event.subscriptions {
         let name = delivery.name();
         let state = &delivery.state;
         let _ = write!(text, "{INDENT}{:<13} {name}: {state}", "subscription");
@@ -167,11 +169,11 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventTimelin
         }
     }
 
-    for step in &event.extra.timeline {
+    for step in &event.timeline {
         let _ = write!(text, "{INDENT}{}", timeline_entry(step));
     }
 
-    for delivery in &event.extra.subscriptions {
+    for delivery in &event.subscriptions {
         if let Some(record) = &delivery.record
             && delivery.state == Consumption::Held.as_str()
         {
@@ -310,27 +312,27 @@ pub(crate) fn verb(disposition: Disposition) -> (&'static str, &'static str) {
     }
 }
 
-fn bulk_verb(bulk: &BulkDetails) -> (&str, &str) {
+fn bulk_verb(bulk: &BulkProgress) -> (&str, &str) {
     match Disposition::from_name(&bulk.disposition) {
         Some(Disposition::Skip) => verb(Disposition::Skip),
-        _ if bulk.extra.republish.is_some() => ("republish", "queued for the relay"),
-        _ if bulk.extra.records.is_some() => ("retry", "queued for retry"),
+        _ if bulk.republish.is_some() => ("republish", "queued for the relay"),
+        _ if bulk.records.is_some() => ("retry", "queued for retry"),
         Some(disposition) => verb(disposition),
         None => (&bulk.disposition, "applied"),
     }
 }
 
 /// The effect of a bulk action, as a phrase that starts with its verb.
-pub(crate) fn bulk_summary(bulk: &BulkDetails) -> String {
+pub(crate) fn bulk_summary(bulk: &BulkProgress) -> String {
     let (verb, _) = bulk_verb(bulk);
     let waiting = bulk.waiting;
-    if let Some(republish) = &bulk.extra.republish {
+    if let Some(republish) = &bulk.republish {
         let events = plural(bulk.matched, "event");
         let aggregates = plural(bulk.scopes, "aggregate");
         return format!("{verb} {events} of {aggregates}: {}", republish.scope(bulk.matched));
     }
 
-    match &bulk.extra.records {
+    match &bulk.records {
         Some(_) => format!(
             "{verb} {} of {} ({}), with {waiting} more stored behind them",
             plural(bulk.matched, "held record"),
@@ -345,24 +347,24 @@ pub(crate) fn bulk_summary(bulk: &BulkDetails) -> String {
     }
 }
 
-pub(crate) fn bulk(bulk: &BulkDetails) -> String {
+pub(crate) fn bulk(bulk: &BulkProgress) -> String {
     let id = &bulk.bulk_id;
     let state = &bulk.state;
     let (_, done) = bulk_verb(bulk);
     let mut lines = vec![format!("{id}  {state}  {}", bulk_summary(bulk))];
-    if let Some(republish) = &bulk.extra.republish {
+    if let Some(republish) = &bulk.republish {
         lines.extend(republish.warnings().map(|text| format!("warning: {text}")));
     }
 
     // The summaries of the other kinds include their filters.
-    if bulk.extra.records.is_none() && bulk.extra.republish.is_none() {
+    if bulk.records.is_none() && bulk.republish.is_none() {
         lines.push(match bulk.filter() {
             filter if filter.is_empty() => "filter: none".to_owned(),
             filter => format!("filter: {filter}"),
         });
     }
 
-    lines.extend(bulk.extra.requested.as_ref().map(|request| {
+    lines.extend(bulk.requested.as_ref().map(|request| {
         let Requested { by, at, reason, reference, .. } = request;
         format!("requested by {by} at {at}: {reason} ({reference})")
     }));
@@ -383,7 +385,7 @@ pub(crate) fn bulk(bulk: &BulkDetails) -> String {
         bulk.applied, bulk.conflicted, bulk.failed
     ));
 
-    let republish = bulk.extra.republish.as_ref();
+    let republish = bulk.republish.as_ref();
     lines.extend(republish.and_then(|republish| republish.blocked_by.clone()));
     if republish.is_some() && state == BulkState::Previewed.as_str() {
         lines.push(format!(
@@ -396,7 +398,7 @@ pub(crate) fn bulk(bulk: &BulkDetails) -> String {
     lines.push(format!("history: countersign audit list --subject {id}{SERVER}"));
 
     if state == BulkState::Paused.as_str() {
-        let check = match bulk.extra.records {
+        let check = match bulk.records {
             Some(_) => "inbox list",
             None if republish.is_some() => "outbox status",
             None => "events causes",

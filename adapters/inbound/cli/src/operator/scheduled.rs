@@ -11,9 +11,7 @@ use clap::{Args, Subcommand};
 use library_operator_api::scheduled::{ScheduledLine, ScheduledList, ScheduledQuery};
 
 // A doc comment here would replace the group's help text.
-#[doc(hidden)]
 #[derive(Debug, Subcommand)]
-#[non_exhaustive]
 pub enum Scheduled {
     /// Count scheduled events
     Count(Filter),

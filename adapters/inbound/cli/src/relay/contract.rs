@@ -1,6 +1,8 @@
 //! `countersign contracts` and `countersign config check`.
 
+use super::compatibility::RequiredCompatibility;
 use crate::command::{Database, SecretRef};
+use crate::operator::contract_actions::ContractAction;
 use crate::output::print_unescaped;
 use crate::{print_line, print_stderr};
 use anyhow::{Context as _, ensure};
@@ -22,7 +24,7 @@ pub enum ContractsCommand<S: SecretRef> {
     Add(Add),
     /// Validate the profile and its contracts, check that no locked version has changed, and
     /// compare each version with the previous one
-    Check,
+    Check(RequiredCompatibility),
     /// Record new contract versions in contracts.lock, which makes them immutable
     Lock,
     /// Store the contracts and the destinations' topics in the database, so that events can be
@@ -49,10 +51,18 @@ pub enum ContractsCommand<S: SecretRef> {
         /// list has unread records
         #[arg(long, requires = "use_added_partitions")]
         ignore_lagging_groups: bool,
+        /// Register the schemas that the schema registry lacks
+        #[arg(long, conflicts_with = "offline")]
+        register: bool,
     },
+    /// List the contract versions, each with its destination and whether it is locked
+    List,
+    /// The operator actions, such as `retire`.
+    #[command(flatten)]
+    Action(ContractAction<S>),
 }
 
-#[doc(hidden)]
+/// The arguments of `contracts add`.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("registry").requires("name").conflicts_with_all(["source", "sample", "schema", "no_schema"]))]
 #[command(override_usage = "countersign contracts add [OPTIONS] --name <NAME> --sample <FILE>
@@ -226,7 +236,6 @@ impl Project<'_> {
     ///
     /// # Errors
     /// The contract directory cannot be read.
-    #[doc(hidden)]
     pub fn list(&self, json: bool) -> anyhow::Result<()> {
         let versions = command::list(self.contracts).map_err(one_per_line)?;
         if versions.is_empty() {
@@ -255,7 +264,6 @@ impl Project<'_> {
     ///
     /// # Errors
     /// The contract cannot be written.
-    #[doc(hidden)]
     pub fn add_registered(
         &self,
         add: Add,

@@ -25,7 +25,6 @@ Exit codes:
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
 // A doc comment here would replace the command's help text.
-#[doc(hidden)]
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]
 pub struct StatusCommand<S: SecretRef> {

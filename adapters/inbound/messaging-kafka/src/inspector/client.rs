@@ -27,7 +27,7 @@ struct Current {
 
 impl Current {
     fn new(connection: &Connection) -> KafkaResult<Self> {
-        let mut config = connection.client_config();
+        let mut config = library_kafka::client_config(connection);
         // Another producer's open transaction must not hide the records behind it.
         config.set("isolation.level", "read_uncommitted");
         Ok(Self {

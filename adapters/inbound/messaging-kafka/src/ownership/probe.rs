@@ -131,7 +131,7 @@ impl Blocking {
     }
 
     fn connect(&self) -> KafkaResult<Client> {
-        let mut config = self.connection.client_config();
+        let mut config = library_kafka::client_config(&self.connection);
         config
             .set("group.id", &self.group)
             .set("enable.auto.commit", "false")

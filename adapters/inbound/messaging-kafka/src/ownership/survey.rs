@@ -17,7 +17,6 @@ const SKIP: Duration = Duration::from_mins(1);
 
 /// Inspects several groups in parallel.
 /// It keeps Kafka clients only for groups that may be inspected again.
-#[doc(hidden)]
 pub struct GroupSurvey {
     topic: String,
     probes: BTreeMap<String, Probe>,
@@ -25,7 +24,6 @@ pub struct GroupSurvey {
 }
 
 /// Why a survey must be repeated.
-#[doc(hidden)]
 #[derive(Debug, thiserror::Error)]
 pub enum SurveyError {
     /// The database failed.
@@ -44,9 +42,6 @@ impl GroupSurvey {
 
     /// Inspects the store's [unchecked groups](GroupStore::unchecked_groups), and records their
     /// members there. `login` returns the connection for a group.
-    ///
-    /// # Errors
-    /// [`SurveyError`].
     pub async fn run(
         &mut self,
         store: &dyn GroupStore,

@@ -61,7 +61,6 @@ pub struct Issuer {
 }
 
 /// How operators sign in, besides presenting a bearer token.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct SignIn {
     /// The claim that names the operator, if it is not `sub`.

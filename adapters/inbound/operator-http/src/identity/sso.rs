@@ -39,7 +39,6 @@ const REDACTED: &str = "[redacted]";
 type ReadSecret = Box<dyn Fn() -> Result<SecretString, String> + Send + Sync>;
 
 /// The console's registration at the identity provider.
-#[doc(hidden)]
 pub struct SsoClient {
     /// The client ID, which is the audience of its ID tokens.
     pub id: String,

@@ -19,7 +19,6 @@ use std::sync::Arc;
 type Callback = Box<dyn Fn() + Send + Sync>;
 
 /// Receives the records and fetch errors of the partitions that were added, in each one's order.
-#[doc(hidden)]
 pub struct FetchQueue<C: ConsumerContext> {
     partitions: BTreeMap<i32, Forwarding>,
     queue: Owned<rd_kafka_queue_t>,
@@ -164,7 +163,6 @@ impl Drop for Forwarding {
 }
 
 /// A record or a fetch error of one partition. A record keeps its whole fetch response in memory.
-#[doc(hidden)]
 pub struct Fetched<'q> {
     partition: i32,
     /// The event owns the message.

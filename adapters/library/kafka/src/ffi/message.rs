@@ -24,7 +24,6 @@ pub fn all_headers(message: &BorrowedMessage<'_>) -> Vec<(String, Option<Vec<u8>
 }
 
 /// A message from the wrapper or from a [`FetchQueue`](super::FetchQueue), borrowed for `'m`.
-#[doc(hidden)]
 #[derive(Clone, Copy)]
 pub struct MessageRef<'m> {
     pointer: *const rd_kafka_message_t,

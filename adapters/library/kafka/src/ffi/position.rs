@@ -13,7 +13,6 @@ const SEEK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A record's offset and leader epoch.
 /// With the epoch, the client detects that the log was truncated meanwhile.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct Position {
     pub(super) offset: i64,

@@ -48,7 +48,7 @@ pub(crate) struct TokenSource {
 
 impl Security {
     /// Supplies the client inside `owner` with tokens until `owner` is dropped. Call it for every
-    /// client created from [`Connection::client_config`](crate::Connection::client_config); it does
+    /// client created from [`crate::client_config`]; it does
     /// nothing for logins without tokens.
     ///
     /// # Errors

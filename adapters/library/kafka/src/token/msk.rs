@@ -39,9 +39,6 @@ impl MskIam {
     }
 
     /// Signs for a cluster in `region`.
-    ///
-    /// # Errors
-    /// [`LoginError::Region`].
     pub fn new(region: &str) -> Result<Self, LoginError> {
         if region.is_empty()
             || !region.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))

@@ -70,18 +70,12 @@ impl ClientCredentials {
     }
 
     /// Adds a SASL extension for the broker, such as `logicalCluster=lkc-123`.
-    ///
-    /// # Errors
-    /// [`LoginError::Extension`].
     pub fn extension(mut self, pair: &str) -> Result<Self, LoginError> {
         self.extensions.push(Self::parse_extension(pair)?);
         Ok(self)
     }
 
     /// Validates a token endpoint's URL.
-    ///
-    /// # Errors
-    /// [`LoginError::TokenUrl`].
     pub fn parse_token_url(token_url: &str) -> Result<Uri, LoginError> {
         let token_url = token_url.parse().ok().filter(|url: &Uri| {
             matches!(url.scheme_str(), Some("http" | "https"))
@@ -91,9 +85,6 @@ impl ClientCredentials {
     }
 
     /// Splits a SASL extension into its name and value.
-    ///
-    /// # Errors
-    /// [`LoginError::Extension`].
     pub fn parse_extension(pair: &str) -> Result<[String; 2], LoginError> {
         let valid = pair.split_once('=').filter(|(name, value)| {
             !matches!(*name, "" | "auth")

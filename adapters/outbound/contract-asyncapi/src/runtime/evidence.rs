@@ -62,7 +62,6 @@ struct Document {
 
 /// Why evidence is not accepted.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum EvidenceError {
     /// The trusted key with this number, counted from 1, is malformed.
     #[error(

@@ -100,7 +100,6 @@ impl Runtime {
 
     /// The interactions whose shipped aggregation adapter cannot fit its output schema, each with
     /// the reason.
-    #[doc(hidden)]
     pub fn aggregation_mismatches(&self) -> &BTreeMap<String, String> {
         &self.aggregation_mismatches
     }

@@ -142,8 +142,8 @@ impl Probe {
 
 impl State {
     pub(super) async fn new(connection: Connection, bindings: Bindings) -> Self {
-        let mut routes = Routes::default();
-        routes.destinations = bindings.keys().cloned().collect();
+        let routes =
+            Routes { destinations: bindings.keys().cloned().collect(), ..Routes::default() };
         Self {
             probe: Probe::run(&connection, &bindings).await,
             connection,

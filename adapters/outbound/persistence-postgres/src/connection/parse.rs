@@ -137,7 +137,6 @@ fn split_host_list(text: &str) -> Option<(Url, &str)> {
 }
 
 /// Whether the text starts like a PostgreSQL URL.
-#[doc(hidden)]
 pub fn has_postgresql_scheme(text: &str) -> bool {
     text.split_once("://").is_some_and(|(scheme, _)| is_postgresql(scheme))
 }

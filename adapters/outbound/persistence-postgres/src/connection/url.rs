@@ -48,9 +48,6 @@ impl From<bool> for TlsPolicy {
 
 impl PostgresStore {
     /// Creates a store for a URL. Connections are opened on demand.
-    ///
-    /// # Errors
-    /// [`UrlError`].
     pub fn at(url: &str, policy: impl Into<TlsPolicy>, connections: u32) -> Result<Self, UrlError> {
         Ok(Self::with_hosts(parse(url, policy.into())?, connections, Self::DEADLINE))
     }
@@ -82,9 +79,6 @@ impl PostgresStore {
 
     /// The outbox's unique id, which distinguishes databases with the same name and survives moving
     /// the database.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn store_id(&self) -> Result<String, StoreError> {
         let id = "SELECT left(store_id::text, 8) AS id FROM countersign.outbox_gate";
         Ok(self.run_query(|| sqlx::query(id)).await?.scalar()?)

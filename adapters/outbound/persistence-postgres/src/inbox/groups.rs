@@ -83,9 +83,6 @@ impl PostgresStore {
     /// Moves a subscription to `group` if its `group-prefix` has changed. Returns the former group
     /// instead, unless that is `vacated`, its members have stopped reporting and this database is
     /// no copy.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn change_group_prefix(
         &self,
@@ -106,9 +103,6 @@ impl PostgresStore {
 
     /// Whether there is a group that this database has not joined, and in which its original could
     /// appear.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn has_unjoined_group(&self) -> Result<bool, StoreError> {
         let exists = "SELECT EXISTS (SELECT FROM countersign.unjoined_groups()) AS found";
@@ -117,9 +111,6 @@ impl PostgresStore {
 
     /// The subscriptions that have no process, but have stored records or unread events in a log,
     /// each with their number up to 10,000.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn unserved_subscriptions(&self) -> Result<Vec<(String, u64)>, StoreError> {
         let list = "SELECT consumer, records FROM countersign.unserved_subscriptions()";

@@ -52,7 +52,6 @@ impl PostgresInbox {
     pub const MOST_STORED: u32 = 10_000;
 
     /// Sets the handler's time limit, or states the endpoint's.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_handler_timeout(mut self, timeout: Duration) -> Self {
         self.handler_timeout = timeout;
@@ -60,7 +59,6 @@ impl PostgresInbox {
     }
 
     /// Sets how long a stopping consumer waits for its batch.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_drain_timeout(mut self, timeout: Duration) -> Self {
         self.drain_timeout = timeout;
@@ -68,7 +66,6 @@ impl PostgresInbox {
     }
 
     /// Sets which events' handlers may commit their transactions. By default all may.
-    #[doc(hidden)]
     #[must_use]
     pub fn allowing_commits(
         mut self,

@@ -107,9 +107,6 @@ impl EventLog for PostgresStore {
 impl PostgresStore {
     /// Gives a subscription that starts on `topic` the records that it has stored from a log. It is
     /// refused if it would leave unread events behind in another topic.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn take_over_subscription(&self, name: &str, topic: &str) -> Result<(), StoreError> {
         let take_over = async |tx: Tx| {
@@ -120,9 +117,6 @@ impl PostgresStore {
     }
 
     /// Why [`Self::take_over_subscription`] would refuse the subscription.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn move_obstacle(
         &self,
         name: &str,

@@ -6,9 +6,6 @@ use application_core::store::StoreError;
 impl PostgresStore {
     /// The subscriptions and Rust consumers whose current filter on the destination's topic accepts
     /// the contract.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn subscribers(
         &self,

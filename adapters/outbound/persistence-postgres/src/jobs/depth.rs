@@ -14,9 +14,6 @@ const COUNTED: i64 = 10_000;
 
 impl PostgresStore {
     /// Measures the backlog.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn depth(&self) -> Result<Depth, StoreError> {
         self.run(async |mut tx| {
             tx.require_visible_outbox().await?;

@@ -33,9 +33,6 @@ pub(super) async fn install(connection: &mut Connection) -> sqlx::Result<Option<
 
 impl PostgresStore {
     /// The finding for a database that has Citus without the whole guard.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn citus_finding(&self) -> Result<Option<Finding>, StoreError> {
         Ok(self.inspect_schema().await?.1)

@@ -19,7 +19,6 @@ const EVENT_TABLE: &str = "SELECT FROM pg_class \
 
 /// Properties of the server and database that `migrate` cannot change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Platform {
     /// Why the outbox cannot be installed here, with the remedy.
     pub unsupported: Option<String>,
@@ -31,12 +30,10 @@ pub struct Platform {
     /// lowest.
     pub connection_limit: u32,
     /// The roles that an installed outbox lacks, because `migrate` could not create them.
-    #[doc(hidden)]
     pub missing_roles: Vec<String>,
 }
 
 /// How much of the schema `countersign` is installed.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SchemaPresence {
     /// The tables of events and of pending events exist.
@@ -49,9 +46,6 @@ pub enum SchemaPresence {
 
 impl PostgresStore {
     /// Checks the server version, database encoding and commit mode.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn platform(&self) -> Result<Platform, StoreError> {
         // Outside a store transaction, whose planner settings old servers do not have.
         let mut connection = Connection::open(self).await?;
@@ -62,9 +56,6 @@ impl PostgresStore {
 
     /// Whether this release's migrations, or those of a later release, have all been applied, and
     /// no layout 1 outbox waits to be imported.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn is_migrated(&self) -> Result<bool, StoreError> {
         let reached = |version| {
             format!("EXISTS (SELECT FROM countersign.migration WHERE version >= {version})")
@@ -85,9 +76,6 @@ impl PostgresStore {
     }
 
     /// Whether the outbox's tables exist.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn schema_presence(&self) -> Result<SchemaPresence, StoreError> {
         Ok(self.inspect_schema().await?.0)
@@ -95,9 +83,6 @@ impl PostgresStore {
 
     /// Whether the outbox's tables exist, and the finding for a missing Citus guard.
     /// Without Citus, that is one query.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn inspect_schema(&self) -> Result<(SchemaPresence, Option<Finding>), StoreError> {
         let query = format!(
@@ -123,9 +108,6 @@ impl PostgresStore {
     }
 
     /// Whether functions or privileges have changed since this release installed them.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn has_drifted(&self) -> Result<bool, StoreError> {
         self.holds_true(&format!(
             "EXISTS (SELECT FROM countersign.installation \

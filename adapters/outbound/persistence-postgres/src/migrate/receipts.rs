@@ -27,7 +27,6 @@ const FUNCTIONS: [&str; 8] = [
 
 /// A `DO` statement that installs or repairs the receipts.
 /// It leaves a full schema, or that of a later release, alone.
-#[doc(hidden)]
 pub fn receipts_script() -> String {
     let prelude = prelude();
     let (before_roles, after_roles) = prelude
@@ -89,9 +88,6 @@ impl PostgresStore {
     }
 
     /// Runs [`receipts_script`], and returns whether the role `countersign_consumer` exists.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn migrate_receipts(&self) -> Result<bool, StoreError> {
         let mut connection = self.connect_to_migrate().await?;

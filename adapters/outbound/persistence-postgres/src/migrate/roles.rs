@@ -34,9 +34,6 @@ pub(super) fn execute(sql: &str) -> String {
 impl PostgresStore {
     /// Whether both stores reach one database, by whichever route.
     /// A copy has the same ids, but does not share its locks.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn is_same_database(&self, other: &Self) -> Result<bool, StoreError> {
         self.run(async |mut tx| {
@@ -55,9 +52,6 @@ impl PostgresStore {
 
     /// A warning if removing a user would also remove memberships of the roles, or the ability to
     /// grant them.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn membership_warning(&self) -> Result<Option<String>, StoreError> {
         let rows = self.run_query(|| sqlx::query(include_str!("grantors.sql"))).await?;

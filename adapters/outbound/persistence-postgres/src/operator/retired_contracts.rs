@@ -10,9 +10,6 @@ use serde_json::Value;
 
 impl PostgresStore {
     /// Each version that applications have published, as `NAME.vN`, and whether it is retired.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn contract_retirements(&self) -> Result<Vec<(String, bool)>, StoreError> {
         let read = "SELECT contract_id || '.v' || payload_version, retired_reason IS NOT NULL FROM countersign.outbox_route \

@@ -166,10 +166,6 @@ impl Effect<Tx> for SubscriptionAction {
                 let scope = self.arguments()["scope"].take();
                 replays::request(tx, id, request, scope, context).await?
             }
-            _ => {
-                let unsupported = format!("this store does not support {}", self.name());
-                return Err(Fault::Refused(unsupported));
-            }
         };
         Ok(applied.map(Option::unwrap_or_default))
     }
@@ -218,12 +214,13 @@ async fn retries(tx: &mut Tx, limit: u32, per_subscription: u32) -> Result<Vec<P
 
 fn retry_details(row: (Option<String>, bool, &str, Option<String>)) -> Result<RetryDetails> {
     let (aggregate, in_outbox, failures, contract) = row;
-    let mut details = RetryDetails::default();
-    details.aggregate = aggregate;
-    details.contract = contract;
-    details.in_outbox = in_outbox;
-    details.failures = serde_json::from_str(failures)
-        .map_err(|error| Fault::Refused(format!("stored JSON is invalid: {error}")))?;
+    let details = RetryDetails {
+        aggregate,
+        contract,
+        in_outbox,
+        failures: serde_json::from_str(failures)
+            .map_err(|error| Fault::Refused(format!("stored JSON is invalid: {error}")))?,
+    };
     Ok(details)
 }
 

@@ -299,8 +299,10 @@ async fn history(mut tx: Tx, id: &EventId) -> Result<EventHistory> {
 
 async fn notes(mut tx: Tx, position: i64) -> Result<EventNotes> {
     let held = "SELECT FROM countersign.outbox_legal_hold WHERE position = $1";
-    let mut notes = EventNotes::default();
-    notes.legal_hold = Some(tx.exists(sqlx::query(held).bind(position)).await?);
+    let mut notes = EventNotes {
+        legal_hold: Some(tx.exists(sqlx::query(held).bind(position)).await?),
+        ..EventNotes::default()
+    };
     let correlation = "SELECT (SELECT head::json ->> 'correlationId' FROM countersign.outbox_head WHERE position = $1)";
     notes.correlation_id = tx.scalar(sqlx::query(correlation).bind(position)).await?;
 

@@ -5,7 +5,6 @@ use application_core::store::StoreError;
 use std::collections::BTreeMap;
 
 /// Which appends are rejected or wait. Publishing leaves an absent contract or destination as it is.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AppendRules {
     /// By contract id and version, whether an append needs an explicit sequence.
@@ -18,9 +17,6 @@ pub struct AppendRules {
 
 impl PostgresStore {
     /// The published rules.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn append_rules(&self) -> Result<AppendRules, StoreError> {
         self.run(async |mut tx| {
@@ -43,9 +39,6 @@ impl PostgresStore {
     }
 
     /// Sets the rules of published contracts and destinations, and audits each change.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn publish_append_rules(&self, rules: &AppendRules) -> Result<(), StoreError> {
         let published = self.append_rules().await?;

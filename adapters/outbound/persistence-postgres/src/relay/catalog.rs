@@ -161,9 +161,6 @@ impl PostgresStore {
     }
 
     /// Every published contract.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn contracts(&self) -> Result<Vec<PublishedContract>, StoreError> {
         let query = "SELECT contract_id, payload_version, destination, aggregate_type, ordered, \
                             extract(epoch FROM requeue_horizon)::float8 \
@@ -186,9 +183,6 @@ impl PostgresStore {
     }
 
     /// Every destination as it is bound now.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn destinations(&self) -> Result<Vec<Destination>, StoreError> {
         let query = "SELECT destination, topic, partitions, maximum_payload_bytes, tenants \
                        FROM countersign.outbox_destination";
@@ -206,9 +200,6 @@ impl PostgresStore {
     }
 
     /// The published format and key of each destination.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn destination_formats(
         &self,
     ) -> Result<BTreeMap<String, DestinationFormat>, StoreError> {
@@ -225,9 +216,6 @@ impl PostgresStore {
     }
 
     /// The published options of each destination.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn destination_options(
         &self,
@@ -239,19 +227,18 @@ impl PostgresStore {
 
         let rows = self.run_query(|| sqlx::query(query)).await?;
         let entry = |(name, partitioner, headers, normalizes)| {
-            let mut options = DestinationOptions::default();
-            options.partitioner = Partitioner::from_name(partitioner).unwrap_or_default();
-            options.headers = super::formats::declarations(headers)?;
-            options.normalizes_request_ids = normalizes;
+            let options = DestinationOptions {
+                partitioner: Partitioner::from_name(partitioner).unwrap_or_default(),
+                headers: super::formats::declarations(headers)?,
+                normalizes_request_ids: normalizes,
+                ..DestinationOptions::default()
+            };
             Ok((name, options))
         };
         rows.all()?.into_iter().map(entry).collect()
     }
 
     /// The destinations that have sent events under their current binding, each with its topic.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn written_topics(&self) -> Result<BTreeMap<String, String>, StoreError> {
         let query = "SELECT destination, topic FROM countersign.outbox_destination \
@@ -261,18 +248,12 @@ impl PostgresStore {
     }
 
     /// The destinations that may have sent an event to the present incarnation of their topic.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn destinations_in_use(&self) -> Result<Vec<String>, StoreError> {
         let query = "SELECT destination FROM countersign.outbox_destination WHERE countersign.has_used_topic(destination)";
         Ok(self.run_query(|| sqlx::query(query)).await?.scalars()?)
     }
 
     /// The current binding revision of each published destination.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn binding_revisions(&self) -> Result<BTreeMap<String, i32>, StoreError> {
         let query = "SELECT destination, binding_revision FROM countersign.outbox_destination";
         let rows = self.run_query(|| sqlx::query(query)).await?;

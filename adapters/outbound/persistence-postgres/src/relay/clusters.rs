@@ -10,9 +10,7 @@ use application_core::store::StoreError;
 use serde_json::{Value, json};
 
 /// A row of `outbox_cluster`.
-#[doc(hidden)]
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct DestinationCluster {
     /// The destination.
     pub destination: String,
@@ -27,9 +25,6 @@ from_row!(DestinationCluster: destination, cluster_id, refused_cluster_ids, prev
 
 impl PostgresStore {
     /// The cluster of each destination that a relay has served.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn destination_clusters(&self) -> Result<Vec<DestinationCluster>, StoreError> {
         self.run(async |mut tx| {
@@ -42,9 +37,6 @@ impl PostgresStore {
 
     /// Refuses a cluster for a destination, with an audit row, because `worker` serves it on
     /// another one.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn refuse_cluster(
         &self,

@@ -30,9 +30,6 @@ impl PostgresStore {
     }
 
     /// Every pinned schema.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn schema_pins(&self) -> Result<Vec<SchemaPin>, StoreError> {
         self.run(async |tx| {

@@ -62,10 +62,7 @@ impl Followers {
             return self.wake(&session);
         }
 
-        let mut snapshot = SessionSnapshot::default();
-        snapshot.identity = Some(identity);
-        snapshot.session = Some(stored);
-        snapshot.updates = updates;
+        let snapshot = SessionSnapshot { identity: Some(identity), session: Some(stored), updates };
         self.send(&session, Some(Arc::new(SessionCommit { snapshot, waits_for })));
     }
 

@@ -69,7 +69,6 @@ impl PostgresSessions {
     }
 
     /// Declares the executor's time limit. It is needed if handlers run on an application's pool.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_handler_timeout(mut self, timeout: Duration) -> Self {
         let acquire = self.handlers.borrowed().map(|pool| pool.options().get_acquire_timeout());
@@ -78,7 +77,6 @@ impl PostgresSessions {
     }
 
     /// Lets an admission lease its command to this worker.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_local_worker(mut self, worker: Arc<dyn LocalWorker>) -> Self {
         self.worker = Some(worker);
@@ -516,8 +514,8 @@ async fn append_outcome(
 }
 
 fn snapshot(found: &Rows) -> Result<SessionSnapshot> {
-    let mut snapshot = SessionSnapshot::default();
-    snapshot.identity = Some(identity(found)?);
+    let mut snapshot =
+        SessionSnapshot { identity: Some(identity(found)?), ..SessionSnapshot::default() };
 
     let first = found.row()?;
     if first.get::<Option<&str>>("session")?.is_some() {

@@ -6,7 +6,6 @@ use std::fmt;
 const LISTED: usize = 3;
 
 /// A harmful change to a table, a view, a sequence or one of their parts.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TableChange {
     /// The object with its kind, such as `table countersign.outbox_event`.

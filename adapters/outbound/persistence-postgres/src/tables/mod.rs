@@ -28,9 +28,6 @@ const NEWEST_COMPARED_VERSION: i32 = 18;
 
 impl PostgresStore {
     /// The harmful changes to the schema's tables, in the order in which to undo them.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn table_changes(&self) -> Result<Vec<TableChange>, StoreError> {
         let mut changes = self.row_security_changes().await?;
@@ -43,9 +40,6 @@ impl PostgresStore {
     }
 
     /// The finding for [`Self::table_changes`], if there are any.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     #[doc(hidden)]
     pub async fn tables_finding(&self) -> Result<Option<Finding>, StoreError> {
         let changes = self.table_changes().await?;

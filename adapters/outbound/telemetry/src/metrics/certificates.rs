@@ -7,7 +7,6 @@ use std::ops::Range;
 impl Metrics {
     /// Replaces the certificates.
     /// Each has its profile key, and its validity period in Unix seconds.
-    #[doc(hidden)]
     pub fn set_certificates<'a>(
         &self,
         certificates: impl IntoIterator<Item = (&'a str, Range<u64>)>,

@@ -31,7 +31,6 @@ impl NatsMetrics {
     }
 
     /// Counts a failed attempt to use changed secrets or settings.
-    #[doc(hidden)]
     pub fn secrets_refused(&self) {
         self.errors.get_or_create(&owned_labels([(CODE, code::SECRETS_REFUSED)])).inc();
     }
@@ -79,7 +78,6 @@ impl Metrics {
     }
 
     /// Whether the process's NATS executor is ready; `None` if it has none.
-    #[doc(hidden)]
     pub fn is_nats_ready(&self) -> Option<bool> {
         self.nats_ready.get().map(|ready| ready.get() == 1)
     }

@@ -47,7 +47,6 @@ pub trait Feed: Send + Sync {
     /// Returns up to `limit` next records without waiting, although the partition's buffer is full.
     /// The feed MUST limit the memory that they take. If it returns any, a pending
     /// [`fetch`](Self::fetch) is cancelled.
-    #[doc(hidden)]
     fn read_ahead(&self, _limit: usize) -> Vec<Record> {
         Vec::new()
     }
@@ -59,20 +58,17 @@ pub trait Feed: Send + Sync {
     }
 
     /// Prepares a stored record for reading. Returns `false` if it has to stay stored for now.
-    #[doc(hidden)]
     fn admit(&self, _record: &mut Record) -> bool {
         true
     }
 
     /// About how many stored records the memory budget has room for.
-    #[doc(hidden)]
     fn stored_room(&self) -> usize {
         usize::MAX
     }
 
     /// Reports the bytes of the unfinished fetched and stored records. Returns whether the memory
     /// budget keeps further fetched records waiting.
-    #[doc(hidden)]
     fn holds(&self, _fetched: usize, _stored: usize) -> bool {
         false
     }

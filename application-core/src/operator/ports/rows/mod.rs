@@ -58,7 +58,6 @@ pub trait Row<'r>:
 
     /// The distance of a stored time from now, in either direction, because the clock can be set
     /// back.
-    #[doc(hidden)]
     fn time_apart(self, column: &str) -> Decoded<u64> {
         self.get(column).map(i64::unsigned_abs)
     }

@@ -107,9 +107,6 @@ impl Client {
     /// `url` is the host's base URL, and `source` its [identity](crate::Service::source). `token`
     /// returns the bearer token for each request. The client trusts the system's CAs and follows
     /// the proxy variables.
-    ///
-    /// # Errors
-    /// [`ClientError::Configuration`].
     pub fn new(
         url: &str,
         source: &str,

@@ -125,7 +125,6 @@ impl AdoptFiles {
     ///
     /// # Errors
     /// The file is unreadable or invalid.
-    #[doc(hidden)]
     pub fn read_lists(&self, table: &str) -> anyhow::Result<Option<TableLists>> {
         read(&self.lists_file(table))
     }

@@ -8,9 +8,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 // Doc comments on these two types would replace the help text of their commands.
-#[doc(hidden)]
 #[derive(Debug, Subcommand)]
-#[non_exhaustive]
 pub enum AdoptRepair {
     /// Confirm that the rows which were inserted without the trigger are dealt with, which ends
     /// their finding
@@ -37,7 +35,6 @@ pub enum AdoptRepair {
     },
 }
 
-#[doc(hidden)]
 #[derive(Debug, Args)]
 pub struct Target {
     /// The outbox table

@@ -10,8 +10,7 @@ use axum::extract::State;
 use axum::response::Response;
 use domain_core::identity::{CommandId, LogicalDestinationId};
 use library_operator_api::verification::{
-    PageQuery, Verification, VerificationDetails, VerificationItems, VerificationResults,
-    VerifyRequest,
+    PageQuery, Verification, VerificationItems, VerificationList, VerifyRequest,
 };
 
 /// Start a verification of a destination's topic
@@ -36,11 +35,11 @@ pub(crate) async fn start_verification(
 
 /// List the latest 100 verifications
 #[utoipa::path(get, path = "/internal/operations/messaging/verifications", tag = "outbox",
-    responses((status = OK, description = "The verifications", body = VerificationResults)), security(("token" = ["outbox:read"])))]
+    responses((status = OK, description = "The verifications", body = VerificationList)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn verifications(
     State(api): State<Api>,
     Who(who): Who,
-) -> Result<Json<VerificationResults>, ApiError> {
+) -> Result<Json<VerificationList>, ApiError> {
     let reports = api.verifications(&who).await?;
     Ok(Json(reports.into_iter().map(Verification::from).collect()))
 }
@@ -48,14 +47,14 @@ pub(crate) async fn verifications(
 /// Get a verification's progress and result
 #[utoipa::path(get, path = "/internal/operations/messaging/verifications/{reportId}", tag = "outbox",
     params(("reportId" = String, Path, description = "The verification's id")),
-    responses((status = OK, description = "The verification", body = VerificationDetails)), security(("token" = ["outbox:read"])))]
+    responses((status = OK, description = "The verification", body = Verification)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn verification(
     State(api): State<Api>,
     Who(who): Who,
     PathId(id): PathId<CommandId>,
-) -> Result<Json<VerificationDetails>, ApiError> {
+) -> Result<Json<Verification>, ApiError> {
     let report = Verification::from(api.verification(&who, &id).await?);
-    Ok(Json(report.into()))
+    Ok(Json(report))
 }
 
 /// List the events that a verification found missing or different

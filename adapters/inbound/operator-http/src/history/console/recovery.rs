@@ -96,7 +96,7 @@ fn summary(report: &Verification) -> Markup {
         ("Deleted by the topic's retention", report.expired),
         ("Deleted by the topic's compaction", report.compacted),
         ("Delivered to an earlier topic", report.other_topic),
-        ("Unknown: lost, or deleted by a tombstone or a former setting", report.unknown()),
+        ("Unknown: lost, or deleted by a tombstone or a former setting", report.unknown),
     ];
 
     html! {

@@ -15,6 +15,7 @@ use axum::response::Response;
 use domain_core::identity::{ConsumerId, ContractId, TenantScope};
 use domain_core::inbox::{Resume, TroubleClass};
 use domain_core::instant::DatabaseInstant;
+use library_operator_api::bulk::BulkProgress;
 use library_operator_api::timestamp;
 use library_operator_api::wire::RecordSelectionRequest;
 use serde_json::Value;
@@ -23,21 +24,22 @@ pub(crate) async fn details(
     api: &Api,
     who: &Principal,
     bulks: Vec<BulkStatus>,
-) -> Result<Vec<BulkDetails>, ApiError> {
+) -> Result<Vec<BulkProgress>, ApiError> {
     let filters = api.hold_filters(who, &bulks).await?;
     let mut republishes = api.republish_statuses(who, &bulks).await?;
     let requests = api.bulk_requests(who, &bulks).await?;
     let details = bulks.into_iter().map(|bulk| {
-        let mut extra = BulkTarget::from(filters.get(bulk.id.as_str()).map(stored_filter));
-        extra.republish = republishes.remove(bulk.id.as_str()).map(Into::into);
         let request = requests.iter().find(|row| row.entry.subject == bulk.id.as_str());
-        extra.requested = request.map(Into::into);
-        extra.listed = request.and_then(|row| listed(&row.entry.details));
-        extra.to_version = request.and_then(|row| {
-            serde_json::from_str::<Value>(&row.entry.details).ok()?["toVersion"].as_u64()
-        });
-        let base = bulk.into();
-        BulkDetails { base, extra }
+        BulkProgress {
+            records: filters.get(bulk.id.as_str()).map(stored_filter),
+            republish: republishes.remove(bulk.id.as_str()).map(Into::into),
+            requested: request.map(Into::into),
+            listed: request.and_then(|row| listed(&row.entry.details)),
+            to_version: request.and_then(|row| {
+                serde_json::from_str::<Value>(&row.entry.details).ok()?["toVersion"].as_u64()
+            }),
+            ..bulk.into()
+        }
     });
     Ok(details.collect())
 }

@@ -18,14 +18,14 @@ use library_operator_api::wire::RecordActionRequest;
 
 /// List held records
 #[utoipa::path(get, path = "/internal/operations/messaging/inbox", tag = "inbox", params(RecordQuery),
-    responses((status = OK, description = "The held records", body = HeldList)), security(("token" = ["outbox:read"])))]
+    responses((status = OK, description = "The held records", body = HeldRecords)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn held(
     State(api): State<Api>,
     Who(who): Who,
     Query(query): Query<RecordQuery>,
-) -> Result<Json<HeldList>, ApiError> {
+) -> Result<Json<HeldRecords>, ApiError> {
     let page = api.search_held(&who, &search(query)?).await?;
-    let mut list = HeldList::from(with_details(&api, &who, page.records).await?);
+    let mut list = HeldRecords::from(with_details(&api, &who, page.records).await?);
     (list.next_cursor, list.counts) = (page.next.map(cursor), page.counts.into());
     Ok(Json(list))
 }
@@ -33,12 +33,12 @@ pub(crate) async fn held(
 /// Get a held record
 #[utoipa::path(get, path = "/internal/operations/messaging/inbox/{record}", tag = "inbox",
     params(("record" = String, Path, description = "The record's id, as `GET /inbox` lists it")),
-    responses((status = OK, description = "The record", body = HeldDetails)), security(("token" = ["outbox:read"])))]
+    responses((status = OK, description = "The record", body = HeldLine)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn record(
     State(api): State<Api>,
     Who(who): Who,
     PathId(record): PathId<HeldRecord>,
-) -> Result<Json<HeldDetails>, ApiError> {
+) -> Result<Json<HeldLine>, ApiError> {
     let held = api.held(&who, Some(&record), 1).await?;
     let held = with_details(&api, &who, held).await?.pop();
     held.map(Json).ok_or_else(|| Code::NOT_FOUND.into())
@@ -48,12 +48,12 @@ async fn with_details(
     api: &Api,
     who: &Principal,
     held: Vec<Hold>,
-) -> Result<Vec<HeldDetails>, ApiError> {
+) -> Result<Vec<HeldLine>, ApiError> {
     let records = Vec::from_iter(held.iter().map(|hold| hold.record.clone()));
     let mut details = api.retry_details(who, &records).await?;
     let held = held.into_iter().map(|hold| {
         let details = details.remove(&hold.record.to_string());
-        HeldDetails::new(hold, details.map(Into::into))
+        HeldLine { details: details.map(Into::into), ..hold.into() }
     });
     Ok(held.collect())
 }

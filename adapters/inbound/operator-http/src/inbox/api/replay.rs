@@ -38,30 +38,29 @@ pub(crate) async fn replays(
 /// Get a replay's progress
 #[utoipa::path(get, path = "/internal/operations/messaging/replays/{id}", tag = "inbox",
     params(("id" = String, Path, description = "The replay's id")),
-    responses((status = OK, description = "The replay", body = ReplayDetails)), security(("token" = ["outbox:read"])))]
+    responses((status = OK, description = "The replay", body = ReplayLine)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn standing(
     State(api): State<Api>,
     Who(who): Who,
     PathId(replay): PathId<CommandId>,
-) -> Result<Json<ReplayDetails>, ApiError> {
-    let found = api.replays(&who, Some(&replay), 1).await?.pop();
-    found.map(|replay| Json(replay.into())).ok_or_else(|| Code::NOT_FOUND.into())
+) -> Result<Json<ReplayLine>, ApiError> {
+    let status = api.replays(&who, Some(&replay), 1).await?.pop().ok_or(Code::NOT_FOUND)?;
+    Ok(Json(ReplayLine { requested_by: Some(status.asked_by.clone()), ..status.into() }))
 }
 
 /// Preview a replay
 ///
 /// The consumer counts the matching records. Nothing is applied until the replay is started.
-#[utoipa::path(post, path = "/internal/operations/messaging/replays", tag = "inbox", request_body = ReplayCount,
+#[utoipa::path(post, path = "/internal/operations/messaging/replays", tag = "inbox", request_body = library_operator_api::wire::ReplayRequest,
     responses((status = OK, description = "The new replay; its id is the `Idempotency-Key`", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:disposition"]), ("token" = ["outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn ask(
     State(api): State<Api>,
     Who(who): Who,
     Key(key): Key,
-    Body(body): Body<ReplayCount>,
+    Body(request): Body<library_operator_api::wire::ReplayRequest>,
 ) -> Result<Response, ApiError> {
-    let ReplayCount { base: request, extra } = body;
-    if extra.contract.is_none() && extra.payload_version.is_some() {
+    if request.contract.is_none() && request.payload_version.is_some() {
         let missing = "/contract: missing; payloadVersion requires it";
         return Err(ApiError::invalid(missing));
     }
@@ -89,14 +88,14 @@ pub(crate) async fn ask(
         rate: request.rate,
     };
 
-    let Some(contract) = extra.contract else {
+    let Some(contract) = request.contract.clone() else {
         return perform(&api, &who, request.into_action(key, OperatorAction::Replay(replay))?)
             .await;
     };
 
     let filter = ContractFilter {
         contract: field("contract", ContractId::parse(contract))?,
-        version: extra.payload_version,
+        version: request.payload_version,
     };
     let action = SubscriptionAction::Replay(replay, filter);
     Ok(respond(api.administer(&who, &key, request.why()?, &action).await?))

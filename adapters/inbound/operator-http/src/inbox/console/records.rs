@@ -11,7 +11,7 @@ use crate::console::form::{handle, linked_buttons};
 use crate::console::page::{ErrorPage, badge, command, count, page, quantity, timestamp};
 use crate::console::runbooks;
 use crate::console::table::{checkbox, select_header, table, time, toolbar};
-use crate::inbox::api::records::{HeldDetails, HeldList};
+use crate::inbox::api::records::{HeldLine, HeldRecords};
 use crate::inbox::api::subscriptions::SubscriptionList;
 use application_core::operator::ports::HeldRecord;
 use axum::extract::Path;
@@ -21,7 +21,7 @@ use library_operator_api::attempts::{RecordDetails, RetryList};
 use maud::{Markup, html};
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
-    let held: HeldList = context.get(&HELD.path(&params)).await?;
+    let held: HeldRecords = context.get(&HELD.path(&params)).await?;
     let retrying: RetryList = context.get(&RETRYING.path(&params)).await?;
     let list: SubscriptionList = context.get("/subscriptions").await?;
     let held_section = html! {
@@ -42,7 +42,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
     Ok(page(&context, "Consumers", &body))
 }
 
-fn held_records(context: &Context, params: &Params, list: &HeldList) -> Markup {
+fn held_records(context: &Context, params: &Params, list: &HeldRecords) -> Markup {
     let selected = actions_on_selected_records(&context.who);
     let every = actions_on_matching_records(&context.who, params);
     let head = html! {
@@ -63,8 +63,8 @@ fn held_records(context: &Context, params: &Params, list: &HeldList) -> Markup {
     }
 }
 
-fn row(held: &HeldDetails) -> Markup {
-    let details = held.extra.details.as_ref();
+fn row(held: &HeldLine) -> Markup {
+    let details = held.details.as_ref();
     html! {
         tr {
             td.pick { (checkbox(&held.record, &held.row_version.to_string())) }
@@ -77,8 +77,8 @@ fn row(held: &HeldDetails) -> Markup {
     }
 }
 
-fn line(held: &HeldDetails) -> Markup {
-    let details = held.extra.details.as_ref();
+fn line(held: &HeldLine) -> Markup {
+    let details = held.details.as_ref();
     html! {
         p.why { @if held.released { "Released and being retried. Previous failure: " } (held.trouble) }
         p.fine { @if let Some(event) = &held.event_id { "event " (retries::event(event, details)) ", " } "held since " (timestamp(&held.since))
@@ -113,12 +113,12 @@ async fn find(context: &Context, id: &str) -> Result<Failed, ErrorPage> {
         }
     }
 
-    let held: HeldDetails = context.get(&format!("/inbox/{}", segment(id))).await?;
+    let held: HeldLine = context.get(&format!("/inbox/{}", segment(id))).await?;
     Ok(Failed {
         state: if held.released { RecordState::Retrying } else { RecordState::Held },
         row_version: held.row_version,
         summary: line(&held),
-        details: held.extra.details.unwrap_or_default(),
+        details: held.details.unwrap_or_default(),
     })
 }
 

@@ -4,7 +4,7 @@ use crate::console::action::steps::Steps;
 use crate::console::action::{Action, Field, field, missing, number, quoted};
 use crate::console::context::{Params, segment};
 use crate::console::page::{count, quantity};
-use crate::inbox::api::replay::ReplayDetails;
+use crate::inbox::api::replay::ReplayLine;
 use application_core::operator::Principal;
 use domain_core::permission::Permission;
 use domain_core::trouble::Disposition;
@@ -95,7 +95,7 @@ pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
 }
 
 /// The next steps of a replay.
-pub(crate) fn replay_steps(who: &Principal, replay: &ReplayDetails) -> Vec<Action> {
+pub(crate) fn replay_steps(who: &Principal, replay: &ReplayLine) -> Vec<Action> {
     let reprocess = replay.reprocesses();
     let unapproved = reprocess && replay.approver.is_none();
     let waits = |what: Option<&String>| what.map(|what| format!("waiting for {what}"));
@@ -106,7 +106,7 @@ pub(crate) fn replay_steps(who: &Principal, replay: &ReplayDetails) -> Vec<Actio
         needed: needed(reprocess),
         needs_approver: reprocess,
         approves_when_paused: false,
-        requester: replay.extra.requested_by.as_deref(),
+        requester: replay.requested_by.as_deref(),
         approver: replay.approver.as_deref(),
         approve: "Approves reprocessing events that were already applied, as requested by another operator.",
         begin: (

@@ -5,7 +5,7 @@ use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{buttons, handle};
 use crate::console::page::{ErrorPage, badge, command, count, page, quantity};
 use crate::console::table::table;
-use crate::inbox::api::replay::{ReplayDetails, ReplayLine, Replays};
+use crate::inbox::api::replay::{ReplayLine, Replays};
 use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
@@ -58,7 +58,7 @@ pub(crate) async fn progress(
     Path(id): Path<String>,
     params: Params,
 ) -> Result<Response, ErrorPage> {
-    let replay: ReplayDetails = context.get(&format!("/replays/{}", segment(&id))).await?;
+    let replay: ReplayLine = context.get(&format!("/replays/{}", segment(&id))).await?;
     let actions = replay_steps(&context.who, &replay);
     let body = html! {
         (summary(&replay))
@@ -73,7 +73,7 @@ pub(crate) async fn step(
     Path((id, word)): Path<(String, String)>,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let replay: ReplayDetails = context.get(&format!("/replays/{}", segment(&id))).await?;
+    let replay: ReplayLine = context.get(&format!("/replays/{}", segment(&id))).await?;
     let actions = replay_steps(&context.who, &replay);
     let back = format!("{LIST}/{}?{}", segment(&id), form.params.reasons());
     let subject = summary(&replay);

@@ -9,7 +9,8 @@ use application_core::history::ports::search::{AuditCriteria, PageRequest};
 use application_core::operator::actions::ActionKind;
 use axum::Json;
 use axum::extract::State;
-use library_operator_api::approvals::{AuditResults, AuditSearch};
+use library_operator_api::approvals::AuditSearch;
+use library_operator_api::audit::AuditPage;
 
 /// The default page size.
 const LIMIT: u32 = 100;
@@ -48,12 +49,12 @@ const EXACT: [&str; 3] = ["hold", "compensate", "resume"];
 
 /// List audited actions, including denied ones
 #[utoipa::path(get, path = "/internal/operations/messaging/audit", tag = "audit", params(AuditSearch),
-    responses((status = OK, description = "A page of audit rows", body = AuditResults)), security(("token" = ["outbox:audit"])))]
+    responses((status = OK, description = "A page of audit rows", body = AuditPage)), security(("token" = ["outbox:audit"])))]
 pub(crate) async fn audit(
     State(api): State<Api>,
     Who(who): Who,
     Query(query): Query<AuditSearch>,
-) -> Result<Json<AuditResults>, ApiError> {
+) -> Result<Json<AuditPage>, ApiError> {
     let criteria = AuditCriteria {
         subjects: query.subject.map(|subject| vec![subject]),
         operator: query.operator,
@@ -73,11 +74,11 @@ pub(crate) async fn audit(
     let approvals = api.approvals(&who, &rows).await?;
     let full = rows.len() == page.limit as usize;
     let next = rows.last().filter(|_| full).map(|last| last.number);
-    let page = AuditPage {
+    Ok(Json(AuditPage {
         rows: rows.into_iter().map(AuditLine::from).collect(),
         next_cursor: next.map(|next| next.to_string()),
-    };
-    Ok(Json(AuditResults::new(page, approvals)))
+        approvals: approvals.into_iter().map(Into::into).collect(),
+    }))
 }
 
 /// The values of `act` that a filter means: its own text, and the actions of the commands with that

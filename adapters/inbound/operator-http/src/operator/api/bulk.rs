@@ -6,7 +6,7 @@ use super::actions;
 use crate::api::Api;
 use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Body, Key, PathId, Reasoned as _, Who, instant, optional, variant};
-use crate::inbox::api::bulk_records::{BulkDetails, BulkList, details};
+use crate::inbox::api::bulk_records::{BulkList, details};
 use application_core::operator::ports::{Filter, OperatorAction, Selection};
 use axum::Json;
 use axum::extract::State;
@@ -17,6 +17,7 @@ use domain_core::identity::{
     AggregateId, CommandId, ContractId, IdentityError, LogicalDestinationId, TenantScope,
 };
 use domain_core::trouble::{Disposition, State as EventState};
+use library_operator_api::bulk::BulkProgress;
 use library_operator_api::wire::{BulkRequest, StepRequest};
 
 /// Validates the filter of an event list or bulk action.
@@ -101,12 +102,12 @@ pub(crate) async fn list(
 /// Get a bulk action's progress
 #[utoipa::path(get, path = "/internal/operations/messaging/bulk/{bulkId}", tag = "bulk",
     params(("bulkId" = String, Path, description = "The bulk action's id")),
-    responses((status = OK, description = "Its progress", body = BulkDetails)), security(("token" = ["outbox:read"])))]
+    responses((status = OK, description = "Its progress", body = BulkProgress)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn progress(
     State(api): State<Api>,
     Who(who): Who,
     PathId(bulk): PathId<CommandId>,
-) -> Result<Json<BulkDetails>, ApiError> {
+) -> Result<Json<BulkProgress>, ApiError> {
     let found = details(&api, &who, vec![api.bulk(&who, &bulk).await?]).await?.pop();
     found.map(Json).ok_or_else(|| Code::NOT_FOUND.into())
 }

@@ -11,11 +11,11 @@ use axum::extract::State;
 
 /// Group failed events by failure class, destination and contract, with the failing payload fields
 #[utoipa::path(get, path = "/internal/operations/messaging/causes", tag = "events",
-    responses((status = OK, description = "The causes", body = CauseList)), security(("token" = ["outbox:read"])))]
+    responses((status = OK, description = "The causes", body = Causes)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn causes(
     State(api): State<Api>,
     Who(who): Who,
-) -> Result<Json<CauseList>, ApiError> {
+) -> Result<Json<Causes>, ApiError> {
     let Groups { groups, more } = api.causes(&who).await?;
     let mut causes = Vec::new();
     for group in groups {
@@ -24,10 +24,7 @@ pub(crate) async fn causes(
             problem: cause.problem.to_owned(),
             events: cause.events,
         });
-        causes.push(CauseDetails {
-            base: group.into(),
-            extra: CauseFields { fields: fields.collect() },
-        });
+        causes.push(Cause { fields: fields.collect(), ..group.into() });
     }
-    Ok(Json(CauseList { causes, more }))
+    Ok(Json(Causes { causes, more }))
 }

@@ -4,7 +4,7 @@ use super::findings::{Findings, visible_to};
 use crate::api::Api;
 use crate::api::problem::ApiError;
 use crate::api::request::{PathId, Query, Who};
-use crate::history::api::search::{EventTimeline, missing_event};
+use crate::history::api::search::missing_event;
 use crate::inbox::api::records::HeldRecords;
 use application_core::DEVELOPMENT_PAYLOAD_ADVICE;
 use application_core::operator::Denial;
@@ -12,6 +12,7 @@ use axum::extract::State;
 use axum::{Extension, Json};
 use domain_core::failure::FailureClass;
 use domain_core::identity::EventId;
+use library_operator_api::view::EventDetails;
 use library_operator_api::view::{EventFilter, Events, OutboxStatus, ScopeQuery};
 
 const DEFAULT_LIMIT: u32 = 100;
@@ -50,12 +51,12 @@ pub(crate) async fn scopes(
 /// Get an event's state and timeline
 #[utoipa::path(get, path = "/internal/operations/messaging/outbox/{eventId}", tag = "events",
     params(("eventId" = String, Path, description = "The event's id")),
-    responses((status = OK, description = "The event", body = EventTimeline)), security(("token" = ["outbox:read"])))]
+    responses((status = OK, description = "The event", body = EventDetails)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn story(
     State(api): State<Api>,
     Who(who): Who,
     PathId(event_id): PathId<EventId>,
-) -> Result<Json<EventTimeline>, ApiError> {
+) -> Result<Json<EventDetails>, ApiError> {
     let (story, history) = match api.told(&who, &event_id).await {
         Err(Denial::Unknown) => return Err(missing_event(&api, &who, &event_id).await),
         found => found?,
@@ -68,11 +69,11 @@ pub(crate) async fn story(
     let notes = api.notes(&who, &story).await?;
     let class = story.failure.as_ref().map(|failure| failure.class);
 
-    let mut event = EventTimeline::with_failures(
+    let mut event = EventDetails::with_timeline(
         &event_id, story, history, &approvals, &outcomes, notes, records,
     );
     if class == Some(FailureClass::InvalidPayload) && api.view.has_editable_schemas().await? {
-        event.base.advice = event.base.advice.map(|_| DEVELOPMENT_PAYLOAD_ADVICE.to_owned());
+        event.advice = event.advice.map(|_| DEVELOPMENT_PAYLOAD_ADVICE.to_owned());
     }
     Ok(Json(event))
 }

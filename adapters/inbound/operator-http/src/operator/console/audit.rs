@@ -7,14 +7,15 @@ use crate::console::table;
 use crate::console::table::{pagination, table, text_filter, time, time_filter};
 use crate::operator::api::audit::AuditLine;
 use axum::response::Response;
-use library_operator_api::approvals::{Approval, AuditResults};
+use library_operator_api::approvals::Approval;
+use library_operator_api::audit::AuditPage;
 use maud::{Markup, html};
 
 const FILTER: [&str; 6] = ["action", "reference", "subject", "operator", "since", "until"];
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
     let query = params.with("first", Some("newest")).query();
-    let rows = context.get::<AuditResults>(&format!("/audit?{query}")).await;
+    let rows = context.get::<AuditPage>(&format!("/audit?{query}")).await;
     let fields = html! {
         (text_filter(&params, "action", "Action"))
         (text_filter(&params, "reference", "Incident or change"))

@@ -8,12 +8,13 @@ use crate::console::form::{buttons, handle};
 use crate::console::page::{ErrorPage, badge, command, count, page, prose, quantity, timestamp};
 use crate::console::table::{event_link, table};
 use crate::console::words;
-use crate::inbox::api::bulk_records::{BulkDetails, BulkList};
-use crate::inbox::api::records::HeldList;
+use crate::inbox::api::bulk_records::BulkList;
+use crate::inbox::api::records::HeldRecords;
 use crate::inbox::console::filters::{HELD, RECORD_FILTER, chosen};
 use axum::extract::Path;
 use axum::response::Response;
 use domain_core::bulk::BulkStep;
+use library_operator_api::bulk::BulkProgress;
 use library_operator_api::view::OutboxStatus;
 use maud::{Markup, html};
 use serde_json::json;
@@ -46,7 +47,7 @@ pub(crate) async fn select_records(
     }
 
     let filter = form.params.only(&RECORD_FILTER);
-    let HeldList { counts, .. } =
+    let HeldRecords { counts, .. } =
         context.get(&format!("/inbox?limit=1&{}", filter.query())).await?;
     let excluded = if word == "retry" { 0 } else { counts.released };
     let subject = html! {
@@ -92,15 +93,15 @@ pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
 }
 
 /// The action's name. The API reports a republish, and a retry of held records, as a requeue.
-pub(super) fn verb(bulk: &BulkDetails) -> String {
-    match bulk.extra.republish {
+pub(super) fn verb(bulk: &BulkProgress) -> String {
+    match bulk.republish {
         Some(_) => "Republish".to_owned(),
-        None if bulk.extra.records.is_some() && !bulk.needs_approval() => "Retry".to_owned(),
+        None if bulk.records.is_some() && !bulk.needs_approval() => "Retry".to_owned(),
         None => words::verb(&bulk.disposition),
     }
 }
 
-fn row(bulk: &BulkDetails) -> Markup {
+fn row(bulk: &BulkProgress) -> Markup {
     let chosen = bulk.filter();
     html! {
         tr {
@@ -108,7 +109,7 @@ fn row(bulk: &BulkDetails) -> Markup {
             td { (badge(&bulk.state)) }
             td.line title=(chosen) { (chosen) }
             td.number data-label="applied" { (count(bulk.applied)) }
-            td.detail { @if let Some(request) = &bulk.extra.requested { "by " (request.by) " for " (request.reference) } }
+            td.detail { @if let Some(request) = &bulk.requested { "by " (request.by) " for " (request.reference) } }
             td { @if let Some(approver) = &bulk.approver { "approved by " (approver) } }
         }
     }
@@ -119,7 +120,7 @@ pub(crate) async fn progress(
     Path(id): Path<String>,
     params: Params,
 ) -> Result<Response, ErrorPage> {
-    let progress: BulkDetails = context.get(&format!("/bulk/{}", segment(&id))).await?;
+    let progress: BulkProgress = context.get(&format!("/bulk/{}", segment(&id))).await?;
     let actions = bulk_steps(&context.who, &id, &progress);
     let body = html! {
         (summary(&progress))
@@ -140,15 +141,15 @@ pub(crate) async fn step(
     Path((id, word)): Path<(String, String)>,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let progress: BulkDetails = context.get(&format!("/bulk/{}", segment(&id))).await?;
+    let progress: BulkProgress = context.get(&format!("/bulk/{}", segment(&id))).await?;
     let actions = bulk_steps(&context.who, &id, &progress);
     let back = format!("/console/bulk/{id}?{}", form.params.reasons());
     let subject = summary(&progress);
     handle(&context, actions, &word, form, &back, &back, &subject).await
 }
 
-fn summary(bulk: &BulkDetails) -> Markup {
-    let republish = bulk.extra.republish.as_ref();
+fn summary(bulk: &BulkProgress) -> Markup {
+    let republish = bulk.republish.as_ref();
     let done = bulk.applied + bulk.conflicted + bulk.failed;
     let chosen = bulk.filter();
 
@@ -159,12 +160,12 @@ fn summary(bulk: &BulkDetails) -> Markup {
         @if let Some(republish) = republish { @for warning in republish.warnings() { p.notice { strong { "Warning: " } (warning) "." } } }
         progress max=(bulk.matched.max(1)) value=(done) aria-label="Progress" {}
         dl.facts {
-            @if let Some(request) = &bulk.extra.requested {
+            @if let Some(request) = &bulk.requested {
                 dt { "Requested" } dd { "by " (request.by) " on " (timestamp(&request.at)) }
                 dt { "Reason" } dd { (request.reason) " (" (request.reference) ")" }
             }
             dt { "Selected" } dd { (quantity(&count(bulk.matched), bulk.noun())) " of " (quantity(&count(bulk.scopes), "aggregates")) ": "
-                @if bulk.extra.listed.is_some() { "those listed below" }
+                @if bulk.listed.is_some() { "those listed below" }
                 @else if chosen.is_empty() { "all that needed an operator" } @else { (chosen) } }
             @if let Some(republish) = republish {
                 dt { "Matching the filter" } dd { (count(republish.selected))
@@ -183,9 +184,9 @@ fn summary(bulk: &BulkDetails) -> Markup {
             dt { "Changed since the preview" } dd { (count(bulk.conflicted)) }
             dt { "Rejected" } dd { (count(bulk.failed)) }
         }
-        @if bulk.extra.listed.is_some() {
+        @if bulk.listed.is_some() {
             (table("Selection", &html! { th { "Selected " (bulk.noun()) } }, &html! { @for id in bulk.listed_ids() {
-                tr { td.line.wrap { @if bulk.extra.records.is_some() {
+                tr { td.line.wrap { @if bulk.records.is_some() {
                     a href={ "/console/inbox/" (segment(id)) } { (id) }
                 } @else { (event_link(id)) } } }
             } }))

@@ -5,13 +5,13 @@ use crate::console::action::steps::Steps;
 use crate::console::action::{Action, Field, missing, number, quoted};
 use crate::console::context::Params;
 use crate::console::page::{count, quantity};
-use crate::inbox::api::bulk_records::BulkDetails;
 use crate::inbox::console::filters::RECORD_FILTER;
 use application_core::operator::Principal;
 use domain_core::failure::FailureClass;
 use domain_core::inbox::Resume;
 use domain_core::permission::Permission;
 use domain_core::trouble::Disposition;
+use library_operator_api::bulk::BulkProgress;
 use serde_json::{Map, Value, json};
 
 /// The event filters, as the API and the CLI name them.
@@ -137,18 +137,18 @@ pub(crate) fn actions_on_matching_records(who: &Principal, params: &Params) -> V
 }
 
 /// The next steps of a bulk action.
-pub(crate) fn bulk_steps(who: &Principal, id: &str, progress: &BulkDetails) -> Vec<Action> {
+pub(crate) fn bulk_steps(who: &Principal, id: &str, progress: &BulkProgress) -> Vec<Action> {
     let disposition = Disposition::from_name(&progress.disposition);
     let unapproved = progress.needs_approval() && progress.approver.is_none();
 
     let items = quantity(&count(progress.matched), progress.noun());
-    let (approve, begin) = match progress.extra.republish {
+    let (approve, begin) = match progress.republish {
         Some(_) => (
             "Approves sending events that are past their requeue horizon. Inboxes may have forgotten their ids and apply them twice.",
             format!("Sends {items} again, ahead of new events of their aggregates."),
         ),
         None if disposition == Some(Disposition::Compensate) => (
-            match progress.extra.to_version {
+            match progress.to_version {
                 Some(_) => {
                     "Approves replacing the selected events with their payloads under the new contract version. Every consumer must handle that version."
                 }
@@ -172,7 +172,7 @@ pub(crate) fn bulk_steps(who: &Principal, id: &str, progress: &BulkDetails) -> V
         state: &progress.state,
         needed: disposition.map_or(&[][..], Permission::of),
         needs_approver: progress.needs_approval(),
-        approves_when_paused: unapproved && progress.extra.republish.is_some(),
+        approves_when_paused: unapproved && progress.republish.is_some(),
         requester: None,
         approver: progress.approver.as_deref(),
         approve,

@@ -10,7 +10,8 @@ use crate::inbox::console::retries::next_attempt;
 use application_core::operator::Principal;
 use domain_core::consumption::Consumption;
 use domain_core::trouble::State;
-use library_operator_api::history::{EventTimeline, SubscriptionDelivery};
+use library_operator_api::history::SubscriptionDelivery;
+use library_operator_api::view::EventDetails;
 use maud::{Markup, html};
 
 /// The singular and plural wording of each state. The states that need an operator come first.
@@ -26,12 +27,12 @@ const PREDICATES: [(Consumption, &str, &str); 7] = [
 
 /// Where a published event is, in a sentence for the broker and for each outcome.
 /// Nothing for an event in another state.
-pub(crate) fn summary(event: &EventTimeline) -> Markup {
+pub(crate) fn summary(event: &EventDetails) -> Markup {
     html! { @if event.state == State::DeliveryRecorded.as_str() {
-        @let broker = if event.extra.in_log { "The log in PostgreSQL" } else { banner::broker() };
+        @let broker = if event.in_log { "The log in PostgreSQL" } else { banner::broker() };
         " " (broker) " has this event."
         @for (state, singular, plural) in PREDICATES {
-            @let own = event.extra.subscriptions.iter().filter(|one| one.state == state.as_str() && !one.is_unsubscribed());
+            @let own = event.subscriptions.iter().filter(|one| one.state == state.as_str() && !one.is_unsubscribed());
             @let names = Vec::from_iter(own.map(SubscriptionDelivery::name));
             @if !names.is_empty() {
                 " " span.consumption data-outcome=(state.as_str()) {
@@ -43,9 +44,9 @@ pub(crate) fn summary(event: &EventTimeline) -> Markup {
 }
 
 /// The event's state at each consumer; nothing if there are none. The timeline has their attempts.
-pub(crate) fn section(event: &EventTimeline) -> Markup {
+pub(crate) fn section(event: &EventDetails) -> Markup {
     let head = html! { th { "Subscription" } th { "State" } th { "Details" } };
-    let deliveries = &event.extra.subscriptions;
+    let deliveries = &event.subscriptions;
     let rows = html! { @for one in deliveries { (row(one)) } };
     html! { @if !deliveries.is_empty() { (table("Subscriptions", &head, &rows)) } }
 }

@@ -12,11 +12,11 @@ use application_core::store::StoreError;
 use domain_core::envelope::Envelope;
 use domain_core::identity::EventId;
 use library_operator_api::attempts::FailedAttempts;
-use library_operator_api::history::EventTimeline;
+use library_operator_api::view::EventDetails;
 use maud::{Markup, html};
 
 /// The sections, or nothing in any other console.
-pub(super) async fn sections(event: &EventTimeline) -> Result<Markup, ErrorPage> {
+pub(super) async fn sections(event: &EventDetails) -> Result<Markup, ErrorPage> {
     let Some(view) = banner::development() else {
         return Ok(html! {});
     };
@@ -44,12 +44,9 @@ async fn payload(view: &dyn DevelopmentView, id: &str) -> Result<Markup, StoreEr
     Ok(html! { h2 { "Payload" } pre { (indented(payload)) } })
 }
 
-async fn responses(
-    view: &dyn DevelopmentView,
-    event: &EventTimeline,
-) -> Result<Markup, StoreError> {
+async fn responses(view: &dyn DevelopmentView, event: &EventDetails) -> Result<Markup, StoreError> {
     let mut failing = Vec::new();
-    for delivery in &event.extra.subscriptions {
+    for delivery in &event.subscriptions {
         let Some(record) = delivery.record.as_ref().and_then(|record| record.parse().ok()) else {
             continue;
         };

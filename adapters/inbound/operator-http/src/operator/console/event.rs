@@ -14,7 +14,7 @@ use axum::extract::Path;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use domain_core::permission::Permission;
 use library_operator_api::event_actions::EventActions;
-use library_operator_api::history::{EventTimeline, TimelineEntry};
+use library_operator_api::history::TimelineEntry;
 use library_operator_api::scheduled::ScheduledLine;
 use library_operator_api::view::EventDetails;
 use maud::{Markup, html};
@@ -25,7 +25,7 @@ pub(crate) async fn action_form(
     Path((id, word)): Path<(String, String)>,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let event: EventTimeline = context.get(&format!("/outbox/{}", segment(&id))).await?;
+    let event: EventDetails = context.get(&format!("/outbox/{}", segment(&id))).await?;
     let subject = html! {
         p.subject { a href={ "/console/events/" (id) } { (id) } " " (badge(&event.state))
             @if let Some(failure) = &event.failure { " " (failure) } }
@@ -37,7 +37,7 @@ pub(crate) async fn action_form(
 }
 
 pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Response, ErrorPage> {
-    let event: EventTimeline = match context.get(&format!("/outbox/{}", segment(&id))).await {
+    let event: EventDetails = match context.get(&format!("/outbox/{}", segment(&id))).await {
         Err(error) if error.0.status == 404 => {
             let path = format!("/scheduled/{}", segment(&id));
             let scheduled = context.find::<ScheduledLine>(&path).await?;
@@ -48,7 +48,7 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
     };
     let actions = all_actions(&context, &event, &Params::default()).await?;
     let contents = development::sections(&event).await?;
-    let timeline = grouped(&event.extra.timeline);
+    let timeline = grouped(&event.timeline);
 
     // A form returns to `#latest`. The relay may have added entries after the operator's by then.
     let latest = timeline.iter().rposition(|group| group[0].stage == "operator");
@@ -88,9 +88,9 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
 
 /// The actions that can help now, those at a failing subscription first. Legal holds and
 /// unavailable actions are folded away.
-fn action_sections(who: &Principal, event: &EventTimeline, own: Vec<Action>) -> Markup {
+fn action_sections(who: &Principal, event: &EventDetails, own: Vec<Action>) -> Markup {
     let id = &event.event_id;
-    let subscriptions = event.extra.subscriptions.iter();
+    let subscriptions = event.subscriptions.iter();
     let mut groups = Vec::from_iter(subscriptions.map(|subscription| {
         (format!("Actions at {}", subscription.name()), consumers::actions(who, id, subscription))
     }));
@@ -148,12 +148,12 @@ pub(crate) async fn actions(
 /// Like [`actions`], and with only the change of the legal hold that can succeed.
 async fn all_actions(
     context: &Context,
-    event: &EventTimeline,
+    event: &EventDetails,
     params: &Params,
 ) -> Result<Vec<Action>, ErrorPage> {
     let mut actions = actions(context, event, params).await?;
     for action in &mut actions {
-        let obstacle = match (action.word, event.extra.legal_hold) {
+        let obstacle = match (action.word, event.legal_hold) {
             ("keep", Some(true)) => "the event already has a legal hold",
             ("release", Some(false)) => "the event has no legal hold",
             _ => continue,
@@ -163,7 +163,7 @@ async fn all_actions(
     Ok(actions)
 }
 
-fn facts(who: &Principal, event: &EventTimeline) -> Markup {
+fn facts(who: &Principal, event: &EventDetails) -> Markup {
     let is_paused = event.kept_back.as_ref().is_some_and(|pause| pause.kind == "SCOPE");
     let has_tenant = event.tenant != "system";
     let can_pause = !is_paused && missing_or_limited(who, &[Permission::Control]).is_none();
@@ -178,9 +178,9 @@ fn facts(who: &Principal, event: &EventTimeline) -> Markup {
                 @if let Some(offset) = event.offset { ", offset " (offset) } }
             dt { "Aggregate" } dd { (aggregate_link(&event.aggregate))
                 @if can_pause { " · " a href=(aggregate_pause_url("fence", &event.record_key)) { "Pause aggregate" } } }
-            @if let Some(id) = &event.extra.correlation_id { dt { "Correlation id" } dd { code { (id) } } }
+            @if let Some(id) = &event.correlation_id { dt { "Correlation id" } dd { code { (id) } } }
             @if has_tenant { dt { "Tenant" } dd { (event.tenant) } }
-            @if event.extra.legal_hold == Some(true) { dt { "Legal hold" } dd { "Retention does not delete this event." } }
+            @if event.legal_hold == Some(true) { dt { "Legal hold" } dd { "Retention does not delete this event." } }
         }
         details.filter { summary { "Internals" } dl.facts {
             dt { "Ordering key" } dd { code { (event.record_key) } }

@@ -134,9 +134,6 @@ pub(super) async fn retry_all(tx: &mut Tx, table: &str) -> Result<u64> {
 
 impl PostgresStore {
     /// The adopted tables whose trigger does not fire under `session_replication_role = replica`.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn origin_only_adoptions(&self) -> Result<Vec<String>, StoreError> {
         let list = || sqlx::query("SELECT countersign.origin_only_adoptions()");
         Ok(self.run_query(list).await?.scalars()?)

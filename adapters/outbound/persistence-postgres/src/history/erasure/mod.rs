@@ -115,9 +115,6 @@ impl ErasureStore for PostgresStore {
 impl PostgresStore {
     /// Sets the retention period of each contract version, by id and version.
     /// `None` restores the profile's period.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub async fn publish_retention(
         &self,
         periods: &BTreeMap<(String, u32), Option<Duration>>,

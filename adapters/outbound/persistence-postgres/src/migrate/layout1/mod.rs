@@ -25,7 +25,6 @@ pub(super) const DISCOVER: &str = include_str!("discover.sql");
 /// Which schemas to import layout 1 from.
 /// A schema that is left out is remembered and no longer reported.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Layout1 {
     /// The only schema that has it; several are an error.
     #[default]
@@ -39,7 +38,6 @@ pub enum Layout1 {
 /// The result of [`PostgresStore::import_layout1`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
-#[non_exhaustive]
 pub enum Layout1Import {
     /// Nothing is left to import.
     Complete,

@@ -4,7 +4,7 @@ use crate::config::{self, Environment, Profile, Secret};
 use crate::runtime::database;
 use crate::runtime::process::{ProcessTimer, host, user};
 use anyhow::Context as _;
-use application_core::operator::{Operators, Principal};
+use application_core::operator::Principal;
 use domain_core::identity::OperatorId;
 use inbound_cli::{Database, Endpoint, Session};
 use inbound_operator_http::{Caller, local};
@@ -20,9 +20,10 @@ pub(super) fn connect(
     profile: &Path,
     json: bool,
 ) -> anyhow::Result<Session> {
-    let session = |client: Box<dyn Client>, store| Session {
+    let session = |client: Box<dyn Client>| Session {
         client,
-        store,
+        store: None,
+        erasures: None,
         verifier: None,
         timer: Arc::new(ProcessTimer),
         json,
@@ -30,7 +31,7 @@ pub(super) fn connect(
     if let Some(server) = endpoint.server {
         let token = Secret::Variable("COUNTERSIGN_TOKEN".to_owned()).read();
         let token = token.with_context(|| format!("an access token is required for {server}"))?;
-        return Ok(session(Box::new(Caller::There { server, token }), None));
+        return Ok(session(Box::new(Caller::There { server, token })));
     }
 
     let url = endpoint.user.database.as_ref();
@@ -40,7 +41,7 @@ pub(super) fn connect(
 
     let profile = config::load_for_database(profile, url)?;
     let store = Arc::new(store(&profile, &endpoint.user)?);
-    let operators = Operators { store: store.clone(), view: store.clone() };
+    let operators = inbound_operator_http::Api::new(&store);
 
     // A user with the database's credentials could make any change in SQL, so nothing is denied.
     let router = local(operators, Principal::owner(local_user()?));
@@ -64,7 +65,12 @@ pub(super) fn connect(
         let relay = database::open(&profile, database::DATABASE, &profile.database)?;
         crate::brokers::verification::open(&profile, Arc::new(relay))
     };
-    Ok(Session { verifier: Some(Box::new(verifier)), ..session(Box::new(client), Some(store)) })
+    Ok(Session {
+        verifier: Some(Box::new(verifier)),
+        store: Some(store.clone()),
+        erasures: Some(store),
+        ..session(Box::new(client))
+    })
 }
 
 /// The operator API in this process.

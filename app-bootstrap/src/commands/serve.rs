@@ -114,7 +114,10 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
     } else {
         verification::spawn(&mut runtime, live, &stores)?;
         kafka::cdc::spawn(&mut runtime, live, &stores)?;
-        Arc::new(KafkaConsumers { stores: stores.clone(), traces: traces.clone() })
+        Arc::new(KafkaConsumers(crate::runtime::member::Members {
+            stores: stores.clone(),
+            traces: traces.clone(),
+        }))
     };
     runtime.spawn_subscriptions(live, &stores, &consumers);
 

@@ -13,10 +13,10 @@ use super::supervisor::Supervisor;
 use crate::config::{Part, Profile};
 use application_core::health::HealthMonitor;
 use application_core::jobs::{self, BackgroundJobs, TopicWatch};
-use application_core::operator::ports::status::Process;
 use application_core::relay::ports::{Broker, Contracts, RelayStore};
 use application_core::relay::{Observer, Polling, Relay, Settings};
 use application_core::signal::Signal;
+use application_core::status::ports::Process;
 use application_core::status::report_findings;
 use domain_core::identity::ClaimToken;
 use domain_core::lane::Limits;
@@ -157,6 +157,10 @@ impl Runtime {
             view: stores.relay.clone(),
             operator_store: stores.operators.clone(),
             queue: Some(stores.relay.clone()),
+            adoptions: Some(stores.relay.clone()),
+            schedule: Some(stores.relay.clone()),
+            erasures: Some(stores.operators.clone()),
+            reconciliation: Some(stores.relay.clone()),
             topics,
             destinations: Arc::new(destinations),
             timer: Arc::new(IntervalTimer),
@@ -170,7 +174,7 @@ impl Runtime {
         };
         let appended = self.appended.clone();
         self.supervisor.spawn_background("background jobs", async move {
-            jobs.run_and_wake(&appended).await;
+            jobs.run(&appended).await;
         });
 
         let watch = super::schema_watch::run(stores.relay.clone(), self.health.clone());

@@ -17,6 +17,7 @@ mod host;
 pub(crate) mod intervals;
 mod lifecycle;
 mod live_profile;
+pub(crate) mod member;
 pub(crate) mod nats;
 pub(crate) mod operator_endpoint;
 mod panics;

@@ -7,7 +7,7 @@ use crate::config::Profile;
 use crate::runtime::Runtime;
 use anyhow::Context as _;
 use application_core::health::{HealthMonitor, Reason};
-use application_core::operator::{Operators, Principal};
+use application_core::operator::Principal;
 use application_core::sessions;
 use application_core::sessions::Host;
 use domain_core::identity::OperatorId;
@@ -29,7 +29,7 @@ pub(crate) async fn start(
         return Ok(None);
     };
 
-    let operators = Operators { store: store.clone(), view: store.clone() };
+    let operators = inbound_operator_http::Api::new(store);
     let commands = Host::new(store.clone(), [sessions::operators()]);
     let (authenticator, token) = authenticator(profile)?;
     let authenticator = authenticator.reporting_to(&runtime.health);

@@ -12,7 +12,7 @@ use application_core::clock::Timer as _;
 use application_core::health::{About, Finding, HealthMonitor, Role, SubscriptionHealth};
 use application_core::inbox::consume::Observer;
 use application_core::inbox::replay::Stop;
-use application_core::operator::ports::status::StatusStore as _;
+use application_core::status::ports::StatusStore as _;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use library_consumer::{ConsumerError, ConsumerStatus};

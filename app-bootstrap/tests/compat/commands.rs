@@ -17,7 +17,7 @@ pub(crate) async fn admit(store: &dyn CommandStore) {
     };
     store.open(&session).await.unwrap();
     for (id, sequence) in [("completed", 1), ("pending", 2)] {
-        assert_eq!(store.admit(&command(id)).await.unwrap(), Receipt::Accepted(sequence));
+        assert_eq!(store.admit(None, &command(id)).await.unwrap(), Receipt::Accepted(sequence));
     }
     assert_eq!(complete(store, "completed").await, Reported::Saved(3));
 }
@@ -25,7 +25,7 @@ pub(crate) async fn admit(store: &dyn CommandStore) {
 /// Both commands are still deduplicated, and only the pending one runs.
 pub(crate) async fn resume(store: &dyn CommandStore) {
     for (id, sequence) in [("completed", 1), ("pending", 2)] {
-        assert_eq!(store.admit(&command(id)).await.unwrap(), Receipt::Duplicate(sequence));
+        assert_eq!(store.admit(None, &command(id)).await.unwrap(), Receipt::Duplicate(sequence));
     }
     assert_eq!(complete(store, "pending").await, Reported::Saved(4));
 }

@@ -2,7 +2,7 @@
 
 use crate::app::{Serving, TestApp, eventually};
 use crate::release::run;
-use application_core::operator::{Operators, Principal};
+use application_core::operator::Principal;
 use domain_core::identity::OperatorId;
 use inbound_operator_http::{Caller, api::BASE};
 use outbound_persistence_sqlite::SqliteStore;
@@ -154,7 +154,7 @@ pub(crate) async fn dispose(store: &Arc<SqliteStore>, event: &str, disposition: 
 }
 
 pub(crate) fn embedded_api(store: &Arc<SqliteStore>) -> Caller {
-    let operators = Operators { store: store.clone(), view: store.clone() };
+    let operators = inbound_operator_http::Api::of_outbox(store);
     let ada = Principal::owner(OperatorId::parse("ada").unwrap());
     Caller::Here(inbound_operator_http::local(operators, ada))
 }

@@ -14,6 +14,8 @@
 mod retries;
 
 use crate::time::Time;
+use application_core::inbox::ports::Decisions;
+use application_core::inbox::ports::FailedAttempt;
 use application_core::inbox::ports::{
     ApplyError, Consumer, HoldOutcome, Inbox, Later, Received, Record,
 };
@@ -320,6 +322,22 @@ impl Inbox for FakeInbox {
             tables.purge_horizon.insert(self.consumer.clone(), until);
         }
         Ok(u64::try_from(purged).expect("a count"))
+    }
+
+    async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
+        Ok(self.apply(std::slice::from_ref(event)).await?[0])
+    }
+
+    async fn dead_lettered(&self, _record: &Record, _failure: &Trouble) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    async fn decisions(&self, _topic: &str, _partition: i32) -> Result<Decisions, StoreError> {
+        Ok(Decisions::default())
+    }
+
+    async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {
+        Ok(vec![false; records.len()])
     }
 }
 

@@ -5,21 +5,22 @@
 //! approval reference is never recorded with it, because only an authenticated second operator can
 //! approve.
 
+use super::History;
 use crate::history::ports::erasure::{
     Erasure, ErasureOffset, ErasureRefusal, ErasureStepCommand, ErasureStore, ErasureSubject,
 };
 use crate::operator::access::{may_read, narrowed};
-use crate::operator::action::{Action, Requirements};
+use crate::operator::action::{Action, Requirements, submit};
 use crate::operator::approval::ApprovalClass;
-use crate::operator::ports::{ActionContext, ActionOutcome, OperatorStore, Refusal};
-use crate::operator::{Denial, Justification, Operators, Principal, Reach};
+use crate::operator::ports::{ActionContext, ActionOutcome, Refusal};
+use crate::operator::{Denial, Justification, Principal, Reach};
 use domain_core::erasure::{ErasureStep, StepError};
 use domain_core::identity::{AggregateId, CommandId, TenantScope};
 use domain_core::permission::Permission;
 
 const NEEDED: &[Permission] = &[Permission::Read, Permission::Dispose, Permission::Destroy];
 
-impl Operators {
+impl History {
     /// Requests an erasure. Nothing is deleted until it is approved and applied.
     /// A denial is audited.
     pub async fn request_erasure(
@@ -29,7 +30,7 @@ impl Operators {
         why: Justification,
         subject: &ErasureSubject,
     ) -> Result<ActionOutcome, Denial> {
-        Ok(self.submit(who, id, without_approval(why), subject).await??)
+        Ok(submit(self, who, id, without_approval(why), subject).await??)
     }
 
     /// Approves, applies or cancels an erasure. A denial is audited.
@@ -43,7 +44,7 @@ impl Operators {
         why: Justification,
         request: &ErasureStepCommand,
     ) -> Result<Result<ActionOutcome, ErasureRefusal>, Denial> {
-        self.submit(who, id, without_approval(why), request).await
+        submit(self, who, id, without_approval(why), request).await
     }
 
     /// The latest erasures, of one aggregate id or of any, that the principal may see.
@@ -53,11 +54,11 @@ impl Operators {
         aggregate: Option<&AggregateId>,
     ) -> Result<Vec<Erasure>, Denial> {
         may_read(who)?;
-        let Some(store) = self.store.erasure_store() else {
+        let Some(store) = self.erasures.as_deref() else {
             return Ok(Vec::new());
         };
         let tenants = narrowed(&who.tenants, None);
-        let mut erasures = store.erasures_of(aggregate, tenants.as_deref()).await?;
+        let mut erasures = store.erasures(None, aggregate, tenants.as_deref()).await?;
         erasures.retain(|erasure| covers(who, erasure.tenant.as_ref()));
         Ok(erasures)
     }
@@ -68,7 +69,7 @@ impl Operators {
     /// [`Denial::Unknown`] also for one that the principal may not see.
     pub async fn erasure(&self, who: &Principal, id: &CommandId) -> Result<Erasure, Denial> {
         may_read(who)?;
-        let erasure = self.erasure_store()?.erasures(Some(id), None).await?.pop();
+        let erasure = self.erasure_store()?.erasures(Some(id), None, None).await?.pop();
         let erasure = erasure.filter(|erasure| covers(who, erasure.tenant.as_ref()));
         erasure.ok_or(Denial::Unknown)
     }
@@ -89,35 +90,37 @@ impl Operators {
     }
 
     fn erasure_store(&self) -> Result<&dyn ErasureStore, Denial> {
-        self.store.erasure_store().ok_or(Denial::Unknown)
+        self.erasures.as_deref().ok_or(Denial::Unknown)
     }
 }
 
 #[async_trait::async_trait]
 impl Action for ErasureSubject {
+    type UseCases = History;
     type Refusal = Refusal;
 
     fn audited_as(&self, id: &CommandId) -> (String, String) {
         (Self::ACTION.to_owned(), id.to_string())
     }
 
-    async fn requirements(&self, _: &Operators, who: &Principal) -> Result<Requirements, Denial> {
+    async fn requirements(&self, _: &History, who: &Principal) -> Result<Requirements, Denial> {
         Ok(Requirements::new(NEEDED, covers(who, self.tenant())))
     }
 
     async fn call(
         &self,
-        store: &dyn OperatorStore,
+        history: &History,
         id: &CommandId,
         context: &ActionContext,
     ) -> Result<Result<ActionOutcome, Self::Refusal>, Denial> {
-        let erasures = store.erasure_store().ok_or(Denial::Unknown)?;
+        let erasures = history.erasures.as_deref().ok_or(Denial::Unknown)?;
         Ok(erasures.request(id, context, self).await?)
     }
 }
 
 #[async_trait::async_trait]
 impl Action for ErasureStepCommand {
+    type UseCases = History;
     type Refusal = ErasureRefusal;
 
     fn audited_as(&self, _: &CommandId) -> (String, String) {
@@ -126,10 +129,10 @@ impl Action for ErasureStepCommand {
 
     async fn requirements(
         &self,
-        operators: &Operators,
+        history: &History,
         who: &Principal,
     ) -> Result<Requirements, Denial> {
-        let erasure = operators.erasure(who, &self.erasure).await?;
+        let erasure = history.erasure(who, &self.erasure).await?;
         let other_than = match self.step {
             ErasureStep::Approve => Some(erasure.requested_by),
             ErasureStep::Apply => erasure.approved_by,
@@ -141,11 +144,11 @@ impl Action for ErasureStepCommand {
 
     async fn call(
         &self,
-        store: &dyn OperatorStore,
+        history: &History,
         id: &CommandId,
         context: &ActionContext,
     ) -> Result<Result<ActionOutcome, Self::Refusal>, Denial> {
-        let erasures = store.erasure_store().ok_or(Denial::Unknown)?;
+        let erasures = history.erasures.as_deref().ok_or(Denial::Unknown)?;
         Ok(erasures.step(id, context, self).await?)
     }
 

@@ -3,15 +3,16 @@
 //!
 //! Invariant: the accounts mix tenants, so a principal limited to some tenants sees none.
 
+use super::History;
+use crate::history::ports::reconciliation::{Account, Discrepancy, DiscrepancyFilter};
 use crate::operator::access::{covers_destination, may_read, narrowed};
-use crate::operator::ports::reconciliation::{Account, Discrepancy, DiscrepancyFilter};
-use crate::operator::{Denial, Operators, Principal, Reach};
+use crate::operator::{Denial, Principal, Reach};
 
-impl Operators {
+impl History {
     /// The accounts that the principal may see.
     pub async fn reconciliation_accounts(&self, who: &Principal) -> Result<Vec<Account>, Denial> {
         may_read(who)?;
-        let Some(store) = self.store.reconciliation() else {
+        let Some(store) = self.reconciliation.as_deref() else {
             return Ok(Vec::new());
         };
         let mut accounts = store.accounts().await?;
@@ -31,7 +32,7 @@ impl Operators {
     ) -> Result<Vec<Discrepancy>, Denial> {
         may_read(who)?;
         filter.destinations = narrowed(&who.destinations, filter.destinations);
-        match self.store.reconciliation() {
+        match self.reconciliation.as_deref() {
             Some(store) if who.tenants == Reach::All => {
                 Ok(store.discrepancies(&filter, limit).await?)
             }

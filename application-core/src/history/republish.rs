@@ -4,16 +4,17 @@
 //! Invariant: the filter is narrowed to the principal's destinations and tenants before it is
 //! stored.
 
+use super::History;
 use crate::history::ports::republish::{RepublishRefusal, RepublishSelection, RepublishStatus};
 use crate::operator::access::{may_read, within_reach};
-use crate::operator::action::{Action, Requirements};
-use crate::operator::ports::{ActionContext, ActionOutcome, BulkStatus, OperatorStore};
-use crate::operator::{Denial, Justification, Operators, Principal};
+use crate::operator::action::{Action, Requirements, submit};
+use crate::operator::ports::{ActionContext, ActionOutcome, BulkStatus};
+use crate::operator::{Denial, Justification, Principal};
 use domain_core::identity::CommandId;
 use domain_core::permission::Permission;
 use std::collections::BTreeMap;
 
-impl Operators {
+impl History {
     /// Previews a republish as the bulk action `id`. A denial is audited.
     ///
     /// # Errors
@@ -27,7 +28,7 @@ impl Operators {
         mut selection: RepublishSelection,
     ) -> Result<Result<ActionOutcome, RepublishRefusal>, Denial> {
         selection.filter.events = within_reach(who, selection.filter.events);
-        self.submit(who, id, why, &selection).await
+        submit(self, who, id, why, &selection).await
     }
 
     /// The details of those bulk actions that are republishes, by id.
@@ -38,7 +39,7 @@ impl Operators {
     ) -> Result<BTreeMap<String, RepublishStatus>, Denial> {
         may_read(who)?;
         let ids: Vec<_> = bulks.iter().map(|bulk| bulk.id.as_str()).collect();
-        match self.store.republisher() {
+        match self.republisher.as_deref() {
             Some(republisher) => Ok(republisher.statuses(&ids).await?),
             None => Ok(BTreeMap::new()),
         }
@@ -47,23 +48,24 @@ impl Operators {
 
 #[async_trait::async_trait]
 impl Action for RepublishSelection {
+    type UseCases = History;
     type Refusal = RepublishRefusal;
 
     fn audited_as(&self, id: &CommandId) -> (String, String) {
         (Self::ACTION.to_owned(), id.to_string())
     }
 
-    async fn requirements(&self, _: &Operators, _: &Principal) -> Result<Requirements, Denial> {
+    async fn requirements(&self, _: &History, _: &Principal) -> Result<Requirements, Denial> {
         Ok(Requirements::new(&[Permission::Read, Permission::Dispose], true))
     }
 
     async fn call(
         &self,
-        store: &dyn OperatorStore,
+        history: &History,
         id: &CommandId,
         context: &ActionContext,
     ) -> Result<Result<ActionOutcome, Self::Refusal>, Denial> {
-        let republisher = store.republisher().ok_or(Denial::Unknown)?;
+        let republisher = history.republisher.as_deref().ok_or(Denial::Unknown)?;
         Ok(republisher.preview(id, context, self).await?)
     }
 }

@@ -3,14 +3,16 @@
 //! Invariant: a principal limited to some tenants or destinations finds only their events, and sees
 //! no subscription.
 
+use super::History;
 use crate::history::ports::search::{
-    ConsumerOutcome, ErasedEvents, EventQuery, EventSearch, FoundPage, PageRequest, TailBatch,
+    ConsumerOutcome, ErasedEvents, EventQuery, EventSearch, FoundPage, TailBatch,
 };
 use crate::operator::access::{may_read, narrowed};
-use crate::operator::{Denial, Operators, Principal};
+use crate::operator::ports::PageRequest;
+use crate::operator::{Denial, Principal};
 use domain_core::tail::TailCursor;
 
-impl Operators {
+impl History {
     /// Searches the events that the principal may see, in all states.
     ///
     /// # Errors
@@ -48,7 +50,7 @@ impl Operators {
         positions: &[i64],
     ) -> Result<Vec<ConsumerOutcome>, Denial> {
         may_read(who)?;
-        match self.view.event_search() {
+        match self.search.as_deref() {
             Some(search) if !who.is_limited() && !positions.is_empty() => {
                 Ok(search.outcomes(positions).await?)
             }
@@ -64,7 +66,7 @@ impl Operators {
         query: EventQuery,
     ) -> Result<Vec<ErasedEvents>, Denial> {
         may_read(who)?;
-        match self.view.event_search() {
+        match self.search.as_deref() {
             Some(search) if query.aggregate.is_some() => {
                 Ok(search.erasures(&visible(who, query)).await?)
             }
@@ -74,7 +76,7 @@ impl Operators {
 
     fn event_search(&self, who: &Principal) -> Result<&dyn EventSearch, Denial> {
         may_read(who)?;
-        self.view.event_search().ok_or(Denial::Unknown)
+        self.search.as_deref().ok_or(Denial::Unknown)
     }
 }
 

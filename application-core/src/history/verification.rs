@@ -4,17 +4,18 @@
 //! Invariant: a topic mixes tenants, so a principal limited to some tenants neither starts nor sees
 //! a verification.
 
+use super::History;
 use crate::history::ports::verification::{
     Verification, VerificationItem, VerificationReports, VerificationRequest,
 };
 use crate::operator::access::{covers_destination, may_read, narrowed};
-use crate::operator::action::{Action, Requirements};
-use crate::operator::ports::{ActionContext, ActionOutcome, OperatorStore, Refusal};
-use crate::operator::{Denial, Justification, Operators, Principal};
+use crate::operator::action::{Action, Requirements, submit};
+use crate::operator::ports::{ActionContext, ActionOutcome, Refusal};
+use crate::operator::{Denial, Justification, Principal};
 use domain_core::identity::CommandId;
 use domain_core::permission::Permission;
 
-impl Operators {
+impl History {
     /// Requests a verification, which a [`Verifier`](crate::history::reconcile::Verifier) then
     /// runs. A denial is audited.
     pub async fn request_verification(
@@ -24,17 +25,17 @@ impl Operators {
         why: Justification,
         request: &VerificationRequest,
     ) -> Result<ActionOutcome, Denial> {
-        Ok(self.submit(who, id, why, request).await??)
+        Ok(submit(self, who, id, why, request).await??)
     }
 
     /// The latest verifications that the principal may see.
     pub async fn verifications(&self, who: &Principal) -> Result<Vec<Verification>, Denial> {
         may_read(who)?;
-        let Some(store) = self.store.verifications() else {
+        let Some(store) = self.verifications.as_deref() else {
             return Ok(Vec::new());
         };
         let destinations = narrowed(&who.destinations, None);
-        let mut reports = store.reports_of(destinations.as_deref()).await?;
+        let mut reports = store.reports(None, destinations.as_deref()).await?;
         reports.retain(|report| covers_destination(who, &report.destination));
         Ok(reports)
     }
@@ -49,7 +50,7 @@ impl Operators {
         id: &CommandId,
     ) -> Result<Verification, Denial> {
         may_read(who)?;
-        let report = self.verification_reports()?.reports(Some(id)).await?.pop();
+        let report = self.verification_reports()?.reports(Some(id), None).await?.pop();
         let report = report.filter(|report| covers_destination(who, &report.destination));
         report.ok_or(Denial::Unknown)
     }
@@ -70,30 +71,31 @@ impl Operators {
     }
 
     fn verification_reports(&self) -> Result<&dyn VerificationReports, Denial> {
-        self.store.verifications().ok_or(Denial::Unknown)
+        self.verifications.as_deref().ok_or(Denial::Unknown)
     }
 }
 
 #[async_trait::async_trait]
 impl Action for VerificationRequest {
+    type UseCases = History;
     type Refusal = Refusal;
 
     fn audited_as(&self, _: &CommandId) -> (String, String) {
         (Self::ACTION.to_owned(), self.destination.to_string())
     }
 
-    async fn requirements(&self, _: &Operators, who: &Principal) -> Result<Requirements, Denial> {
+    async fn requirements(&self, _: &History, who: &Principal) -> Result<Requirements, Denial> {
         let in_reach = covers_destination(who, &self.destination);
         Ok(Requirements::new(&[Permission::Read, Permission::Dispose], in_reach))
     }
 
     async fn call(
         &self,
-        store: &dyn OperatorStore,
+        history: &History,
         id: &CommandId,
         context: &ActionContext,
     ) -> Result<Result<ActionOutcome, Self::Refusal>, Denial> {
-        let reports = store.verifications().ok_or(Denial::Unknown)?;
+        let reports = history.verifications.as_deref().ok_or(Denial::Unknown)?;
         Ok(reports.request(id, context, self).await?)
     }
 }

@@ -17,7 +17,11 @@ pub(crate) mod reconciliation;
 mod scheduled;
 mod step_size;
 
+use crate::debezium::adopt::AdoptionQueue;
 pub use crate::health::jobs::{FailureReporter, Observation, Observer};
+use crate::history::ports::erasure::ErasureStore;
+use crate::history::ports::reconciliation::ReconciliationStore;
+use crate::operator::ports::scheduled::Schedule;
 pub use adoption::adoption_findings;
 pub use adoption::inspect_adoptions;
 pub use handover::TopicWatch;
@@ -58,6 +62,14 @@ pub struct BackgroundJobs {
     pub operator_store: Arc<dyn OperatorStore>,
     /// Required for PostgreSQL. `None` for SQLite, which releases parked events in one transaction.
     pub queue: Option<Arc<dyn MaintenanceStore>>,
+    /// `None` for a store without adopted tables.
+    pub adoptions: Option<Arc<dyn AdoptionQueue>>,
+    /// `None` for a store without scheduled events.
+    pub schedule: Option<Arc<dyn Schedule>>,
+    /// Needs an operator's privileges. `None` for a store without erasures.
+    pub erasures: Option<Arc<dyn ErasureStore>>,
+    /// `None` for a store without reconciliation.
+    pub reconciliation: Option<Arc<dyn ReconciliationStore>>,
     /// Required to use added Kafka partitions. `None` for a broker without partitions.
     pub topics: Option<TopicWatch>,
     /// Returns the profile's destinations, to which its retention period applies.
@@ -85,12 +97,8 @@ pub struct Settings {
 
 impl BackgroundJobs {
     /// Runs every job until the future is dropped. Failed requests are retried.
-    pub async fn run(self) {
-        self.run_and_wake(&Signal::default()).await;
-    }
-
-    /// Like [`Self::run`], and raises `appended` whenever an adopted table's rows become events.
-    pub async fn run_and_wake(self, appended: &Signal) {
+    /// `appended` is raised whenever an adopted table's rows become events.
+    pub async fn run(self, appended: &Signal) {
         let mut jobs = vec![
             self.start("retention", |job| self.apply_retention(job)),
             self.start("backlog check", |job| self.monitor_backlog(job)),
@@ -105,17 +113,17 @@ impl BackgroundJobs {
             ]);
         }
 
-        if let Some(queue) = self.queue.as_deref().and_then(MaintenanceStore::adoptions) {
+        if let Some(queue) = self.adoptions.as_deref() {
             jobs.extend([
                 self.start("adopted rows", |job| self.release_adopted_rows(job, queue, appended)),
                 self.start("adoption check", |job| self.monitor_adoptions(job, queue)),
             ]);
         }
 
-        if let Some(schedule) = self.view.schedule() {
+        if let Some(schedule) = self.schedule.as_deref() {
             jobs.push(self.start("scheduling", |job| self.release_scheduled(job, schedule)));
         }
-        if let Some(erasures) = self.operator_store.erasure_store() {
+        if let Some(erasures) = self.erasures.as_deref() {
             jobs.push(self.start("erasure", |job| self.run_erasures(job, erasures)));
         }
 
@@ -124,7 +132,7 @@ impl BackgroundJobs {
                 self.start("recording topic ids", |job| self.record_topic_ids(job, topics)),
                 self.start("partition handovers", |job| self.complete_handovers(job, topics)),
             ]);
-            if let Some(store) = self.store.reconciliation() {
+            if let Some(store) = self.reconciliation.as_deref() {
                 let topics = topics.inspector.as_ref();
                 jobs.push(self.start("reconciliation", |job| self.reconcile(job, store, topics)));
             }

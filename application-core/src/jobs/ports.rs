@@ -5,7 +5,7 @@
 pub use crate::health::jobs::{Depth, Waiting};
 
 use crate::health::{AppendObstacle, LaneHead};
-use crate::operator::ports::reconciliation::LogBounds;
+use crate::history::ports::reconciliation::LogBounds;
 use crate::store::StoreError;
 use domain_core::topic::{Commit, TopicIdentity};
 
@@ -29,24 +29,13 @@ pub trait MaintenanceStore: Send + Sync {
 
     /// Does a bounded step of indexing events for search, and returns whether another is due at
     /// once.
-    async fn index_history(&self) -> Result<bool, StoreError> {
-        Ok(false)
-    }
+    async fn index_history(&self) -> Result<bool, StoreError>;
 
     /// The conditions that make applications' appends fail.
-    async fn append_obstacles(&self) -> Result<Vec<AppendObstacle>, StoreError> {
-        Ok(Vec::new())
-    }
+    async fn append_obstacles(&self) -> Result<Vec<AppendObstacle>, StoreError>;
 
     /// The first pending event of each lane, except those that are paused or wait for other lanes.
-    async fn lane_heads(&self) -> Result<Vec<LaneHead>, StoreError> {
-        Ok(Vec::new())
-    }
-
-    /// The queue of adopted tables, if the store supports them.
-    fn adoptions(&self) -> Option<&dyn crate::debezium::adopt::AdoptionQueue> {
-        None
-    }
+    async fn lane_heads(&self) -> Result<Vec<LaneHead>, StoreError>;
 }
 
 /// The relay's record of topic incarnations and handovers.
@@ -92,19 +81,13 @@ pub trait TopicInspector: Send + Sync {
     ) -> Result<(TopicIdentity, Vec<PartitionOffsets>), String>;
 
     /// The topic's offsets now, without reading a record. `None` if the broker is unavailable.
-    async fn log_bounds(&self, _topic: &str) -> Option<LogBounds> {
-        None
-    }
+    async fn log_bounds(&self, topic: &str) -> Option<LogBounds>;
 
     /// Whether other outboxes publish to a destination's topic under the same name.
-    fn is_shared(&self, _destination: &str) -> bool {
-        false
-    }
+    fn is_shared(&self, destination: &str) -> bool;
 
     /// Whether a destination's topic may be compacted.
-    fn allows_compaction(&self, _destination: &str) -> bool {
-        false
-    }
+    fn allows_compaction(&self, destination: &str) -> bool;
 
     /// Closes the connections that [`group_offsets`](Self::group_offsets) opened.
     fn disconnect(&self);

@@ -7,10 +7,10 @@
 use super::step_size::StepSize;
 use super::{BackgroundJobs, Observation};
 use crate::health::{About, Finding, Job};
-use crate::jobs::ports::TopicInspector;
-use crate::operator::ports::reconciliation::{
+use crate::history::ports::reconciliation::{
     Account, ReconciliationStore, Stall, Step, WatchedTopic,
 };
+use crate::jobs::ports::TopicInspector;
 use domain_core::severity::code;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The pipeline of every operator action: authorize, check approval, deduplicate, apply, audit.
 //!
-//! [`Operators::submit`] takes the first two steps. The store takes the others in one transaction,
+//! [`submit`] takes the first two steps. The store takes the others in one transaction,
 //! by calling [`apply_once`](super::execute::apply_once).
 //!
 //! Invariant: a denied request and a refused self-approval are audited and change nothing else.
@@ -17,6 +17,8 @@ use domain_core::permission::Permission;
 /// The parts of the pipeline that differ between actions.
 #[async_trait]
 pub(crate) trait Action: Sync {
+    /// The use cases that hold its ports.
+    type UseCases: AsRef<Operators> + Sync;
     /// Why the store rejects it.
     type Refusal: From<Refusal> + Send;
 
@@ -27,14 +29,14 @@ pub(crate) trait Action: Sync {
     /// An action that reads its subject for this fails if the principal may not see it.
     async fn requirements(
         &self,
-        operators: &Operators,
+        use_cases: &Self::UseCases,
         who: &Principal,
     ) -> Result<Requirements, Denial>;
 
     /// Its store call.
     async fn call(
         &self,
-        store: &dyn OperatorStore,
+        use_cases: &Self::UseCases,
         id: &CommandId,
         context: &ActionContext,
     ) -> Result<Result<ActionOutcome, Self::Refusal>, Denial>;
@@ -93,37 +95,38 @@ impl Justification {
     }
 }
 
-impl Operators {
-    /// Runs an action at most once per idempotency key `id`.
-    pub(crate) async fn submit<A: Action>(
-        &self,
-        who: &Principal,
-        id: &CommandId,
-        why: Justification,
-        action: &A,
-    ) -> Result<Result<ActionOutcome, A::Refusal>, Denial> {
-        let (name, subject) = action.audited_as(id);
-        let authorized = action.requirements(self, who).await.and_then(|required| {
-            authorize(who, required.in_reach, required.permissions).map(|()| required)
-        });
-        let required = self.audit_denial(who, &name, &subject, authorized).await?;
-        if required.approval == ApprovalClass::Reference && why.approval.is_none() {
-            return Ok(Err(Refusal::NoApproval.into()));
-        }
-
-        let context = why.of(who, required.permissions.last().copied());
-        let result = action.call(&*self.store, id, &context).await?;
-        if result.as_ref().is_err_and(A::lacks_second_operator)
-            && let ApprovalClass::SecondOperator { other_than: Some(earlier) } = &required.approval
-            && (who.name.is_person(earlier)
-                || self.store.share_identity(who.name.as_str(), earlier).await?)
-        {
-            let entry = self_approval_entry(&who.name, &name, &subject, earlier);
-            self.store.note(&entry).await?;
-        }
-        Ok(result)
+/// Runs an action at most once per idempotency key `id`.
+pub(crate) async fn submit<A: Action>(
+    use_cases: &A::UseCases,
+    who: &Principal,
+    id: &CommandId,
+    why: Justification,
+    action: &A,
+) -> Result<Result<ActionOutcome, A::Refusal>, Denial> {
+    let operators = use_cases.as_ref();
+    let (name, subject) = action.audited_as(id);
+    let authorized = action.requirements(use_cases, who).await.and_then(|required| {
+        authorize(who, required.in_reach, required.permissions).map(|()| required)
+    });
+    let required = operators.audit_denial(who, &name, &subject, authorized).await?;
+    if required.approval == ApprovalClass::Reference && why.approval.is_none() {
+        return Ok(Err(Refusal::NoApproval.into()));
     }
 
+    let context = why.of(who, required.permissions.last().copied());
+    let result = action.call(use_cases, id, &context).await?;
+    if result.as_ref().is_err_and(A::lacks_second_operator)
+        && let ApprovalClass::SecondOperator { other_than: Some(earlier) } = &required.approval
+        && (who.name.is_person(earlier)
+            || operators.store.share_identity(who.name.as_str(), earlier).await?)
+    {
+        let entry = self_approval_entry(&who.name, &name, &subject, earlier);
+        operators.store.note(&entry).await?;
+    }
+    Ok(result)
+}
+
+impl Operators {
     /// Returns the result of an authorization, after auditing it if it is a denial.
     pub(super) async fn audit_denial<T>(
         &self,

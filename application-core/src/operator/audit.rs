@@ -7,8 +7,9 @@
 use super::access::{authorize, may_read};
 use super::approval::is_second_operator;
 use super::{Denial, Operators, Principal};
+use crate::operator::ports::AuditCriteria;
 use crate::operator::ports::BulkStatus;
-use crate::operator::ports::search::{AuditCriteria, PageRequest};
+use crate::operator::ports::PageRequest;
 use domain_core::audit::AuditRow;
 use domain_core::permission::Permission;
 use std::collections::BTreeSet;

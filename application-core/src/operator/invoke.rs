@@ -3,7 +3,7 @@
 //! needs.
 
 use super::access::covers_destination;
-use super::action::{Action, Requirements};
+use super::action::{Action, Requirements, submit};
 use super::actions::{ActionKind, Invocation, Rejection};
 use super::approval::ApprovalClass;
 use super::ports::{ActionContext, ActionOutcome, OperatorStore};
@@ -22,7 +22,7 @@ impl Operators {
         why: Justification,
         invocation: &Invocation,
     ) -> Result<Result<ActionOutcome, Rejection>, Denial> {
-        self.submit(who, id, why, invocation).await
+        submit(self, who, id, why, invocation).await
     }
 }
 
@@ -46,6 +46,7 @@ impl ActionKind {
 
 #[async_trait::async_trait]
 impl Action for Invocation {
+    type UseCases = Operators;
     type Refusal = Rejection;
 
     fn audited_as(&self, _: &CommandId) -> (String, String) {
@@ -59,10 +60,10 @@ impl Action for Invocation {
 
     async fn call(
         &self,
-        store: &dyn OperatorStore,
+        operators: &Operators,
         id: &CommandId,
         context: &ActionContext,
     ) -> Result<Result<ActionOutcome, Self::Refusal>, Denial> {
-        Ok(store.invoke(id, context, self).await?)
+        Ok(operators.store.invoke(id, context, self).await?)
     }
 }

@@ -2,7 +2,7 @@
 //! lists by id.
 
 use super::access::within_reach;
-use super::action::{Action, Requirements};
+use super::action::{Action, Requirements, submit};
 use super::actions::Rejection;
 use super::ports::listed::{ListedItems, ListedSelection};
 use super::ports::{ActionContext, ActionOutcome, OperatorStore};
@@ -24,12 +24,13 @@ impl Operators {
         mut selection: ListedSelection,
     ) -> Result<Result<ActionOutcome, Rejection>, Denial> {
         selection.filter = within_reach(who, selection.filter);
-        self.submit(who, id, why, &selection).await
+        submit(self, who, id, why, &selection).await
     }
 }
 
 #[async_trait::async_trait]
 impl Action for ListedSelection {
+    type UseCases = Operators;
     type Refusal = Rejection;
 
     fn audited_as(&self, id: &CommandId) -> (String, String) {
@@ -45,10 +46,10 @@ impl Action for ListedSelection {
 
     async fn call(
         &self,
-        store: &dyn OperatorStore,
+        operators: &Operators,
         id: &CommandId,
         context: &ActionContext,
     ) -> Result<Result<ActionOutcome, Rejection>, Denial> {
-        Ok(store.select_listed(id, context, self).await?)
+        Ok(operators.store.select_listed(id, context, self).await?)
     }
 }

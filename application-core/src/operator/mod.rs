@@ -24,6 +24,7 @@ mod principal;
 mod queries;
 mod records;
 mod replay_steps;
+mod republish_approval;
 mod scheduled;
 mod subscriptions;
 
@@ -33,8 +34,10 @@ pub use audit::Approval;
 pub use available::{AvailableActions, RequeueObstacle};
 pub use outbox::ActionRequest;
 pub use principal::{Principal, Reach, Role};
+pub use republish_approval::RepublishApproval;
 
-use ports::{OperatorStore, OperatorView};
+use ports::scheduled::Schedule;
+use ports::{OperatorStore, OperatorView, SubscriptionAdmin};
 use std::sync::Arc;
 
 /// The operators' use cases.
@@ -44,4 +47,33 @@ pub struct Operators {
     pub store: Arc<dyn OperatorStore>,
     /// Answers queries.
     pub view: Arc<dyn OperatorView>,
+    /// `None` for a store that does not track subscriptions.
+    pub subscriptions: Option<Arc<dyn SubscriptionAdmin>>,
+    /// `None` for a store without scheduled events.
+    pub schedule: Option<Arc<dyn Schedule>>,
+}
+
+impl Operators {
+    /// The use cases of a store that has every feature.
+    pub fn new<S>(store: &Arc<S>) -> Self
+    where
+        S: OperatorStore + OperatorView + SubscriptionAdmin + Schedule + 'static,
+    {
+        Self {
+            subscriptions: Some(store.clone()),
+            schedule: Some(store.clone()),
+            ..Self::of_outbox(store)
+        }
+    }
+
+    /// The use cases of a store that has only an outbox and held records.
+    pub fn of_outbox<S: OperatorStore + OperatorView + 'static>(store: &Arc<S>) -> Self {
+        Self { store: store.clone(), view: store.clone(), subscriptions: None, schedule: None }
+    }
+}
+
+impl AsRef<Self> for Operators {
+    fn as_ref(&self) -> &Self {
+        self
+    }
 }

@@ -2,7 +2,7 @@
 //! replays.
 
 use super::access::{covers_destination, may_read, within_reach};
-use super::action::{Action, Requirements};
+use super::action::{Action, Requirements, submit};
 use super::approval::ApprovalClass;
 use super::ports::{
     ActionContext, ActionOutcome, DispositionRequest, Fence, OperatorAction, OperatorStore, Refusal,
@@ -41,7 +41,7 @@ impl Operators {
         if let OperatorAction::Select(selection) = &mut action {
             selection.filter = within_reach(who, std::mem::take(&mut selection.filter));
         }
-        Ok(self.submit(who, &request.id, request.why, &action).await??)
+        Ok(submit(self, who, &request.id, request.why, &action).await??)
     }
 
     /// Checks that the principal may see the event of a disposition, and its compensating event.
@@ -63,6 +63,7 @@ impl Operators {
 
 #[async_trait]
 impl Action for OperatorAction {
+    type UseCases = Operators;
     type Refusal = Refusal;
 
     fn audited_as(&self, id: &CommandId) -> (String, String) {
@@ -123,11 +124,11 @@ impl Action for OperatorAction {
 
     async fn call(
         &self,
-        store: &dyn OperatorStore,
+        operators: &Operators,
         id: &CommandId,
         context: &ActionContext,
     ) -> Result<Result<ActionOutcome, Refusal>, Denial> {
-        Ok(store.perform(id, context, self).await?)
+        Ok(operators.store.perform(id, context, self).await?)
     }
 
     fn lacks_second_operator(refusal: &Refusal) -> bool {

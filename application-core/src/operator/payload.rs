@@ -50,7 +50,7 @@ impl Operators {
         let event = self.audit_denial(who, ACTION, event_id.as_str(), seen).await?;
         let details = json!({ "sensitivity": event.sensitivity, "scheduled": true });
         let entry = audit_entry(who, event_id, id, why, &details);
-        let schedule = self.view.schedule().ok_or(Denial::Unknown)?;
+        let schedule = self.schedule.as_deref().ok_or(Denial::Unknown)?;
         let document = schedule.envelope(event_id, &entry).await?;
         Ok((event, payload_of(&document.ok_or(Denial::Unknown)?)))
     }

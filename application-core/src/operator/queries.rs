@@ -118,7 +118,7 @@ impl Operators {
         let destinations = narrowed(&who.destinations, None);
         let tenants = narrowed(&who.tenants, None);
         let bulks =
-            self.view.bulks_within(destinations.as_deref(), tenants.as_deref(), BulkStatus::LISTED);
+            self.view.bulks(destinations.as_deref(), tenants.as_deref(), BulkStatus::LISTED);
         Ok(bulks.await?)
     }
 

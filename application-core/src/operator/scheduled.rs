@@ -19,7 +19,7 @@ impl Operators {
             .map(|all| all.iter().map(ToString::to_string).collect());
         filter.tenants = narrowed(&who.tenants, None)
             .map(|all| all.iter().map(|name| name.as_str().to_owned()).collect());
-        Ok(match self.view.schedule() {
+        Ok(match self.schedule.as_deref() {
             Some(schedule) => schedule.find(&filter, limit).await?,
             None => SchedulePage::default(),
         })

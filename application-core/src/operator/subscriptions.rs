@@ -4,13 +4,11 @@
 //! subscription.
 
 use super::access::{authorize, may_read, may_read_all};
-use super::action::{Action, Requirements};
-use super::actions::ActionKind;
+use super::action::{Action, Requirements, submit};
 use super::{Denial, Justification, Operators, Principal};
 use crate::operator::ports::{
     ActionContext, ActionOutcome, BulkStatus, DeliveryHistory, HeldRecord, LatestReceipt,
-    OperatorStore, PendingRetry, Refusal, RetryDetails, SubscriptionAction, SubscriptionAdmin,
-    SubscriptionStatus,
+    PendingRetry, Refusal, RetryDetails, SubscriptionAction, SubscriptionAdmin, SubscriptionStatus,
 };
 use domain_core::identity::CommandId;
 use domain_core::permission::Permission;
@@ -21,7 +19,7 @@ impl Operators {
     /// Lists subscriptions with their state and lag.
     pub async fn subscriptions(&self, who: &Principal) -> Result<Vec<SubscriptionStatus>, Denial> {
         may_read_all(who)?;
-        match self.store.subscription_admin() {
+        match self.subscriptions.as_deref() {
             Some(admin) => Ok(admin.statuses().await?),
             None => Ok(Vec::new()),
         }
@@ -33,7 +31,7 @@ impl Operators {
         who: &Principal,
     ) -> Result<BTreeMap<(String, String), u64>, Denial> {
         may_read_all(who)?;
-        match self.store.subscription_admin() {
+        match self.subscriptions.as_deref() {
             Some(admin) => Ok(admin.filtered_counts().await?),
             None => Ok(BTreeMap::new()),
         }
@@ -45,7 +43,7 @@ impl Operators {
         who: &Principal,
     ) -> Result<BTreeMap<String, DeliveryHistory>, Denial> {
         may_read_all(who)?;
-        match self.store.subscription_admin() {
+        match self.subscriptions.as_deref() {
             Some(admin) => Ok(admin.delivery_history().await?),
             None => Ok(BTreeMap::new()),
         }
@@ -57,7 +55,7 @@ impl Operators {
         who: &Principal,
     ) -> Result<Vec<LatestReceipt>, Denial> {
         may_read_all(who)?;
-        match self.store.subscription_admin() {
+        match self.subscriptions.as_deref() {
             Some(admin) => Ok(admin.receive_only_consumers().await?),
             None => Ok(Vec::new()),
         }
@@ -70,7 +68,7 @@ impl Operators {
         limit: u32,
     ) -> Result<Vec<PendingRetry>, Denial> {
         may_read_all(who)?;
-        match self.store.subscription_admin() {
+        match self.subscriptions.as_deref() {
             Some(admin) => Ok(admin.pending_retries(limit).await?),
             None => Ok(Vec::new()),
         }
@@ -83,7 +81,7 @@ impl Operators {
         records: &[HeldRecord],
     ) -> Result<BTreeMap<String, RetryDetails>, Denial> {
         may_read(who)?;
-        match self.store.subscription_admin() {
+        match self.subscriptions.as_deref() {
             Some(admin) if !records.is_empty() && !who.is_limited() => {
                 let details = admin.retry_details(records).await?;
                 Ok(records.iter().map(ToString::to_string).zip(details).collect())
@@ -100,7 +98,7 @@ impl Operators {
     ) -> Result<BTreeMap<String, Value>, Denial> {
         may_read(who)?;
         let ids: Vec<_> = bulks.iter().map(|bulk| bulk.id.as_str()).collect();
-        match self.store.subscription_admin() {
+        match self.subscriptions.as_deref() {
             Some(admin) if !who.is_limited() => Ok(admin.hold_filters(&ids).await?),
             _ => Ok(BTreeMap::new()),
         }
@@ -114,7 +112,7 @@ impl Operators {
         why: Justification,
         action: &SubscriptionAction,
     ) -> Result<ActionOutcome, Denial> {
-        Ok(self.submit(who, id, why, action).await??)
+        Ok(submit(self, who, id, why, action).await??)
     }
 
     /// Returns a stored record's failed attempts. A response can quote the payload, so this needs
@@ -139,12 +137,13 @@ impl Operators {
     }
 
     fn admin(&self) -> Result<&dyn SubscriptionAdmin, Denial> {
-        self.store.subscription_admin().ok_or(Denial::Unknown)
+        self.subscriptions.as_deref().ok_or(Denial::Unknown)
     }
 }
 
 #[async_trait::async_trait]
 impl Action for SubscriptionAction {
+    type UseCases = Operators;
     type Refusal = Refusal;
 
     fn audited_as(&self, id: &CommandId) -> (String, String) {
@@ -155,10 +154,6 @@ impl Action for SubscriptionAction {
         use Permission::{Destroy, Dispose, Read};
         let unlimited = |permissions| Requirements::new(permissions, !who.is_limited());
         Ok(match self {
-            Self::Reset(_) => ActionKind::ResetSubscription.requirements(who, None),
-            Self::ForceHandover(destination) => {
-                ActionKind::ForceHandover.requirements(who, Some(destination))
-            }
             Self::Select(selection) if selection.disposition().is_destructive() => {
                 unlimited(&[Read, Dispose, Destroy])
             }
@@ -170,11 +165,11 @@ impl Action for SubscriptionAction {
 
     async fn call(
         &self,
-        store: &dyn OperatorStore,
+        operators: &Operators,
         id: &CommandId,
         context: &ActionContext,
     ) -> Result<Result<ActionOutcome, Self::Refusal>, Denial> {
-        let admin = store.subscription_admin().ok_or(Denial::Unknown)?;
+        let admin = operators.admin()?;
         Ok(admin.execute(id, context, self).await?)
     }
 }

@@ -3,9 +3,9 @@
 //! Invariant: nothing is written here. The store adds a batch of this producer to the log in the
 //! transaction that settles it, so a failover cannot undo the one and keep the other.
 
-use super::ports::{Batch, BatchOutcome, Broker, PublishResult, Routes, TopicCheck};
+use super::ports::{Batch, Broker, PublishResult, Routes, TopicCheck};
+use crate::relay::ports::BatchOutcome;
 use crate::signal::lock;
-use crate::wire::WireRecords;
 use domain_core::failure::Failure;
 use domain_core::identity::LogicalDestinationId;
 use domain_core::lane::Lane;
@@ -31,6 +31,7 @@ impl LogProducer {
 
 #[async_trait::async_trait]
 impl Broker for LogProducer {
+    /// A log has envelopes whatever the wire format is, because its readers post envelopes.
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         Box::pin(std::future::ready(PublishResult {
             // The store assigns the offsets.
@@ -40,11 +41,6 @@ impl Broker for LogProducer {
             send: Duration::ZERO,
             took: Duration::ZERO,
         }))
-    }
-
-    /// A log has envelopes whatever the wire format is, because its readers post envelopes.
-    fn publish_formatted(&self, batch: Batch, _: WireRecords) -> BoxFuture<'static, PublishResult> {
-        self.publish(batch)
     }
 
     fn publishes_on_settle(&self) -> bool {

@@ -11,6 +11,7 @@ use super::cadence::Cadence;
 use super::id::{BatchId, LaneId, Position};
 use super::lane::{ActiveLane, Completed, LaneEvent};
 use super::{Observation, Polling, Relay, Times};
+use crate::relay::ports::Leased;
 use crate::relay::ports::{
     BatchOutcome, LaneWrite, LeaseRequest, OutboxEvent, PublishResult, Revision, RouteProblem,
     Routes, TopicCheck,
@@ -270,14 +271,8 @@ impl<'r> Worker<'r> {
             leaving,
         };
 
-        let store = &self.relay.store;
-        let granted = match &routes {
-            Some(routes) => store.lease_routes(&lease, routes).await,
-            None => store.lease(&lease).await.map(|held| (held, Vec::new())),
-        };
-
-        match granted {
-            Ok((held, problems)) => {
+        match self.relay.store.lease(&lease, routes.as_deref()).await {
+            Ok(Leased { lanes: held, problems }) => {
                 self.renew_at = Some(now.plus(MAX_RENEWAL_INTERVAL.min(duration / 3)));
                 self.store_succeeded();
                 self.routes = routes;

@@ -81,20 +81,14 @@ enum Decision<Tx> {
 }
 
 impl<Tx: Send + 'static> Executor<Tx> {
-    /// Leases the next command, if one is ready. `worker` must be new for each call.
-    pub async fn claim(&self, worker: ClaimToken) -> Result<Option<ClaimedCommand>, StoreError> {
-        let routes: Vec<_> = self.handlers.keys().cloned().collect();
-        self.queue.claim(&routes, worker, LEASE).await
-    }
-
-    /// Like [`claim`](Self::claim), for up to `limit` commands.
-    pub async fn claim_many(
+    /// Leases up to `limit` commands that are ready. `worker` must be new for each call.
+    pub async fn claim(
         &self,
         worker: ClaimToken,
         limit: usize,
     ) -> Result<Vec<ClaimedCommand>, StoreError> {
         let routes: Vec<_> = self.handlers.keys().cloned().collect();
-        self.queue.claim_many(&routes, worker, LEASE, limit).await
+        self.queue.claim(&routes, worker, LEASE, limit).await
     }
 
     /// Makes one attempt at a command from [`claim`](Self::claim).

@@ -32,7 +32,7 @@ use crate::operator::ports::{CommandStatus, CommandStore};
 use actor::Actors;
 use domain_core::command::{Command, Session, Update};
 use domain_core::identity::{ActorId, CommandId, SessionId};
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream::{self};
 use ports::{SessionCommits, SessionStore};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -128,17 +128,8 @@ impl Host {
         Ok(request::source_of(self.store.identity().await?.as_deref()))
     }
 
-    /// Yields when a follower of the session should read again. It must also poll, for the commits
-    /// of other processes.
-    #[doc(hidden)]
-    pub fn commits(&self, session: &SessionId) -> BoxStream<'static, ()> {
-        match self.actors_for(session) {
-            Some(actors) => actors.store.commits(session),
-            None => Box::pin(stream::pending()),
-        }
-    }
-
-    /// Like [`commits`](Self::commits), with their contents where possible.
+    /// Yields when a follower of the session should read again, with the commit's contents where
+    /// possible. The follower must also poll, for the commits of other processes.
     #[doc(hidden)]
     pub fn follow(&self, session: &SessionId) -> SessionCommits {
         match self.actors_for(session) {

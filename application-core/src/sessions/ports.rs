@@ -7,7 +7,7 @@ use crate::operator::ports::{Receipt, Report};
 use crate::store::StoreError;
 use domain_core::command::{Command, Session, Update};
 use domain_core::identity::{ActorId, ClaimToken, CommandId, CommandName, OperatorId, SessionId};
-use futures_util::stream::{self, BoxStream, StreamExt as _};
+use futures_util::stream::BoxStream;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,7 +105,7 @@ pub trait ReservedSlot: Send + Sync {
 }
 
 /// Creates sessions and admits their commands. Each method is one transaction, is safe to repeat,
-/// and fails with [`StoreError`].
+/// and fails with [`StoreError`]. An `identity` is checked as by `CommandStore::admit`.
 #[async_trait::async_trait]
 pub trait SessionStore: Send + Sync {
     /// Reads a session.
@@ -119,49 +119,31 @@ pub trait SessionStore: Send + Sync {
     ) -> Result<StoredSession, StoreError>;
 
     /// Admits and queues a command, with its encoded principal.
-    async fn submit(&self, command: &Command, submitter: &str) -> Result<Receipt, StoreError>;
+    async fn submit(
+        &self,
+        identity: Option<&str>,
+        command: &Command,
+        submitter: &str,
+    ) -> Result<Receipt, StoreError>;
 
     /// Admits and completes a command that cancels `target`. A target that cannot have had an
     /// effect is cancelled at once; otherwise its worker is asked to stop. The output's `result` is
     /// `cancelled`, `requested` or `already_settled`.
-    async fn cancel(&self, command: &Command, target: &CommandId) -> Result<Receipt, StoreError>;
-
-    /// Like [`submit`](Self::submit), with the check of `CommandStore::admit_expecting`.
-    async fn submit_expecting(
+    async fn cancel(
         &self,
-        _identity: Option<&str>,
-        command: &Command,
-        submitter: &str,
-    ) -> Result<Receipt, StoreError> {
-        self.submit(command, submitter).await
-    }
-
-    /// Like [`cancel`](Self::cancel), with the check of `CommandStore::admit_expecting`.
-    async fn cancel_expecting(
-        &self,
-        _identity: Option<&str>,
+        identity: Option<&str>,
         command: &Command,
         target: &CommandId,
-    ) -> Result<Receipt, StoreError> {
-        self.cancel(command, target).await
-    }
+    ) -> Result<Receipt, StoreError>;
 
     /// Reads a session, up to `limit` of its updates after the sequence `after`, and the store's
     /// identity. `None` if the store can only read them separately.
     async fn snapshot(
         &self,
-        _id: &SessionId,
-        _after: i64,
-        _limit: u32,
-    ) -> Result<Option<SessionSnapshot>, StoreError> {
-        Ok(None)
-    }
-
-    /// Yields after this process has committed updates of the session, and never ends. Several
-    /// commits may yield once.
-    fn commits(&self, _id: &SessionId) -> BoxStream<'static, ()> {
-        Box::pin(stream::pending())
-    }
+        id: &SessionId,
+        after: i64,
+        limit: u32,
+    ) -> Result<Option<SessionSnapshot>, StoreError>;
 
     /// Like [`snapshot`](Self::snapshot), but the session's state may be left empty.
     async fn snapshot_without_state(
@@ -169,27 +151,22 @@ pub trait SessionStore: Send + Sync {
         id: &SessionId,
         after: i64,
         limit: u32,
-    ) -> Result<Option<SessionSnapshot>, StoreError> {
-        self.snapshot(id, after, limit).await
-    }
+    ) -> Result<Option<SessionSnapshot>, StoreError>;
 
-    /// Like [`commits`](Self::commits), with their contents where possible.
-    fn follow(&self, id: &SessionId) -> SessionCommits {
-        self.commits(id).map(|()| None).boxed()
-    }
+    /// Yields after this process has committed updates of the session, with their contents where
+    /// possible, and never ends. Several commits may yield once.
+    fn follow(&self, id: &SessionId) -> SessionCommits;
 
-    /// A shortcut for [`submit_expecting`](Self::submit_expecting). It changes nothing and returns
+    /// A shortcut for [`submit`](Self::submit). It changes nothing and returns
     /// `None` unless the command is new, and its session has room and still has the actor, profile
     /// and creator of `authorized`.
     async fn admit_new(
         &self,
-        _identity: Option<&str>,
-        _authorized: &StoredSession,
-        _command: &Command,
-        _submitter: &str,
-    ) -> Result<Option<NewAdmission>, StoreError> {
-        Ok(None)
-    }
+        identity: Option<&str>,
+        authorized: &StoredSession,
+        command: &Command,
+        submitter: &str,
+    ) -> Result<Option<NewAdmission>, StoreError>;
 }
 
 /// A command that a worker has a handler for.
@@ -276,31 +253,15 @@ pub enum CommandSettled {
 /// Each method fails with [`StoreError`].
 #[async_trait::async_trait]
 pub trait CommandQueue<Tx>: Send + Sync {
-    /// Leases the longest-waiting command that is first in its session and has one of these routes.
-    /// After an error, a command MAY be leased until the lease expires.
+    /// Leases up to `limit` of the longest-waiting commands that are first in their sessions and have
+    /// one of these routes. After an error, a command MAY be leased until the lease expires.
     async fn claim(
         &self,
         routes: &[CommandRoute],
         worker: ClaimToken,
         lease: Duration,
-    ) -> Result<Option<ClaimedCommand>, StoreError>;
-
-    /// Like [`claim`](Self::claim), for up to `limit` commands, each from another session.
-    async fn claim_many(
-        &self,
-        routes: &[CommandRoute],
-        worker: ClaimToken,
-        lease: Duration,
         limit: usize,
-    ) -> Result<Vec<ClaimedCommand>, StoreError> {
-        let mut claims = Vec::new();
-        while claims.len() < limit
-            && let Some(claim) = self.claim(routes, worker, lease).await?
-        {
-            claims.push(claim);
-        }
-        Ok(claims)
-    }
+    ) -> Result<Vec<ClaimedCommand>, StoreError>;
 
     /// Extends the lease.
     async fn renew(

@@ -170,7 +170,7 @@ impl<'a> Request<'a> {
         if let Err(refusal) = profile.judge(self.who, command) {
             self.reject_unless_admitted(command, refusal).await?;
         }
-        Ok(self.host.store.admit_expecting(self.expected_identity.as_deref(), command).await?)
+        Ok(self.host.store.admit(self.expected_identity.as_deref(), command).await?)
     }
 
     async fn admit_for_actor(
@@ -185,7 +185,7 @@ impl<'a> Request<'a> {
         match validated.and_then(|()| cancel_target(command)) {
             Ok(Some(target)) => {
                 if self.host.store.standing(&command.session, &target).await?.is_some() {
-                    return Ok(actors.store.cancel_expecting(identity, command, &target).await?);
+                    return Ok(actors.store.cancel(identity, command, &target).await?);
                 }
                 let unknown = Refusal::Declined {
                     code: "not_found",
@@ -207,7 +207,7 @@ impl<'a> Request<'a> {
         }
 
         let submitter = submitter::encode(self.who);
-        Ok(actors.store.submit_expecting(identity, command, &submitter).await?)
+        Ok(actors.store.submit(identity, command, &submitter).await?)
     }
 
     /// A retry of an admitted command gets its original receipt, even if the command would be

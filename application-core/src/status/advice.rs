@@ -7,7 +7,7 @@
 use super::snapshot::Snapshot;
 use crate::BrokerKind;
 use crate::health::About;
-use crate::operator::ports::status::ReportedFinding;
+use crate::status::ports::ReportedFinding;
 use domain_core::severity::code;
 use domain_core::topic::StreamSubject;
 

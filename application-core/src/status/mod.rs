@@ -6,6 +6,7 @@
 //! live relays have saved with [`report_findings`].
 
 mod advice;
+pub mod ports;
 mod problems;
 mod report;
 mod snapshot;
@@ -17,11 +18,13 @@ pub use problems::Problem;
 pub use report::report_findings;
 pub use snapshot::Snapshot;
 
+use crate::history::ports::reconciliation::ReconciliationStore;
 use crate::operator::access::{covers_destination, may_read};
 use crate::operator::ports::Fence;
-use crate::operator::ports::status::ReportedFinding;
 use crate::operator::{Denial, Operators, Principal};
+use crate::status::ports::ReportedFinding;
 use domain_core::identity::LogicalDestinationId;
+use std::sync::Arc;
 
 /// The deployment as one principal may see it.
 #[derive(Debug)]
@@ -32,10 +35,20 @@ pub struct Status {
     pub problems: Vec<Problem>,
 }
 
-impl Operators {
+/// Reads the status of the deployment.
+#[derive(Clone)]
+pub struct StatusReader {
+    pub operators: Operators,
+    /// `None` for a store that does not record relays and destinations.
+    pub store: Option<Arc<dyn ports::StatusStore>>,
+    /// `None` for a store without reconciliation.
+    pub reconciliation: Option<Arc<dyn ReconciliationStore>>,
+}
+
+impl StatusReader {
     /// The status of the deployment.
     /// `local` has the findings of the calling process, if it runs a relay.
-    pub async fn status(
+    pub async fn read(
         &self,
         who: &Principal,
         local: Vec<ReportedFinding>,

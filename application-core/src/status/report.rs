@@ -4,7 +4,7 @@
 use crate::clock::Timer;
 use crate::health::jobs::Observer;
 use crate::health::{HealthMonitor, Reason, Role};
-use crate::operator::ports::status::{Process, ReportedFinding, StatusStore};
+use crate::status::ports::{Process, ReportedFinding, StatusStore};
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_secs(1);

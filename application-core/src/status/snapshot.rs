@@ -1,11 +1,11 @@
 //! Reads everything that the status is derived from.
 
+use super::StatusReader;
 use crate::BrokerKind;
 use crate::health::{Finding, SubscriptionHealth};
-use crate::operator::Operators;
-use crate::operator::ports::reconciliation::Account;
-use crate::operator::ports::status::{Deployment, LiveRelay};
+use crate::history::ports::reconciliation::Account;
 use crate::operator::ports::{Cutover, Fence, OutboxStatus, SubscriptionStatus};
+use crate::status::ports::{Deployment, LiveRelay};
 use crate::store::StoreError;
 use domain_core::authority::{Authority, Epoch};
 use domain_core::capacity::BacklogSample;
@@ -42,13 +42,13 @@ impl Snapshot {
     /// The count at which counting unresolved and failed events stops.
     pub const COUNTED: u64 = 10_000;
 
-    pub(super) async fn read(operators: &Operators) -> Result<Self, StoreError> {
-        let changed = match operators.view.status_store() {
+    pub(super) async fn read(reader: &StatusReader) -> Result<Self, StoreError> {
+        let changed = match &reader.store {
             Some(status) => status.changed_schema().await,
             None => Ok(None),
         };
 
-        let (snapshot, finding) = match (Self::read_rows(operators).await, changed) {
+        let (snapshot, finding) = match (Self::read_rows(reader).await, changed) {
             (Ok(snapshot), Ok(changed)) => (snapshot, changed.map(|(finding, _)| finding)),
             (Ok(snapshot), Err(StoreError::Refused { what, .. })) => {
                 (snapshot, Some(Finding::unreadable("table definitions", &what)))
@@ -79,9 +79,10 @@ impl Snapshot {
         Self { is_unknown: true, ..Self::of(outbox) }
     }
 
-    async fn read_rows(Operators { store, view }: &Operators) -> Result<Self, StoreError> {
+    async fn read_rows(reader: &StatusReader) -> Result<Self, StoreError> {
+        let view = &reader.operators.view;
         let mut snapshot = Self::of(view.outbox(Self::COUNTED).await?);
-        if let Some(status) = view.status_store() {
+        if let Some(status) = &reader.store {
             snapshot.deployment = status.deployment().await?;
             snapshot.knows_relays = true;
             snapshot.health =
@@ -99,13 +100,13 @@ impl Snapshot {
 
         snapshot.cutover = view.cutover().await?;
         snapshot.cdc_gap_seconds = view.cdc_gap_seconds().await?;
-        if let Some(admin) = store.subscription_admin() {
+        if let Some(admin) = &reader.operators.subscriptions {
             snapshot.subscriptions = snapshot.readable("subscriptions", admin.statuses().await)?;
         }
 
         // Read last, so that a replaced topic shows either in the inventory above or here as a
         // pending verification.
-        if let Some(reconciliation) = store.reconciliation() {
+        if let Some(reconciliation) = &reader.reconciliation {
             snapshot.accounts = reconciliation.accounts().await?;
         }
         Ok(snapshot)

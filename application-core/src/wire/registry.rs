@@ -98,29 +98,20 @@ pub type Encoders = fn(&RegistrySchema) -> Result<Box<dyn Encoder>, String>;
 
 /// Converts records of any registered schema to JSON.
 pub trait Decoder: Send + Sync {
-    /// Decodes the bytes that follow the schema id. It MUST NOT block.
-    fn decode(&self, id: SchemaId, body: &[u8]) -> Result<String, DecodeError>;
+    /// Decodes the bytes that follow the schema id in a record of `topic`. It MUST NOT block. A
+    /// registry with several contexts needs the topic, because each context has its own ids.
+    fn decode(&self, topic: &str, id: SchemaId, body: &[u8]) -> Result<String, DecodeError>;
 
-    /// Like [`Self::decode`], for a record that was written to `topic`. A registry with several
-    /// contexts needs the topic, because each context has its own ids.
-    fn decode_from(&self, _topic: &str, id: SchemaId, body: &[u8]) -> Result<String, DecodeError> {
-        self.decode(id, body)
-    }
+    /// Like [`Self::decode`], for a record's key.
+    fn decode_key(&self, topic: &str, id: SchemaId, body: &[u8]) -> Result<String, DecodeError>;
 
-    /// Like [`Self::decode_from`], for a record's key.
-    fn decode_key(&self, _topic: &str, id: SchemaId, body: &[u8]) -> Result<String, DecodeError> {
-        self.decode(id, body)
-    }
-
-    /// The type of the value that [`Self::decode_from`] would return. It MUST NOT block.
+    /// The type of the value that [`Self::decode`] would return. It MUST NOT block.
     fn record_type(
         &self,
-        _topic: &str,
-        _id: SchemaId,
-        _body: &[u8],
-    ) -> Result<RecordType, DecodeError> {
-        Ok(RecordType::default())
-    }
+        topic: &str,
+        id: SchemaId,
+        body: &[u8],
+    ) -> Result<RecordType, DecodeError>;
 }
 
 /// The type that a registry schema gives one record.

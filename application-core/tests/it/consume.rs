@@ -2,9 +2,10 @@
 
 use crate::{outcome_unknown, refused, unavailable};
 use application_core::clock::Timer;
-use application_core::inbox::consume::{
-    Consume, DeadLetters, Observation, Observer, Reading, Source,
-};
+use application_core::inbox::consume::DeadLetters;
+use application_core::inbox::consume::{Consume, Observation, Observer, Reading, Source};
+use application_core::inbox::ports::Decisions;
+use application_core::inbox::ports::FailedAttempt;
 use application_core::inbox::ports::{ApplyError, HoldOutcome, Inbox, Received, Record};
 use application_core::store::StoreError;
 use async_trait::async_trait;
@@ -26,6 +27,10 @@ mock! {
         async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<HoldOutcome, StoreError>;
         async fn released(&self, topic: &str, partition: i32) -> Result<Vec<Record>, StoreError>;
         async fn forget(&self, older_than: Duration, most: u32) -> Result<u64, StoreError>;
+        async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt>;
+        async fn dead_lettered(&self, record: &Record, failure: &Trouble) -> Result<(), StoreError>;
+        async fn decisions(&self, topic: &str, partition: i32) -> Result<Decisions, StoreError>;
+        async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError>;
     }
 }
 
@@ -33,7 +38,8 @@ mock! {
     DeadLetters {}
     #[async_trait]
     impl DeadLetters for DeadLetters {
-        async fn send(&self, record: &Record, trouble: &Trouble) -> Result<(), String>;
+        async fn send(&self, record: &Record, trouble: &Trouble, failing_for: Duration) -> Result<(), String>;
+        fn failing(&self, record: &Record);
     }
 }
 
@@ -103,7 +109,11 @@ impl Ports {
         }
     }
 
-    fn consume_one_record(self) -> Result<(), StoreError> {
+    fn consume_one_record(mut self) -> Result<(), StoreError> {
+        self.inbox.expect_erased().returning(|records| Ok(vec![false; records.len()]));
+        self.inbox.expect_dead_lettered().returning(|_, _| Ok(()));
+        self.dead_letters.expect_failing().return_const(());
+
         let event = Arc::new(event("event-1", "order-1", OFFSET));
         let records = vec![event.record.clone()];
         let consume = Consume {

@@ -4,12 +4,16 @@
 
 use crate::operate::MockStore;
 use crate::{refused, unavailable};
+use application_core::health::AppendObstacle;
 use application_core::health::HealthMonitor;
+use application_core::health::LaneHead;
+use application_core::history::ports::reconciliation::LogBounds;
 use application_core::jobs::ports::{
     Depth, Handover, HandoverStore, MaintenanceStore, PartitionOffsets, TopicInspector,
     TruncatePolicy,
 };
 use application_core::jobs::{BackgroundJobs, Observation, Observer, Settings, TopicWatch};
+use application_core::operator::ports::RetentionStep;
 use application_core::store::StoreError;
 use async_trait::async_trait;
 use conformance::store::FakeStore;
@@ -28,7 +32,22 @@ mock! {
         async fn maintain(&self, truncate: TruncatePolicy) -> Result<(), StoreError>;
         async fn declare_retention(&self, destinations: &[String], period: Duration) -> Result<Duration, StoreError>;
         async fn depth(&self) -> Result<Depth, StoreError>;
+
+
+    async fn index_history(&self) -> Result<bool, StoreError> {
+        Ok(false)
     }
+
+
+    async fn append_obstacles(&self) -> Result<Vec<AppendObstacle>, StoreError> {
+        Ok(Vec::new())
+    }
+
+
+    async fn lane_heads(&self) -> Result<Vec<LaneHead>, StoreError> {
+        Ok(Vec::new())
+    }
+}
 }
 
 mock! {
@@ -50,7 +69,22 @@ mock! {
         async fn identify(&self, topic: &str) -> Option<TopicIdentity>;
         async fn group_offsets(&self, topic: &str, group: &str, partitions: i32) -> Result<(TopicIdentity, Vec<PartitionOffsets>), String>;
         fn disconnect(&self);
+
+
+    async fn log_bounds(&self, _topic: &str) -> Option<LogBounds> {
+        None
     }
+
+
+    fn is_shared(&self, _destination: &str) -> bool {
+        false
+    }
+
+
+    fn allows_compaction(&self, _destination: &str) -> bool {
+        false
+    }
+}
 }
 
 /// Every observation but the measurements.
@@ -82,6 +116,10 @@ fn run_five_rounds(
         view: store.clone(),
         operator_store: store,
         queue: None,
+        adoptions: None,
+        schedule: None,
+        erasures: None,
+        reconciliation: None,
         topics: None,
         timer: time,
         health: health.clone(),
@@ -99,7 +137,8 @@ fn run_five_rounds(
     };
     configure(&mut jobs);
 
-    let mut running = Box::pin(jobs.run());
+    let appended = application_core::signal::Signal::default();
+    let mut running = Box::pin(jobs.run(&appended));
     for _ in 0..5 {
         assert!(running.as_mut().now_or_never().is_none());
     }
@@ -141,9 +180,12 @@ fn retention_continues_until_a_batch_is_short() {
     let mut batches = [5_000, 5_000, 7].into_iter();
     let mut store = MockStore::new();
     store
-        .expect_remove_old()
+        .expect_retention_step()
         .withf(|retention| retention.older_than == Duration::from_hours(1))
-        .returning(move |_| Ok(batches.next().unwrap_or(0)));
+        .returning(move |retention| {
+            let removed = batches.next().unwrap_or(0);
+            Ok(RetentionStep { removed, more: removed == u64::from(retention.limit) })
+        });
     let (log, _) = run_five_rounds(|jobs| jobs.store = Arc::new(store));
     assert_eq!(log, ["Removed(10007)"]);
 }

@@ -2,6 +2,12 @@
 //! behalf.
 
 use crate::{outcome_unknown, unavailable};
+use application_core::operator::actions::Invocation;
+use application_core::operator::actions::Rejection;
+use application_core::operator::ports::RetentionStep;
+use application_core::operator::ports::export::ExportPage;
+use application_core::operator::ports::identity::OperatorIdentity;
+use application_core::operator::ports::listed::ListedSelection;
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, OperatorAction, OperatorStore, Refusal, Retention,
 };
@@ -29,7 +35,12 @@ mock! {
         async fn has_session_ended(&self, session: Sha256Digest) -> Result<bool, StoreError>;
         async fn note(&self, entry: &AuditEntry) -> Result<(), StoreError>;
         async fn document(&self, event_id: &EventId, entry: &AuditEntry) -> Result<Option<Vec<u8>>, StoreError>;
-        async fn remove_old(&self, retention: &Retention) -> Result<u64, StoreError>;
+        async fn retention_step(&self, retention: &Retention) -> Result<RetentionStep, StoreError>;
+        async fn select_listed(&self, id: &CommandId, context: &ActionContext, selection: &ListedSelection) -> Result<Result<ActionOutcome, Rejection>, StoreError>;
+        async fn invoke(&self, id: &CommandId, context: &ActionContext, invocation: &Invocation) -> Result<Result<ActionOutcome, Rejection>, StoreError>;
+        async fn record_identity(&self, identity: &OperatorIdentity) -> Result<(), StoreError>;
+        async fn share_identity(&self, one: &str, other: &str) -> Result<bool, StoreError>;
+        async fn export_bulk(&self, bulk: &CommandId, after: i64, entry: &AuditEntry) -> Result<ExportPage, StoreError>;
     }
 }
 
@@ -38,6 +49,8 @@ fn freeze(store: MockStore, permission: Permission) -> Result<ActionOutcome, Den
     let operators = Operators {
         store: Arc::new(store),
         view: FakeStore::new(Arc::new(ManualTime::default()), None),
+        subscriptions: None,
+        schedule: None,
     };
 
     let mut operator = Principal::owner(OperatorId::parse("ada").expect("valid"));

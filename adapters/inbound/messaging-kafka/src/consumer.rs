@@ -3,9 +3,8 @@
 use crate::configuration::{ClientSettings, Configuration};
 use crate::member::KafkaMember;
 use application_core::inbox::consume::Observer;
-use application_core::inbox::ports::{Consumer, DefaultGroup, Inbox, RetryStore};
+use application_core::inbox::ports::{DefaultGroup, RetryStore};
 use application_core::stop::with_stop;
-use contracts::Subscription;
 use domain_core::inbox::schedule::Policy;
 use library_consumer::member::Member;
 use library_consumer::memory::Running;
@@ -20,31 +19,26 @@ pub struct KafkaConsumer {
 }
 
 impl KafkaConsumer {
-    /// Creates a consumer without connecting.
+    /// Creates a consumer without connecting. `configuration` overrides the member's group and
+    /// batching, and must name its topic.
     ///
     /// # Errors
     /// Lists every problem of the configuration.
     #[doc(hidden)]
-    pub fn new(
-        configuration: Configuration,
-        consumer: Consumer,
-        inbox: Arc<dyn Inbox>,
-        subscription: Subscription,
-    ) -> Result<Self, ConfigurationError> {
+    pub fn new(configuration: Configuration, member: Member) -> Result<Self, ConfigurationError> {
         configuration.check()?;
-        if subscription.is_empty() {
+        if member.subscription.is_empty() {
             let nothing = "the consumer has no contracts; subscribe to at least one".to_owned();
             return Err(ConfigurationError(vec![nothing]));
         }
 
         let settings = ClientSettings::new(&configuration);
-        let defaults = Member::new(&configuration.topic, consumer, inbox, subscription);
         let member = Member {
-            group: configuration.group.unwrap_or(defaults.group),
+            group: configuration.group.unwrap_or(member.group),
             dead_letter_topic: configuration.dead_letter_topic,
             batch_records: configuration.window_records,
             tries: configuration.tries,
-            ..defaults
+            ..member
         };
 
         let throttle = Arc::clone(&settings.throttle);

@@ -81,10 +81,6 @@ fn identity(cluster: &str, consumer: &Consumer, record: &Record) -> String {
 
 #[async_trait::async_trait]
 impl DeadLetters for DeadLetterTopic {
-    async fn send(&self, record: &Record, failure: &Trouble) -> Result<(), String> {
-        self.send_after(record, failure, Duration::ZERO).await
-    }
-
     fn failing(&self, record: &Record) {
         let mut failing = lock(&self.failing);
         if failing.get(&record.partition).is_none_or(|(offset, _)| *offset != record.offset) {
@@ -92,7 +88,7 @@ impl DeadLetters for DeadLetterTopic {
         }
     }
 
-    async fn send_after(
+    async fn send(
         &self,
         record: &Record,
         failure: &Trouble,

@@ -30,6 +30,7 @@ mod threads;
 pub use configuration::Configuration;
 pub use consumer::KafkaConsumer;
 pub use inspector::{Inspector, PartitionOffsets};
+pub use library_consumer::member::Member;
 pub use library_consumer::{
     ConfigurationError, ConsumerError, ConsumerStatus, Progress, Start, TopicIncident,
 };

@@ -117,7 +117,7 @@ impl Membership {
         };
         drop(workers);
 
-        let checkpoints = self.shared.checkpoints.as_ref();
+        let checkpoints = &self.shared.checkpoints;
         let grace = if lost { Duration::ZERO } else { self.shared.grace_period() };
         let until = Instant::now() + grace;
         let revoked: Vec<_> =
@@ -127,8 +127,7 @@ impl Membership {
         }
 
         if !lost && !self.is_abandoned() {
-            if checkpoints.is_some_and(|checkpoints| checkpoints.is_behind(&self.shared.ownership))
-            {
+            if checkpoints.is_behind(&self.shared.ownership) {
                 let shared = Arc::clone(&self.shared);
                 self.wait_for(SAVE_TIMEOUT, async move { shared.save_checkpoints().await });
             }
@@ -141,9 +140,7 @@ impl Membership {
 
         for (partition, _) in revoked {
             self.prefetcher.remove(client, partition);
-            if let Some(checkpoints) = checkpoints {
-                checkpoints.revoke(partition);
-            }
+            checkpoints.revoke(partition);
             self.shared.ownership().revoke(partition);
             // The consumer may be running again, with the same status.
             if !self.is_abandoned() {
@@ -161,10 +158,7 @@ impl Membership {
         }
 
         let mut offsets = TopicPartitionList::with_capacity(due.len());
-        let stamp = match self.shared.checkpoints {
-            Some(_) => checkpointed_stamp(&self.shared.session.stamp),
-            None => self.shared.session.stamp.to_string(),
-        };
+        let stamp = checkpointed_stamp(&self.shared.session.stamp);
         for (partition, next) in due {
             let mut entry = offsets.add_partition(&self.shared.topic, partition);
             entry.set_metadata(&stamp);
@@ -228,15 +222,6 @@ impl Membership {
     fn resume(&self, committed: &TopicPartitionList) -> Option<BTreeMap<i32, Option<i64>>> {
         let session = &self.shared.session;
         let committed = committed.elements();
-        if self.shared.checkpoints.is_none() {
-            let state = lock(&session.state);
-            let offsets = committed.iter().map(|element| {
-                let partition = element.partition();
-                (partition, state.resume_at(partition, commit_of(element).as_ref()))
-            });
-            return Some(offsets.collect());
-        }
-
         let assigned = committed.iter().map(|element| {
             let partition = element.partition();
             let offset =
@@ -252,7 +237,7 @@ impl Membership {
         }
 
         self.wait_for(RESUME_TIMEOUT, async move {
-            let offsets = shared.checkpoints.as_ref()?.resume(&assigned).await;
+            let offsets = shared.checkpoints.resume(&assigned).await;
             offsets.map_err(|error| shared.checkpoint_failed(error)).ok()
         })?
     }
@@ -289,9 +274,7 @@ impl ClientContext for Membership {
             // The client does not report a rejected asynchronous commit, which is common during a
             // rebalance.
             self.shared.committable().committed(partition.partition, partition.committed_offset);
-            if let Some(checkpoints) = &self.shared.checkpoints {
-                checkpoints.note_commit(partition.partition, partition.committed_offset);
-            }
+            self.shared.checkpoints.note_commit(partition.partition, partition.committed_offset);
 
             let status = &self.shared.status;
             status.watermarks(partition.partition, partition.ls_offset, partition.hi_offset);

@@ -34,11 +34,8 @@ const MISSING_GRACE: Duration = Duration::from_secs(5);
 impl KafkaMember {
     /// Consumes until `stop` completes.
     pub(crate) async fn follow_topics(&self, mut stop: Stopped) -> Result<(), ConsumerError> {
-        let topics = self.member.inbox.topics();
-        let Some((topics, moves)) = topics.zip(topics.and_then(|topics| topics.moves())) else {
-            return self.consume(stop).await;
-        };
-
+        let topics = &*self.member.stores.topics;
+        let moves = &*self.member.stores.moves;
         let topic = self.member.topic.as_str();
         loop {
             let previous = tokio::select! {
@@ -103,7 +100,7 @@ impl KafkaMember {
     /// Completes when the configured topic has an unfinished predecessor.
     /// `consume` reports store errors meanwhile.
     async fn moved(&self, moves: &dyn TopicMoveStore) {
-        let mut changes = Changes::of(&*self.member.inbox);
+        let mut changes = Changes::of(&*self.member.stores.checkpoints);
         loop {
             Sleep.sleep(WATCH_INTERVAL).await;
             if changes.any()

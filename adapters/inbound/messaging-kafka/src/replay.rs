@@ -13,10 +13,9 @@ use crate::configuration::ClientSettings;
 use crate::member::KafkaMember;
 use crate::threads::{DropOffThread, StopOnDrop};
 use application_core::inbox::consume::chain;
-use application_core::inbox::ports::{CommitOrigin, Inbox, OffsetRange, Replay};
+use application_core::inbox::ports::{CommitOrigin, OffsetRange, Replay};
 use application_core::inbox::replay::{Bounds, Broker, Plan, Session, Stop, Tally};
 use domain_core::topic::TopicIdentity;
-use library_consumer::checkpoints::store_of;
 use library_consumer::member::Member;
 use library_consumer::sync::lock;
 use library_kafka::creation_failure;
@@ -73,13 +72,8 @@ impl Session for KafkaSession {
         self.blocking(move |reader| reader.scan(&subscription, &ranges, tally, &cancelled)).await
     }
 
-    async fn consume(
-        &self,
-        plan: Arc<Plan>,
-        inbox: Arc<dyn Inbox>,
-        stop: Stop<'_>,
-    ) -> Result<(), String> {
-        let member = Member { inbox, replay: Some(plan), ..self.member.clone() };
+    async fn consume(&self, plan: Arc<Plan>, stop: Stop<'_>) -> Result<(), String> {
+        let member = Member { replay: Some(plan), ..self.member.clone() };
         member.consume(&self.settings, stop).await.map_err(|error| chain(&error))
     }
 
@@ -91,10 +85,7 @@ impl Session for KafkaSession {
     /// checkpoint that the database has saved.
     async fn committed(&self, partitions: Vec<i32>) -> Result<BTreeMap<i32, i64>, String> {
         let commits = self.blocking(move |reader| reader.committed(&partitions)).await?;
-        let checkpoints = match store_of(&*self.member.inbox) {
-            Some(store) => store.replay_checkpoints(&self.replay.id).await,
-            None => Ok(BTreeMap::new()),
-        };
+        let checkpoints = self.member.stores.checkpoints.replay_checkpoints(&self.replay.id).await;
         let checkpoints = checkpoints.map_err(|error| chain(&error))?;
 
         // After a restore the commits are ahead of the database, and must not finish the replay.

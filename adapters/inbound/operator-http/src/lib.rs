@@ -26,6 +26,7 @@ mod server;
 mod sessions;
 mod status;
 
+pub use api::Api;
 pub use application_core::advice;
 pub use caller::Caller;
 pub use client::{fetch, sockets};

@@ -1,5 +1,6 @@
 //! The routers that a process serves, each behind its guard.
 
+use crate::api::Api;
 use crate::api::router;
 use crate::console;
 use crate::ended_sessions::EndedSessions;
@@ -7,7 +8,7 @@ use crate::guard::{Guard, admit, assign_request_id};
 use crate::identity::Authenticator;
 use crate::limits::{REQUESTS_PER_SECOND, SessionLimits};
 use crate::operator::api::findings::Findings;
-use application_core::operator::{Operators, Principal};
+use application_core::operator::Principal;
 use application_core::sessions::Host;
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::{Extension, Router};
@@ -18,15 +19,15 @@ use std::sync::Arc;
 ///
 /// `sessions` streams operator actions, and `findings` are added to the status of the outbox.
 pub fn surface(
-    operators: Operators,
+    api: Api,
     sessions: Host,
     authenticator: Authenticator,
     findings: Findings,
 ) -> Router {
-    let ended = EndedSessions::new(Arc::clone(&operators.store));
+    let ended = EndedSessions::new(Arc::clone(&api.store));
     let guard = Guard::new(authenticator, Some(ended), true, REQUESTS_PER_SECOND);
-    let view = Arc::clone(&operators.view);
-    let api = router(operators).layer(Extension(findings));
+    let view = Arc::clone(&api.view);
+    let api = router(api).layer(Extension(findings));
     let console = console::router(api.clone().layer(from_fn(assign_request_id)), &guard, view);
     let paths = api.merge(crate::sessions::sessions(sessions, SessionLimits::default()));
     behind(guard, paths).merge(console).layer(from_fn(console::redirect_root))
@@ -43,6 +44,6 @@ fn behind(guard: Arc<Guard>, paths: Router) -> Router {
 }
 
 /// The operator API for one principal within this process, without authentication.
-pub fn local(operators: Operators, principal: Principal) -> Router {
-    router(operators).layer(Extension(principal)).layer(from_fn(assign_request_id))
+pub fn local(api: Api, principal: Principal) -> Router {
+    router(api).layer(Extension(principal)).layer(from_fn(assign_request_id))
 }

@@ -63,7 +63,7 @@ async fn try_attach(member: &Member, source: &dyn TopicSource) -> Result<TopicSt
     };
 
     if let Some(replay) = &member.replay {
-        pin_topic(&*member.inbox, replay.id(), &observed, Stage::Running)
+        pin_topic(&*member.stores.replays, replay.id(), &observed, Stage::Running)
             .await
             .map_err(AttachError::Transient)?;
     }
@@ -95,12 +95,9 @@ async fn try_attach(member: &Member, source: &dyn TopicSource) -> Result<TopicSt
 /// The state of a session that keeps no checkpoints. A replay inherits the subscription's
 /// resets, so that both give a dead letter the same identity.
 async fn replay_state(member: &Member, observed: TopicIdentity) -> Result<TopicState, AttachError> {
-    let mut state = match member.inbox.topics() {
-        Some(store) => {
-            store.checkpoint(&member.topic, &member.group, &MemberReport::default()).await?
-        }
-        None => TopicState::default(),
-    };
+    let report = MemberReport::default();
+    let mut state = member.stores.topics.checkpoint(&member.topic, &member.group, &report).await?;
+
     state.stamp.identity = observed;
     state.recent_loss = None;
 

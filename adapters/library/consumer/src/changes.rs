@@ -2,28 +2,27 @@
 //! value that changes whenever the consumer's checkpoints, stored records, group, topics or replays
 //! do.
 
-use crate::checkpoints::store_of;
-use application_core::inbox::ports::Inbox;
+use application_core::inbox::ports::CheckpointStore;
 use std::time::{Duration, Instant};
 
 /// A poll runs at least this often, whatever the heartbeat shows.
 const LONGEST_PAUSE: Duration = Duration::from_mins(5);
 
 pub struct Changes<'a> {
-    inbox: &'a dyn Inbox,
+    store: &'a dyn CheckpointStore,
     latest: Option<String>,
     /// The heartbeat from before the last poll that succeeded, and the time of that poll.
     polled: Option<(String, Instant)>,
 }
 
 impl<'a> Changes<'a> {
-    pub fn of(inbox: &'a dyn Inbox) -> Self {
-        Self { inbox, latest: None, polled: None }
+    pub fn of(store: &'a dyn CheckpointStore) -> Self {
+        Self { store, latest: None, polled: None }
     }
 
     /// Whether the poll must run. That stays so until [`Self::polled`] is called.
     pub fn any(&mut self) -> bool {
-        self.latest = store_of(self.inbox).and_then(|store| store.heartbeat());
+        self.latest = self.store.heartbeat();
         self.polled.take_if(|(seen, at)| {
             Some(&*seen) != self.latest.as_ref() || at.elapsed() >= LONGEST_PAUSE
         });

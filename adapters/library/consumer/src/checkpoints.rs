@@ -9,7 +9,7 @@
 use crate::sync::lock;
 use application_core::inbox::ports::{
     AssignedPartition, CheckpointOwner, CheckpointStore, CheckpointUpdate, CommitOrigin,
-    DatabaseEpoch, Inbox, SaveOutcome,
+    DatabaseEpoch, SaveOutcome,
 };
 use application_core::store::StoreError;
 use domain_core::inbox::{Grant, Ownership};
@@ -25,7 +25,7 @@ const STAMP: &str = "countersign:";
 const CHECKPOINTED_STAMP: &str = "countersign:+";
 
 pub struct Checkpoints {
-    inbox: Arc<dyn Inbox>,
+    pub(crate) store: Arc<dyn CheckpointStore>,
     owner: CheckpointOwner,
     /// The saved offset of each owned partition, and whether the source has it.
     pub(crate) saved: Mutex<Ownership>,
@@ -50,10 +50,9 @@ pub enum CheckpointError {
 }
 
 impl Checkpoints {
-    /// `None` if the inbox keeps no checkpoints.
-    pub(crate) fn new(inbox: &Arc<dyn Inbox>, owner: CheckpointOwner) -> Option<Self> {
-        store_of(&**inbox).map(|_| Self {
-            inbox: Arc::clone(inbox),
+    pub(crate) fn new(store: Arc<dyn CheckpointStore>, owner: CheckpointOwner) -> Self {
+        Self {
+            store,
             owner,
             saved: Mutex::default(),
             grants: Mutex::default(),
@@ -61,7 +60,7 @@ impl Checkpoints {
             forgotten: Mutex::default(),
             epoch: tokio::sync::Mutex::default(),
             conflict: AtomicBool::new(false),
-        })
+        }
     }
 
     pub fn has_conflict(&self) -> bool {
@@ -165,18 +164,13 @@ impl Checkpoints {
     }
 
     fn store(&self) -> Result<&dyn CheckpointStore, CheckpointError> {
-        let store = store_of(&*self.inbox).filter(|_| !self.has_conflict());
-        store.ok_or(CheckpointError::Conflict)
+        if self.has_conflict() { Err(CheckpointError::Conflict) } else { Ok(&*self.store) }
     }
 
     fn record_conflict(&self) -> CheckpointError {
         self.conflict.store(true, Ordering::Release);
         CheckpointError::Conflict
     }
-}
-
-pub fn store_of(inbox: &dyn Inbox) -> Option<&dyn CheckpointStore> {
-    inbox.topics()?.checkpoints()
 }
 
 /// The metadata of a commit whose offset is saved as a checkpoint.

@@ -66,7 +66,7 @@ async fn delete_expired(member: &Member, source: &dyn TopicSource) -> Result<(),
 
     let age = kept.saturating_add(LONGEST_HORIZON);
     loop {
-        let forgotten = member.inbox.forget(age, BATCH_ROWS).await;
+        let forgotten = member.stores.inbox.forget(age, BATCH_ROWS).await;
         if forgotten.map_err(|error| chain(&error))? < u64::from(BATCH_ROWS) {
             return Ok(());
         }

@@ -1,13 +1,11 @@
 //! The settings and dependencies of one member of a consumer group, whatever its source.
 
-use crate::checkpoints::store_of;
 use crate::mode::ByKey;
 use crate::start::Start;
 use crate::status::ConsumerStatus;
 use application_core::inbox::consume::Observer;
-use application_core::inbox::ports::{
-    CheckpointStore, Consumer, Inbox, Replay, RetryStore, TopicStore,
-};
+use application_core::inbox::ports::SubscriptionStores;
+use application_core::inbox::ports::{CheckpointStore, Consumer, Replay, RetryStore, TopicStore};
 use application_core::inbox::replay::Plan;
 use contracts::Subscription;
 use domain_core::inbox::Tries;
@@ -31,7 +29,7 @@ pub struct Member {
     /// Replaces the default memory budget of the process's consumers.
     pub memory_budget: Option<usize>,
     pub consumer: Consumer,
-    pub inbox: Arc<dyn Inbox>,
+    pub stores: SubscriptionStores,
     pub subscription: Arc<Subscription>,
     pub status: Arc<ConsumerStatus>,
     pub observer: Option<Arc<dyn Observer>>,
@@ -47,7 +45,7 @@ impl Member {
     pub fn new(
         topic: &str,
         consumer: Consumer,
-        inbox: Arc<dyn Inbox>,
+        stores: SubscriptionStores,
         subscription: Subscription,
     ) -> Self {
         Self {
@@ -61,7 +59,7 @@ impl Member {
             memory_budget: None,
             status: Arc::new(ConsumerStatus::named(consumer.to_string())),
             consumer,
-            inbox,
+            stores,
             subscription: Arc::new(subscription),
             observer: None,
             sessions: Arc::default(),
@@ -89,6 +87,7 @@ impl Member {
             batch_records: replay.batch_size(self.batch_records),
             by_key: self.by_key.as_ref().map(|own| own.for_replay(replay, !shares_stored_records)),
             consumer: replay.consumer.clone(),
+            stores: (self.stores.for_replay)(replay),
             status: Arc::new(ConsumerStatus::named(replay.consumer.to_string())),
             start: Start::Earliest,
             ..self.clone()
@@ -98,21 +97,19 @@ impl Member {
     /// Shows a problem in the deployment's status, or clears it.
     /// The caller repeats the note, because it can be lost.
     pub async fn note_incident(&self, code: &str, detail: Option<&str>) {
-        if let Some(store) = store_of(&*self.inbox) {
-            let _ = store.note_incident(code, detail).await;
-        }
+        let _ = self.stores.checkpoints.note_incident(code, detail).await;
     }
 
     /// The store of the subscription's position.
     /// `None` in a replay, which must not change that position.
     pub(crate) fn topic_store(&self) -> Option<&dyn TopicStore> {
-        self.inbox.topics().filter(|_| self.replay.is_none())
+        self.replay.is_none().then_some(&*self.stores.topics)
     }
 
     /// That store, if the subscription resumes from checkpoints (offsets saved in the database)
     /// instead of its source's commits.
     pub(crate) fn checkpoint_store(&self) -> Option<&dyn CheckpointStore> {
-        self.topic_store().and_then(TopicStore::checkpoints)
+        self.replay.is_none().then_some(&*self.stores.checkpoints)
     }
 
     /// Whether the subscription was paused at the last attach or report.

@@ -44,7 +44,7 @@ impl<'a> Monitor<'a> {
     pub(crate) async fn run(&self) -> Result<(), StoreError> {
         let Self { member, source, session } = *self;
         let mut filter_recorded = Instant::now();
-        let mut changes = Changes::of(&*member.inbox);
+        let mut changes = Changes::of(&*member.stores.checkpoints);
         let mut reported = None::<(MemberReport, Instant)>;
         loop {
             Sleep.sleep(REPORT_INTERVAL).await;
@@ -60,10 +60,7 @@ impl<'a> Monitor<'a> {
             if let Some(store) = member.topic_store().filter(|_| reported.is_none()) {
                 let topic = &member.topic;
                 let group = &member.group;
-                let saved = match store.checkpoints() {
-                    Some(checkpoints) => checkpoints.report_status(topic, group, &report).await,
-                    None => store.checkpoint(topic, group, &report).await,
-                };
+                let saved = member.stores.checkpoints.report_status(topic, group, &report).await;
 
                 match saved {
                     Ok(state) if state.stamp != session.stamp => return Ok(()),

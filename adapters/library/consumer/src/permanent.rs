@@ -6,7 +6,7 @@
 //! subscription had started.
 
 use crate::attach_error::AttachError;
-use crate::checkpoints::{checkpointed_stamp, store_of};
+use crate::checkpoints::checkpointed_stamp;
 use crate::member::Member;
 use crate::source::{SourceError, TopicSource};
 use crate::start::Start;
@@ -29,7 +29,7 @@ pub(crate) async fn start_if_new(
     let topic = &member.topic;
     let state = match member.start {
         Start::Earliest => StartState::Started,
-        _ => settings_store(member)?.start_state(topic).await?,
+        _ => member.stores.checkpoints.start_state(topic).await?,
     };
     if state == StartState::Started {
         return Ok(());
@@ -40,7 +40,7 @@ pub(crate) async fn start_if_new(
         (_, start) => source.resolve_start(start, partitions).await?,
     };
 
-    if settings_store(member)?.start_at(topic, &member.group, identity, &first).await? {
+    if member.stores.checkpoints.start_at(topic, &member.group, identity, &first).await? {
         let stamp = checkpointed_stamp(&OffsetStamp { identity: identity.clone(), revision: 0 });
         // The source may refuse this if a replica has joined the group meanwhile.
         // Members commit their checkpoints too.
@@ -57,7 +57,7 @@ pub(crate) async fn record_missing_topic(
     if member.start != Start::Latest || member.replay.is_some() {
         return Ok(());
     }
-    let store = settings_store(member)?;
+    let store = &member.stores.checkpoints;
     let topic = &member.topic;
     if store.start_state(topic).await? == StartState::New
         && matches!(error, SourceError::Missing { .. })
@@ -74,7 +74,7 @@ pub(crate) async fn pin_id_rule(member: &Member, is_used: bool) -> Result<(), St
         return Ok(());
     };
 
-    match settings_store(member)?.pin_id_rule(&member.topic, &rule, is_used).await? {
+    match member.stores.checkpoints.pin_id_rule(&member.topic, &rule, is_used).await? {
         Some(stored) if stored.strip_suffix(IGNORES_ID_HEADER) == Some(&rule) => {
             Err(refused(ID_HEADER_CHANGED.to_owned()))
         }
@@ -90,18 +90,12 @@ pub(crate) async fn pin_union_format(member: &Member) -> Result<(), StoreError> 
     let unwraps = member.subscription.unwraps_unions();
     // A log has only envelopes, whatever the subscription reads from Kafka.
     if LogTopic::parse(&member.topic).is_none()
-        && let Some(store) = store_of(&*member.inbox)
-        && store.pin_union_format(unwraps).await?
+        && member.stores.checkpoints.pin_union_format(unwraps).await?
         && !unwraps
     {
         return Err(refused(UNIONS_CHANGED.to_owned()));
     }
     Ok(())
-}
-
-fn settings_store(member: &Member) -> Result<&dyn CheckpointStore, StoreError> {
-    store_of(&*member.inbox)
-        .ok_or_else(|| refused("`start` and `id` need an inbox in PostgreSQL".to_owned()))
 }
 
 fn refused(what: String) -> StoreError {

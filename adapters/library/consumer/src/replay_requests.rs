@@ -22,7 +22,7 @@ pub async fn serve_replays(live: &Member, broker: &dyn Broker) -> Infallible {
     topics.extend(live.dead_letter_topic.as_deref());
 
     let replays = Replays {
-        inbox: &*live.inbox,
+        store: &*live.stores.replays,
         broker,
         topics,
         reader: Arc::new(move |record| subscription.read(record)),

@@ -62,7 +62,7 @@ pub struct Shared {
     /// The offset after the last finished record of each owned partition.
     pub ownership: Mutex<Ownership>,
     /// Absent if the inbox keeps no checkpoints.
-    pub checkpoints: Option<Checkpoints>,
+    pub checkpoints: Checkpoints,
     /// Stops the consumer when the store rejects a partition's request or a partition's task
     /// panics.
     pub failed: mpsc::UnboundedSender<ConsumerError>,
@@ -104,7 +104,7 @@ impl Shared {
             subscription: Arc::clone(&member.subscription),
             status: Arc::clone(&member.status),
             ownership: Mutex::default(),
-            checkpoints: Checkpoints::new(&member.inbox, owner),
+            checkpoints: Checkpoints::new(Arc::clone(&member.stores.checkpoints), owner),
             failed,
             replay: member.replay.clone(),
             session: Arc::clone(session),
@@ -122,7 +122,7 @@ impl Shared {
 
     /// How long a partition that stops now may take to finish its work in flight.
     pub fn grace_period(&self) -> Duration {
-        if self.checkpoints.as_ref().is_some_and(Checkpoints::has_conflict) {
+        if self.checkpoints.has_conflict() {
             self.drain_timeout.min(CONFLICT_GRACE)
         } else {
             self.drain_timeout
@@ -176,19 +176,15 @@ impl Shared {
 
     /// The offsets that may be committed to the source.
     pub fn committable(&self) -> MutexGuard<'_, Ownership> {
-        let saved = self.checkpoints.as_ref().map(|checkpoints| &checkpoints.saved);
-        lock(saved.unwrap_or(&self.ownership))
+        lock(&self.checkpoints.saved)
     }
 
     /// Saves checkpoints periodically until the future is dropped.
     pub(crate) async fn keep_checkpoints(&self) -> Infallible {
-        let Some(checkpoints) = &self.checkpoints else {
-            return std::future::pending().await;
-        };
-
+        let checkpoints = &self.checkpoints;
         let mut saved_at = Instant::now();
         let mut forgot_at = Instant::now();
-        let mut changes = Changes::of(&*self.consume.inbox);
+        let mut changes = Changes::of(&*checkpoints.store);
         loop {
             Sleep.sleep(SAVE_INTERVAL).await;
             let must_verify = changes.any() && saved_at.elapsed() >= VERIFY_INTERVAL;
@@ -210,10 +206,7 @@ impl Shared {
 
     /// Returns whether that succeeded.
     pub async fn save_checkpoints(&self) -> bool {
-        let Some(checkpoints) = &self.checkpoints else {
-            return true;
-        };
-        let saved = checkpoints.save(&self.ownership, &self.session.filtered).await;
+        let saved = self.checkpoints.save(&self.ownership, &self.session.filtered).await;
         saved.map_err(|error| self.checkpoint_failed(error)).is_ok()
     }
 
@@ -254,7 +247,7 @@ fn use_case(
     };
 
     Consume {
-        inbox: Arc::clone(&member.inbox),
+        inbox: Arc::clone(&member.stores.inbox),
         reader: Arc::new(reader),
         dead_letters,
         tries: member.tries,

@@ -255,7 +255,7 @@ impl Subscription {
         let topic = source_topic(record, captured);
         let json = self
             .decoder()?
-            .decode_from(topic, id, &body.concat())
+            .decode(topic, id, &body.concat())
             .map_err(|error| explain_value(error, captured))?;
         if json.trim_start().starts_with('{') {
             Ok(Some(json))

@@ -2,7 +2,7 @@
 
 use crate::schema::query_parameters;
 use crate::timestamp;
-use application_core::operator::ports::reconciliation as port;
+use application_core::history::ports::reconciliation as port;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -4,7 +4,7 @@ use crate::reconciliation::ReconciliationStatus;
 use crate::subscriptions::SubscriptionLine;
 use crate::timestamp;
 use application_core::operator::ports::Fence;
-use application_core::operator::ports::status::{LiveRelay, PublishedDestination};
+use application_core::status::ports::{LiveRelay, PublishedDestination};
 use application_core::status::{Problem, Snapshot, Status};
 use domain_core::severity::Severity;
 use serde::{Deserialize, Serialize};

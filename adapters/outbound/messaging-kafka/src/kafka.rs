@@ -227,15 +227,8 @@ impl Drop for Kafka {
 
 #[async_trait::async_trait]
 impl Broker for Kafka {
-    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
-        self.publish_formatted(batch, WireRecords::new())
-    }
-
-    fn publish_formatted(
-        &self,
-        batch: Batch,
-        records: WireRecords,
-    ) -> BoxFuture<'static, PublishResult> {
+    fn publish(&self, mut batch: Batch) -> BoxFuture<'static, PublishResult> {
+        let records = std::mem::take(&mut batch.records);
         let called = Instant::now();
         let routes = self.parts.cluster.routes();
         let parts = Arc::clone(&self.parts);
@@ -280,6 +273,10 @@ impl Broker for Kafka {
             Ok(()) => TopicCheck::AsBound,
             Err(failure) => TopicCheck::Changed(failure),
         }
+    }
+
+    fn publishes_on_settle(&self) -> bool {
+        false
     }
 }
 

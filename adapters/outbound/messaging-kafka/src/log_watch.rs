@@ -3,7 +3,7 @@
 //! Invariant: it fetches no record and joins no group, so it needs only Describe and
 //! DescribeConfigs on the topic.
 
-use application_core::operator::ports::reconciliation::LogBounds;
+use application_core::history::ports::reconciliation::LogBounds;
 use domain_core::verification::Cleanup;
 use library_kafka::{Connection, Options, WatchedConsumer, identify};
 use rdkafka::consumer::Consumer as _;

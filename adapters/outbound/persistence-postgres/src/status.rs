@@ -6,7 +6,7 @@ use crate::errors::Fault;
 use application_core::debezium::adopt::State;
 use application_core::health::{Finding, SubscriptionHealth};
 use application_core::jobs::inspect_adoptions;
-use application_core::operator::ports::status::{
+use application_core::status::ports::{
     AdoptedTable, Deployment, Process, ReportedFinding, StatusStore,
 };
 use application_core::store::StoreError;

@@ -45,7 +45,7 @@ impl CommandStore for SqliteStore {
         Ok(head.first(|row| row.get("head"))?)
     }
 
-    async fn admit(&self, command: &Command) -> Result<Receipt, StoreError> {
+    async fn admit(&self, _: Option<&str>, command: &Command) -> Result<Receipt, StoreError> {
         let mut tx = self.begin().await?;
         let receipt = admit(&mut tx, command).await?;
         if let Receipt::Accepted(sequence) = receipt {

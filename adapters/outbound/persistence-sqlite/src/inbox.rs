@@ -8,6 +8,8 @@ use crate::errors::Fault;
 use crate::store::commit;
 use application_core::inbox::HANDLER_TIMEOUT;
 use application_core::inbox::pending_holds::{HOLDING, PendingHolds};
+use application_core::inbox::ports::Decisions;
+use application_core::inbox::ports::FailedAttempt;
 use application_core::inbox::ports::call_handler;
 use application_core::inbox::ports::{
     ApplyError, Consumer, Handler, Headers, HoldOutcome, Inbox, Later, Received, Record,
@@ -369,5 +371,21 @@ impl Inbox for SqliteInbox {
 
         commit(tx).await?;
         Ok(purged)
+    }
+
+    async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
+        Ok(self.apply(std::slice::from_ref(event)).await?[0])
+    }
+
+    async fn dead_lettered(&self, _record: &Record, _failure: &Trouble) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    async fn decisions(&self, _topic: &str, _partition: i32) -> Result<Decisions, StoreError> {
+        Ok(Decisions::default())
+    }
+
+    async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {
+        Ok(vec![false; records.len()])
     }
 }

@@ -5,6 +5,7 @@ use crate::errors::Fault;
 use crate::store::commit;
 use application_core::relay::ports::{Catalog, Publication, PublishedContract};
 use application_core::store::StoreError;
+use application_core::wire::Formats;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::TenantMode;
 use shared_contract::schema::identity;
@@ -14,7 +15,19 @@ use std::time::Duration;
 
 #[async_trait::async_trait]
 impl Catalog for SqliteStore {
-    async fn publish(&self, publication: &Publication) -> Result<(), StoreError> {
+    async fn publish(
+        &self,
+        publication: &Publication,
+        formats: &Formats,
+    ) -> Result<(), StoreError> {
+        if let Some(setting) = formats.first_non_default() {
+            let what = format!(
+                "{setting}, but this store supports only the envelope format with the hash key and no tombstones; \
+                 remove the setting or use PostgreSQL"
+            );
+            return Err(StoreError::Refused { what, unready: false });
+        }
+
         let limits = |name: &str| {
             let found =
                 publication.destinations.iter().find(|destination| destination.name == name)?;

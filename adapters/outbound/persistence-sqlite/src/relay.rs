@@ -8,6 +8,10 @@
 use crate::SqliteStore;
 use crate::errors::Fault;
 use crate::store::commit;
+use application_core::relay::ports::Activity;
+use application_core::relay::ports::Fetched;
+use application_core::relay::ports::Leased;
+use application_core::relay::ports::Routes;
 use application_core::relay::ports::{
     FetchRequest, FetchedLane, LaneWrite, LeaseRequest, OutboxEvent, PendingEvent, RelayStore,
     Revision, WriteOutcome,
@@ -25,14 +29,20 @@ const MAX_FETCH_BYTES: i64 = 1 << 20;
 
 #[async_trait::async_trait]
 impl RelayStore for SqliteStore {
-    async fn lease(&self, request: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
-        Ok(lease(self, request).await?)
+    async fn lease(
+        &self,
+        request: &LeaseRequest,
+        _: Option<&Routes>,
+    ) -> Result<Leased, StoreError> {
+        Ok(Leased { lanes: lease(self, request).await?, ..Leased::default() })
     }
 
-    async fn read(&self, requests: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
+    async fn read(&self, requests: &[FetchRequest], _: Activity) -> Result<Fetched, StoreError> {
         match requests.first() {
-            Some(request) => Ok(read(self, request).await?),
-            None => Ok(Vec::new()),
+            Some(request) => {
+                Ok(Fetched { lanes: read(self, request).await?, ..Fetched::default() })
+            }
+            None => Ok(Fetched::default()),
         }
     }
 

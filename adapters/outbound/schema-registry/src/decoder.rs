@@ -40,11 +40,7 @@ impl Registry {
 }
 
 impl Decoder for Cache {
-    fn decode(&self, id: SchemaId, body: &[u8]) -> Result<String, DecodeError> {
-        self.decode_with((id, None), body)
-    }
-
-    fn decode_from(&self, topic: &str, id: SchemaId, body: &[u8]) -> Result<String, DecodeError> {
+    fn decode(&self, topic: &str, id: SchemaId, body: &[u8]) -> Result<String, DecodeError> {
         self.decode_with((id, Some(format!("{topic}-value"))), body)
     }
 

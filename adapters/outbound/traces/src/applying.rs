@@ -3,11 +3,9 @@
 
 use crate::spans::Spans;
 use application_core::inbox::ports::{
-    ApplyError, Decisions, FailedAttempt, Fate, HoldOutcome, Inbox, Received, Record, Replay,
-    ReplayReport, Selected,
+    ApplyError, Decisions, FailedAttempt, HoldOutcome, Inbox, Received, Record,
 };
 use application_core::store::StoreError;
-use domain_core::identity::CommandId;
 use domain_core::inbox::{Answer, Trouble};
 use opentelemetry::KeyValue;
 use opentelemetry::trace::{Span, SpanKind, Status};
@@ -84,40 +82,5 @@ impl Inbox for TracedInbox {
 
     async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {
         self.inbox.erased(records).await
-    }
-
-    fn groups(&self) -> Option<&dyn application_core::inbox::ports::GroupStore> {
-        self.inbox.groups()
-    }
-
-    fn topics(&self) -> Option<&dyn application_core::inbox::ports::TopicStore> {
-        self.inbox.topics()
-    }
-
-    async fn fates(
-        &self,
-        replay: &CommandId,
-        events: &[Selected],
-    ) -> Result<Vec<Fate>, StoreError> {
-        self.inbox.fates(replay, events).await
-    }
-
-    async fn uncounted(&self, topics: &[&str]) -> Result<Option<Replay>, StoreError> {
-        self.inbox.uncounted(topics).await
-    }
-
-    async fn replay(
-        &self,
-        topics: &[&str],
-    ) -> Result<Option<(Replay, Arc<dyn Inbox>)>, StoreError> {
-        let next = self.inbox.replay(topics).await?;
-        Ok(next.map(|(replay, inbox)| {
-            let spans = self.spans.clone();
-            (replay, Arc::new(Self { inbox, spans }) as Arc<dyn Inbox>)
-        }))
-    }
-
-    async fn report(&self, replay: &CommandId, report: &ReplayReport) -> Result<(), StoreError> {
-        self.inbox.report(replay, report).await
     }
 }

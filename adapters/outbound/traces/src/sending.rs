@@ -5,7 +5,6 @@ use crate::spans::Spans;
 use application_core::relay::ports::{
     Batch, BatchOutcome, Broker, PublishResult, Routes, TopicCheck,
 };
-use application_core::wire::WireRecords;
 use domain_core::failure::Failure;
 use domain_core::identity::LogicalDestinationId;
 use domain_core::lane::Lane;
@@ -26,14 +25,6 @@ pub(crate) struct TracedBroker {
 #[async_trait::async_trait]
 impl Broker for TracedBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
-        self.publish_formatted(batch, WireRecords::new())
-    }
-
-    fn publish_formatted(
-        &self,
-        batch: Batch,
-        records: WireRecords,
-    ) -> BoxFuture<'static, PublishResult> {
         let lane = &batch.lane;
         let topic = self.topics.get(&lane.destination).map_or("", String::as_str);
         let offset_attribute = match StreamSubject::parse(topic) {
@@ -63,7 +54,7 @@ impl Broker for TracedBroker {
         }
 
         let started_at = now();
-        let publishing = self.broker.publish_formatted(batch, records);
+        let publishing = self.broker.publish(batch);
         if spans.is_empty() {
             return publishing;
         }

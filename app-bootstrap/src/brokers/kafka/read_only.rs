@@ -50,6 +50,10 @@ impl Broker for ReadOnly {
     async fn check_topic(&self, _: &Lane) -> TopicCheck {
         TopicCheck::Changed(no_destinations())
     }
+
+    fn publishes_on_settle(&self) -> bool {
+        false
+    }
 }
 
 #[async_trait::async_trait]

@@ -1,22 +1,16 @@
 //! Creates the Kafka consumer of a webhook subscription.
 
 use crate::brokers::kafka::login::connection;
-use crate::config::{Profile, Subscription, Webhook};
-use crate::runtime::database::Stores;
+use crate::config::{Profile, Subscription};
+use crate::runtime::member::Members;
 use crate::runtime::subscriptions::{Consumers, Opened};
 use crate::runtime::webhook::{callback, unknown};
 use application_core::inbox::consume::Observer;
-use application_core::inbox::ports::Consumer;
 use application_core::inbox::replay::Stop;
 use inbound_messaging_kafka::{Configuration, KafkaConsumer};
-use outbound_persistence_postgres::PostgresInbox;
-use outbound_traces::Traces;
 use std::sync::Arc;
 
-pub(crate) struct KafkaConsumers {
-    pub(crate) stores: Stores,
-    pub(crate) traces: Traces,
-}
+pub(crate) struct KafkaConsumers(pub(crate) Members);
 
 #[async_trait::async_trait]
 impl Consumers for KafkaConsumers {
@@ -27,11 +21,11 @@ impl Consumers for KafkaConsumers {
         observer: Arc<dyn Observer>,
         stop: Stop<'static>,
     ) -> anyhow::Result<Opened> {
-        let consumer = consumer(self, profile, subscription).await?.observed_by(observer);
+        let consumer = consumer(&self.0, profile, subscription, observer).await?;
 
         // It may have left a topic with unread events, or `dev` may have stored records from a log.
         let name = subscription.consumer.as_str();
-        self.stores.inboxes.take_over_subscription(name, &subscription.topic).await?;
+        self.0.stores.inboxes.take_over_subscription(name, &subscription.topic).await?;
 
         let status = consumer.status();
         Ok(Opened { status, run: Box::pin(async move { consumer.run(stop).await }) })
@@ -39,17 +33,13 @@ impl Consumers for KafkaConsumers {
 }
 
 async fn consumer(
-    KafkaConsumers { stores, traces }: &KafkaConsumers,
+    members: &Members,
     profile: &Profile,
     subscription: &Subscription,
+    observer: Arc<dyn Observer>,
 ) -> anyhow::Result<KafkaConsumer> {
-    let consumer = Consumer { id: subscription.consumer.clone(), effect_generation: 0 };
+    let stores = &members.stores;
     let callback = Arc::new(callback(profile, subscription)?);
-    let Webhook { policy, timeout, .. } = profile.webhook(subscription);
-    let inbox =
-        stores.inboxes.forwarding_inbox(consumer.clone(), callback, PostgresInbox::MOST_STORED);
-    let inbox = Arc::new(inbox.with_handler_timeout(timeout));
-
     let reader = connection(profile, &profile.subscription_login(subscription))?;
     let dead_letters = connection(profile, &profile.dead_letter_login(subscription))?;
     let mut configuration = Configuration::new(reader, &subscription.topic);
@@ -82,16 +72,15 @@ async fn consumer(
         }),
     )?;
 
-    let mut consumer =
-        KafkaConsumer::new(configuration, consumer, traces.applying(inbox.clone()), contracts)?;
+    let member =
+        members.build(profile, subscription, &subscription.topic, contracts, callback, observer);
+    let mut consumer = KafkaConsumer::new(configuration, member)?;
     if profile.group_prefix(subscription).is_none() {
         let default = super::topics::default_group(&stores.relay, subscription).await?;
         consumer = consumer.in_default_group(default);
     }
 
     Ok(consumer
-        .starting_at(profile.start(subscription))
-        .by_key(policy, inbox)
         .on_own_destination(!profile.is_external(subscription))
         .with_dead_letter_security(dead_letters.security)
         .with_options(profile.kafka_options()))

@@ -8,6 +8,7 @@ pub(crate) use subscriptions::LogConsumers;
 use crate::config::Profile;
 use crate::runtime::database::Stores;
 use crate::runtime::{BrokerStatus, LiveProfile, ManagedBroker};
+use application_core::history::ports::reconciliation::LogBounds;
 use application_core::jobs::TopicWatch;
 use application_core::jobs::ports::{PartitionOffsets, TopicInspector};
 use application_core::relay::LogProducer;
@@ -83,4 +84,16 @@ impl TopicInspector for LogInspector {
     }
 
     fn disconnect(&self) {}
+
+    async fn log_bounds(&self, _topic: &str) -> Option<LogBounds> {
+        None
+    }
+
+    fn is_shared(&self, _destination: &str) -> bool {
+        false
+    }
+
+    fn allows_compaction(&self, _destination: &str) -> bool {
+        false
+    }
 }

@@ -1,25 +1,24 @@
 //! Creates the consumer of a webhook subscription that reads a log.
 
-use crate::config::{Profile, Subscription, Webhook};
+use crate::config::{Profile, Subscription};
 use crate::runtime::database::Stores;
+use crate::runtime::member::Members;
 use crate::runtime::subscriptions::{Consumers, Opened};
 use crate::runtime::webhook::{callback, unknown};
 use crate::runtime::{RelayOptions, Runtime};
 use application_core::BrokerKind;
 use application_core::inbox::consume::Observer;
-use application_core::inbox::ports::{Consumer, Endpoint};
+use application_core::inbox::ports::Endpoint;
 use application_core::inbox::replay::Stop;
 use application_core::relay::Polling;
 use domain_core::topic::LogTopic;
+use inbound_messaging_kafka::Start;
 use library_consumer::event_log::{LogConsumer, LogWatch, Logs};
-use library_consumer::member::Member;
-use outbound_persistence_postgres::PostgresInbox;
 use outbound_traces::Traces;
 use std::sync::Arc;
 
 pub(crate) struct LogConsumers {
-    stores: Stores,
-    traces: Traces,
+    members: Members,
     logs: Logs,
 }
 
@@ -53,7 +52,7 @@ impl LogConsumers {
             });
             relay.observer = Some(Arc::new((runtime.telemetry(), logs.watch.clone())));
         }
-        Self { stores: stores.clone(), traces: traces.clone(), logs }
+        Self { members: Members { stores: stores.clone(), traces: traces.clone() }, logs }
     }
 
     /// A consumer that posts the envelopes of the subscription's destination to `endpoint`.
@@ -65,28 +64,18 @@ impl LogConsumers {
         observer: Arc<dyn Observer>,
         stop: Stop<'static>,
     ) -> Opened {
-        let consumer = Consumer { id: subscription.consumer.clone(), effect_generation: 0 };
-        let inboxes = &self.stores.inboxes;
-        let inbox =
-            inboxes.forwarding_inbox(consumer.clone(), endpoint, PostgresInbox::MOST_STORED);
-        let Webhook { policy, timeout, .. } = profile.webhook(subscription);
-        let inbox = Arc::new(inbox.with_handler_timeout(timeout));
-
         let mut contracts = contracts::Subscription::new(usize::MAX);
         for contract in &subscription.contracts {
             contracts.add_unchecked(contract);
         }
 
         let topic = LogTopic { destination: &subscription.destination }.to_string();
-        let traced = self.traces.applying(inbox.clone());
-        let mut member = Member::new(&topic, consumer, traced, contracts);
-        member.deliver_by_key(policy, inbox);
-        member.memory_budget = usize::try_from(profile.consumer_memory()).ok();
-        member.observer = Some(observer);
+        let mut member =
+            self.members.build(profile, subscription, &topic, contracts, endpoint, observer);
 
         // Under `dev`, a Kafka profile's `start` is meant for its topic.
-        if profile.broker() == BrokerKind::PostgreSql {
-            member.start = profile.start(subscription);
+        if profile.broker() != BrokerKind::PostgreSql {
+            member.start = Start::Earliest;
         }
 
         let status = member.status.clone();
@@ -105,7 +94,7 @@ impl Consumers for LogConsumers {
         stop: Stop<'static>,
     ) -> anyhow::Result<Opened> {
         let callback = Arc::new(callback(profile, subscription)?);
-        let published = self.stores.relay.contracts().await?;
+        let published = self.members.stores.relay.contracts().await?;
         if let Some(unknown) = unknown(profile, subscription, &published) {
             anyhow::bail!(unknown);
         }

@@ -3,6 +3,7 @@
 //! The broker has stored the event, so the relay's retry creates a real duplicate, which the
 //! consumer's inbox drops.
 
+use application_core::relay::ports::Routes;
 use application_core::relay::ports::{
     Batch, BatchOutcome, Broker, PublishResult, SendFailure, TopicCheck,
 };
@@ -61,5 +62,13 @@ impl Broker for LosesOneAck {
 
     async fn check_topic(&self, lane: &Lane) -> TopicCheck {
         self.broker.check_topic(lane).await
+    }
+
+    fn publishes_on_settle(&self) -> bool {
+        false
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        None
     }
 }

@@ -1,8 +1,9 @@
 //! `demo --failure`: the broker rejects one event, and an operator requeues it.
 
 use anyhow::Context as _;
+use application_core::operator::Principal;
 use application_core::operator::ports::OperatorView as _;
-use application_core::operator::{Operators, Principal};
+use application_core::relay::ports::Routes;
 use application_core::relay::ports::{Batch, BatchOutcome, Broker, PublishResult, TopicCheck};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::EventId;
@@ -33,7 +34,7 @@ pub(super) async fn requeue(
     let id = EventId::parse(REJECTED)?;
     let failed = store.story(&id).await?.context("the first sample is missing")?;
     let status = failed.standing;
-    let operators = Operators { store: store.clone(), view: store.clone() };
+    let operators = inbound_operator_http::Api::of_outbox(store);
     let api = Caller::Here(inbound_operator_http::local(
         operators,
         Principal::owner("demo-operator".parse()?),
@@ -91,5 +92,13 @@ impl Broker for Rejecting {
 
     async fn check_topic(&self, lane: &Lane) -> TopicCheck {
         self.0.check_topic(lane).await
+    }
+
+    fn publishes_on_settle(&self) -> bool {
+        false
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        None
     }
 }

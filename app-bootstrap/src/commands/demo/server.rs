@@ -99,12 +99,14 @@ async fn consume(
 
     let max_stored = PostgresInbox::MOST_STORED;
     let inbox = store.inbox(super::consumer()?, portfolio::effect_on_server(), 4, max_stored);
-    let consumer = KafkaConsumer::new(
-        configuration,
+    let stores = Arc::new(inbox).stores();
+    let member = library_consumer::member::Member::new(
+        &configuration.topic,
         super::consumer()?,
-        Arc::new(inbox),
+        stores,
         portfolio::subscription(),
-    )?;
+    );
+    let consumer = KafkaConsumer::new(configuration, member)?;
 
     let published = u64::try_from(published)?;
     let all_applied = async {

@@ -3,8 +3,8 @@
 use crate::config::Profile;
 use crate::runtime::{BrokerStatus, ManagedBroker};
 use application_core::relay::LogProducer;
+use application_core::relay::ports::Routes;
 use application_core::relay::ports::{Batch, Broker, PublishResult, TopicCheck};
-use application_core::wire::WireRecords;
 use domain_core::failure::Failure;
 use domain_core::lane::Lane;
 use futures_util::future::BoxFuture;
@@ -41,10 +41,6 @@ impl Broker for DevProducer {
         })
     }
 
-    fn publish_formatted(&self, batch: Batch, _: WireRecords) -> BoxFuture<'static, PublishResult> {
-        self.publish(batch)
-    }
-
     fn publishes_on_settle(&self) -> bool {
         self.log.publishes_on_settle()
     }
@@ -59,6 +55,10 @@ impl Broker for DevProducer {
 
     async fn check_topic(&self, lane: &Lane) -> TopicCheck {
         self.log.check_topic(lane).await
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        None
     }
 }
 

@@ -8,7 +8,7 @@ use crate::inbox::topics::fixture::{
     Billing, REASON, audit_details, await_row_count, await_subscription, query_column, run_audited,
 };
 use crate::operator::actions::operator_api;
-use crate::second_operator::{approve_erasure, operators, why};
+use crate::second_operator::{approve_erasure, history, why};
 use crate::wire::{add_contract, append, configure, read, sql, wait_for, wait_until_delivered};
 use crate::{EXIT_PARTIAL, EXIT_REJECTED};
 use application_core::history::ports::erasure::ErasureSubject;
@@ -204,7 +204,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
     reader.permissions.remove(&Permission::Destroy);
 
     let (api, key, acme) =
-        (operators(&app), "denied".parse().unwrap(), ErasureSubject::Tenant(tenant("acme")));
+        (history(&app), "denied".parse().unwrap(), ErasureSubject::Tenant(tenant("acme")));
     for principal in [&limited, &reader] {
         api.request_erasure(principal, &key, why(), &acme).await.unwrap_err();
     }

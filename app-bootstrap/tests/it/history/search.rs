@@ -5,7 +5,9 @@
 use crate::app::{TestApp, eventually};
 use crate::operator::actions::operator_api;
 use crate::receiver::{Receiver, append};
-use application_core::history::ports::search::{EventQuery, PageRequest};
+use application_core::history::History;
+use application_core::history::ports::search::EventQuery;
+use application_core::operator::ports::PageRequest;
 use application_core::operator::{Operators, Principal, Reach};
 use domain_core::identity::TenantScope;
 use domain_core::tail::TailCursor;
@@ -179,21 +181,21 @@ async fn erased_events_are_named_and_tenants_see_only_their_own() {
     assert!(listed.ends_with("tenant acme  billing=APPLIED  shipping=APPLIED\n"), "{listed}");
 
     let store = Arc::new(PostgresStore::new(app.url.parse().unwrap(), 1));
-    let operators = Operators { store: store.clone(), view: store };
+    let history = History::new(Operators::new(&store), &store);
     let mut ada = Principal::owner("ada".parse().unwrap());
     ada.tenants = Reach::Only([TenantScope::from_stored("acme").unwrap()].into());
     let query = || EventQuery { aggregate: Some("order-1".to_owned()), ..EventQuery::default() };
     let page = PageRequest { cursor: None, newest_first: false, limit: 10 };
-    let found = operators.search_events(&ada, query(), page).await.unwrap().events;
+    let found = history.search_events(&ada, query(), page).await.unwrap().events;
     assert_eq!((found.len(), found[0].tenant.as_str()), (1, "acme"));
 
     let start = TailCursor::default();
-    assert_eq!(operators.tail_events(&ada, query(), Some(&start), 0).await.unwrap().events, found);
-    assert_eq!(operators.erased_events(&ada, query()).await.unwrap(), []);
-    assert_eq!(operators.consumer_outcomes(&ada, &[found[0].position]).await.unwrap(), []);
+    assert_eq!(history.tail_events(&ada, query(), Some(&start), 0).await.unwrap().events, found);
+    assert_eq!(history.erased_events(&ada, query()).await.unwrap(), []);
+    assert_eq!(history.consumer_outcomes(&ada, &[found[0].position]).await.unwrap(), []);
 
     ada.permissions.clear();
-    assert!(operators.search_events(&ada, query(), page).await.is_err());
+    assert!(history.search_events(&ada, query(), page).await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,7 @@
 //! Helpers for tests with several relays on one database.
 
 use crate::app::{TestApp, eventually};
+use application_core::relay::ports::Leased;
 use application_core::relay::ports::{LeaseRequest, RelayStore as _, RouteProblemKind, Routes};
 use domain_core::identity::ClaimToken;
 use outbound_persistence_postgres::PostgresStore;
@@ -38,7 +39,8 @@ impl Worker {
 
     /// Returns the number of its lanes, and the problems that it would report.
     pub(super) async fn renew(&self) -> (usize, Vec<RouteProblemKind>) {
-        let (lanes, problems) = self.store.lease_routes(&self.lease, &self.routes).await.unwrap();
+        let Leased { lanes, problems } =
+            self.store.lease(&self.lease, Some(&self.routes)).await.unwrap();
         (lanes.len(), problems.into_iter().map(|one| one.kind).collect())
     }
 }

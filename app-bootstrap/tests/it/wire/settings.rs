@@ -6,7 +6,7 @@ use super::{
     wait_for, wait_for_state, wait_until_delivered,
 };
 use crate::app::{PARTITIONS, TestApp};
-use application_core::relay::ports::{Catalog as _, Publication};
+use application_core::relay::ports::Publication;
 use application_core::wire::{DestinationFormat, Format, Formats};
 use outbound_persistence_sqlite::SqliteStore;
 use std::collections::BTreeMap;
@@ -103,7 +103,8 @@ async fn sqlite_rejects_other_formats() {
         let mut formats = Formats::default();
         let settings = DestinationFormat { format, ..DestinationFormat::default() };
         formats.destinations.insert("shop-events".to_owned(), settings);
-        store.publish_formatted(&Publication::default(), &formats).await
+        application_core::relay::ports::Catalog::publish(&store, &Publication::default(), &formats)
+            .await
     };
     publish(Format::Envelope).await.unwrap();
 

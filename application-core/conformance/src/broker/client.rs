@@ -2,6 +2,7 @@
 //! acknowledged or timed out.
 
 use super::cluster::{Cluster, RecordBatch, Rejection};
+use application_core::relay::ports::Routes;
 use application_core::relay::ports::{
     Batch, BatchOutcome, Broker, OutboxEvent, PublishResult, SendFailure, TopicCheck,
 };
@@ -147,6 +148,14 @@ impl Broker for FakeBroker {
         } else {
             TopicCheck::AsBound
         }
+    }
+
+    fn publishes_on_settle(&self) -> bool {
+        false
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        None
     }
 }
 

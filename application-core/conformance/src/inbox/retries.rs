@@ -2,6 +2,7 @@
 //! backoff has ended.
 
 use super::{FakeInbox, Stored};
+use application_core::inbox::ports::Outstanding;
 use application_core::inbox::ports::{DueRecord, HoldOutcome, Record, Response, RetryStore};
 use application_core::store::StoreError;
 use domain_core::inbox::schedule::Retry;
@@ -109,5 +110,13 @@ impl RetryStore for FakeInbox {
             }
         }
         Ok(())
+    }
+
+    async fn outstanding(&self, _topic: &str, _partition: i32) -> Result<Outstanding, StoreError> {
+        Ok(Outstanding::Unanswered)
+    }
+
+    async fn has_successor(&self, _record: &Record) -> Result<bool, StoreError> {
+        Ok(false)
     }
 }

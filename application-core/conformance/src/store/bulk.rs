@@ -3,6 +3,10 @@
 //! operator to check the result.
 
 use super::operator::{Result, Tx};
+use application_core::operator::RepublishApproval;
+use application_core::operator::actions::Rejection;
+use application_core::operator::ports::Refusal;
+use application_core::operator::ports::StoredEvent;
 use application_core::operator::ports::{
     ActionContext, BulkItem, BulkProgress, BulkStatus, BulkTransaction, DispositionRequest,
     EventSummary, RunningBulk, Selection, StoredBulk,
@@ -10,6 +14,7 @@ use application_core::operator::ports::{
 use domain_core::audit::AuditEntry;
 use domain_core::bulk::{BulkState, BulkStep, Pace, SAVED_UP};
 use domain_core::identity::CommandId;
+use domain_core::identity::EventId;
 use domain_core::instant::DatabaseInstant;
 use domain_core::trouble::State;
 use serde_json::Value;
@@ -181,6 +186,25 @@ impl BulkTransaction for Tx<'_> {
         bulk.status.conflicted += progress.conflicted.unsigned_abs();
         bulk.status.failed += progress.failed.unsigned_abs();
         Ok(())
+    }
+
+    async fn republish_approval(
+        &mut self,
+        _: &CommandId,
+    ) -> Result<Option<RepublishApproval>, Self::Error> {
+        Ok(None)
+    }
+
+    async fn may_share_identity(&mut self, _: &str, _: &str) -> Result<bool, Self::Error> {
+        Ok(false)
+    }
+
+    async fn replace_event(
+        &mut self,
+        _: &CommandId,
+        _: &StoredEvent,
+    ) -> Result<Result<EventId, Rejection>, Self::Error> {
+        Ok(Err(Refusal::NoCompensation.into()))
     }
 }
 

@@ -22,7 +22,7 @@ impl CommandStore for FakeStore {
         Ok(same.then(|| history.head()))
     }
 
-    async fn admit(&self, command: &Command) -> Result<Receipt, StoreError> {
+    async fn admit(&self, _: Option<&str>, command: &Command) -> Result<Receipt, StoreError> {
         let now = self.now();
         let mut tables = self.tables();
         let receipt = tables.admit(command, now);
@@ -142,6 +142,10 @@ impl CommandStore for FakeStore {
             accepted: accepted.clone(),
             outcome: tables.outcome(command).cloned(),
         }))
+    }
+
+    async fn identity(&self) -> Result<Option<String>, StoreError> {
+        Ok(None)
     }
 }
 

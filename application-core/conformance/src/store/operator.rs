@@ -3,7 +3,14 @@
 
 use super::{FakeStore, StoreBug, Tables};
 use crate::fixture::{DESTINATIONS, HORIZON};
+use application_core::inbox::ports::ReplayRequest;
+use application_core::operator::actions::Invocation;
+use application_core::operator::actions::Rejection;
 use application_core::operator::execute;
+use application_core::operator::ports::RetentionStep;
+use application_core::operator::ports::export::ExportPage;
+use application_core::operator::ports::identity::OperatorIdentity;
+use application_core::operator::ports::listed::ListedSelection;
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, Applied, CommandTransaction, ControlTransaction, DeliveryStatus,
     EventTransaction, Fence, InboxTransaction, InvalidData, OperatorAction, OperatorStore, Receipt,
@@ -12,6 +19,7 @@ use application_core::operator::ports::{
 use application_core::store::StoreError;
 use domain_core::audit::{AuditEntry, AuditRow};
 use domain_core::authority::{Authority, Epoch};
+use domain_core::bulk::BulkStep;
 use domain_core::command::{Command, Update, UpdateKind};
 use domain_core::envelope::Envelope;
 use domain_core::hashing::Sha256Digest;
@@ -80,7 +88,7 @@ impl OperatorStore for FakeStore {
         Ok(Some(tables.events[&position].stored.envelope.clone()))
     }
 
-    async fn remove_old(&self, retention: &Retention) -> Result<u64, StoreError> {
+    async fn retention_step(&self, retention: &Retention) -> Result<RetentionStep, StoreError> {
         let now = self.now();
         let mut tables = self.tables();
         let old = |at: DatabaseInstant| at.plus(retention.older_than) < now;
@@ -99,7 +107,52 @@ impl OperatorStore for FakeStore {
                 tables.by_id.remove(&event.stored.event_id);
             }
         }
-        Ok(u64::try_from(removable.len()).unwrap_or(u64::MAX))
+        Ok(RetentionStep {
+            removed: removable.len() as u64,
+            more: removable.len() >= retention.limit as usize,
+        })
+    }
+
+    async fn select_listed(
+        &self,
+        _: &CommandId,
+        _: &ActionContext,
+        _: &ListedSelection,
+    ) -> Result<Result<ActionOutcome, Rejection>, StoreError> {
+        let message = "This store cannot create a bulk action from a list. Act on one item at a time, or on all that match a filter.";
+        Ok(Err(Rejection::NotAllowed(message.to_owned())))
+    }
+
+    async fn record_identity(&self, _: &OperatorIdentity) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    async fn share_identity(&self, _: &str, _: &str) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
+    async fn export_bulk(
+        &self,
+        _: &CommandId,
+        _: i64,
+        _: &AuditEntry,
+    ) -> Result<ExportPage, StoreError> {
+        Err(StoreError::Refused {
+            what: "this store cannot export the events of a bulk action; \
+                   read their payloads one at a time"
+                .to_owned(),
+            unready: false,
+        })
+    }
+
+    async fn invoke(
+        &self,
+        _: &CommandId,
+        _: &ActionContext,
+        _: &Invocation,
+    ) -> Result<Result<ActionOutcome, Rejection>, StoreError> {
+        let message = "This action needs the PostgreSQL store.";
+        Ok(Err(Rejection::NotFound(message.to_owned())))
     }
 }
 
@@ -141,6 +194,10 @@ impl CommandTransaction for Tx<'_> {
     async fn audit(&mut self, entry: AuditEntry) -> Result<()> {
         self.tables.append_audit(entry, self.now);
         Ok(())
+    }
+
+    async fn has_editable_schemas(&mut self) -> Result<bool, Self::Error> {
+        Ok(false)
     }
 }
 
@@ -188,6 +245,10 @@ impl ControlTransaction for Tx<'_> {
         self.tables.epoch = Some(Epoch { number: expected + 1, authority: to, ..epoch });
         self.tables.invalidate_fetches();
         Ok(true)
+    }
+
+    async fn rebind(&mut self, _: &LogicalDestinationId) -> Result<Applied, Self::Error> {
+        Ok(Err(Refusal::Unchanged))
     }
 }
 
@@ -272,12 +333,34 @@ impl EventTransaction for Tx<'_> {
             }
         }))
     }
+
+    async fn schema_hash(&mut self, _event: &StoredEvent) -> Result<Option<String>, Self::Error> {
+        Ok(None)
+    }
 }
 
 #[async_trait::async_trait]
 impl InboxTransaction for Tx<'_> {
     async fn resume(&mut self, request: &ResumeRequest, approved: bool) -> Result<Applied> {
         Ok(self.store.inboxes.resume(request, approved).map(Some))
+    }
+
+    async fn request_replay(
+        &mut self,
+        _: &CommandId,
+        _: &ReplayRequest,
+        _: &ActionContext,
+    ) -> Result<Applied, Self::Error> {
+        Ok(Err(Refusal::Bulk(None)))
+    }
+
+    async fn step_replay(
+        &mut self,
+        _: &CommandId,
+        _: BulkStep,
+        _: &ActionContext,
+    ) -> Result<Applied, Self::Error> {
+        Ok(Err(Refusal::Bulk(None)))
     }
 }
 

@@ -4,6 +4,10 @@
 
 use super::{BatchRow, Delivery, Event, FakeStore, StoreBug, Tables};
 use application_core::relay::LogProducer;
+use application_core::relay::ports::Activity;
+use application_core::relay::ports::Fetched;
+use application_core::relay::ports::Leased;
+use application_core::relay::ports::Routes;
 use application_core::relay::ports::{
     EventRef, FetchRequest, FetchedLane, LaneWrite, LeaseRequest, PendingEvent, RelayStore,
     Revision, WriteOutcome,
@@ -12,7 +16,6 @@ use application_core::store::StoreError;
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::identity::ClaimToken;
 use domain_core::instant::DatabaseInstant;
-use domain_core::lane::Lane;
 use domain_core::trouble::State;
 use std::time::Duration;
 
@@ -21,7 +24,7 @@ const MAXIMUM_BYTES: usize = 1 << 20;
 
 #[async_trait::async_trait]
 impl RelayStore for FakeStore {
-    async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
+    async fn lease(&self, lease: &LeaseRequest, _: Option<&Routes>) -> Result<Leased, StoreError> {
         let (now, token) = (self.now(), lease.token);
         let until = now.plus(lease.duration);
         let mut tables = self.tables();
@@ -75,10 +78,10 @@ impl RelayStore for FakeStore {
                 held.push(row.lane.clone());
             }
         }
-        Ok(held)
+        Ok(Leased { lanes: held, ..Leased::default() })
     }
 
-    async fn read(&self, requests: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
+    async fn read(&self, requests: &[FetchRequest], _: Activity) -> Result<Fetched, StoreError> {
         let now = self.now();
         let mut tables = self.tables();
 
@@ -142,7 +145,7 @@ impl RelayStore for FakeStore {
                 });
             }
         }
-        Ok(reads)
+        Ok(Fetched { lanes: reads, ..Fetched::default() })
     }
 
     async fn write(

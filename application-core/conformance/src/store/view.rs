@@ -5,6 +5,11 @@ use super::bulk::Bulk;
 use super::{Event, FakeStore, Tables};
 use crate::fixture::{LOGIN, SENSITIVITY};
 use application_core::inbox::ports::ReplayStatus;
+use application_core::operator::ports::AuditCriteria;
+use application_core::operator::ports::PageRequest;
+use application_core::operator::ports::failures::FailingContract;
+use application_core::operator::ports::failures::FailingField;
+use application_core::operator::ports::notes::EventNotes;
 use application_core::operator::ports::{
     AuditFilter, BulkStatus, DeliveryStatus, EventDetails, EventHistory, EventSummary, Filter,
     Group, Groups, HeldRecord, Hold, Minute, OperatorView, OutboxStatus, Page,
@@ -118,12 +123,18 @@ impl OperatorView for FakeStore {
         Ok(Groups { groups, more: false })
     }
 
-    async fn bulks(&self, limit: u32) -> Result<Vec<BulkStatus>, StoreError> {
+    async fn bulks(
+        &self,
+        destinations: Option<&[LogicalDestinationId]>,
+        tenants: Option<&[TenantScope]>,
+        limit: u32,
+    ) -> Result<Vec<BulkStatus>, StoreError> {
         let tables = self.tables();
         let mut bulks: Vec<_> = tables.bulks.values().collect();
         bulks.sort_by_key(|bulk| std::cmp::Reverse(bulk.number));
         let status = |bulk: &Bulk| BulkStatus { refusals: Vec::new(), ..bulk.status.clone() };
-        Ok(bulks.into_iter().take(limit as usize).map(status).collect())
+        let bulks = bulks.into_iter().map(status).collect();
+        Ok(BulkStatus::listed(bulks, destinations, tenants, limit))
     }
 
     async fn bulk(&self, bulk: &CommandId) -> Result<Option<BulkStatus>, StoreError> {
@@ -229,6 +240,57 @@ impl OperatorView for FakeStore {
         } else {
             rows.take(limit).collect()
         })
+    }
+
+    async fn notes(&self, _: i64) -> Result<EventNotes, StoreError> {
+        Ok(EventNotes::default())
+    }
+
+    fn location(&self) -> Option<(String, String)> {
+        None
+    }
+
+    async fn cutover(
+        &self,
+    ) -> Result<Option<application_core::operator::ports::Cutover>, StoreError> {
+        Ok(None)
+    }
+
+    async fn is_past_horizon(&self, _: &EventId) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
+    async fn has_editable_schemas(&self) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
+    async fn cdc_gap_seconds(&self) -> Result<Option<u64>, StoreError> {
+        Ok(None)
+    }
+
+    async fn failing_contracts(&self) -> Result<Vec<FailingContract>, StoreError> {
+        Ok(Vec::new())
+    }
+
+    async fn failing_fields(
+        &self,
+        _: &LogicalDestinationId,
+        _: &ContractId,
+        _: Option<&[TenantScope]>,
+    ) -> Result<Vec<FailingField>, StoreError> {
+        Ok(Vec::new())
+    }
+
+    async fn unstarted_reprocessing(&self, _limit: u32) -> Result<Vec<ReplayStatus>, StoreError> {
+        Ok(Vec::new())
+    }
+
+    async fn search_audit(
+        &self,
+        criteria: &AuditCriteria,
+        page: PageRequest,
+    ) -> Result<Vec<AuditRow>, StoreError> {
+        criteria.scan(self, page).await
     }
 }
 

@@ -44,6 +44,7 @@ impl<'s> Sender<'s> {
             window: batch(self.batches),
             follows,
             alone,
+            records: Default::default(),
             events: Arc::new(events.to_vec()),
         })
     }

@@ -2,6 +2,7 @@
 
 use application_core::relay::ports::{Catalog, Destination, Publication, PublishedContract};
 use application_core::store::StoreError;
+use application_core::wire::Formats;
 use domain_core::identity::TenantMode;
 use std::time::Duration;
 
@@ -34,14 +35,14 @@ pub async fn publishes_atomically(catalog: &dyn Catalog) {
         ..Publication::default()
     };
     for _ in 0..2 {
-        catalog.publish(&publication).await.expect("published");
+        catalog.publish(&publication, &Formats::default()).await.expect("published");
     }
 
     let changed = PublishedContract { schema: "{}".to_owned(), ..contract(1) };
     let misdirected = PublishedContract { destination: "nowhere".to_owned(), ..contract(3) };
     for invalid in [changed, misdirected] {
         publication.contracts = vec![contract(2), invalid];
-        let result = catalog.publish(&publication).await;
+        let result = catalog.publish(&publication, &Formats::default()).await;
         assert!(matches!(result, Err(StoreError::Refused { .. })), "{result:?}");
     }
 

@@ -41,7 +41,7 @@ fn print(session: &Session, id: CommandId, input: &str) -> Command {
 }
 
 async fn admit(store: &dyn CommandStore, command: &Command) -> Receipt {
-    store.admit(command).await.expect("store call")
+    store.admit(None, command).await.expect("store call")
 }
 
 async fn report(
@@ -65,7 +65,7 @@ pub async fn run_admission(subject: &dyn StoreSubject) {
     let store = subject.commands();
     let session = open(store, "a", 100).await;
     let command = print(&session, command(), r#"{"pages":1}"#);
-    let receipts = join_all((0..50).map(|_| store.admit(&command))).await;
+    let receipts = join_all((0..50).map(|_| store.admit(None, &command))).await;
     let accepted = receipts.iter().filter(|receipt| match receipt {
         Ok(Receipt::Accepted(1)) => true,
         Ok(Receipt::Duplicate(1)) => false,
@@ -132,7 +132,7 @@ pub async fn run_conflict(subject: &dyn StoreSubject) {
         let id = super::helpers::command();
         let [first, second] = [&a, &b].map(|session| print(session, id.clone(), "{}"));
         let (first, second) =
-            futures_util::future::join(store.admit(&first), store.admit(&second)).await;
+            futures_util::future::join(store.admit(None, &first), store.admit(None, &second)).await;
         let receipts = [first, second].map(|receipt| receipt.expect("store call"));
         let conflicts = receipts.iter().filter(|one| **one == Receipt::Conflict);
         assert_eq!(conflicts.count(), 1, "{receipts:?}");
@@ -237,7 +237,7 @@ pub async fn run_replay(subject: &dyn StoreSubject) {
     let store = subject.commands();
     let session = open(store, "a", 1_000).await;
     let commands: Vec<_> = (0..30).map(|_| print(&session, command(), "{}")).collect();
-    let write = join_all(commands.iter().map(|command| store.admit(command)));
+    let write = join_all(commands.iter().map(|command| store.admit(None, command)));
 
     let read = async {
         let mut seen = Vec::new();

@@ -102,7 +102,7 @@ pub async fn deleted_events_leave_gaps_and_no_offset_recurs(subject: &dyn StoreS
     publish_orders(subject, 0..3).await;
     subject.pass(400 * DAY).await;
     let retention = Retention { older_than: DAY, limit: 100 };
-    assert_eq!(subject.operator().remove_old(&retention).await.expect("store call"), 3);
+    assert_eq!(super::remove_old(subject.operator(), &retention).await.expect("store call"), 3);
 
     assert_eq!(end(subject).await, 3);
     assert_eq!(read(subject, 0, UNLIMITED).await, LogPage { records: Vec::new(), next: 3 });

@@ -6,6 +6,7 @@ use application_core::operator::ports::{
     ActionContext, ActionOutcome, DeliveryStatus, DispositionRequest, EventDetails, OperatorAction,
     Refusal,
 };
+use application_core::relay::ports::Activity;
 use application_core::relay::ports::{
     FetchRequest, FetchedLane, LaneWrite, LeaseRequest, Revision, WriteOutcome,
 };
@@ -61,7 +62,7 @@ impl<'s> Worker<'s> {
             busy: busy.to_vec(),
             leaving,
         };
-        let held = self.subject.relay().lease(&lease).await.expect("store call");
+        let held = self.subject.relay().lease(&lease, None).await.expect("store call").lanes;
         held.into_iter().map(|held| held.number).collect()
     }
 
@@ -82,7 +83,8 @@ impl<'s> Worker<'s> {
             records,
             ..FetchRequest::default()
         };
-        let reads = self.subject.relay().read(&[fetch]).await.expect("store call");
+        let reads =
+            self.subject.relay().read(&[fetch], Activity::Active).await.expect("store call").lanes;
         assert!(reads.len() <= 1 && reads.iter().all(|read| !read.events.is_empty()));
 
         reads.into_iter().next().unwrap_or(FetchedLane {

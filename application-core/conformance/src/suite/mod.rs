@@ -18,8 +18,10 @@ pub mod retries;
 pub mod unverified;
 
 use application_core::inbox::ports::{Consumer, EventLog, Inbox};
+use application_core::operator::ports::Retention;
 use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
 use application_core::relay::ports::{Broker, RelayStore};
+use application_core::store::StoreError;
 use domain_core::identity::TenantMode;
 use domain_core::lane::Lane;
 use std::pin::Pin;
@@ -363,4 +365,20 @@ macro_rules! tests {
             }
         )+
     };
+}
+
+/// Runs retention until it has deleted its limit or has nothing left to examine. Returns the number
+/// of deleted events.
+pub async fn remove_old(
+    store: &dyn OperatorStore,
+    retention: &Retention,
+) -> Result<u64, StoreError> {
+    let mut left = *retention;
+    loop {
+        let step = store.retention_step(&left).await?;
+        left.limit -= u32::try_from(step.removed).expect("at most the limit");
+        if left.limit == 0 || !step.more {
+            return Ok(u64::from(retention.limit - left.limit));
+        }
+    }
 }

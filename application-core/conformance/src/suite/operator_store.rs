@@ -408,7 +408,8 @@ pub async fn retention_deletes_only_old_resolved_events(subject: &dyn StoreSubje
     }
 
     let retention = Retention { older_than: DAY * 3, limit: 1 };
-    let remove = async || subject.operator().remove_old(&retention).await.expect("store call");
+    let remove =
+        async || super::remove_old(subject.operator(), &retention).await.expect("store call");
     assert_eq!(remove().await, 0, "no event is old enough");
 
     subject.pass(DAY * 4).await;

@@ -128,8 +128,8 @@ pub async fn only_its_own_token_renews_a_lease(subject: &dyn StoreSubject) {
         busy: vec![event.lane],
         leaving: false,
     };
-    let held = subject.relay().lease(&namesake).await;
-    assert_eq!(held.expect("store call"), []);
+    let held = subject.relay().lease(&namesake, None).await;
+    assert_eq!(held.expect("store call").lanes, []);
 
     subject.pass(LEASE / 2).await;
     let settled = owner.write_one(settle(1, event.lane, &[event.position]));

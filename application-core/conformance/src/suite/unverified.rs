@@ -125,5 +125,5 @@ async fn append_under(subject: &dyn StoreSubject, authority: Authority) -> Store
 async fn expire(subject: &dyn StoreSubject) -> u64 {
     subject.pass(KEEP * 2).await;
     let retention = Retention { older_than: KEEP, limit: 100 };
-    subject.operator().remove_old(&retention).await.expect("retention runs")
+    super::remove_old(subject.operator(), &retention).await.expect("retention runs")
 }

@@ -2,9 +2,13 @@
 //! lanes, it does so only with a backlog, because many small batches would queue at the broker.
 
 use crate::times::relay;
+use application_core::relay::ports::Activity;
+use application_core::relay::ports::Fetched;
+use application_core::relay::ports::Leased;
+use application_core::relay::ports::Routes;
 use application_core::relay::ports::{
-    Batch, Broker, FetchRequest, FetchedLane, LaneWrite, LeaseRequest, PublishResult, RelayStore,
-    TopicCheck, WriteOutcome,
+    Batch, Broker, FetchRequest, LaneWrite, LeaseRequest, PublishResult, RelayStore, TopicCheck,
+    WriteOutcome,
 };
 use application_core::relay::{Observation, Observer};
 use application_core::store::StoreError;
@@ -42,6 +46,14 @@ impl Broker for UnresponsiveBroker {
     async fn check_topic(&self, _: &Lane) -> TopicCheck {
         TopicCheck::AsBound
     }
+
+    fn publishes_on_settle(&self) -> bool {
+        false
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        None
+    }
 }
 
 impl Observer for UnresponsiveBroker {
@@ -53,13 +65,22 @@ struct LaneLimitedStore(Arc<dyn RelayStore>, usize);
 
 #[async_trait::async_trait]
 impl RelayStore for LaneLimitedStore {
-    async fn lease(&self, request: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
-        let lanes = self.0.lease(request).await?;
-        Ok(lanes[lanes.len() - self.1..].to_vec())
+    async fn lease(
+        &self,
+        request: &LeaseRequest,
+        routes: Option<&Routes>,
+    ) -> Result<Leased, StoreError> {
+        let mut leased = self.0.lease(request, routes).await?;
+        leased.lanes.drain(..leased.lanes.len() - self.1);
+        Ok(leased)
     }
 
-    async fn read(&self, requests: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
-        self.0.read(requests).await
+    async fn read(
+        &self,
+        requests: &[FetchRequest],
+        activity: Activity,
+    ) -> Result<Fetched, StoreError> {
+        self.0.read(requests, activity).await
     }
 
     async fn write(

@@ -15,6 +15,7 @@ use domain_core::inbox::{Resume, Tries, Trouble, TroubleClass};
 use futures_executor::block_on;
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// A dead-letter topic whose first `failures` sends fail.
 #[derive(Default)]
@@ -25,7 +26,7 @@ struct DeadLetterTopic {
 
 #[async_trait::async_trait]
 impl DeadLetters for DeadLetterTopic {
-    async fn send(&self, record: &Record, _: &Trouble) -> Result<(), String> {
+    async fn send(&self, record: &Record, _: &Trouble, _: Duration) -> Result<(), String> {
         let failing = |left: u32| left.checked_sub(1);
         let order = Ordering::Relaxed;
         if self.failures.fetch_update(order, order, failing).is_ok() {
@@ -34,6 +35,8 @@ impl DeadLetters for DeadLetterTopic {
         self.sent.lock().expect("nobody panicked").push(record.offset);
         Ok(())
     }
+
+    fn failing(&self, _record: &Record) {}
 }
 
 /// Counts how often a partition waited, and how often all fetched records were processed.

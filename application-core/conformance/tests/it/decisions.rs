@@ -5,9 +5,13 @@ use crate::times::relay;
 use application_core::operator::ports::{
     ActionContext, DispositionRequest, OperatorAction, OperatorStore as _, OperatorView as _,
 };
+use application_core::relay::ports::Activity;
+use application_core::relay::ports::Fetched;
+use application_core::relay::ports::Leased;
+use application_core::relay::ports::Routes;
 use application_core::relay::ports::{
-    Batch, BatchOutcome, Broker, FetchRequest, FetchedLane, LaneWrite, LeaseRequest, PublishResult,
-    RelayStore, TopicCheck, WriteOutcome,
+    Batch, BatchOutcome, Broker, FetchRequest, LaneWrite, LeaseRequest, PublishResult, RelayStore,
+    TopicCheck, WriteOutcome,
 };
 use application_core::relay::{Observation, Observer};
 use application_core::store::StoreError;
@@ -57,6 +61,14 @@ impl Broker for RejectingBroker {
     async fn check_topic(&self, _: &Lane) -> TopicCheck {
         self.checks.fetch_add(1, Ordering::Relaxed);
         TopicCheck::AsBound
+    }
+
+    fn publishes_on_settle(&self) -> bool {
+        false
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        None
     }
 }
 
@@ -150,12 +162,16 @@ struct LostReplyStore {
 
 #[async_trait::async_trait]
 impl RelayStore for LostReplyStore {
-    async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
-        self.store.lease(lease).await
+    async fn lease(
+        &self,
+        lease: &LeaseRequest,
+        routes: Option<&Routes>,
+    ) -> Result<Leased, StoreError> {
+        self.store.lease(lease, routes).await
     }
 
-    async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
-        self.store.read(asks).await
+    async fn read(&self, asks: &[FetchRequest], activity: Activity) -> Result<Fetched, StoreError> {
+        self.store.read(asks, activity).await
     }
 
     async fn write(

@@ -5,9 +5,11 @@
 use application_core::clock::Clock as _;
 use application_core::inbox::consume;
 use application_core::inbox::consume::{Consume, Reader, Reading};
+use application_core::inbox::ports::Fate;
+use application_core::inbox::ports::ReplayStore;
+use application_core::inbox::ports::Selected;
 use application_core::inbox::ports::{
-    ApplyError, AttachOutcome, ContractFilter, Fates, HoldOutcome, Inbox, MemberReport,
-    OffsetRange, Received, Record, Replay, ReplayReport, ReplayScope, TopicState, TopicStore,
+    ContractFilter, Fates, OffsetRange, Record, Replay, ReplayReport, ReplayScope,
 };
 use application_core::inbox::replay::{
     Bounds, Broker, Observation, Observer, Plan, Replays, Session, Stage, Stop, Tally, pin_topic,
@@ -18,7 +20,7 @@ use conformance::suite::inbox::{consumer, event};
 use conformance::time::ManualTime;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{CommandId, ContractId, EventId};
-use domain_core::inbox::{Answer, Tries, Trouble};
+use domain_core::inbox::Tries;
 use domain_core::instant::DatabaseInstant;
 use domain_core::topic::TopicIdentity;
 use futures_util::FutureExt as _;
@@ -112,7 +114,7 @@ impl ReplayHarness {
     /// Polls the use case until the condition holds.
     fn run_until(&self, mut done: impl FnMut(&mut State) -> bool) {
         let replays = Replays {
-            inbox: self,
+            store: self,
             broker: self,
             topics: vec![TOPIC],
             reader: reader(),
@@ -295,19 +297,14 @@ impl Session for FakeSession<'_> {
         Ok(tally)
     }
 
-    async fn consume(
-        &self,
-        plan: Arc<Plan>,
-        inbox: Arc<dyn Inbox>,
-        stop: Stop<'_>,
-    ) -> Result<(), String> {
+    async fn consume(&self, plan: Arc<Plan>, stop: Stop<'_>) -> Result<(), String> {
         let harness = self.0;
         let observed = harness.identify(TOPIC).await?;
         pin_topic(harness, plan.id(), &observed, Stage::Running).await?;
         harness.state().consuming = true;
 
         let consume = Consume {
-            inbox,
+            inbox: Arc::new(harness.inboxes.inbox(&consumer("revenue"), 10)),
             reader: reader(),
             dead_letters: None,
             tries: Tries::DEFAULT,
@@ -344,70 +341,23 @@ impl Session for FakeSession<'_> {
     }
 }
 
-/// The live inbox only stores requests and reports. Effects must go to the replay's own inbox.
 #[async_trait::async_trait]
-impl Inbox for ReplayHarness {
-    async fn apply(&self, _: &[Arc<Received>]) -> Result<Vec<Answer>, ApplyError> {
-        unreachable!()
-    }
-
-    async fn hold(&self, _: &Record, _: &Trouble) -> Result<HoldOutcome, StoreError> {
-        unreachable!()
-    }
-
-    async fn released(&self, _: &str, _: i32) -> Result<Vec<Record>, StoreError> {
-        unreachable!()
-    }
-
-    async fn forget(&self, _: Duration, _: u32) -> Result<u64, StoreError> {
-        unreachable!()
-    }
-
-    fn topics(&self) -> Option<&dyn TopicStore> {
-        Some(self)
-    }
-
+impl ReplayStore for ReplayHarness {
     async fn uncounted(&self, _: &[&str]) -> Result<Option<Replay>, StoreError> {
-        let replay = self.state().replay.clone();
-        Ok(replay.filter(|replay| replay.parts.is_none()))
+        Ok(self.state().replay.clone().filter(|replay| replay.parts.is_none()))
     }
 
-    async fn replay(&self, _: &[&str]) -> Result<Option<(Replay, Arc<dyn Inbox>)>, StoreError> {
-        let inbox: Arc<dyn Inbox> = Arc::new(self.inboxes.inbox(&consumer("revenue"), 10));
-        let replay = self.state().replay.clone();
-        Ok(replay.filter(|one| one.parts.is_some()).zip(Some(inbox)))
+    async fn running(&self, _: &[&str]) -> Result<Option<Replay>, StoreError> {
+        Ok(self.state().replay.clone().filter(|replay| replay.parts.is_some()))
+    }
+
+    async fn fates(&self, _: &CommandId, events: &[Selected]) -> Result<Vec<Fate>, StoreError> {
+        Ok(vec![Fate::Undelivered; events.len()])
     }
 
     async fn report(&self, _: &CommandId, report: &ReplayReport) -> Result<(), StoreError> {
         self.state().reports.push(report.clone());
         Ok(())
-    }
-}
-
-/// A replay must leave the live subscription's offsets alone.
-#[async_trait::async_trait]
-impl TopicStore for ReplayHarness {
-    async fn attach(
-        &self,
-        _: &str,
-        _: &str,
-        _: &TopicIdentity,
-        _: i32,
-    ) -> Result<AttachOutcome, StoreError> {
-        unreachable!()
-    }
-
-    async fn checkpoint(
-        &self,
-        _: &str,
-        _: &str,
-        _: &MemberReport,
-    ) -> Result<TopicState, StoreError> {
-        unreachable!()
-    }
-
-    async fn adopt_offset(&self, _: &str, _: i32, _: i64) -> Result<(), StoreError> {
-        unreachable!()
     }
 
     async fn pin_replay(

@@ -3,9 +3,13 @@
 //! transactions and shares lanes with a new relay.
 
 use application_core::clock::{Clock as _, Timer as _};
+use application_core::relay::ports::Activity;
+use application_core::relay::ports::Fetched;
+use application_core::relay::ports::Leased;
+use application_core::relay::ports::Routes;
 use application_core::relay::ports::{
-    Batch, BatchOutcome, Broker, FetchRequest, FetchedLane, LaneWrite, LeaseRequest, PublishResult,
-    RelayStore, SendFailure, TopicCheck, WriteOutcome,
+    Batch, BatchOutcome, Broker, FetchRequest, LaneWrite, LeaseRequest, PublishResult, RelayStore,
+    SendFailure, TopicCheck, WriteOutcome,
 };
 use application_core::relay::{Observation, Observer, Relay, Settings, Times};
 use application_core::store::StoreError;
@@ -57,6 +61,14 @@ impl Broker for SlowBroker {
 
     async fn check_topic(&self, _: &Lane) -> TopicCheck {
         TopicCheck::AsBound
+    }
+
+    fn publishes_on_settle(&self) -> bool {
+        false
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        None
     }
 }
 
@@ -166,6 +178,14 @@ impl Broker for TimingOutBroker {
     async fn check_topic(&self, _: &Lane) -> TopicCheck {
         TopicCheck::AsBound
     }
+
+    fn publishes_on_settle(&self) -> bool {
+        false
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        None
+    }
 }
 
 /// The observations reported for the lane.
@@ -213,15 +233,19 @@ struct SlowStore {
 
 #[async_trait::async_trait]
 impl RelayStore for SlowStore {
-    async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
-        self.store.lease(lease).await
+    async fn lease(
+        &self,
+        lease: &LeaseRequest,
+        routes: Option<&Routes>,
+    ) -> Result<Leased, StoreError> {
+        self.store.lease(lease, routes).await
     }
 
-    async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
+    async fn read(&self, asks: &[FetchRequest], activity: Activity) -> Result<Fetched, StoreError> {
         for _ in 0..4 {
             self.time.sleep(Duration::from_secs(30)).await;
         }
-        self.store.read(asks).await
+        self.store.read(asks, activity).await
     }
 
     async fn write(

@@ -2,17 +2,19 @@
 
 use crate::times::{Counts, SlowBroker, relay};
 use application_core::clock::Timer;
+use application_core::relay::ports::Activity;
+use application_core::relay::ports::Fetched;
+use application_core::relay::ports::Leased;
+use application_core::relay::ports::Routes;
 use application_core::relay::ports::{
-    FetchRequest, FetchedLane, LaneWrite, LeaseRequest, RelayStore, WriteOutcome,
+    FetchRequest, LaneWrite, LeaseRequest, RelayStore, WriteOutcome,
 };
 use application_core::relay::{Polling, Relay};
 use application_core::signal::Signal;
 use application_core::store::StoreError;
 use application_core::watchdog::Liveness;
-use application_core::wire::EventFormats;
 use conformance::time::ManualTime;
 use domain_core::identity::ClaimToken;
-use domain_core::lane::Lane;
 use futures_util::FutureExt as _;
 use std::future::pending;
 use std::pin::{Pin, pin};
@@ -35,21 +37,24 @@ struct RecordingStore {
 
 #[async_trait::async_trait]
 impl RelayStore for RecordingStore {
-    async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
-        self.store.lease(lease).await
+    async fn lease(
+        &self,
+        lease: &LeaseRequest,
+        routes: Option<&Routes>,
+    ) -> Result<Leased, StoreError> {
+        self.store.lease(lease, routes).await
     }
 
-    async fn read(&self, requests: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
-        self.reads.lock().expect("one thread").push("active");
-        self.store.read(requests).await
-    }
-
-    async fn read_while_idle(
+    async fn read(
         &self,
         requests: &[FetchRequest],
-    ) -> Result<(Vec<FetchedLane>, EventFormats), StoreError> {
-        self.reads.lock().expect("one thread").push("idle");
-        self.store.read_formatted(requests).await
+        activity: Activity,
+    ) -> Result<Fetched, StoreError> {
+        self.reads.lock().expect("one thread").push(match activity {
+            Activity::Active => "active",
+            Activity::Idle => "idle",
+        });
+        self.store.read(requests, activity).await
     }
 
     async fn write(

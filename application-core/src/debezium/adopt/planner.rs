@@ -4,6 +4,7 @@
 
 use super::coverage::{Reader, TABLES};
 use super::{Connector, Plan, Remark, Settings, TableInspector, translate};
+use crate::debezium::adopt::Replication;
 use crate::debezium::ports::connect::ConnectorConfig;
 use crate::store::StoreError;
 use domain_core::hashing::Sha256Digest;
@@ -15,7 +16,7 @@ pub const CONTRACT_PREFIX: &str = "adopted.";
 /// Plans adoptions.
 pub struct Planner<'a> {
     /// Reads the table.
-    pub tables: &'a dyn TableInspector,
+    pub tables: &'a dyn Replication,
 }
 
 /// The input of the planner.
@@ -84,10 +85,9 @@ impl Planner<'_> {
                 let config = &request.config;
 
                 let mut translation = translate(&table, Settings::new(config.clone()));
-                if let (Some(replication), Some(source)) =
-                    (self.tables.replication(), &translation.source)
-                {
-                    let reader = Reader { replication, table: &table.name, source, config };
+                if let Some(source) = &translation.source {
+                    let reader =
+                        Reader { replication: self.tables, table: &table.name, source, config };
                     let mut found = reader.gaps().await?;
                     if config.get("connector.class").is_some() {
                         let messages = format!("{}.message", translation.topic_prefix);

@@ -8,6 +8,7 @@ use super::connector::{offset_at, step_error};
 use super::settings::has_reference;
 use super::takeover::{OPERATOR_WAIT, locked};
 use super::{Handover, Ports, Settings, Slot, Source, Undelivered, translate};
+use crate::debezium::adopt::Replication;
 use crate::debezium::cutover::{Context, Outcome, Procedure, Step, StepError};
 use crate::debezium::ports::connect::{ConnectorAction, KafkaConnect, SourceOffset};
 use serde_json::{Map, Value, json};
@@ -30,9 +31,8 @@ impl Revert {
     /// the caller found.
     async fn check_connector(&self, mut problems: Vec<String>) -> Result<(), StepError> {
         let name = &self.handover.plan.table;
-        if let (Some(replication), Some(_)) =
-            (self.ports.slots.replication(), &self.handover.plan.source)
-        {
+        if self.handover.plan.source.is_some() {
+            let replication: &dyn Replication = &*self.ports.slots;
             if self.ports.status(name).await?.is_some_and(|status| !status.trigger_enabled) {
                 problems.push(format!(
                     "the trigger on {name} is missing or disabled, and the connector would not publish the rows that it \
@@ -210,9 +210,10 @@ impl Procedure for Revert {
                 let stopped = self.ports.stop_connector(&self.handover, source).await?;
                 if stopped == Outcome::Done && slots.slot(&source.slot).await? == Slot::Missing {
                     let failover = self.ports.lacks_failover(&self.handover, &source.slot).await?;
-                    match slots.replication().filter(|_| failover) {
-                        Some(replication) => replication.create_failover_slot(&source.slot).await?,
-                        None => slots.create_slot(&source.slot).await?,
+                    if failover {
+                        slots.create_failover_slot(&source.slot).await?;
+                    } else {
+                        slots.create_slot(&source.slot).await?;
                     }
                 }
                 Ok(stopped)

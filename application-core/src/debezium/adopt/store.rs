@@ -17,12 +17,6 @@ pub const COUNT_LIMIT: u32 = 100_000;
 /// Reads a table's definition and contents. It works before the schema is migrated.
 #[async_trait]
 pub trait TableInspector: Send + Sync {
-    /// The database's logical replication.
-    /// Without it, coverage is not checked and the slot is not copied.
-    fn replication(&self) -> Option<&dyn Replication> {
-        None
-    }
-
     /// A table or view, or `None` if there is none of this name.
     async fn describe(&self, table: &str) -> Result<Option<Table>, StoreError>;
 
@@ -42,19 +36,13 @@ pub trait AdoptionQueue: Send + Sync {
     async fn release(&self) -> Result<Option<u32>, StoreError>;
 
     /// Records that a table may have missed rows, if its trigger is missing or disabled now.
-    async fn note_missed_rows(&self, _table: &str) -> Result<(), StoreError> {
-        Ok(())
-    }
+    async fn note_missed_rows(&self, table: &str) -> Result<(), StoreError>;
 
     /// The tables that a former connector would have read, and that are not adopted.
-    async fn unadopted_tables(&self) -> Result<Vec<String>, StoreError> {
-        Ok(Vec::new())
-    }
+    async fn unadopted_tables(&self) -> Result<Vec<String>, StoreError>;
 
     /// The tables whose triggers work again, and whose missed rows no operator has acknowledged.
-    async fn tables_with_missed_rows(&self) -> Result<Vec<String>, StoreError> {
-        Ok(Vec::new())
-    }
+    async fn tables_with_missed_rows(&self) -> Result<Vec<String>, StoreError>;
 }
 
 /// An operator's access to quarantined rows. Changes are audited.
@@ -115,13 +103,7 @@ pub trait Capture: Send + Sync {
 
 /// The logical replication slots of the database.
 #[async_trait]
-pub trait Slots: Send + Sync {
-    /// The database's logical replication.
-    /// Without it, coverage is not checked and the slot is not copied.
-    fn replication(&self) -> Option<&dyn Replication> {
-        None
-    }
-
+pub trait Slots: Replication {
     /// Whether the database user may read and change slots.
     async fn check_privilege(&self) -> Result<bool, StoreError>;
 

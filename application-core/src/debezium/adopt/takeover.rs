@@ -98,14 +98,11 @@ impl Ports {
         handover: &Handover,
         slot: &str,
     ) -> Result<bool, StepError> {
-        let Some(replication) = self.slots.replication() else {
-            return Ok(false);
-        };
         let config = self.config(handover).await?;
         let configured = config
             .get("slot.failover")
             .is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
-        Ok(replication.lacks_failover(&handover.plan.table, slot, configured).await?)
+        Ok(self.slots.lacks_failover(&handover.plan.table, slot, configured).await?)
     }
 
     /// Checks what both directions need, and adds the problems that the caller found.
@@ -126,11 +123,10 @@ impl Ports {
             problems.push(format!("Kafka Connect has no connector named {name}"));
         }
 
-        if let (Some(replication), Some(source)) = (self.slots.replication(), &handover.plan.source)
-        {
+        if let Some(source) = &handover.plan.source {
             let table = handover.plan.table.as_str();
             let config = &self.config(handover).await?;
-            let reader = Reader { replication, table, source, config };
+            let reader = Reader { replication: &*self.slots, table, source, config };
             problems.extend(reader.gaps().await?.into_iter().map(|gap| gap.text));
 
             for (key, planned) in
@@ -210,38 +206,35 @@ impl Takeover {
         let slots = &self.ports.slots;
         let connector = self.ports.connector(&self.handover);
 
-        if let Some(replication) = slots.replication() {
-            let copy = replication.copy_name(&source.slot).await?;
-            if slots.slot(&copy).await? != Slot::Missing {
-                let kept = |reason: String| {
-                    format!(
-                        "{reason}. Replication slot {copy} is kept and retains WAL; drop it after a forced abort"
-                    )
-                };
+        let copy = slots.copy_name(&source.slot).await?;
+        if slots.slot(&copy).await? != Slot::Missing {
+            let kept = |reason: String| {
+                format!(
+                    "{reason}. Replication slot {copy} is kept and retains WAL; drop it after a forced abort"
+                )
+            };
 
-                match self.await_slot_drop(source, cx).await {
-                    Ok(Outcome::Done) => {}
-                    Ok(Outcome::Waiting(reason) | Outcome::NeedsPlatform(reason))
-                    | Err(StepError::Unavailable(reason)) => {
-                        return Ok(Outcome::Waiting(kept(reason)));
-                    }
-                    Err(StepError::Failed(reason)) => return Err(StepError::Failed(kept(reason))),
+            match self.await_slot_drop(source, cx).await {
+                Ok(Outcome::Done) => {}
+                Ok(Outcome::Waiting(reason) | Outcome::NeedsPlatform(reason))
+                | Err(StepError::Unavailable(reason)) => {
+                    return Ok(Outcome::Waiting(kept(reason)));
                 }
-
-                replication.copy_slot(&copy, &source.slot).await?;
-                // PostgreSQL does not copy `failover`, and sets it only over the replication
-                // protocol. A failure to report that must not keep the connector stopped.
-                if matches!(self.ports.lacks_failover(&self.handover, &source.slot).await, Ok(true))
-                {
-                    let warning = format!(
-                        "slot {0} lacks the failover option, so a standby does not get it. While no connector reads it, run \
-                         `ALTER_REPLICATION_SLOT {0} (FAILOVER true)` in psql with replication=database",
-                        source.slot
-                    );
-                    drop(cx.progress(warning).await);
-                }
-                slots.drop_slot(&copy).await?;
+                Err(StepError::Failed(reason)) => return Err(StepError::Failed(kept(reason))),
             }
+
+            slots.copy_slot(&copy, &source.slot).await?;
+            // PostgreSQL does not copy `failover`, and sets it only over the replication
+            // protocol. A failure to report that must not keep the connector stopped.
+            if matches!(self.ports.lacks_failover(&self.handover, &source.slot).await, Ok(true)) {
+                let warning = format!(
+                    "slot {0} lacks the failover option, so a standby does not get it. While no connector reads it, run \
+                         `ALTER_REPLICATION_SLOT {0} (FAILOVER true)` in psql with replication=database",
+                    source.slot
+                );
+                drop(cx.progress(warning).await);
+            }
+            slots.drop_slot(&copy).await?;
         }
 
         if let Some((connect, name)) = connector {
@@ -288,9 +281,7 @@ impl Takeover {
             };
         }
 
-        if let Some(replication) = slots.replication() {
-            slots.drop_slot(&replication.copy_name(&source.slot).await?).await?;
-        }
+        slots.drop_slot(&slots.copy_name(&source.slot).await?).await?;
 
         let stopped = self.ports.stop_connector(&self.handover, source).await?;
         if stopped == Outcome::Done {
@@ -383,11 +374,9 @@ impl Procedure for Takeover {
             problems.push(
                 "the offset is read from Kafka Connect for this plan; omit --offset".to_owned(),
             );
-        } else if let (Some(_), Some(replication)) =
-            (&self.handover.offset, self.ports.slots.replication())
-        {
+        } else if self.handover.offset.is_some() {
             let published = self.published().await?;
-            let end = replication.wal_end().await?;
+            let end = self.ports.slots.wal_end().await?;
             if published.lsn.max(published.commit_lsn) > Some(end) {
                 problems.push(format!(
                     "--offset is beyond the end of the WAL, {end}, so it belongs to another server or predates a restore; \
@@ -405,10 +394,8 @@ impl Procedure for Takeover {
         match (step, &plan.source) {
             ("await-relay", _) => self.await_relay().await,
             ("stop-connector", Some(source)) => {
-                if let Some(replication) = slots.replication() {
-                    let copy = replication.copy_name(&source.slot).await?;
-                    replication.copy_slot(&source.slot, &copy).await?;
-                }
+                let copy = slots.copy_name(&source.slot).await?;
+                slots.copy_slot(&source.slot, &copy).await?;
                 self.ports.stop_connector(&self.handover, source).await
             }
             ("install-trigger", _) => {

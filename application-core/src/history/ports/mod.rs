@@ -1,9 +1,9 @@
 //! The interfaces to stored history and to topics.
-//!
-//! The ports that `OperatorStore` and `OperatorView` return are defined beside those traits, so
-//! that `operator` does not import this feature.
 
+pub mod erasure;
+pub mod reconciliation;
+mod reports;
+pub mod republish;
+pub mod search;
 pub mod topic_reader;
 pub mod verification;
-
-pub use crate::operator::ports::{erasure, republish, search};

@@ -35,9 +35,7 @@ pub trait TopicDescriber: TopicReader {
     /// Waits a few seconds at most until a read would return every record that is in the topic now.
     /// Another producer's open transaction hides the records behind it; if it stays open, the error
     /// is [`TopicReadError::Unavailable`].
-    async fn wait_for_transactions(&self, _topic: &str) -> Result<(), TopicReadError> {
-        Ok(())
-    }
+    async fn wait_for_transactions(&self, topic: &str) -> Result<(), TopicReadError>;
 }
 
 /// A read in progress. Dropping it ends the read.

@@ -3,7 +3,7 @@
 //! Invariant: each method is one transaction of bounded size.
 //! The set of expected events lives in the store.
 
-pub use crate::operator::ports::verification::{
+pub use super::reports::{
     Verification, VerificationItem, VerificationReports, VerificationRequest,
 };
 
@@ -58,47 +58,32 @@ pub trait VerificationRun: Send + Sync {
 
     /// Marks these events as undecidable if no observed record had their key.
     /// [`Self::record`] then ignores them.
-    async fn record_unknown(&mut self, _positions: &[i64]) -> Result<(), StoreError> {
-        Ok(())
-    }
+    async fn record_unknown(&mut self, positions: &[i64]) -> Result<(), StoreError>;
 
     /// Saves the topic's current retention and start offsets, and returns every rule that the
     /// destination's topics have had. `filled` lists the partitions that are known to have records.
     async fn cleanup_rules(
         &mut self,
-        _facts: Option<&TopicFacts>,
-        _filled: &[i32],
-    ) -> Result<Vec<CleanupRule>, StoreError> {
-        Ok(Vec::new())
-    }
+        facts: Option<&TopicFacts>,
+        filled: &[i32],
+    ) -> Result<Vec<CleanupRule>, StoreError>;
 
     /// For a verification of recent events: the time, in Unix milliseconds, from which their
     /// records are expected.
-    fn recent_from(&self) -> Option<i64> {
-        None
-    }
+    fn recent_from(&self) -> Option<i64>;
 
     /// Whether any event is left in the expected set.
-    async fn has_unmatched(&mut self) -> Result<bool, StoreError> {
-        Ok(true)
-    }
+    async fn has_unmatched(&mut self) -> Result<bool, StoreError>;
 
     /// Reports those of the records that name the verified destination and have no event, unless
-    /// the event was erased or may have expired.
-    async fn record_unexplained(&mut self, _records: &[OutboxRecord]) -> Result<(), StoreError> {
-        Ok(())
-    }
-
-    /// Like [`Self::record_unexplained`], but also reports a record whose id belongs to a scheduled
-    /// event with other content. A record's fingerprint is its envelope's hash in hexadecimal, or
-    /// else its sequence and time, separated by a space.
-    async fn record_unexplained_contents(
+    /// the event was erased or may have expired. It also reports a record whose id belongs to a
+    /// scheduled event with other content. A record's fingerprint is its envelope's hash in
+    /// hexadecimal, or else its sequence and time, separated by a space.
+    async fn record_unexplained(
         &mut self,
         records: &[OutboxRecord],
-        _fingerprints: &[Option<String>],
-    ) -> Result<(), StoreError> {
-        self.record_unexplained(records).await
-    }
+        fingerprints: &[Option<String>],
+    ) -> Result<(), StoreError>;
 
     /// Ends the run and discards its expected set.
     async fn end(&mut self, end: RunEnd<'_>) -> Result<(), StoreError>;

@@ -226,7 +226,7 @@ impl Verifier {
                     Some((published, fingerprint))
                 })
                 .unzip();
-            run.record_unexplained_contents(&published, &fingerprints).await?;
+            run.record_unexplained(&published, &fingerprints).await?;
         }
         Ok(first_timestamps)
     }

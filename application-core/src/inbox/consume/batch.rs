@@ -330,7 +330,7 @@ impl Consume {
 
         let mut waited = 0;
         while waited < DEAD_LETTER_TRIES {
-            match topic.send_after(record, failure, failing_for).await {
+            match topic.send(record, failure, failing_for).await {
                 Ok(()) => {
                     self.observer.observe(Observation::DeadLettered(record, failure));
                     // Without this entry the record is at worst delivered again, so its rejection

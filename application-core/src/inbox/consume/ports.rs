@@ -24,27 +24,20 @@ pub type Reader = dyn Fn(Record) -> Reading + Send + Sync;
 #[async_trait::async_trait]
 pub trait DeadLetters: Send + Sync {
     /// Sends a record with its failure, and returns once the broker has acknowledged it.
+    /// `failing_for` is the time since its first failure.
     ///
     /// # Errors
     /// The record was not acknowledged. A retry may duplicate it, under the same dead-letter id.
-    async fn send(&self, record: &Record, failure: &Trouble) -> Result<(), String>;
-
-    /// Like [`send`](Self::send), for a record whose first failure was this long ago.
-    ///
-    /// # Errors
-    /// As [`send`](Self::send).
-    async fn send_after(
+    async fn send(
         &self,
         record: &Record,
         failure: &Trouble,
-        _failing_for: Duration,
-    ) -> Result<(), String> {
-        self.send(record, failure).await
-    }
+        failing_for: Duration,
+    ) -> Result<(), String>;
 
     /// Notes that a batch stopped at this record, so that [`send`](Self::send) can report its first
     /// failure.
-    fn failing(&self, _record: &Record) {}
+    fn failing(&self, record: &Record);
 }
 
 /// The source of one partition's records.

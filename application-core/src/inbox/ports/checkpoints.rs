@@ -125,9 +125,7 @@ pub trait CheckpointStore: Send + Sync {
     ///
     /// While it is called regularly, the inbox MAY be as late in finding stored records and
     /// replays.
-    fn heartbeat(&self) -> Option<String> {
-        None
-    }
+    fn heartbeat(&self) -> Option<String>;
 
     /// Whether the consumer has begun to read this topic.
     async fn start_state(&self, topic: &str) -> Result<StartState, StoreError>;
@@ -155,9 +153,7 @@ pub trait CheckpointStore: Send + Sync {
     ) -> Result<Option<String>, StoreError>;
 
     /// Stores that the consumer unwraps Avro unions, if it does. Returns whether it ever has.
-    async fn pin_union_format(&self, unwraps: bool) -> Result<bool, StoreError> {
-        Ok(unwraps)
-    }
+    async fn pin_union_format(&self, unwraps: bool) -> Result<bool, StoreError>;
 
     /// Chooses where partitions resume, and saves those offsets as their checkpoints.
     ///
@@ -190,11 +186,9 @@ pub trait CheckpointStore: Send + Sync {
     /// partitions.
     async fn forget_decisions(
         &self,
-        _topic: &str,
-        _committed: &BTreeMap<i32, i64>,
-    ) -> Result<(), StoreError> {
-        Ok(())
-    }
+        topic: &str,
+        committed: &BTreeMap<i32, i64>,
+    ) -> Result<(), StoreError>;
 
     /// Saves a member's status and returns the current state. The report's offsets are the bounds
     /// of each log; the start becomes the checkpoint of a partition that has none, and no other
@@ -209,11 +203,9 @@ pub trait CheckpointStore: Send + Sync {
     /// Saves a member's totals for these minutes. Repeating a call changes nothing.
     async fn save_delivery_counts(
         &self,
-        _member: i64,
-        _counts: &[DeliveryCount],
-    ) -> Result<(), StoreError> {
-        Ok(())
-    }
+        member: i64,
+        counts: &[DeliveryCount],
+    ) -> Result<(), StoreError>;
 
     /// Whether an operator had paused the subscription when its state was last read.
     /// It makes no request.

@@ -18,8 +18,10 @@ mod log;
 mod moves;
 mod record;
 mod replay;
+mod replay_store;
 mod retry;
 mod store;
+mod subscription_stores;
 mod topic_state;
 mod topics;
 
@@ -41,9 +43,11 @@ pub use replay::{
     Fate, Fates, Ignored, OffsetRange, Replay, ReplayReport, ReplayRequest, ReplayScope,
     ReplayStatus, Selected,
 };
+pub use replay_store::ReplayStore;
 pub use retry::{DueRecord, HoldOutcome, RetryStore};
 pub use retry::{Outstanding, THROTTLED};
 pub use store::Inbox;
+pub use subscription_stores::SubscriptionStores;
 pub use topic_state::{MemberReport, PartitionReport, PartitionState, TopicState};
 pub use topics::PeerContracts;
 pub use topics::{AttachOutcome, ContractFilter, TopicStore};

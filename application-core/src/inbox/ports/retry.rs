@@ -84,12 +84,8 @@ pub trait RetryStore: Send + Sync {
 
     /// Tells whether a receiver's stall still affects the partition.
     /// By default, it is reported until a success.
-    async fn outstanding(&self, _topic: &str, _partition: i32) -> Result<Outstanding, StoreError> {
-        Ok(Outstanding::Unanswered)
-    }
+    async fn outstanding(&self, topic: &str, partition: i32) -> Result<Outstanding, StoreError>;
 
     /// Whether another record is stored behind this one.
-    async fn has_successor(&self, _record: &Record) -> Result<bool, StoreError> {
-        Ok(false)
-    }
+    async fn has_successor(&self, record: &Record) -> Result<bool, StoreError>;
 }

@@ -7,11 +7,9 @@
 //! Invariant: discarding offsets raises the subscription's revision and is audited in the same
 //! transaction. A member that still runs under an earlier revision cannot change the stored state.
 
-use super::checkpoints::CheckpointStore;
-use super::moves::TopicMoveStore;
 use super::topic_state::{MemberReport, TopicState};
 use crate::store::StoreError;
-use domain_core::identity::{CommandId, ContractId};
+use domain_core::identity::ContractId;
 use domain_core::topic::TopicIdentity;
 
 /// Whether a consumer may read the topic that it found.
@@ -79,46 +77,20 @@ pub trait TopicStore: Send + Sync {
     /// so that reconciliation does not report an event that was filtered out as missing.
     async fn record_filter(
         &self,
-        _topic: &str,
-        _identity: &TopicIdentity,
-        _contracts: &[&str],
-        _next_offsets: &[i64],
-    ) -> Result<(), StoreError> {
-        Ok(())
-    }
+        topic: &str,
+        identity: &TopicIdentity,
+        contracts: &[&str],
+        next_offsets: &[i64],
+    ) -> Result<(), StoreError>;
 
     /// The contracts besides `_accepted` that other members have recorded.
     /// Their records MUST NOT be filtered out.
     async fn peer_contracts(
         &self,
-        _topic: &str,
-        _identity: &TopicIdentity,
-        _accepted: &[&str],
-    ) -> Result<PeerContracts, StoreError> {
-        Ok(PeerContracts::default())
-    }
-
-    /// Ties a replay to the observed incarnation unless it has one already, and returns the one
-    /// that it has.
-    async fn pin_replay(
-        &self,
-        replay: &CommandId,
-        observed: &TopicIdentity,
-    ) -> Result<TopicIdentity, StoreError>;
-
-    /// The contract that a replay is restricted to.
-    async fn replay_filter(&self, replay: &CommandId)
-    -> Result<Option<ContractFilter>, StoreError>;
-
-    /// Checkpoints that survive a restore, if this store keeps them. A wrapper MUST forward it.
-    fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
-        None
-    }
-
-    /// The record of moves between topics, if this store keeps one. A wrapper MUST forward it.
-    fn moves(&self) -> Option<&dyn TopicMoveStore> {
-        None
-    }
+        topic: &str,
+        identity: &TopicIdentity,
+        accepted: &[&str],
+    ) -> Result<PeerContracts, StoreError>;
 }
 
 impl ContractFilter {

@@ -6,6 +6,7 @@
 
 use super::plan::Selector;
 use super::{Bounds, ReplayError, Session, Stage, truncated};
+use crate::inbox::ports::ReplayStore;
 use crate::inbox::ports::{
     Fate, Fates, Ignored, Inbox, OffsetRange, Record, Replay, ReplayReport, Selected,
 };
@@ -36,7 +37,7 @@ struct Matches {
 }
 
 pub(super) async fn count(
-    inbox: &dyn Inbox,
+    store: &dyn ReplayStore,
     session: &dyn Session,
     replay: &Replay,
     selector: Selector,
@@ -72,12 +73,12 @@ pub(super) async fn count(
         )
     });
 
-    Ok(scan(inbox, session, replay, selector, ranges).await?.report(warning))
+    Ok(scan(store, session, replay, selector, ranges).await?.report(warning))
 }
 
 /// The result of a finished replay. The topic may have lost records since they were read.
 pub(super) async fn result(
-    inbox: &dyn Inbox,
+    store: &dyn ReplayStore,
     session: &dyn Session,
     replay: &Replay,
     selector: Selector,
@@ -86,11 +87,11 @@ pub(super) async fn result(
     for range in &mut ranges {
         range.begin = range.begin.max(session.log_start(range.partition).await?);
     }
-    Ok(ReplayReport::Done(scan(inbox, session, replay, selector, ranges).await?.fates))
+    Ok(ReplayReport::Done(scan(store, session, replay, selector, ranges).await?.fates))
 }
 
 async fn scan(
-    inbox: &dyn Inbox,
+    store: &dyn ReplayStore,
     session: &dyn Session,
     replay: &Replay,
     selector: Selector,
@@ -117,7 +118,7 @@ async fn scan(
         tally = session.scan(next.collect(), tally).await?;
 
         let selected = std::mem::take(&mut tally.selected);
-        let fates = inbox.fates(&replay.id, &selected).await?;
+        let fates = store.fates(&replay.id, &selected).await?;
         add_fates(&mut tally.fates, &selected, fates);
     }
 }

@@ -8,13 +8,14 @@ mod count;
 mod plan;
 mod port;
 
+use crate::inbox::ports::ReplayStore;
 pub use count::Tally;
 pub use plan::Plan;
 pub use port::{Bounds, Broker, Observation, Observer, Session, Stop};
 
 use crate::clock::{Clock, Timer};
 use crate::inbox::consume::{Reader, chain};
-use crate::inbox::ports::{Inbox, OffsetRange, Replay, ReplayReport};
+use crate::inbox::ports::{OffsetRange, Replay, ReplayReport};
 use crate::store::StoreError;
 use domain_core::identity::CommandId;
 use domain_core::topic::TopicIdentity;
@@ -29,8 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Counts and runs the replays that operators request for one consumer.
 pub struct Replays<'a> {
-    /// The live consumer's inbox, which stores the requests and their progress.
-    pub inbox: &'a dyn Inbox,
+    /// Stores the requests and their progress.
+    pub store: &'a dyn ReplayStore,
     /// Reads the topics.
     pub broker: &'a dyn Broker,
     /// The consumer's topic, and its dead-letter topic if it has one.
@@ -82,14 +83,14 @@ impl Replays<'_> {
 
     async fn count_requests(&self) -> Infallible {
         loop {
-            if let Ok(Some(replay)) = self.inbox.uncounted(&self.topics).await {
+            if let Ok(Some(replay)) = self.store.uncounted(&self.topics).await {
                 let report = self.count(&replay).await.unwrap_or_else(|error| {
                     ReplayReport::Uncounted(format!(
                         "the replay's events could not be counted; retrying: {error}"
                     ))
                 });
                 // If the report is lost, the replay is counted again.
-                let _ = self.inbox.report(&replay.id, &report).await;
+                let _ = self.store.report(&replay.id, &report).await;
             }
             self.timer.sleep(POLL_INTERVAL).await;
         }
@@ -97,9 +98,9 @@ impl Replays<'_> {
 
     async fn run_requests(&self) -> Infallible {
         loop {
-            if let Ok(Some((replay, inbox))) = self.inbox.replay(&self.topics).await
+            if let Ok(Some(replay)) = self.store.running(&self.topics).await
                 && let Some(ranges) = &replay.parts
-                && let Err(error) = self.execute(&replay, ranges, inbox).await
+                && let Err(error) = self.execute(&replay, ranges).await
             {
                 self.observer.observe(Observation::Failed(&replay.id, &error.to_string()));
             }
@@ -109,25 +110,20 @@ impl Replays<'_> {
 
     async fn count(&self, replay: &Replay) -> Result<ReplayReport, ReplayError> {
         let observed = self.broker.identify(&replay.topic).await?;
-        pin_topic(self.inbox, &replay.id, &observed, Stage::Counting).await?;
+        pin_topic(self.store, &replay.id, &observed, Stage::Counting).await?;
         let selector = self.selector(replay).await?;
-        count::count(self.inbox, &*self.broker.open(replay)?, replay, selector).await
+        count::count(self.store, &*self.broker.open(replay)?, replay, selector).await
     }
 
     /// Consumes as a member of the replay's group until the replay finishes, is paused or is
     /// cancelled.
-    async fn execute(
-        &self,
-        replay: &Replay,
-        ranges: &[OffsetRange],
-        inbox: Arc<dyn Inbox>,
-    ) -> Result<(), ReplayError> {
+    async fn execute(&self, replay: &Replay, ranges: &[OffsetRange]) -> Result<(), ReplayError> {
         let selector = self.selector(replay).await?;
         let plan = Plan::new(replay, ranges, selector, Arc::clone(&self.clock));
         let session = self.broker.open(replay)?;
         self.observer.observe(Observation::Started(&replay.id));
         let stop = Box::pin(self.report_until_over(replay, ranges, &*session));
-        Ok(session.consume(Arc::new(plan), inbox, stop).await?)
+        Ok(session.consume(Arc::new(plan), stop).await?)
     }
 
     async fn report_until_over(
@@ -140,11 +136,11 @@ impl Replays<'_> {
             self.timer.sleep(POLL_INTERVAL).await;
             if let Ok(report) = progress(session, &replay.topic, ranges).await {
                 // The next report replaces a lost one.
-                let _ = self.inbox.report(&replay.id, &report).await;
+                let _ = self.store.report(&replay.id, &report).await;
             }
-            match self.inbox.replay(&self.topics).await {
-                Ok(Some((current, _))) if current.id == replay.id && !current.is_finished => {}
-                Ok(Some((current, _))) if current.id == replay.id => {
+            match self.store.running(&self.topics).await {
+                Ok(Some(current)) if current.id == replay.id && !current.is_finished => {}
+                Ok(Some(current)) if current.id == replay.id => {
                     match self.finish(replay, session).await {
                         Ok(()) => return,
                         Err(error) => self
@@ -160,18 +156,14 @@ impl Replays<'_> {
 
     async fn finish(&self, replay: &Replay, session: &dyn Session) -> Result<(), ReplayError> {
         let selector = self.selector(replay).await?;
-        let result = count::result(self.inbox, session, replay, selector).await?;
-        Ok(self.inbox.report(&replay.id, &result).await?)
+        let result = count::result(self.store, session, replay, selector).await?;
+        Ok(self.store.report(&replay.id, &result).await?)
     }
 
     async fn selector(&self, replay: &Replay) -> Result<Selector, StoreError> {
-        let filter = match self.inbox.topics() {
-            Some(store) => store.replay_filter(&replay.id).await,
-            None => Ok(None),
-        };
         Ok(Selector {
             scope: replay.scope.clone(),
-            filter: filter?,
+            filter: self.store.replay_filter(&replay.id).await?,
             reader: Arc::clone(&self.reader),
         })
     }
@@ -183,15 +175,11 @@ impl Replays<'_> {
 /// # Errors
 /// The replay was cancelled, or the store failed. In both cases the topic must not be read.
 pub async fn pin_topic(
-    inbox: &dyn Inbox,
+    store: &dyn ReplayStore,
     id: &CommandId,
     observed: &TopicIdentity,
     stage: Stage,
 ) -> Result<(), String> {
-    let Some(store) = inbox.topics() else {
-        return Ok(());
-    };
-
     let pinned = store.pin_replay(id, observed).await.map_err(|error| chain(&error))?;
     if pinned.change_to(observed).is_none() {
         return Ok(());
@@ -199,7 +187,7 @@ pub async fn pin_topic(
 
     let reason = "the topic was replaced, so the counted offsets are lost; request a new replay";
     let lost = ReplayReport::Lost { running: stage == Stage::Running, what: reason.to_owned() };
-    let reported = inbox.report(id, &lost).await;
+    let reported = store.report(id, &lost).await;
     reported.map_err(|error| chain(&error))?;
     Err(reason.to_owned())
 }

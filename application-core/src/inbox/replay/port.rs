@@ -2,7 +2,7 @@
 //! Errors are messages for operators, and every failed call is retried.
 
 use super::{Plan, Tally};
-use crate::inbox::ports::{Inbox, OffsetRange, Replay};
+use crate::inbox::ports::{OffsetRange, Replay};
 use domain_core::identity::CommandId;
 use domain_core::topic::TopicIdentity;
 use futures_util::future::BoxFuture;
@@ -35,12 +35,7 @@ pub trait Session: Send + Sync {
 
     /// Joins the group and passes each partition's records to [`Plan::take`] until `stop`
     /// completes. MUST call [`pin_topic`](super::pin_topic) whenever it attaches to the topic.
-    async fn consume(
-        &self,
-        plan: Arc<Plan>,
-        inbox: Arc<dyn Inbox>,
-        stop: Stop<'_>,
-    ) -> Result<(), String>;
+    async fn consume(&self, plan: Arc<Plan>, stop: Stop<'_>) -> Result<(), String>;
 
     /// Why [`consume`](Self::consume) is stalled; empty if it is not.
     fn stall_reasons(&self) -> Vec<String>;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::operator::ports::{ActionContext, SubscriptionAction};
+use crate::operator::ports::ActionContext;
 use domain_core::identity::CommandName;
 use std::collections::BTreeSet;
 
@@ -40,12 +40,13 @@ fn stores_the_released_request_bytes() {
     };
 
     let id = "key".parse().unwrap();
-    for (kind, released) in [
-        (ActionKind::ResetSubscription, SubscriptionAction::Reset("shop".parse().unwrap())),
-        (ActionKind::ForceHandover, SubscriptionAction::ForceHandover("shop".parse().unwrap())),
+    for (kind, name) in [
+        (ActionKind::ResetSubscription, "reset_subscription"),
+        (ActionKind::ForceHandover, "force_handover"),
     ] {
         let invocation = Invocation::new(kind, |_| Some("shop")).unwrap();
-        assert_eq!(invocation.command(&id, &context), released.command(&id, &context));
+        let released = context.command(&id, name.parse().unwrap(), "shop", &serde_json::json!({}));
+        assert_eq!(invocation.command(&id, &context), released);
     }
 }
 

@@ -73,31 +73,21 @@ pub struct CommandStatus {
 #[async_trait::async_trait]
 pub trait CommandStore: Send + Sync {
     /// A random id of ASCII letters and digits that is created and lost together with the sessions,
-    /// so that clients can tell a new store from the one they know. `None` if the store has none. A
-    /// wrapper MUST forward this call.
-    async fn identity(&self) -> Result<Option<String>, StoreError> {
-        Ok(None)
-    }
+    /// so that clients can tell a new store from the one they know. `None` if the store has none.
+    async fn identity(&self) -> Result<Option<String>, StoreError>;
 
     /// Opens a session; returns the number of its last update, or `None` when it was opened for
     /// another actor or profile before.
     async fn open(&self, session: &Session) -> Result<Option<i64>, StoreError>;
 
-    /// Admits a command at most once. The caller must have authorized and validated it.
-    async fn admit(&self, command: &Command) -> Result<Receipt, StoreError>;
-
-    /// Like [`admit`](Self::admit). A store that can be replaced under a running process checks in
-    /// the same transaction that it still has this identity.
+    /// Admits a command at most once. The caller must have authorized and validated it. A store that
+    /// can be replaced under a running process checks in the same transaction that it still has
+    /// `identity`.
     ///
     /// # Errors
     /// [`StoreError::Unavailable`] if it has another one, which the caller's retry then reads.
-    async fn admit_expecting(
-        &self,
-        _identity: Option<&str>,
-        command: &Command,
-    ) -> Result<Receipt, StoreError> {
-        self.admit(command).await
-    }
+    async fn admit(&self, identity: Option<&str>, command: &Command)
+    -> Result<Receipt, StoreError>;
 
     /// Renews the worker's leases in the session, and leases the first unclaimed command to it, if
     /// there is one.

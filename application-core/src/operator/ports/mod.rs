@@ -1,11 +1,11 @@
 //! The interfaces through which operator actions and queries reach a store.
 
 mod action;
+mod audit_search;
 mod command_store;
 mod cutover;
 pub mod development;
 mod disposition;
-pub mod erasure;
 pub mod export;
 pub mod failures;
 mod filter;
@@ -13,22 +13,18 @@ mod hold;
 pub mod identity;
 pub mod listed;
 pub mod notes;
-pub mod reconciliation;
 pub mod records;
 mod refusal;
-pub mod republish;
 pub mod rows;
 pub mod scheduled;
-pub mod search;
-pub mod status;
 mod store;
 mod subscriptions;
 mod transaction;
-pub mod verification;
 mod view;
 
 pub use crate::audit::ActionContext;
 pub use action::{ActionOutcome, Fence, OperatorAction};
+pub use audit_search::{AuditCriteria, PageRequest};
 pub use command_store::{CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported};
 pub use cutover::{Cutover, PlannedStep};
 pub use disposition::{DeliveryStatus, DispositionRequest, FUTILE_REQUEUE, Selection};

@@ -4,14 +4,10 @@
 //! never overridden, and an action on an event names the generation and row version that the
 //! operator saw.
 
-use super::erasure::ErasureStore;
 use super::export::ExportPage;
 use super::identity::OperatorIdentity;
 use super::listed::ListedSelection;
-use super::reconciliation::ReconciliationStore;
-use super::republish::Republisher;
-use super::verification::VerificationReports;
-use super::{ActionContext, ActionOutcome, OperatorAction, Refusal, SubscriptionAdmin};
+use super::{ActionContext, ActionOutcome, OperatorAction, Refusal};
 use crate::operator::actions::{Invocation, Rejection};
 use crate::store::StoreError;
 use domain_core::audit::AuditEntry;
@@ -44,17 +40,13 @@ pub trait OperatorStore: Send + Sync {
     ) -> Result<Result<ActionOutcome, Refusal>, StoreError>;
 
     /// Like [`perform`](Self::perform), for the preview of a bulk action on listed items. It MUST
-    /// be rejected if an item is missing or has another version. The default suits a store that
-    /// selects only by filter.
+    /// be rejected if an item is missing or has another version.
     async fn select_listed(
         &self,
-        _: &CommandId,
-        _: &ActionContext,
-        _: &ListedSelection,
-    ) -> Result<Result<ActionOutcome, Rejection>, StoreError> {
-        let message = "This store cannot create a bulk action from a list. Act on one item at a time, or on all that match a filter.";
-        Ok(Err(Rejection::NotAllowed(message.to_owned())))
-    }
+        id: &CommandId,
+        context: &ActionContext,
+        selection: &ListedSelection,
+    ) -> Result<Result<ActionOutcome, Rejection>, StoreError>;
 
     /// Processes up to `limit` items of a running bulk action, and returns how many. Concurrent
     /// calls and crashes are safe. A republish, whose events are cheaper, MAY process a multiple of
@@ -76,15 +68,10 @@ pub trait OperatorStore: Send + Sync {
     async fn has_session_ended(&self, session: Sha256Digest) -> Result<bool, StoreError>;
 
     /// Saves the identity behind a name, for the two-person rule.
-    /// The default suits a store that compares only names.
-    async fn record_identity(&self, _: &OperatorIdentity) -> Result<(), StoreError> {
-        Ok(())
-    }
+    async fn record_identity(&self, identity: &OperatorIdentity) -> Result<(), StoreError>;
 
     /// Whether the saved identities prove that two names belong to one person.
-    async fn share_identity(&self, _: &str, _: &str) -> Result<bool, StoreError> {
-        Ok(false)
-    }
+    async fn share_identity(&self, one: &str, other: &str) -> Result<bool, StoreError>;
 
     /// Audits the access and returns an event's envelope.
     /// Returns `None`, and audits nothing, if there is no such event.
@@ -95,71 +82,26 @@ pub trait OperatorStore: Send + Sync {
     ) -> Result<Option<Vec<u8>>, StoreError>;
 
     /// Like [`document`](Self::document), for the events of a bulk action after a position. Each is
-    /// audited with a copy of `entry` that has the event as its subject. The default fails, because
-    /// an empty page would mean that there is nothing to export.
+    /// audited with a copy of `entry` that has the event as its subject.
     async fn export_bulk(
         &self,
-        _: &CommandId,
-        _: i64,
-        _: &AuditEntry,
-    ) -> Result<ExportPage, StoreError> {
-        Err(StoreError::Refused {
-            what: "this store cannot export the events of a bulk action; \
-                   read their payloads one at a time"
-                .to_owned(),
-            unready: false,
-        })
-    }
+        id: &CommandId,
+        after: i64,
+        entry: &AuditEntry,
+    ) -> Result<ExportPage, StoreError>;
 
-    /// Deletes old resolved events without a legal hold, oldest first, and returns how many.
-    /// Batches, attempts and audit rows stay. A bulk action that was not started within the period
-    /// is cancelled.
-    async fn remove_old(&self, retention: &Retention) -> Result<u64, StoreError>;
-
-    /// One step of [`remove_old`](Self::remove_old).
-    /// It may delete nothing and still have more to examine.
-    async fn retention_step(&self, retention: &Retention) -> Result<RetentionStep, StoreError> {
-        let removed = self.remove_old(retention).await?;
-        let more = removed >= u64::from(retention.limit);
-        Ok(RetentionStep { removed, more })
-    }
+    /// Deletes some old resolved events without a legal hold, oldest first. It may delete nothing
+    /// and still have more to examine. Batches, attempts and audit rows stay. A bulk action that was
+    /// not started within the period is cancelled.
+    async fn retention_step(&self, retention: &Retention) -> Result<RetentionStep, StoreError>;
 
     /// Like [`perform`](Self::perform), for an action that has a descriptor.
-    /// The default suits a store that supports none.
     async fn invoke(
         &self,
-        _: &CommandId,
-        _: &ActionContext,
-        _: &Invocation,
-    ) -> Result<Result<ActionOutcome, Rejection>, StoreError> {
-        let message = "This action needs the PostgreSQL store.";
-        Ok(Err(Rejection::NotFound(message.to_owned())))
-    }
-
-    /// Topic verifications, if this store supports them.
-    fn verifications(&self) -> Option<&dyn VerificationReports> {
-        None
-    }
-
-    /// Continuous reconciliation, if this store supports it.
-    fn reconciliation(&self) -> Option<&dyn ReconciliationStore> {
-        None
-    }
-
-    /// Erasures, if this store supports them.
-    fn erasure_store(&self) -> Option<&dyn ErasureStore> {
-        None
-    }
-
-    /// The preview and status of republishes, if this store can send delivered events again.
-    fn republisher(&self) -> Option<&dyn Republisher> {
-        None
-    }
-
-    /// The views and actions for subscriptions, if this store tracks them.
-    fn subscription_admin(&self) -> Option<&dyn SubscriptionAdmin> {
-        None
-    }
+        id: &CommandId,
+        context: &ActionContext,
+        invocation: &Invocation,
+    ) -> Result<Result<ActionOutcome, Rejection>, StoreError>;
 }
 
 /// The result of [`OperatorStore::retention_step`].

@@ -5,13 +5,10 @@
 use super::records::{RecordPage, RecordSearch, VersionedRetry};
 use super::{ActionContext, ActionOutcome, HeldRecord, Hold, OperatorAction, Refusal};
 use crate::inbox::ports::{ContractFilter, ReplayRequest};
-use crate::operator::actions::ActionKind;
 use crate::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::command::Command;
-use domain_core::identity::{
-    CommandId, CommandName, ConsumerId, ContractId, LogicalDestinationId, TenantScope,
-};
+use domain_core::identity::{CommandId, CommandName, ConsumerId, ContractId, TenantScope};
 use domain_core::inbox::{Resume, TroubleClass};
 use domain_core::instant::DatabaseInstant;
 use domain_core::topic::TopicIdentity;
@@ -22,14 +19,9 @@ use std::collections::BTreeMap;
 /// Applied events and failed attempts in each of the last 60 minutes, oldest first.
 pub type DeliveryHistory = [(u64, u64); 60];
 
-/// An operator action on subscriptions.
+/// An operator action on subscriptions whose request has a structured filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SubscriptionAction {
-    /// Accepts a cluster change or log truncation.
-    /// The affected partitions restart at the start of their logs.
-    Reset(ConsumerId),
-    /// Starts a destination's new lanes without waiting for its consumer groups.
-    ForceHandover(LogicalDestinationId),
     /// Previews a decision about many held records.
     /// [`OperatorAction::Bulk`] approves and applies it.
     Select(HoldSelection),
@@ -145,40 +137,28 @@ pub trait SubscriptionAdmin: Send + Sync {
     async fn statuses(&self) -> Result<Vec<SubscriptionStatus>, StoreError>;
 
     /// How many records each subscription has filtered out, by its name and topic.
-    async fn filtered_counts(&self) -> Result<BTreeMap<(String, String), u64>, StoreError> {
-        Ok(BTreeMap::new())
-    }
+    async fn filtered_counts(&self) -> Result<BTreeMap<(String, String), u64>, StoreError>;
 
     /// The deliveries of each subscription that has reported any in the last hour, by its name.
-    async fn delivery_history(&self) -> Result<BTreeMap<String, DeliveryHistory>, StoreError> {
-        Ok(BTreeMap::new())
-    }
+    async fn delivery_history(&self) -> Result<BTreeMap<String, DeliveryHistory>, StoreError>;
 
     /// Up to 1,000 consumers that have receipts but no subscription, by name.
-    async fn receive_only_consumers(&self) -> Result<Vec<LatestReceipt>, StoreError> {
-        Ok(Vec::new())
-    }
+    async fn receive_only_consumers(&self) -> Result<Vec<LatestReceipt>, StoreError>;
 
     /// Up to `limit` records in backoff, oldest first.
     async fn pending_retries(&self, limit: u32) -> Result<Vec<PendingRetry>, StoreError>;
 
-    /// A page of held records; `None` if the store cannot filter them.
-    async fn search_held(&self, _: &RecordSearch) -> Result<Option<RecordPage<Hold>>, StoreError> {
-        Ok(None)
-    }
+    /// A page of held records.
+    async fn search_held(&self, search: &RecordSearch) -> Result<RecordPage<Hold>, StoreError>;
 
-    /// A page of records in backoff; `None` if the store cannot filter them.
+    /// A page of records in backoff.
     async fn search_retrying(
         &self,
-        _: &RecordSearch,
-    ) -> Result<Option<RecordPage<VersionedRetry>>, StoreError> {
-        Ok(None)
-    }
+        search: &RecordSearch,
+    ) -> Result<RecordPage<VersionedRetry>, StoreError>;
 
     /// The details of each record, in order. They are empty for a record that is not stored.
-    async fn retry_details(&self, records: &[HeldRecord]) -> Result<Vec<RetryDetails>, StoreError> {
-        Ok(vec![RetryDetails::default(); records.len()])
-    }
+    async fn retry_details(&self, records: &[HeldRecord]) -> Result<Vec<RetryDetails>, StoreError>;
 
     /// The [filters](HoldSelection::filter) of those bulk decisions that are about held records, by
     /// id.
@@ -220,8 +200,6 @@ impl SubscriptionAction {
     /// The name in the audit log.
     pub fn name(&self) -> &'static str {
         match self {
-            Self::Reset(_) => ActionKind::ResetSubscription.descriptor().name,
-            Self::ForceHandover(_) => ActionKind::ForceHandover.descriptor().name,
             Self::Select(_) => "select_held_records",
             Self::Replay(..) => "replay",
         }
@@ -230,10 +208,7 @@ impl SubscriptionAction {
     /// The subject in the audit log.
     pub fn subject<'a>(&'a self, id: &'a CommandId) -> &'a str {
         match self {
-            Self::Reset(consumer) | Self::Replay(ReplayRequest { consumer, .. }, _) => {
-                consumer.as_str()
-            }
-            Self::ForceHandover(destination) => destination.as_str(),
+            Self::Replay(ReplayRequest { consumer, .. }, _) => consumer.as_str(),
             Self::Select(_) => id.as_str(),
         }
     }
@@ -241,7 +216,6 @@ impl SubscriptionAction {
     /// The arguments besides the subject.
     pub fn arguments(&self) -> Value {
         match self {
-            Self::Reset(_) | Self::ForceHandover(_) => json!({}),
             Self::Select(selection) => json!({
                 "disposition": selection.disposition().as_str(),
                 "canary": selection.canary,

@@ -5,12 +5,12 @@
 //! takes the locks that it needs, in the store's lock order, and holds them until the transaction
 //! ends.
 
-use super::republish::RepublishApproval;
 use super::{
     ActionContext, DeliveryStatus, DispositionRequest, EventDetails, Fence, Receipt, Refusal,
     ResumeRequest, Selection,
 };
 use crate::inbox::ports::ReplayRequest;
+use crate::operator::RepublishApproval;
 use crate::operator::actions::Rejection;
 use crate::store::StoreError;
 use async_trait::async_trait;
@@ -60,9 +60,7 @@ pub trait CommandTransaction: Send {
 
     /// Whether published schemas can be edited, so that a requeue of an invalid payload can
     /// succeed.
-    async fn has_editable_schemas(&mut self) -> Result<bool, Self::Error> {
-        Ok(false)
-    }
+    async fn has_editable_schemas(&mut self) -> Result<bool, Self::Error>;
 }
 
 /// Changes to a destination or the whole outbox.
@@ -86,10 +84,7 @@ pub trait ControlTransaction: CommandTransaction {
     async fn switch_epoch(&mut self, expected: i64, to: Authority) -> Result<bool, Self::Error>;
 
     /// Moves pending events to the destination's current lanes.
-    /// The default suits a store whose lanes never change.
-    async fn rebind(&mut self, _: &LogicalDestinationId) -> Result<Applied, Self::Error> {
-        Ok(Err(Refusal::Unchanged))
-    }
+    async fn rebind(&mut self, destination: &LogicalDestinationId) -> Result<Applied, Self::Error>;
 }
 
 /// Changes to one event.
@@ -107,9 +102,7 @@ pub trait EventTransaction: CommandTransaction {
     ) -> Result<bool, Self::Error>;
 
     /// The hash of the event's schema, or `None` if the store does not have its contract.
-    async fn schema_hash(&mut self, _event: &StoredEvent) -> Result<Option<String>, Self::Error> {
-        Ok(None)
-    }
+    async fn schema_hash(&mut self, event: &StoredEvent) -> Result<Option<String>, Self::Error>;
 
     /// Writes an event's new status, and releases the events parked behind it if it no longer
     /// blocks them.
@@ -136,7 +129,7 @@ pub trait EventTransaction: CommandTransaction {
     ) -> Result<Option<bool>, Self::Error>;
 }
 
-/// Changes for consumers. The defaults suit a store that does not support replays.
+/// Changes for consumers.
 #[async_trait]
 pub trait InboxTransaction: CommandTransaction {
     /// Retries or skips a held record, if [`ResumeRequest::judge`] allows it.
@@ -149,22 +142,18 @@ pub trait InboxTransaction: CommandTransaction {
     /// Creates a replay.
     async fn request_replay(
         &mut self,
-        _: &CommandId,
-        _: &ReplayRequest,
-        _: &ActionContext,
-    ) -> Result<Applied, Self::Error> {
-        Ok(Err(Refusal::Bulk(None)))
-    }
+        id: &CommandId,
+        request: &ReplayRequest,
+        context: &ActionContext,
+    ) -> Result<Applied, Self::Error>;
 
     /// Approves, starts or cancels a replay.
     async fn step_replay(
         &mut self,
-        _: &CommandId,
-        _: BulkStep,
-        _: &ActionContext,
-    ) -> Result<Applied, Self::Error> {
-        Ok(Err(Refusal::Bulk(None)))
-    }
+        id: &CommandId,
+        step: BulkStep,
+        context: &ActionContext,
+    ) -> Result<Applied, Self::Error>;
 }
 
 /// Bulk actions.
@@ -182,19 +171,13 @@ pub trait BulkTransaction: CommandTransaction {
     async fn lock_bulk(&mut self, id: &CommandId) -> Result<Option<StoredBulk>, Self::Error>;
 
     /// The approval rule of a locked bulk action that is a republish.
-    /// The default suits a store that cannot republish.
     async fn republish_approval(
         &mut self,
-        _: &CommandId,
-    ) -> Result<Option<RepublishApproval>, Self::Error> {
-        Ok(None)
-    }
+        id: &CommandId,
+    ) -> Result<Option<RepublishApproval>, Self::Error>;
 
     /// Whether the saved identities of two operators may belong to one person.
-    /// The default suits a store that saves none.
-    async fn may_share_identity(&mut self, _: &str, _: &str) -> Result<bool, Self::Error> {
-        Ok(false)
-    }
+    async fn may_share_identity(&mut self, one: &str, other: &str) -> Result<bool, Self::Error>;
 
     /// Writes the state after a step, and the operator who approved or started the bulk action.
     async fn save_step(
@@ -216,14 +199,12 @@ pub trait BulkTransaction: CommandTransaction {
     ) -> Result<Vec<(i64, BulkItem)>, Self::Error>;
 
     /// Puts a replacement in a locked event's place, marks the event as compensated and returns the
-    /// replacement's id. The default suits a store that cannot compensate in bulk.
+    /// replacement's id.
     async fn replace_event(
         &mut self,
-        _: &CommandId,
-        _: &StoredEvent,
-    ) -> Result<Result<EventId, Rejection>, Self::Error> {
-        Ok(Err(Refusal::NoCompensation.into()))
-    }
+        id: &CommandId,
+        event: &StoredEvent,
+    ) -> Result<Result<EventId, Rejection>, Self::Error>;
 
     /// Records why an event was left unchanged.
     async fn save_refusal(

@@ -5,7 +5,7 @@
 
 use super::failures::{FailingContract, FailingField};
 use super::notes::EventNotes;
-use super::search::{AuditCriteria, EventSearch, PageRequest};
+use super::{AuditCriteria, PageRequest};
 use super::{DeliveryStatus, Fence, Filter, HeldRecord, Hold};
 use crate::inbox::ports::ReplayStatus;
 use crate::store::StoreError;
@@ -251,6 +251,30 @@ pub struct BulkStatus {
 impl BulkStatus {
     /// The number of bulk actions in a list.
     pub const LISTED: u32 = 100;
+
+    /// Reduces all bulk actions, newest first, to the result of [`OperatorView::bulks`].
+    pub fn listed(
+        mut bulks: Vec<Self>,
+        destinations: Option<&[LogicalDestinationId]>,
+        tenants: Option<&[TenantScope]>,
+        limit: u32,
+    ) -> Vec<Self> {
+        fn is_within<T: PartialEq>(own: Option<&[T]>, allowed: Option<&[T]>) -> bool {
+            allowed.is_none_or(|allowed| {
+                own.is_some_and(|own| own.iter().all(|name| allowed.contains(name)))
+            })
+        }
+
+        let mut listed = 0;
+        bulks.retain(|bulk| {
+            let is_visible = is_within(bulk.filter.destinations.as_deref(), destinations)
+                && is_within(bulk.filter.tenants.as_deref(), tenants);
+            listed += u32::from(is_visible);
+            let waits = bulk.state == BulkState::Previewed && bulk.disposition.is_destructive();
+            is_visible && (listed <= limit || waits)
+        });
+        bulks
+    }
 }
 
 /// A filter on the audit log. An absent field matches every row.
@@ -281,16 +305,11 @@ pub trait OperatorView: Send + Sync {
     async fn history(&self, event_id: &EventId) -> Result<EventHistory, StoreError>;
 
     /// The legal hold and the failures of the event at a position.
-    /// The default suits a store that cannot tell.
-    async fn notes(&self, _: i64) -> Result<EventNotes, StoreError> {
-        Ok(EventNotes::default())
-    }
+    async fn notes(&self, position: i64) -> Result<EventNotes, StoreError>;
 
     /// The database's name and the address of its server, which are known even while it is
     /// unavailable.
-    fn location(&self) -> Option<(String, String)> {
-        None
-    }
+    fn location(&self) -> Option<(String, String)>;
 
     /// Up to `limit` matching events after a position, oldest first.
     async fn events(&self, filter: &Filter, after: i64, limit: u32) -> Result<Page, StoreError>;
@@ -308,28 +327,18 @@ pub trait OperatorView: Send + Sync {
     /// The status of the outbox. Counting stops at `enough`.
     async fn outbox(&self, enough: u64) -> Result<OutboxStatus, StoreError>;
 
-    /// The latest cutover. The default suits a store without cutovers.
-    async fn cutover(&self) -> Result<Option<super::Cutover>, StoreError> {
-        Ok(None)
-    }
+    /// The latest cutover.
+    async fn cutover(&self) -> Result<Option<super::Cutover>, StoreError>;
 
     /// Whether a requeue of the event would be rejected for its age.
-    /// The default suits a store that cannot tell.
-    async fn is_past_horizon(&self, _: &EventId) -> Result<bool, StoreError> {
-        Ok(false)
-    }
+    async fn is_past_horizon(&self, event_id: &EventId) -> Result<bool, StoreError>;
 
     /// Whether published schemas can be edited, so that a requeue of an invalid payload can
     /// succeed.
-    async fn has_editable_schemas(&self) -> Result<bool, StoreError> {
-        Ok(false)
-    }
+    async fn has_editable_schemas(&self) -> Result<bool, StoreError>;
 
     /// The age in seconds of an unresolved suspicion that CDC has missed events.
-    /// The default suits a store without CDC.
-    async fn cdc_gap_seconds(&self) -> Result<Option<u64>, StoreError> {
-        Ok(None)
-    }
+    async fn cdc_gap_seconds(&self) -> Result<Option<u64>, StoreError>;
 
     /// Throughput in the minutes up to now, oldest first.
     async fn minutes(&self) -> Result<[Minute; Minute::TOLD], StoreError>;
@@ -342,55 +351,28 @@ pub trait OperatorView: Send + Sync {
     ) -> Result<Groups, StoreError>;
 
     /// The contracts of which a large share of events has failed.
-    /// The default suits a store that cannot tell.
-    async fn failing_contracts(&self) -> Result<Vec<FailingContract>, StoreError> {
-        Ok(Vec::new())
-    }
+    async fn failing_contracts(&self) -> Result<Vec<FailingContract>, StoreError>;
 
     /// The fields that make a contract's payloads invalid, in up to 1,000 events.
     /// `None` matches every tenant.
     async fn failing_fields(
         &self,
-        _: &LogicalDestinationId,
-        _: &ContractId,
-        _: Option<&[TenantScope]>,
-    ) -> Result<Vec<FailingField>, StoreError> {
-        Ok(Vec::new())
-    }
+        destination: &LogicalDestinationId,
+        contract: &ContractId,
+        tenants: Option<&[TenantScope]>,
+    ) -> Result<Vec<FailingField>, StoreError>;
 
-    /// Up to `limit` bulk actions, newest first, without their refusals.
-    async fn bulks(&self, limit: u32) -> Result<Vec<BulkStatus>, StoreError>;
-
-    /// Like [`bulks`](Self::bulks), for those whose filters are within these destinations and
-    /// tenants. A store MAY add older ones that wait for a second operator.
-    async fn bulks_within(
+    /// Up to `limit` bulk actions whose filters are within these destinations and tenants, newest
+    /// first and without their refusals. A store MAY add older ones that wait for a second operator.
+    async fn bulks(
         &self,
         destinations: Option<&[LogicalDestinationId]>,
         tenants: Option<&[TenantScope]>,
         limit: u32,
-    ) -> Result<Vec<BulkStatus>, StoreError> {
-        fn is_within<T: PartialEq>(own: Option<&[T]>, allowed: Option<&[T]>) -> bool {
-            allowed.is_none_or(|allowed| {
-                own.is_some_and(|own| own.iter().all(|name| allowed.contains(name)))
-            })
-        }
-
-        let mut bulks = self.bulks(u32::MAX).await?;
-        let mut listed = 0;
-        bulks.retain(|bulk| {
-            let is_visible = is_within(bulk.filter.destinations.as_deref(), destinations)
-                && is_within(bulk.filter.tenants.as_deref(), tenants);
-            listed += u32::from(is_visible);
-            let waits = bulk.state == BulkState::Previewed && bulk.disposition.is_destructive();
-            is_visible && (listed <= limit || waits)
-        });
-        Ok(bulks)
-    }
+    ) -> Result<Vec<BulkStatus>, StoreError>;
 
     /// The latest `limit` replays that reprocess events and have not started.
-    async fn unstarted_reprocessing(&self, _limit: u32) -> Result<Vec<ReplayStatus>, StoreError> {
-        Ok(Vec::new())
-    }
+    async fn unstarted_reprocessing(&self, limit: u32) -> Result<Vec<ReplayStatus>, StoreError>;
 
     /// A bulk action, if it exists.
     async fn bulk(&self, bulk: &CommandId) -> Result<Option<BulkStatus>, StoreError>;
@@ -413,27 +395,10 @@ pub trait OperatorView: Send + Sync {
         limit: u32,
     ) -> Result<Vec<AuditRow>, StoreError>;
 
-    /// A page of matching audit rows. The default filters the results of [`audit`](Self::audit).
+    /// A page of matching audit rows.
     async fn search_audit(
         &self,
         criteria: &AuditCriteria,
         page: PageRequest,
-    ) -> Result<Vec<AuditRow>, StoreError> {
-        criteria.scan(self, page).await
-    }
-
-    /// The scheduled events, if this store supports them.
-    fn schedule(&self) -> Option<&dyn super::scheduled::Schedule> {
-        None
-    }
-
-    /// The relays and destinations of the deployment, if this store records them.
-    fn status_store(&self) -> Option<&dyn super::status::StatusStore> {
-        None
-    }
-
-    /// The search for events in all states, if this store has one.
-    fn event_search(&self) -> Option<&dyn EventSearch> {
-        None
-    }
+    ) -> Result<Vec<AuditRow>, StoreError>;
 }

@@ -12,7 +12,7 @@
 use super::routes::Routes;
 use super::store::OutboxEvent;
 use crate::wire::WireRecords;
-use domain_core::failure::{Certainty, Failure, FailureClass};
+use domain_core::failure::Failure;
 use domain_core::lane::Lane;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
@@ -29,37 +29,10 @@ pub trait Broker: Send + Sync {
     /// failed, this batch MUST end as [`BatchOutcome::Short`] with nothing sent.
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult>;
 
-    /// Like [`Self::publish`], but an event that has an entry in `records` MUST be sent as exactly
-    /// that record. The relay calls this method. The default implementation stalls the lane unless
-    /// every event is sent as its stored JSON envelope, rather than in another wire format such as
-    /// `CloudEvents`.
-    fn publish_formatted(
-        &self,
-        batch: Batch,
-        records: WireRecords,
-    ) -> BoxFuture<'static, PublishResult> {
-        if records.is_empty() {
-            return self.publish(batch);
-        }
-
-        let reason = format!(
-            "destination {} has events in a wire format that this broker cannot send; it supports only the envelope \
-             format with the hash key",
-            batch.lane.destination
-        );
-        let outcome = BatchOutcome::Failed(SendFailure {
-            failure: Failure::new(Certainty::NotAccepted, FailureClass::DestinationChanged, reason),
-            lane_only: true,
-        });
-        Box::pin(std::future::ready(PublishResult::nothing(outcome)))
-    }
-
     /// Whether the store publishes a batch when it settles it. The relay then settles each batch
     /// before it fetches the next, which could otherwise overtake one that a failover has undone.
-    /// Such a broker MUST answer without waiting, and a wrapper MUST forward this method.
-    fn publishes_on_settle(&self) -> bool {
-        false
-    }
+    /// Such a broker MUST answer without waiting.
+    fn publishes_on_settle(&self) -> bool;
 
     /// Checks that some broker is connected and accepts this process's credentials. While none
     /// does, the relay releases its lanes to other workers. Called in every cycle, so it MUST
@@ -70,12 +43,9 @@ pub trait Broker: Send + Sync {
     /// Called before every fetch, so it MUST answer from cached state.
     fn ready(&self, lane: &Lane) -> Result<(), Failure>;
 
-    /// The configured destinations and the connected cluster, from cached state. With the default,
-    /// `None`, the relay may lease the lanes of every destination and its cluster is not checked. A
-    /// wrapper MUST forward this method.
-    fn routes(&self) -> Option<Arc<Routes>> {
-        None
-    }
+    /// The configured destinations and the connected cluster, from cached state. With `None`, the
+    /// relay may lease the lanes of every destination, and its cluster is not checked.
+    fn routes(&self) -> Option<Arc<Routes>>;
 
     /// Fetches fresh metadata for the lane's topic. The relay calls this before it marks a rejected
     /// event as failed, to rule out a misconfigured topic as the cause. MUST time out by itself.
@@ -96,6 +66,9 @@ pub struct Batch {
     pub alone: bool,
     /// The validated events, in order.
     pub events: Arc<Vec<OutboxEvent>>,
+    /// An event that has an entry here MUST be sent as exactly that record, and any other as its
+    /// stored JSON envelope.
+    pub records: WireRecords,
 }
 
 /// The broker's response to a batch.

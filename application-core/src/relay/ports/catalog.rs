@@ -10,34 +10,14 @@ use std::time::Duration;
 /// A store's catalog of contracts.
 #[async_trait::async_trait]
 pub trait Catalog: Send + Sync {
-    /// Publishes everything in one transaction. Repeating a publication changes nothing.
+    /// Publishes everything, with the wire formats, in one transaction. Repeating a publication
+    /// changes nothing.
     ///
     /// # Errors
     /// MUST be [`StoreError::Refused`], with nothing published, if a published contract version
-    /// would change.
-    async fn publish(&self, publication: &Publication) -> Result<(), StoreError>;
-
-    /// Like [`Self::publish`], and sets the wire formats in the same transaction.
-    ///
-    /// # Errors
-    /// MUST be [`StoreError::Refused`], with nothing published, if the store cannot honour a
-    /// format. The default implementation accepts only plain envelopes with the hashed key.
-    async fn publish_formatted(
-        &self,
-        publication: &Publication,
-        formats: &Formats,
-    ) -> Result<(), StoreError> {
-        match formats.first_non_default() {
-            None => self.publish(publication).await,
-            Some(setting) => Err(StoreError::Refused {
-                what: format!(
-                    "{setting}, but this store supports only the envelope format with the hash key and no tombstones; \
-                     remove the setting or use PostgreSQL"
-                ),
-                unready: false,
-            }),
-        }
-    }
+    /// would change or the store cannot honour a format.
+    async fn publish(&self, publication: &Publication, formats: &Formats)
+    -> Result<(), StoreError>;
 
     /// Every published contract version.
     async fn contracts(&self) -> Result<Vec<PublishedContract>, StoreError>;

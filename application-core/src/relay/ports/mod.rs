@@ -13,6 +13,6 @@ pub use contracts::{Contracts, LONGEST_HORIZON, PublishedContract};
 pub use generations::{DeliveryGeneration, DeliveryGenerations};
 pub use routes::{RouteProblem, RouteProblemKind, Routes};
 pub use store::{
-    EventRef, FetchRequest, FetchedLane, LaneWrite, LeaseRequest, OutboxEvent, PendingEvent,
-    RelayStore, Revision, WriteOutcome,
+    Activity, EventRef, FetchRequest, Fetched, FetchedLane, LaneWrite, LeaseRequest, Leased,
+    OutboxEvent, PendingEvent, RelayStore, Revision, WriteOutcome,
 };

@@ -33,24 +33,16 @@ pub trait RelayStore: Send + Sync {
     /// returned while an operator has paused its destination or the outbox, or while another
     /// publisher, such as Debezium, publishes the outbox instead.
     ///
-    /// # Errors
-    /// [`StoreError`]. The worker MAY then hold lanes that it does not know about.
-    async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError>;
-
-    /// Like [`Self::lease`], but only for the destinations that `routes` lists and whose active
-    /// cluster is the one that `routes` names. The relay calls this method if `Broker::routes`
-    /// returns a value. The default implementation ignores `routes`, so a wrapper MUST forward this
-    /// method.
+    /// With `routes`, only the listed destinations are leased, and only while their active cluster
+    /// is the one that `routes` names.
     ///
     /// # Errors
-    /// Those of [`Self::lease`].
-    async fn lease_routes(
+    /// [`StoreError`]. The worker MAY then hold lanes that it does not know about.
+    async fn lease(
         &self,
         lease: &LeaseRequest,
-        _routes: &Routes,
-    ) -> Result<(Vec<Lane>, Vec<RouteProblem>), StoreError> {
-        Ok((self.lease(lease).await?, Vec::new()))
-    }
+        routes: Option<&Routes>,
+    ) -> Result<Leased, StoreError>;
 
     /// Fetches the first pending events of each lane, from one snapshot.
     /// Lanes without any are omitted.
@@ -62,32 +54,11 @@ pub trait RelayStore: Send + Sync {
     ///
     /// # Errors
     /// [`StoreError`]; never `OutcomeUnknown`.
-    async fn read(&self, requests: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError>;
-
-    /// Like [`Self::read`], with the events' wire formats. The relay calls this method. A store
-    /// that supports formats MUST override it, and its `read` MUST fail rather than return a
-    /// formatted event.
-    ///
-    /// # Errors
-    /// Those of [`Self::read`].
-    async fn read_formatted(
+    async fn read(
         &self,
         requests: &[FetchRequest],
-    ) -> Result<(Vec<FetchedLane>, EventFormats), StoreError> {
-        Ok((self.read(requests).await?, EventFormats::new()))
-    }
-
-    /// Like [`Self::read_formatted`], which it replaces after a minute without events. A store MAY
-    /// make an empty result cheaper, and any other result slower.
-    ///
-    /// # Errors
-    /// Those of [`Self::read`].
-    async fn read_while_idle(
-        &self,
-        requests: &[FetchRequest],
-    ) -> Result<(Vec<FetchedLane>, EventFormats), StoreError> {
-        self.read_formatted(requests).await
-    }
+        activity: Activity,
+    ) -> Result<Fetched, StoreError>;
 
     /// Applies the writes in order, in one transaction, and returns one outcome for each. MUST be
     /// idempotent, because the relay repeats the call when the outcome of a commit is unknown.
@@ -99,6 +70,33 @@ pub trait RelayStore: Send + Sync {
         token: ClaimToken,
         entries: &[LaneWrite],
     ) -> Result<Vec<WriteOutcome>, StoreError>;
+}
+
+/// The result of a lease's renewal.
+#[derive(Debug, Default)]
+pub struct Leased {
+    /// The lanes to fetch from.
+    pub lanes: Vec<Lane>,
+    /// The destinations that the worker's routes cannot serve.
+    pub problems: Vec<RouteProblem>,
+}
+
+/// Whether the relay has found events lately.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Activity {
+    Active,
+    /// It has found none for a minute. A store MAY make an empty fetch cheaper, and any other
+    /// slower.
+    Idle,
+}
+
+/// The result of a fetch.
+#[derive(Debug, Default)]
+pub struct Fetched {
+    /// The lanes that have pending events.
+    pub lanes: Vec<FetchedLane>,
+    /// The wire format of each event that is not sent as its stored envelope.
+    pub formats: EventFormats,
 }
 
 /// A worker's request to take or renew its lease, which covers all of its lanes.

@@ -7,6 +7,8 @@ use super::{FailedEvent, Observation, Worker};
 use crate::relay::check::{unknown_contract, validate};
 use crate::relay::id::{BatchId, LaneId};
 use crate::relay::lane::{ActiveLane, Prefetched};
+use crate::relay::ports::Activity;
+use crate::relay::ports::Fetched;
 use crate::relay::ports::{FetchedLane, LaneWrite, Routes};
 use crate::wire::{EventFormats, WireRecords};
 use domain_core::instant::MonotonicInstant;
@@ -77,13 +79,9 @@ impl Worker<'_> {
 
         let routes = self.routes.clone();
         let is_idle = self.in_flight.is_empty() && self.cadence.fast_polls.is_idle(now);
-        let read = if is_idle {
-            relay.store.read_while_idle(&requests)
-        } else {
-            relay.store.read_formatted(&requests)
-        };
-        let fetch = self.liveness.call(read);
-        let (fetched, formats) = match self.renew_during(fetch).await {
+        let activity = if is_idle { Activity::Idle } else { Activity::Active };
+        let fetch = self.liveness.call(relay.store.read(&requests, activity));
+        let Fetched { lanes: fetched, formats } = match self.renew_during(fetch).await {
             Ok(fetched) => fetched,
             Err(error) => return self.store_failed(&error),
         };

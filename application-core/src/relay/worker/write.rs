@@ -195,9 +195,10 @@ impl Worker<'_> {
                     window: batch_id.0,
                     follows: predecessor.map(|batch| batch.0),
                     alone: lane.is_isolated(),
+                    records: prepared.records,
                     events: prepared.events,
                 };
-                self.relay.broker.publish_formatted(batch, prepared.records)
+                self.relay.broker.publish(batch)
             };
 
         let outcome = published.map(move |published| Outcome::Published(id, batch_id, published));

@@ -357,7 +357,13 @@ impl Consumer {
         let connections = self.connections;
         let drain_timeout = self.drain_timeout;
         let Parts { identity, inbox, subscription } = self.into_parts()?;
-        let mut consumer = KafkaConsumer::new(topic, identity, inbox.clone(), subscription)?;
+        let member = inbound_messaging_kafka::Member::new(
+            &topic.topic,
+            identity,
+            inbox.stores(),
+            subscription,
+        );
+        let mut consumer = KafkaConsumer::new(topic, member)?;
         if let Some(default) = default_group {
             consumer = consumer.in_default_group(default);
         }

@@ -70,7 +70,7 @@ impl Worker {
                 reserved = slots.reserve_all() => reserved,
             };
 
-            let (claimed, pause) = match self.executor.claim_many(token, free.len()).await {
+            let (claimed, pause) = match self.executor.claim(token, free.len()).await {
                 Ok(claimed) => (claimed, POLL),
                 Err(error) => {
                     tracing::warn!(?error, "cannot claim session commands; retrying in 2 s");

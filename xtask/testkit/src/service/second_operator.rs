@@ -1,6 +1,7 @@
 //! An operator other than the local user, for actions that need two people.
 
 use crate::service::app::TestApp;
+use application_core::history::History;
 use application_core::history::ports::erasure::ErasureStepCommand;
 use application_core::operator::ports::OperatorAction;
 use application_core::operator::{ActionRequest, Justification, Operators, Principal};
@@ -11,7 +12,13 @@ use std::sync::Arc;
 
 pub fn operators(app: &TestApp) -> Operators {
     let store = Arc::new(PostgresStore::new(app.url.parse().unwrap(), 1));
-    Operators { store: store.clone(), view: store }
+    Operators::new(&store)
+}
+
+/// The use cases for history, on the app's database.
+pub fn history(app: &TestApp) -> History {
+    let store = Arc::new(PostgresStore::new(app.url.parse().unwrap(), 1));
+    History::new(Operators::new(&store), &store)
 }
 
 pub fn why() -> Justification {
@@ -31,7 +38,7 @@ pub async fn approve_erasure(app: &TestApp, id: &str) {
     };
     let (second, key) =
         (Principal::owner("second".parse().unwrap()), format!("{id}-approve").parse().unwrap());
-    let outcome = operators(app).step_erasure(&second, &key, why(), &approve).await;
+    let outcome = history(app).step_erasure(&second, &key, why(), &approve).await;
     outcome.unwrap().unwrap();
 }
 

@@ -152,7 +152,6 @@ fn path(id: &str) -> String {
 
 /// Waits until the erasure needs an operator or has ended, and prints it.
 async fn follow(session: &Session, id: &str) -> anyhow::Result<Exit> {
-    let store = session.store.as_deref();
     let mut reported = None;
     loop {
         let erasure: Erasure = session.get(&path(id)).await?;
@@ -169,7 +168,7 @@ async fn follow(session: &Session, id: &str) -> anyhow::Result<Exit> {
             reported = Some(cause);
         }
 
-        let more = match store.and_then(|store| store.erasure_store()) {
+        let more = match &session.erasures {
             Some(store) => store.advance(Some(&CommandId::parse(id)?)).await?,
             None => false,
         };

@@ -5,7 +5,7 @@
 use crate::Exit;
 use crate::operator::session::Session;
 use crate::operator::suggestion::{AUDIT_FLAGS, SERVER};
-use application_core::operator::ports::reconciliation as port;
+use application_core::history::ports::reconciliation as port;
 use clap::Subcommand;
 use library_operator_api::reconciliation::{
     Discrepancy, DiscrepancyQuery, ReconciliationAccount, ReconciliationStatus,

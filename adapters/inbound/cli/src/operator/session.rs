@@ -4,6 +4,7 @@ use super::action::{Justification, with_retry_hint};
 use crate::output::print_unescaped;
 use crate::{Exit, print_line, print_stderr};
 use application_core::clock::Timer;
+use application_core::history::ports::erasure::ErasureStore;
 use application_core::history::reconcile::Verifier;
 use application_core::operator::ports::OperatorStore;
 use library_operator_api::{BASE, CallError, Client};
@@ -23,6 +24,8 @@ pub struct Session {
     /// Set without `--server`. No `serve` may be running then, so the command executes bulk actions
     /// itself.
     pub store: Option<Arc<dyn OperatorStore>>,
+    /// Set without `--server`, so that the command can run an erasure itself.
+    pub erasures: Option<Arc<dyn ErasureStore>>,
     /// Set without `--server`, so that the command can run a topic verification itself.
     pub verifier: Option<Box<dyn Fn() -> anyhow::Result<Verifier> + Send + Sync>>,
     /// Paces the polling of a bulk action.

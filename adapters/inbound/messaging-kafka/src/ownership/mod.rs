@@ -88,9 +88,7 @@ impl From<ProbeError> for NotAdmitted {
 /// Consumes and serves replays until `stop` completes, whenever the member's database owns the
 /// group.
 pub(crate) async fn run(kafka: &KafkaMember, mut stop: Stopped) -> Result<(), ConsumerError> {
-    let Some(store) = kafka.member.inbox.groups() else {
-        return consume(kafka, stop).await;
-    };
+    let store = &*kafka.member.stores.groups;
     let mut ownership = Ownership { kafka, store, probe: None };
 
     while !stop.is_requested() {
@@ -217,7 +215,7 @@ impl Ownership<'_> {
     /// Returns when the database has lost the admission's rank or has a better one, or when the
     /// subscription has another group.
     async fn confirm(&self, admission: &Admission) {
-        let mut changes = Changes::of(&*self.kafka.member.inbox);
+        let mut changes = Changes::of(&*self.kafka.member.stores.checkpoints);
         loop {
             Sleep.sleep(CONFIRM_INTERVAL).await;
             if changes.any() {

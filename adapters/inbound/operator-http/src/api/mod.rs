@@ -8,6 +8,7 @@ pub(crate) mod description;
 pub(crate) mod problem;
 pub(crate) mod request;
 mod routes;
+mod use_cases;
 pub(crate) mod validate;
 
 pub use description::description;
@@ -16,4 +17,4 @@ pub use problem::{ApiError, Code};
 
 pub(crate) use routes::{paths, router};
 
-pub(crate) type Api = application_core::operator::Operators;
+pub use use_cases::Api;

@@ -4,9 +4,9 @@
 //! driver. An object that the principal may not see is indistinguishable from one that does not
 //! exist.
 
+use application_core::history::ports::verification::VerificationRequest;
 use application_core::operator::Denial;
 use application_core::operator::ports::Refusal;
-use application_core::operator::ports::verification::VerificationRequest;
 use application_core::store::{RECEIPTS_ONLY, StoreError};
 use axum::extract::Request;
 use axum::http::StatusCode;

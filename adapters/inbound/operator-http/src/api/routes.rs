@@ -9,7 +9,6 @@ use crate::operator::api::{
     scheduled, throughput,
 };
 use crate::status::api as status;
-use application_core::operator::Operators;
 use application_core::operator::actions::ActionKind;
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::get;
@@ -18,14 +17,14 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 /// All routes. The caller must put each request's principal into its extensions.
-pub(crate) fn router(operators: Operators) -> Router {
+pub(crate) fn router(api: Api) -> Router {
     let (router, _) = paths().split_for_parts();
     let description_page = get(async |_: request::Who| Json(description()));
     router
         .route(&format!("{BASE}/openapi.json"), description_page)
         .route_layer(from_fn(problem::name_missing_object))
         .route_layer(from_fn(name_limiting_roles))
-        .route_layer(from_fn_with_state(operators.clone(), record_identity))
+        .route_layer(from_fn_with_state(api.operators.clone(), record_identity))
         .fallback(async || {
             ApiError::detailed(
                 Code::NOT_FOUND,
@@ -33,7 +32,7 @@ pub(crate) fn router(operators: Operators) -> Router {
             )
         })
         .method_not_allowed_fallback(async || ApiError::from(Code::NO_SUCH_METHOD))
-        .with_state(operators)
+        .with_state(api)
 }
 
 pub(crate) fn paths() -> OpenApiRouter<Api> {

@@ -5,7 +5,7 @@ use crate::api::problem::ApiError;
 use crate::api::request::Who;
 use crate::installation::Installation;
 use crate::operator::api::findings::Findings;
-use application_core::operator::ports::status::ReportedFinding;
+use application_core::status::ports::ReportedFinding;
 use axum::extract::State;
 use axum::{Extension, Json};
 use library_operator_api::status::DeploymentStatus;
@@ -25,7 +25,7 @@ pub(crate) async fn deployment_status(
             ReportedFinding::new(&finding.code, &about, finding.text, finding.seconds)
         },
     );
-    let mut status = DeploymentStatus::from(api.status(&who, local.collect()).await?);
+    let mut status = DeploymentStatus::from(api.status.read(&who, local.collect()).await?);
     status.environment = installation.and_then(|Extension(installation)| installation.environment);
     let location = api.view.location();
     status.database = location.map(|(name, server)| format!("{name} on {server}"));

@@ -1,7 +1,8 @@
 //! All routes on an in-memory store that has one failed event and two parked behind it.
 
 use application_core::operator::ports::OperatorView as _;
-use application_core::operator::{Operators, Principal, Reach, Role};
+use application_core::operator::{Principal, Reach, Role};
+use application_core::relay::ports::Activity;
 use application_core::relay::ports::{FetchRequest, LaneWrite, LeaseRequest, RelayStore as _};
 use application_core::sessions;
 use application_core::sessions::Host;
@@ -52,7 +53,7 @@ impl ApiHarness {
             busy: Vec::new(),
             leaving: false,
         };
-        store.lease(&lease).await.unwrap();
+        store.lease(&lease, None).await.unwrap();
 
         let harness = Self { store, event: events[0].clone(), worker };
         harness.exhaust(&events[0]).await;
@@ -63,7 +64,7 @@ impl ApiHarness {
     pub(crate) async fn exhaust(&self, event: &str) {
         let (lane, position) = self.lane_and_position(event).await;
         let fetch = FetchRequest { lane, records: 100, ..FetchRequest::default() };
-        let read = self.store.read(&[fetch]).await.unwrap().remove(0);
+        let read = self.store.read(&[fetch], Activity::Active).await.unwrap().lanes.remove(0);
         let entry = LaneWrite::Trouble {
             lane,
             revision: read.revision,
@@ -82,7 +83,7 @@ impl ApiHarness {
     pub(crate) async fn send(&self, event: &str) {
         let (lane, position) = self.lane_and_position(event).await;
         let fetch = FetchRequest { lane, records: 100, ..FetchRequest::default() };
-        let revision = self.store.read(&[fetch]).await.unwrap()[0].revision;
+        let revision = self.store.read(&[fetch], Activity::Active).await.unwrap().lanes[0].revision;
         let entry = LaneWrite::Open { window: [9; 16], lane, revision, positions: vec![position] };
         self.store.write(self.worker, &[entry]).await.unwrap();
     }
@@ -92,8 +93,8 @@ impl ApiHarness {
         (details.lane, details.position)
     }
 
-    pub(crate) fn operators(&self) -> Operators {
-        Operators { store: self.store.clone(), view: self.store.clone() }
+    pub(crate) fn operators(&self) -> inbound_operator_http::Api {
+        inbound_operator_http::Api::of_outbox(&self.store)
     }
 
     /// The routes behind token authentication. [`TOKEN`] grants every permission.

@@ -83,8 +83,8 @@ impl Reader<'_> {
         drop(ownership);
 
         let saved = self.shared.committable().next(PARTITION);
-        if let Some((checkpoints, saved)) = self.shared.checkpoints.as_ref().zip(saved) {
-            checkpoints.note_commit(PARTITION, saved);
+        if let Some(saved) = saved {
+            self.shared.checkpoints.note_commit(PARTITION, saved);
         }
     }
 

@@ -3,13 +3,12 @@
 
 use super::source::destination_of;
 use super::{LogConsumer, Logs, PARTITION};
-use crate::checkpoints::store_of;
 use crate::member::Member;
 use crate::status::ConsumerStatus;
 use crate::time::Sleep;
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::chain;
-use application_core::inbox::ports::{Inbox, OffsetRange, ReadLimit, Replay};
+use application_core::inbox::ports::{OffsetRange, ReadLimit, Replay};
 use application_core::inbox::replay::{Bounds, Broker, Plan, Session, Stop, Tally};
 use application_core::store::StoreError;
 use domain_core::instant::DatabaseInstant;
@@ -94,12 +93,7 @@ impl Session for LogSession<'_> {
         Ok(tally)
     }
 
-    async fn consume(
-        &self,
-        plan: Arc<Plan>,
-        inbox: Arc<dyn Inbox>,
-        mut stop: Stop<'_>,
-    ) -> Result<(), String> {
+    async fn consume(&self, plan: Arc<Plan>, mut stop: Stop<'_>) -> Result<(), String> {
         let until_owner_is = async |is_here: bool| {
             while self.live.partitions().is_empty() == is_here {
                 Sleep.sleep(OWNER_INTERVAL).await;
@@ -116,7 +110,7 @@ impl Session for LogSession<'_> {
                 () = until_owner_is(false) => {}
             }
         };
-        let member = Member { inbox, replay: Some(plan), ..self.member.clone() };
+        let member = Member { replay: Some(plan), ..self.member.clone() };
         member.consume(self.logs, stop).await.map_err(|error| chain(&error))
     }
 
@@ -125,9 +119,7 @@ impl Session for LogSession<'_> {
     }
 
     async fn committed(&self, _: Vec<i32>) -> Result<BTreeMap<i32, i64>, String> {
-        let Some(store) = store_of(&*self.member.inbox) else {
-            return Ok(BTreeMap::new());
-        };
+        let store = &self.member.stores.checkpoints;
         store.replay_checkpoints(&self.replay.id).await.map_err(|error| chain(&error))
     }
 

@@ -195,7 +195,7 @@ impl LogSource {
 /// The first offset to read. `None` if the database did not decide, so that nothing may be read.
 async fn resume(shared: &Shared) -> Option<i64> {
     let assigned = [AssignedPartition { partition: PARTITION, commit: None }];
-    let resumed = shared.checkpoints.as_ref()?.resume(&assigned).await;
+    let resumed = shared.checkpoints.resume(&assigned).await;
     let offsets = resumed.map_err(|error| shared.checkpoint_failed(error)).ok()?;
 
     let checkpoint = offsets.get(&PARTITION).copied().flatten();

@@ -4,6 +4,7 @@
 //! Invariant: the acknowledged events are always a prefix of the batch. A batch is appended up to
 //! its first oversized event, and a journal that has failed accepts no more records.
 
+use application_core::relay::ports::Routes;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -62,6 +63,10 @@ impl JournalBroker {
 #[async_trait::async_trait]
 impl Broker for JournalBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
+        if !batch.records.is_empty() {
+            return Box::pin(std::future::ready(unsupported_format(&batch)));
+        }
+
         let since = Instant::now();
         // Held until the whole batch is appended, so that records are in call order.
         let mut whole = self.whole.lock().unwrap_or_else(PoisonError::into_inner);
@@ -130,6 +135,27 @@ impl Broker for JournalBroker {
     async fn check_topic(&self, _: &Lane) -> TopicCheck {
         self.failure().map_or(TopicCheck::AsBound, TopicCheck::Changed)
     }
+
+    fn publishes_on_settle(&self) -> bool {
+        false
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        None
+    }
+}
+
+/// Stalls the lane, because a journal stores only envelopes.
+fn unsupported_format(batch: &Batch) -> PublishResult {
+    let reason = format!(
+        "destination {} has events in a wire format that this broker cannot send; it supports only the envelope \
+         format with the hash key",
+        batch.lane.destination
+    );
+    PublishResult::nothing(BatchOutcome::Failed(SendFailure {
+        failure: Failure::new(Certainty::NotAccepted, FailureClass::DestinationChanged, reason),
+        lane_only: true,
+    }))
 }
 
 fn record(event: &OutboxEvent) -> Result<EnvelopePublished, Failure> {
@@ -218,6 +244,7 @@ mod tests {
             let events = Arc::new(vec![event.clone()]);
             broker
                 .publish(Batch {
+                    records: Default::default(),
                     lane: lane.clone(),
                     window: [window; 16],
                     follows: None,

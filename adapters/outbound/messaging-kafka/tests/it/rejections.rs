@@ -30,8 +30,8 @@ async fn refuses_a_record_whose_own_timestamp_is_rejected() {
     assert_eq!(sent, Err(expected.clone()));
 
     for alone in [false, true] {
-        let request = Batch { alone, ..batch(0, vec![event(1, 10)]) };
-        let published = kafka.publish_formatted(request, [(1, old.clone())].into());
+        let request = Batch { alone, records: Default::default(), ..batch(0, vec![event(1, 10)]) };
+        let published = kafka.publish(Batch { records: [(1, old.clone())].into(), ..request });
         assert_eq!(published.await.end, BatchOutcome::Refused(expected.clone()));
     }
     assert_eq!(topic.records(0), []);
@@ -59,8 +59,9 @@ async fn reports_a_rejected_timestamp_with_its_remedy() {
 
     for timestamp in [None, Some(0)] {
         let record = WireRecord { timestamp, ..WireRecord::default() };
-        let isolated = Batch { alone: true, ..batch(0, vec![event(1, 10)]) };
-        let published = kafka.publish_formatted(isolated, [(1, record)].into());
+        let isolated =
+            Batch { alone: true, records: Default::default(), ..batch(0, vec![event(1, 10)]) };
+        let published = kafka.publish(Batch { records: [(1, record)].into(), ..isolated });
         match published.await.end {
             BatchOutcome::Failed(fault) => assert_eq!(fault.failure, expected),
             end => panic!("{end:?}"),
@@ -81,7 +82,7 @@ async fn an_invalid_record_within_a_batch_is_a_refusal() {
 
     let events = (1..=100).map(|number| event(number, 10)).collect();
     let without_key = [(90, WireRecord::default())].into();
-    let published = kafka.publish_formatted(batch(0, events), without_key).await;
+    let published = kafka.publish(Batch { records: without_key, ..batch(0, events) }).await;
     let BatchOutcome::Refused(failure) = published.end else {
         panic!("{published:?}");
     };

@@ -73,6 +73,7 @@ impl Sender {
         events: Vec<OutboxEvent>,
     ) -> BoxFuture<'static, PublishResult> {
         self.kafka.publish(Batch {
+            records: Default::default(),
             lane: Lane {
                 number: self.partition,
                 destination: LogicalDestinationId::parse("shop-events").expect("valid"),

@@ -81,6 +81,7 @@ pub(crate) fn lane(partition: i32) -> Lane {
 /// A batch for the shared producer that follows no other batch.
 pub(crate) fn batch(partition: i32, events: Vec<OutboxEvent>) -> Batch {
     Batch {
+        records: Default::default(),
         lane: lane(partition),
         window: [1; 16],
         follows: None,

@@ -9,8 +9,8 @@ use super::binding::Bindings;
 use super::monitor::{Monitor, State};
 use super::{batch, message};
 use crate::Connection;
+use application_core::history::ports::reconciliation::LogBounds;
 use application_core::jobs::ports::{PartitionOffsets, TopicInspector};
-use application_core::operator::ports::reconciliation::LogBounds;
 use application_core::relay::ports::{
     Batch, BatchOutcome, Broker, DeliveryGenerations, OutboxEvent, PublishResult, Routes,
     TopicCheck,
@@ -118,15 +118,8 @@ impl Drop for JetStream {
 
 #[async_trait::async_trait]
 impl Broker for JetStream {
-    fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
-        self.publish_formatted(batch, WireRecords::new())
-    }
-
-    fn publish_formatted(
-        &self,
-        batch: Batch,
-        records: WireRecords,
-    ) -> BoxFuture<'static, PublishResult> {
+    fn publish(&self, mut batch: Batch) -> BoxFuture<'static, PublishResult> {
+        let records = std::mem::take(&mut batch.records);
         let called = Instant::now();
         let monitor = Arc::clone(&self.monitor);
         let generations = Arc::clone(&self.generations);
@@ -183,6 +176,10 @@ impl Broker for JetStream {
             Ok(_) => TopicCheck::AsBound,
             Err(failure) => TopicCheck::Changed(failure),
         }
+    }
+
+    fn publishes_on_settle(&self) -> bool {
+        false
     }
 }
 
@@ -272,4 +269,8 @@ impl TopicInspector for JetStream {
     }
 
     fn disconnect(&self) {}
+
+    fn allows_compaction(&self, _destination: &str) -> bool {
+        false
+    }
 }

@@ -146,6 +146,10 @@ impl TopicDescriber for StreamReader {
             start_offsets: [(0, info.start_offset())].into(),
         })
     }
+
+    async fn wait_for_transactions(&self, _topic: &str) -> Result<(), TopicReadError> {
+        Ok(())
+    }
 }
 
 #[async_trait]

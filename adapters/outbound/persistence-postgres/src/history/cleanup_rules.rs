@@ -4,7 +4,7 @@
 
 use crate::columns::Columns;
 use crate::store::Statement;
-use application_core::operator::ports::reconciliation::{LogBounds, WatchedTopic};
+use application_core::history::ports::reconciliation::{LogBounds, WatchedTopic};
 use application_core::operator::ports::rows::Decoded;
 use domain_core::topic::TopicIdentity;
 use domain_core::verification::{Cleanup, CleanupRule, TopicFacts};

@@ -7,11 +7,11 @@ use crate::PostgresStore;
 use crate::columns::Columns;
 use crate::errors::Result;
 use crate::store::Tx;
-use application_core::operator::actions::{Invocation, Rejection};
-use application_core::operator::ports::reconciliation::{
+use application_core::history::ports::reconciliation::{
     Account, Discrepancy, DiscrepancyFilter, NotChecked, ReconciliationStore, Stall, Step,
     WatchedTopic,
 };
+use application_core::operator::actions::{Invocation, Rejection};
 use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::operator::ports::{ActionContext, ControlTransaction as _};
 use application_core::store::StoreError;

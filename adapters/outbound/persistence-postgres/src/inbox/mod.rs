@@ -19,6 +19,7 @@ mod idle;
 mod log;
 mod replays;
 mod retries;
+mod stores;
 mod subscribers;
 mod topics;
 
@@ -27,13 +28,10 @@ pub(crate) use replays::discard_cancelled_holds;
 
 use crate::history::search::record_dead_letter;
 use application_core::inbox::ports::{
-    ApplyError, Decisions, FailedAttempt, Fate, HoldOutcome, Inbox, Received, Record, Replay,
-    ReplayReport, Selected,
+    ApplyError, Decisions, FailedAttempt, HoldOutcome, Inbox, Received, Record,
 };
 use application_core::store::StoreError;
-use domain_core::identity::CommandId;
 use domain_core::inbox::{Answer, Trouble};
-use endpoint::Forwarder;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -99,52 +97,5 @@ impl Inbox for PostgresInbox {
                 tx.commit().await.map(|()| erased)
             })
             .await
-    }
-
-    fn groups(&self) -> Option<&dyn application_core::inbox::ports::GroupStore> {
-        Some(&self.store)
-    }
-
-    fn topics(&self) -> Option<&dyn application_core::inbox::ports::TopicStore> {
-        Some(self)
-    }
-
-    async fn uncounted(&self, topics: &[&str]) -> Result<Option<Replay>, StoreError> {
-        if !self.may_have_replays() {
-            return Ok(None);
-        }
-        self.store.run(async |tx| replays::uncounted(tx, self, topics).await).await
-    }
-
-    async fn replay(
-        &self,
-        topics: &[&str],
-    ) -> Result<Option<(Replay, Arc<dyn Inbox>)>, StoreError> {
-        if !self.may_have_replays() {
-            return Ok(None);
-        }
-
-        let next = self.store.run(async |tx| replays::running(tx, self, topics).await);
-        Ok(next.await?.map(|replay| {
-            let mut inbox = self.clone();
-            inbox.consumer = replay.consumer.clone();
-            inbox.epoch = Arc::default();
-            inbox.pending_holds = Arc::default();
-            inbox.forwarder =
-                self.forwarder.as_ref().map(|own| Forwarder::new(Arc::clone(&own.endpoint)));
-            (replay, Arc::new(inbox) as Arc<dyn Inbox>)
-        }))
-    }
-
-    async fn fates(
-        &self,
-        replay: &CommandId,
-        events: &[Selected],
-    ) -> Result<Vec<Fate>, StoreError> {
-        self.store.run(async |tx| replays::fates(tx, self, replay, events).await).await
-    }
-
-    async fn report(&self, replay: &CommandId, report: &ReplayReport) -> Result<(), StoreError> {
-        self.store.run(async |tx| replays::report(tx, replay, report).await).await
     }
 }

@@ -9,14 +9,88 @@ use crate::store::Tx;
 use application_core::inbox::ports::{
     Consumer, Fate, OffsetRange, Replay, ReplayReport, ReplayScope, Selected,
 };
+use application_core::inbox::ports::{ContractFilter, ReplayStore};
 use application_core::operator::ports::InvalidData;
 use application_core::operator::ports::rows::Decoded;
+use application_core::store::StoreError;
 use domain_core::identity::CommandId;
+use domain_core::identity::ContractId;
+use domain_core::topic::TopicIdentity;
 use serde_json::{Value, json};
+
+#[async_trait::async_trait]
+impl ReplayStore for PostgresInbox {
+    async fn uncounted(&self, topics: &[&str]) -> Result<Option<Replay>, StoreError> {
+        if !self.may_have_replays() {
+            return Ok(None);
+        }
+        self.store.run(async |tx| uncounted(tx, self, topics).await).await
+    }
+
+    async fn running(&self, topics: &[&str]) -> Result<Option<Replay>, StoreError> {
+        if !self.may_have_replays() {
+            return Ok(None);
+        }
+        self.store.run(async |tx| running(tx, self, topics).await).await
+    }
+
+    async fn fates(
+        &self,
+        replay: &CommandId,
+        events: &[Selected],
+    ) -> Result<Vec<Fate>, StoreError> {
+        self.store.run(async |tx| fates(tx, self, replay, events).await).await
+    }
+
+    async fn report(&self, replay: &CommandId, report: &ReplayReport) -> Result<(), StoreError> {
+        self.store.run(async |tx| self::report(tx, replay, report).await).await
+    }
+
+    async fn pin_replay(
+        &self,
+        replay: &CommandId,
+        observed: &TopicIdentity,
+    ) -> Result<TopicIdentity, StoreError> {
+        let pin = "UPDATE countersign.inbox_replay \
+                  SET cluster_id = coalesce(cluster_id, $2), \
+                  topic_id = coalesce(topic_id, $3) \
+                WHERE replay_id = $1 RETURNING cluster_id, topic_id";
+        let pin = || {
+            sqlx::query(pin)
+                .bind(replay.as_str())
+                .bind(&observed.cluster_id)
+                .bind(&observed.topic_id)
+        };
+        let (cluster_id, topic_id) = self.store.run_query(pin).await?.one()?;
+        Ok(TopicIdentity { cluster_id, topic_id })
+    }
+
+    async fn replay_filter(
+        &self,
+        replay: &CommandId,
+    ) -> Result<Option<ContractFilter>, StoreError> {
+        let filter = "SELECT scope::jsonb->>'contract', \
+                  (scope::jsonb->>'payloadVersion')::bigint \
+                    FROM countersign.inbox_replay WHERE replay_id = $1";
+        let filter = || sqlx::query(filter).bind(replay.as_str());
+        let (contract, version): (Option<String>, Option<i64>) =
+            self.store.run_query(filter).await?.one()?;
+        let Some(contract) = contract else {
+            return Ok(None);
+        };
+
+        let invalid = || Fault::Refused(format!("replay {replay} has an invalid contract filter"));
+        let version = version.map(u32::try_from).transpose();
+        Ok(Some(ContractFilter {
+            contract: ContractId::parse(contract).map_err(|_| invalid())?,
+            version: version.map_err(|_| invalid())?,
+        }))
+    }
+}
 
 /// The next replay to count. Untried replays come first, and failed ones follow in random order so
 /// that none starves.
-pub(super) async fn uncounted(
+async fn uncounted(
     tx: Tx,
     inbox: &PostgresInbox,
     topics: &[&str],
@@ -30,7 +104,7 @@ pub(super) async fn uncounted(
 }
 
 /// The next replay to consume.
-pub(super) async fn running(
+async fn running(
     mut tx: Tx,
     inbox: &PostgresInbox,
     topics: &[&str],
@@ -90,7 +164,7 @@ fn read(row: Columns<'_>, inbox: &PostgresInbox) -> Decoded<Replay> {
     })
 }
 
-pub(super) async fn fates(
+async fn fates(
     mut tx: Tx,
     inbox: &PostgresInbox,
     replay: &CommandId,
@@ -114,11 +188,7 @@ pub(super) async fn fates(
     Ok(fates.collect())
 }
 
-pub(super) async fn report(
-    mut tx: Tx,
-    replay: &CommandId,
-    report: &ReplayReport,
-) -> Result<(), Fault> {
+async fn report(mut tx: Tx, replay: &CommandId, report: &ReplayReport) -> Result<(), Fault> {
     let report = match report {
         ReplayReport::Counted { parts, matched, sha256, lost, fates } => {
             let parts: Vec<_> = parts.iter().map(|part| part.to_json()).collect();

@@ -26,12 +26,11 @@ use crate::errors::Fault;
 use crate::jobs::topics::identity;
 use crate::store::{Statement, Tx};
 use application_core::inbox::ports::{
-    AttachOutcome, CheckpointStore, ContractFilter, MemberReport, PartitionState, PeerContracts,
-    TopicMoveStore, TopicState, TopicStore,
+    AttachOutcome, CheckpointStore, MemberReport, PartitionState, PeerContracts, TopicState,
+    TopicStore,
 };
 use application_core::operator::ports::rows::Row as _;
 use application_core::store::StoreError;
-use domain_core::identity::{CommandId, ContractId};
 use domain_core::topic::{OffsetStamp, TopicChange, TopicIdentity};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -128,55 +127,6 @@ impl TopicStore for PostgresInbox {
         };
         let (contracts, is_overdue) = self.store.run_query(read).await?.one()?;
         Ok(PeerContracts { contracts, is_overdue })
-    }
-
-    async fn pin_replay(
-        &self,
-        replay: &CommandId,
-        observed: &TopicIdentity,
-    ) -> Result<TopicIdentity, StoreError> {
-        let pin = "UPDATE countersign.inbox_replay \
-                  SET cluster_id = coalesce(cluster_id, $2), \
-                  topic_id = coalesce(topic_id, $3) \
-                WHERE replay_id = $1 RETURNING cluster_id, topic_id";
-        let pin = || {
-            sqlx::query(pin)
-                .bind(replay.as_str())
-                .bind(&observed.cluster_id)
-                .bind(&observed.topic_id)
-        };
-        let (cluster_id, topic_id) = self.store.run_query(pin).await?.one()?;
-        Ok(TopicIdentity { cluster_id, topic_id })
-    }
-
-    async fn replay_filter(
-        &self,
-        replay: &CommandId,
-    ) -> Result<Option<ContractFilter>, StoreError> {
-        let filter = "SELECT scope::jsonb->>'contract', \
-                  (scope::jsonb->>'payloadVersion')::bigint \
-                    FROM countersign.inbox_replay WHERE replay_id = $1";
-        let filter = || sqlx::query(filter).bind(replay.as_str());
-        let (contract, version): (Option<String>, Option<i64>) =
-            self.store.run_query(filter).await?.one()?;
-        let Some(contract) = contract else {
-            return Ok(None);
-        };
-
-        let invalid = || Fault::Refused(format!("replay {replay} has an invalid contract filter"));
-        let version = version.map(u32::try_from).transpose();
-        Ok(Some(ContractFilter {
-            contract: ContractId::parse(contract).map_err(|_| invalid())?,
-            version: version.map_err(|_| invalid())?,
-        }))
-    }
-
-    fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
-        Some(self)
-    }
-
-    fn moves(&self) -> Option<&dyn TopicMoveStore> {
-        Some(self)
     }
 }
 

@@ -79,10 +79,6 @@ impl MaintenanceStore for PostgresStore {
             Ok(LaneHead { lane, position })
         })?)
     }
-
-    fn adoptions(&self) -> Option<&dyn application_core::debezium::adopt::AdoptionQueue> {
-        Some(self)
-    }
 }
 
 impl PostgresStore {}

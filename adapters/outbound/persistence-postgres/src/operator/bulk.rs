@@ -4,7 +4,7 @@
 use super::{bulk_holds, identities, view};
 use crate::errors::Result;
 use crate::store::Tx;
-use application_core::history::ports::republish::RepublishApproval;
+use application_core::operator::RepublishApproval;
 use application_core::operator::actions::Rejection;
 use application_core::operator::ports::rows::Row as _;
 use application_core::operator::ports::{

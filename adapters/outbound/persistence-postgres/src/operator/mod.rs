@@ -34,7 +34,6 @@ use crate::errors::Result;
 use crate::history::republish;
 use crate::sessions::commands;
 use crate::store::Tx;
-use application_core::history::ports::republish::Republisher;
 use application_core::operator::actions::{Invocation, Rejection};
 use application_core::operator::execute;
 use application_core::operator::ports::export::ExportPage;
@@ -42,7 +41,6 @@ use application_core::operator::ports::identity::OperatorIdentity;
 use application_core::operator::ports::listed::ListedSelection;
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, OperatorAction, OperatorStore, Refusal, Retention, RetentionStep,
-    SubscriptionAdmin,
 };
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
@@ -77,32 +75,6 @@ impl OperatorStore for PostgresStore {
         let command = invocation.command(id, context);
         let subject = invocation.subject();
         self.run_action(SELECTING, &command, context, subject, invocation).await
-    }
-
-    fn verifications(
-        &self,
-    ) -> Option<&dyn application_core::history::ports::verification::VerificationReports> {
-        Some(self)
-    }
-
-    fn reconciliation(
-        &self,
-    ) -> Option<&dyn application_core::operator::ports::reconciliation::ReconciliationStore> {
-        Some(self)
-    }
-
-    fn erasure_store(
-        &self,
-    ) -> Option<&dyn application_core::history::ports::erasure::ErasureStore> {
-        Some(self)
-    }
-
-    fn subscription_admin(&self) -> Option<&dyn SubscriptionAdmin> {
-        Some(self)
-    }
-
-    fn republisher(&self) -> Option<&dyn Republisher> {
-        Some(self)
     }
 
     async fn select_listed(
@@ -205,10 +177,6 @@ impl OperatorStore for PostgresStore {
 
     async fn retention_step(&self, retention: &Retention) -> Result<RetentionStep, StoreError> {
         self.run(async |tx| retention::step(tx, retention).await).await
-    }
-
-    async fn remove_old(&self, retention: &Retention) -> Result<u64, StoreError> {
-        self.run(async |tx| retention::remove_old(tx, retention).await).await
     }
 }
 

@@ -85,18 +85,15 @@ impl SubscriptionAdmin for PostgresStore {
         .await
     }
 
-    async fn search_held(
-        &self,
-        search: &RecordSearch,
-    ) -> Result<Option<RecordPage<Hold>>, StoreError> {
-        self.run(async |tx| records::held(tx, search).await.map(Some)).await
+    async fn search_held(&self, search: &RecordSearch) -> Result<RecordPage<Hold>, StoreError> {
+        self.run(async |tx| records::held(tx, search).await).await
     }
 
     async fn search_retrying(
         &self,
         search: &RecordSearch,
-    ) -> Result<Option<RecordPage<VersionedRetry>>, StoreError> {
-        self.run(async |tx| records::retrying(tx, search).await.map(Some)).await
+    ) -> Result<RecordPage<VersionedRetry>, StoreError> {
+        self.run(async |tx| records::retrying(tx, search).await).await
     }
 
     async fn retry_details(&self, records: &[HeldRecord]) -> Result<Vec<RetryDetails>, StoreError> {
@@ -155,10 +152,6 @@ impl Effect<Tx> for SubscriptionAction {
         context: &ActionContext,
     ) -> Result<Result<Value, Refusal>> {
         let applied = match self {
-            Self::Reset(consumer) => return reset(tx, consumer.as_str()).await,
-            Self::ForceHandover(destination) => {
-                return force_handover(tx, destination.as_str()).await;
-            }
             Self::Select(selection) => {
                 bulk_holds::select(tx, id, selection, None, self.arguments()).await?
             }

@@ -7,13 +7,13 @@ use crate::PostgresStore;
 use crate::errors::Result;
 use crate::store::{Statement, Tx};
 use application_core::debezium::cutover::{Cutover, CutoverStore};
-use application_core::history::ports::search::{AuditCriteria, EventSearch, PageRequest};
 use application_core::inbox::ports::ReplayStatus;
+use application_core::operator::ports::AuditCriteria;
+use application_core::operator::ports::PageRequest;
 use application_core::operator::ports::failures::{FailingContract, FailingField};
 use application_core::operator::ports::notes::EventNotes;
 use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::Row as _;
-use application_core::operator::ports::status::StatusStore;
 use application_core::operator::ports::{
     AuditFilter, BulkStatus, ControlTransaction as _, EventDetails, EventHistory, EventSummary,
     Filter, Groups, HeldRecord, Hold, Minute, OperatorView, OutboxStatus, Page, StoredEvent,
@@ -166,16 +166,7 @@ impl OperatorView for PostgresStore {
         self.run(async |tx| failures::fields(tx, destination, contract, tenants).await).await
     }
 
-    async fn bulks(&self, limit: u32) -> Result<Vec<BulkStatus>, StoreError> {
-        self.run(async |tx| {
-            let find = "SELECT * FROM countersign.outbox_bulk ORDER BY selected_at DESC LIMIT $1";
-            let bulks = tx.fetch_and_commit(sqlx::query(find).bind(i64::from(limit)));
-            bulks.await?.each(|row| rows::bulk_status(row, []))
-        })
-        .await
-    }
-
-    async fn bulks_within(
+    async fn bulks(
         &self,
         destinations: Option<&[LogicalDestinationId]>,
         tenants: Option<&[TenantScope]>,
@@ -221,18 +212,6 @@ impl OperatorView for PostgresStore {
         limit: u32,
     ) -> Result<Vec<ReplayStatus>, StoreError> {
         self.run(async |tx| replays::list(tx, only, limit).await).await
-    }
-
-    fn schedule(&self) -> Option<&dyn application_core::operator::ports::scheduled::Schedule> {
-        Some(self)
-    }
-
-    fn status_store(&self) -> Option<&dyn StatusStore> {
-        Some(self)
-    }
-
-    fn event_search(&self) -> Option<&dyn EventSearch> {
-        Some(self)
     }
 
     async fn search_audit(

@@ -60,11 +60,7 @@ fn options_json(options: &DestinationOptions) -> Value {
 
 #[async_trait::async_trait]
 impl Catalog for PostgresStore {
-    async fn publish(&self, publication: &Publication) -> Result<(), StoreError> {
-        self.publish_formatted(publication, &Formats::default()).await
-    }
-
-    async fn publish_formatted(
+    async fn publish(
         &self,
         publication: &Publication,
         formats: &Formats,
@@ -78,7 +74,7 @@ impl Catalog for PostgresStore {
 }
 
 impl PostgresStore {
-    /// [`Catalog::publish_formatted`], which also sets the options of the destinations that have an
+    /// [`Catalog::publish`], which also sets the options of the destinations that have an
     /// entry in `options`.
     ///
     /// # Errors
@@ -157,7 +153,7 @@ impl PostgresStore {
             handover_groups: BTreeMap::new(),
             wait,
         };
-        Catalog::publish(self, &publication).await
+        Catalog::publish(self, &publication, &Formats::default()).await
     }
 
     /// Every published contract.

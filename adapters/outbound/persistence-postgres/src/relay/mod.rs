@@ -17,57 +17,42 @@ mod verifications;
 mod write;
 
 use crate::PostgresStore;
-use crate::errors::Fault;
+use application_core::relay::ports::Activity;
+use application_core::relay::ports::Fetched;
+use application_core::relay::ports::Leased;
 use application_core::relay::ports::{
-    FetchRequest, FetchedLane, LaneWrite, LeaseRequest, RelayStore, RouteProblem, Routes,
-    WriteOutcome,
+    FetchRequest, FetchedLane, LaneWrite, LeaseRequest, RelayStore, Routes, WriteOutcome,
 };
 use application_core::store::StoreError;
 use application_core::wire::EventFormats;
 use domain_core::identity::ClaimToken;
-use domain_core::lane::Lane;
 use short_queue::Probe;
 
 #[async_trait::async_trait]
 impl RelayStore for PostgresStore {
-    async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
-        let (lanes, _) = lease::renew(self, lease, None).await?;
-        Ok(lanes)
-    }
-
-    async fn lease_routes(
+    async fn lease(
         &self,
         lease: &LeaseRequest,
-        routes: &Routes,
-    ) -> Result<(Vec<Lane>, Vec<RouteProblem>), StoreError> {
-        lease::renew(self, lease, Some(routes)).await
+        routes: Option<&Routes>,
+    ) -> Result<Leased, StoreError> {
+        let (lanes, problems) = lease::renew(self, lease, routes).await?;
+        Ok(Leased { lanes, problems })
     }
 
-    async fn read(&self, requests: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
-        let (reads, formats) = self.read_formatted(requests).await?;
-        if !formats.is_empty() {
-            let reason = "pending events have a wire format that `RelayStore::read` cannot return; a store that wraps this one must forward `read_formatted`";
-            return Err(Fault::Refused(reason.to_owned()).into());
-        }
-        Ok(reads)
-    }
-
-    async fn read_formatted(
+    async fn read(
         &self,
         requests: &[FetchRequest],
-    ) -> Result<(Vec<FetchedLane>, EventFormats), StoreError> {
-        fetch(self, requests, Probe::Needed).await
-    }
+        activity: Activity,
+    ) -> Result<Fetched, StoreError> {
+        // A separate probe is cheaper than an empty fetch, but costs the next event a round trip.
+        let probe = match activity {
+            Activity::Active => Probe::Needed,
+            Activity::Idle if self.any_pending().await? => Probe::Done,
+            Activity::Idle => return Ok(Fetched::default()),
+        };
 
-    /// A separate probe is cheaper than an empty fetch, but costs the next event a round trip.
-    async fn read_while_idle(
-        &self,
-        requests: &[FetchRequest],
-    ) -> Result<(Vec<FetchedLane>, EventFormats), StoreError> {
-        if !self.any_pending().await? {
-            return Ok(Default::default());
-        }
-        fetch(self, requests, Probe::Done).await
+        let (lanes, formats) = fetch(self, requests, probe).await?;
+        Ok(Fetched { lanes, formats })
     }
 
     async fn write(

@@ -54,11 +54,7 @@ impl CommandStore for PostgresStore {
         .await
     }
 
-    async fn admit(&self, command: &Command) -> Result<Receipt, StoreError> {
-        self.admit_expecting(None, command).await
-    }
-
-    async fn admit_expecting(
+    async fn admit(
         &self,
         identity: Option<&str>,
         command: &Command,

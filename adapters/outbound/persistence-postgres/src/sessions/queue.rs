@@ -22,7 +22,7 @@ use application_core::sessions::ports::{
 use application_core::store::StoreError;
 use domain_core::command::{Command, Session, Update, UpdateKind};
 use domain_core::identity::{ClaimToken, CommandId, OperatorId, SessionId};
-use futures_util::stream::{BoxStream, StreamExt as _};
+use futures_util::stream::StreamExt as _;
 use serde_json::json;
 use sqlx::{Postgres, Transaction};
 use std::sync::Arc;
@@ -209,10 +209,6 @@ impl SessionStore for PostgresSessions {
         self.read(WITHOUT_STATE, id, after, limit).await
     }
 
-    fn commits(&self, id: &SessionId) -> BoxStream<'static, ()> {
-        self.follow(id).map(drop).boxed()
-    }
-
     fn follow(&self, id: &SessionId) -> SessionCommits {
         self.followers.subscribe(id)
     }
@@ -263,11 +259,7 @@ impl SessionStore for PostgresSessions {
         self.store.run(create).await
     }
 
-    async fn submit(&self, command: &Command, submitter: &str) -> Result<Receipt, StoreError> {
-        self.submit_expecting(None, command, submitter).await
-    }
-
-    async fn submit_expecting(
+    async fn submit(
         &self,
         identity: Option<&str>,
         command: &Command,
@@ -303,11 +295,7 @@ impl SessionStore for PostgresSessions {
         self.store.run(submit).await
     }
 
-    async fn cancel(&self, command: &Command, target: &CommandId) -> Result<Receipt, StoreError> {
-        self.cancel_expecting(None, command, target).await
-    }
-
-    async fn cancel_expecting(
+    async fn cancel(
         &self,
         identity: Option<&str>,
         command: &Command,
@@ -352,15 +340,6 @@ impl SessionStore for PostgresSessions {
 #[async_trait::async_trait]
 impl CommandQueue<HandlerTx> for PostgresSessions {
     async fn claim(
-        &self,
-        routes: &[CommandRoute],
-        worker: ClaimToken,
-        lease: Duration,
-    ) -> Result<Option<ClaimedCommand>, StoreError> {
-        Ok(self.claim_many(routes, worker, lease, 1).await?.pop())
-    }
-
-    async fn claim_many(
         &self,
         routes: &[CommandRoute],
         worker: ClaimToken,

@@ -113,7 +113,7 @@ fn a_bulk_requeue_releases_every_aggregate_in_order() {
 
         // Retention deletes the bulk action's items and keeps its result.
         let all = Retention { older_than: Duration::ZERO, limit: 5_000 };
-        operator.remove_old(&all).await.expect("a database response");
+        conformance::suite::remove_old(&operator, &all).await.expect("a database response");
         let mut owner = test_db.session(Login::Owner).await;
         let left = "SELECT count(*) FROM countersign.outbox_bulk_item";
         let left: i64 = sqlx::query_scalar(left).fetch_one(&mut owner).await.expect("read");

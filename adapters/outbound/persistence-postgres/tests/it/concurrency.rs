@@ -122,7 +122,7 @@ fn a_legal_hold_and_retention_are_serialized() {
             test_db.await_lock_wait().await;
             owner.execute("COMMIT").await.expect("committed");
         };
-        let (removed, ()) = tokio::join!(operator.remove_old(&all), commit);
+        let (removed, ()) = tokio::join!(conformance::suite::remove_old(&operator, &all), commit);
         assert_eq!(removed.expect("a database response"), 0);
 
         let remove = "DELETE FROM countersign.outbox_legal_hold; BEGIN; SELECT countersign.remove_old('0', 10)";
@@ -479,7 +479,7 @@ fn delivery_history_outlives_its_events() {
             owner.execute(AssertSqlSafe(backdate)).await.expect("backdated");
 
             for _ in 0..2 {
-                relay.remove_old(&hour).await.expect("a database response");
+                conformance::suite::remove_old(&relay, &hour).await.expect("a database response");
             }
 
             let count = "SELECT (SELECT count(*) FROM countersign.outbox_event), (SELECT count(*) FROM countersign.outbox_window)";

@@ -135,7 +135,7 @@ fn a_running_process_that_meets_a_copy_loses_its_leases() {
             leaving: false,
         };
         let leases = async || {
-            let lanes = RelayStore::lease(&store, &request).await.unwrap();
+            let lanes = RelayStore::lease(&store, &request, None).await.unwrap().lanes;
             let log = EventLog::lease(&store, "billing", token).await.unwrap();
             (!lanes.is_empty(), log == LeaseOutcome::Granted)
         };

@@ -6,6 +6,7 @@ use crate::relay::{Worker, append};
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::debezium::adopt::AdoptionQueue as _;
 use application_core::inbox::ports::ApplyError;
+use application_core::relay::ports::Activity;
 use application_core::relay::ports::{FetchRequest, RelayStore as _, WriteOutcome};
 use application_core::store::StoreError;
 use domain_core::inbox::Answer;
@@ -177,7 +178,8 @@ fn a_cycle_takes_three_round_trips_unless_the_queue_is_long() {
             let requests: Vec<_> = worker.lanes().await.into_iter().map(request).collect();
 
             proxy.round_trips.store(0, Ordering::SeqCst);
-            let reads = worker.store.read(&requests).await.expect("a fetch");
+            let reads =
+                worker.store.read(&requests, Activity::Active).await.expect("a fetch").lanes;
             let entries: Vec<_> = reads.iter().flat_map(|read| worker.batch_writes(read)).collect();
             worker.write(&entries).await.expect("a write");
             assert_eq!(proxy.round_trips.load(Ordering::SeqCst), round_trips, "{events} events");

@@ -3,6 +3,7 @@
 
 use crate::relay::Worker;
 use crate::test_db::{Login, TestDatabase, run};
+use application_core::relay::ports::Activity;
 use application_core::relay::ports::{FetchRequest, FetchedLane, RelayStore as _, WriteOutcome};
 use sqlx::Executor as _;
 
@@ -15,7 +16,13 @@ async fn fetch_first(test_db: &TestDatabase) -> (Worker, FetchedLane) {
     let worker = Worker::new(test_db.store(Login::Relay));
     let request = |lane| FetchRequest { lane, records: 2, ahead: 100, ..FetchRequest::default() };
     let requests: Vec<_> = worker.lanes().await.into_iter().map(request).collect();
-    let read = worker.store.read(&requests).await.expect("a database response").remove(0);
+    let read = worker
+        .store
+        .read(&requests, Activity::Active)
+        .await
+        .expect("a database response")
+        .lanes
+        .remove(0);
     (worker, read)
 }
 
@@ -28,7 +35,13 @@ async fn fetch_next(worker: &Worker, before: &FetchedLane) -> FetchedLane {
         ahead: 100,
         rest: Some((before.revision, before.rest.clone())),
     };
-    worker.store.read(&[request]).await.expect("a database response").remove(0)
+    worker
+        .store
+        .read(&[request], Activity::Active)
+        .await
+        .expect("a database response")
+        .lanes
+        .remove(0)
 }
 
 fn positions(read: &FetchedLane) -> Vec<i64> {
@@ -81,7 +94,12 @@ fn returns_an_event_to_every_lane_that_names_its_position() {
             rest: Some((read.revision, read.rest.clone())),
             ..FetchRequest::default()
         });
-        let reads = worker.store.read(&requests).await.expect("a database response");
+        let reads = worker
+            .store
+            .read(&requests, Activity::Active)
+            .await
+            .expect("a database response")
+            .lanes;
         assert_eq!(reads.iter().map(positions).collect::<Vec<_>>(), [[3], [3]]);
     });
 }

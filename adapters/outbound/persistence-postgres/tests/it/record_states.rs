@@ -110,12 +110,10 @@ impl SampleDatabase {
         );
 
         let all = RecordSearch::default();
-        let counts =
-            self.operator.search_held(&all).await.expect("read").expect("supported").counts;
+        let counts = self.operator.search_held(&all).await.expect("read").counts;
         assert_eq!((counts.total, counts.released), (held, released));
 
-        let counts =
-            self.operator.search_retrying(&all).await.expect("read").expect("supported").counts;
+        let counts = self.operator.search_retrying(&all).await.expect("read").counts;
         assert_eq!(counts.total, retrying);
         assert_eq!(self.operator.holds(None, 10_000).await.expect("read").len() as u64, held);
         assert_eq!(

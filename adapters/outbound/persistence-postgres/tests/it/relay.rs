@@ -7,6 +7,7 @@ mod truncation;
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::jobs::ports::{MaintenanceStore as _, TruncatePolicy};
 use application_core::operator::ports::{AuditFilter, OperatorView as _};
+use application_core::relay::ports::Activity;
 use application_core::relay::ports::{
     FetchRequest, FetchedLane, LaneWrite, LeaseRequest, RelayStore as _, WriteOutcome,
 };
@@ -43,14 +44,15 @@ impl Worker {
             busy: Vec::new(),
             leaving: false,
         };
-        let held = self.store.lease(&lease).await.expect("a database response");
+        let held = self.store.lease(&lease, None).await.expect("a database response").lanes;
         held.into_iter().map(|held| held.number).collect()
     }
 
     pub(crate) async fn read(&self, lanes: &[i32]) -> Result<Vec<FetchedLane>, StoreError> {
         let request =
             |lane: &i32| FetchRequest { lane: *lane, records: 1_000, ..FetchRequest::default() };
-        self.store.read(&lanes.iter().map(request).collect::<Vec<_>>()).await
+        let requests = Vec::from_iter(lanes.iter().map(request));
+        Ok(self.store.read(&requests, Activity::Active).await?.lanes)
     }
 
     /// The writes that open and settle one batch of the fetched events.
@@ -186,7 +188,7 @@ fn workers_that_start_together_share_from_the_start() {
                 busy: Vec::new(),
                 leaving: false,
             };
-            let held = store.lease(&lease).await.expect("a database response");
+            let held = store.lease(&lease, None).await.expect("a database response").lanes;
             held.into_iter().map(|held| held.number).collect::<BTreeSet<_>>()
         };
         let first = lanes(1).await;
@@ -299,7 +301,15 @@ fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
             ..FetchRequest::default()
         };
         let requests: Vec<_> = reads.iter().map(next_request).collect();
-        assert_eq!(worker.store.read(&requests).await.expect("a database response"), []);
+        assert_eq!(
+            worker
+                .store
+                .read(&requests, Activity::Active)
+                .await
+                .expect("a database response")
+                .lanes,
+            []
+        );
         assert_eq!(worker.deliver_once().await.concat().len(), 50);
     });
 }
@@ -344,8 +354,9 @@ fn a_fetch_probes_once_whether_or_not_the_relay_is_idle() {
         test_db.session(Login::Owner).await.execute(count_probes).await.expect("replaced");
 
         for lanes_found in [1, 0] {
-            let (idle, _) = worker.store.read_while_idle(&requests).await.expect("a fetch");
-            let (active, _) = worker.store.read_formatted(&requests).await.expect("a fetch");
+            let idle = worker.store.read(&requests, Activity::Idle).await.expect("a fetch").lanes;
+            let active =
+                worker.store.read(&requests, Activity::Active).await.expect("a fetch").lanes;
             assert_eq!([idle.len(), active.len()], [lanes_found; 2]);
         }
     });
@@ -362,13 +373,14 @@ fn a_fetch_finds_the_same_events_among_many_idle_lanes() {
             let lanes = lanes[1..].iter().copied().chain((1_000..).take(idle_lanes));
             let request =
                 |lane| FetchRequest { lane, records: 2, ahead: 1, ..FetchRequest::default() };
-            let reads = worker.store.read(&lanes.map(request).collect::<Vec<_>>()).await;
+            let reads =
+                worker.store.read(&lanes.map(request).collect::<Vec<_>>(), Activity::Active).await;
             let summary = |read: FetchedLane| {
                 let batch = read.events.iter().map(|pending| pending.event.position);
                 let positions = batch.chain(read.rest.iter().map(|event| event.position));
                 (read.lane, read.revision.last, positions.collect::<Vec<_>>())
             };
-            reads.expect("a fetch").into_iter().map(summary).collect::<BTreeSet<_>>()
+            reads.expect("a fetch").lanes.into_iter().map(summary).collect::<BTreeSet<_>>()
         };
 
         for events in [60, 300] {

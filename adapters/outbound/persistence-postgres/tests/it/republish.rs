@@ -169,7 +169,7 @@ fn principal(permissions: &[Permission], tenants: Reach<TenantScope>) -> Princip
 
 fn operators(outbox: &Outbox) -> Operators {
     let store = Arc::new(outbox.operator.clone());
-    Operators { store: store.clone(), view: store }
+    Operators::new(&store)
 }
 
 #[test]
@@ -408,6 +408,10 @@ fn selects_only_the_tenants_of_the_principal() {
         outbox.deliver("aAbA").await;
 
         let operators = operators(&outbox);
+        let history = application_core::history::History::new(
+            operators.clone(),
+            &Arc::new(outbox.operator.clone()),
+        );
         let preview = async |permissions| {
             let acme = TenantScope::from_stored("acme").expect("valid");
             let operator = principal(permissions, Reach::Only([acme].into()));
@@ -426,7 +430,7 @@ fn selects_only_the_tenants_of_the_principal() {
                 },
                 ..RepublishFilter::default()
             });
-            operators.preview_republish(&operator, &id(), why, selection).await
+            history.preview_republish(&operator, &id(), why, selection).await
         };
         preview(&[Permission::Read]).await.expect_err("denied");
 
@@ -486,7 +490,7 @@ fn cdc_backfill_republishes_the_later_events_of_its_keys() {
 
             outbox.finish().await;
             assert_eq!(outbox.drain().await, sent);
-            let listed = outbox.operator.bulks(10).await.expect("listed");
+            let listed = outbox.operator.bulks(None, None, 10).await.expect("listed");
             assert_eq!(listed.len(), bulks);
         }
     });

@@ -4,7 +4,7 @@
 
 use crate::relay::{Worker, append, scalar};
 use crate::test_db::{Login, TestDatabase, destinations, run};
-use application_core::operator::ports::{OperatorStore as _, Retention};
+use application_core::operator::ports::Retention;
 use domain_core::identity::TenantMode;
 use sqlx::{Executor as _, Row as _};
 use std::time::Duration;
@@ -14,7 +14,9 @@ const RESEND_ALL: &str =
 
 async fn remove_resolved(test_db: &TestDatabase) -> u64 {
     let retention = Retention { older_than: Duration::ZERO, limit: 100 };
-    test_db.store(Login::Relay).remove_old(&retention).await.expect("retention runs")
+    conformance::suite::remove_old(&test_db.store(Login::Relay), &retention)
+        .await
+        .expect("retention runs")
 }
 
 async fn deliver(test_db: &TestDatabase, events: u32) -> Worker {

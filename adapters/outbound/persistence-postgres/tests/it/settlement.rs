@@ -3,6 +3,7 @@
 
 use crate::relay::{Worker, append, scalar};
 use crate::test_db::{Login, run};
+use application_core::relay::ports::Activity;
 use application_core::relay::ports::{FetchRequest, RelayStore as _};
 use outbound_persistence_postgres::PostgresStore;
 use sqlx::Executor as _;
@@ -23,7 +24,7 @@ fn reads_only_its_own_rows_of_a_queue_that_was_vacuumed_empty() {
 
         append(test_db, 3_000).await;
         let request = FetchRequest { lane, records: 10, ..FetchRequest::default() };
-        let fetched = worker.store.read(&[request]).await.expect("fetched");
+        let fetched = worker.store.read(&[request], Activity::Active).await.expect("fetched").lanes;
         let batch = worker.batch_writes(&fetched[0]);
         worker.write(&batch).await.expect("settled");
 

@@ -4,12 +4,17 @@
 use super::{Tx, view};
 use crate::columns::{Columns, fetch};
 use crate::errors::Result;
+use application_core::operator::RepublishApproval;
+use application_core::operator::actions::Rejection;
+use application_core::operator::ports::Refusal;
+use application_core::operator::ports::StoredEvent;
 use application_core::operator::ports::{
     ActionContext, BulkItem, BulkProgress, BulkTransaction, RunningBulk, Selection, StoredBulk,
     rows,
 };
 use domain_core::bulk::{BulkState, BulkStep, SAVED_UP};
 use domain_core::identity::CommandId;
+use domain_core::identity::EventId;
 
 #[async_trait::async_trait]
 impl BulkTransaction for Tx<'_> {
@@ -107,5 +112,24 @@ impl BulkTransaction for Tx<'_> {
             .bind(i64::try_from(SAVED_UP.as_micros()).unwrap_or(i64::MAX));
         self.change(write).await?;
         Ok(())
+    }
+
+    async fn republish_approval(
+        &mut self,
+        _: &CommandId,
+    ) -> Result<Option<RepublishApproval>, Self::Error> {
+        Ok(None)
+    }
+
+    async fn may_share_identity(&mut self, _: &str, _: &str) -> Result<bool, Self::Error> {
+        Ok(false)
+    }
+
+    async fn replace_event(
+        &mut self,
+        _: &CommandId,
+        _: &StoredEvent,
+    ) -> Result<Result<EventId, Rejection>, Self::Error> {
+        Ok(Err(Refusal::NoCompensation.into()))
     }
 }

@@ -7,6 +7,8 @@
 use super::Tx;
 use crate::columns::Columns;
 use crate::errors::Result;
+use application_core::operator::ports::Applied;
+use application_core::operator::ports::Refusal;
 use application_core::operator::ports::{ControlTransaction, Fence, rows};
 use domain_core::authority::{Authority, Epoch};
 use domain_core::identity::LogicalDestinationId;
@@ -62,6 +64,10 @@ impl ControlTransaction for Tx<'_> {
         let change = sqlx::query(change).bind(to.as_str()).bind(expected);
         let changed = self.change(change).await? > 0;
         self.invalidate_fetches_if(changed).await
+    }
+
+    async fn rebind(&mut self, _: &LogicalDestinationId) -> Result<Applied, Self::Error> {
+        Ok(Err(Refusal::Unchanged))
     }
 }
 

@@ -5,12 +5,17 @@ use crate::SqliteStore;
 use crate::columns::{Columns, Statement, fetch};
 use crate::errors::Result;
 use application_core::inbox::ports::Record;
+use application_core::inbox::ports::ReplayRequest;
+use application_core::operator::ports::ActionContext;
+use application_core::operator::ports::Refusal;
 use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::Row as _;
 use application_core::operator::ports::{
     Applied, HeldRecord, Hold, InboxTransaction, ResumeRequest,
 };
+use domain_core::bulk::BulkStep;
 use domain_core::hashing::Sha256Digest;
+use domain_core::identity::CommandId;
 use domain_core::inbox::{Resume, TroubleClass};
 use sqlx::{QueryBuilder, Row as _};
 
@@ -92,6 +97,24 @@ impl InboxTransaction for Tx<'_> {
             ResumeRequest::describe_skipped(&mut outcome, held.try_get("contract_id")?, key_sha256);
         }
         Ok(Ok(Some(outcome)))
+    }
+
+    async fn request_replay(
+        &mut self,
+        _: &CommandId,
+        _: &ReplayRequest,
+        _: &ActionContext,
+    ) -> Result<Applied, Self::Error> {
+        Ok(Err(Refusal::Bulk(None)))
+    }
+
+    async fn step_replay(
+        &mut self,
+        _: &CommandId,
+        _: BulkStep,
+        _: &ActionContext,
+    ) -> Result<Applied, Self::Error> {
+        Ok(Err(Refusal::Bulk(None)))
     }
 }
 

@@ -16,7 +16,13 @@ use crate::columns::Statement;
 use crate::commands;
 use crate::errors::{Fault, Result, is_busy};
 use crate::store::{LOCK_TIMEOUT, commit};
+use application_core::operator::actions::Invocation;
+use application_core::operator::actions::Rejection;
 use application_core::operator::execute;
+use application_core::operator::ports::RetentionStep;
+use application_core::operator::ports::export::ExportPage;
+use application_core::operator::ports::identity::OperatorIdentity;
+use application_core::operator::ports::listed::ListedSelection;
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, CommandTransaction, OperatorAction, OperatorStore, Receipt,
     Refusal, Retention,
@@ -78,8 +84,51 @@ impl OperatorStore for SqliteStore {
         Ok(document)
     }
 
-    async fn remove_old(&self, retention: &Retention) -> Result<u64, StoreError> {
-        Ok(retention::remove_old(self, retention).await?)
+    async fn retention_step(&self, retention: &Retention) -> Result<RetentionStep, StoreError> {
+        let removed = retention::remove_old(self, retention).await?;
+        Ok(RetentionStep { removed, more: removed >= u64::from(retention.limit) })
+    }
+
+    async fn select_listed(
+        &self,
+        _: &CommandId,
+        _: &ActionContext,
+        _: &ListedSelection,
+    ) -> Result<Result<ActionOutcome, Rejection>, StoreError> {
+        let message = "This store cannot create a bulk action from a list. Act on one item at a time, or on all that match a filter.";
+        Ok(Err(Rejection::NotAllowed(message.to_owned())))
+    }
+
+    async fn record_identity(&self, _: &OperatorIdentity) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    async fn share_identity(&self, _: &str, _: &str) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
+    async fn export_bulk(
+        &self,
+        _: &CommandId,
+        _: i64,
+        _: &AuditEntry,
+    ) -> Result<ExportPage, StoreError> {
+        Err(StoreError::Refused {
+            what: "this store cannot export the events of a bulk action; \
+                   read their payloads one at a time"
+                .to_owned(),
+            unready: false,
+        })
+    }
+
+    async fn invoke(
+        &self,
+        _: &CommandId,
+        _: &ActionContext,
+        _: &Invocation,
+    ) -> Result<Result<ActionOutcome, Rejection>, StoreError> {
+        let message = "This action needs the PostgreSQL store.";
+        Ok(Err(Rejection::NotFound(message.to_owned())))
     }
 }
 
@@ -140,5 +189,9 @@ impl CommandTransaction for Tx<'_> {
 
     async fn audit(&mut self, entry: AuditEntry) -> Result<()> {
         audit::write(self.0, entry).await
+    }
+
+    async fn has_editable_schemas(&mut self) -> Result<bool, Self::Error> {
+        Ok(false)
     }
 }

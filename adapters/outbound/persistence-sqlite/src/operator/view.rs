@@ -7,6 +7,11 @@ use crate::SqliteStore;
 use crate::columns::{Columns, Statement, fetch};
 use crate::errors::{Fault, Result};
 use application_core::inbox::ports::ReplayStatus;
+use application_core::operator::ports::AuditCriteria;
+use application_core::operator::ports::PageRequest;
+use application_core::operator::ports::failures::FailingContract;
+use application_core::operator::ports::failures::FailingField;
+use application_core::operator::ports::notes::EventNotes;
 use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::{Column as _, Row as _};
 use application_core::operator::ports::{
@@ -16,6 +21,7 @@ use application_core::operator::ports::{
 use application_core::store::StoreError;
 use domain_core::audit::AuditRow;
 use domain_core::failure::FailureClass;
+use domain_core::identity::ContractId;
 use domain_core::identity::{CommandId, EventId, LogicalDestinationId, TenantScope};
 use domain_core::instant::DatabaseInstant;
 use serde_json::json;
@@ -108,10 +114,16 @@ impl OperatorView for SqliteStore {
         Ok(rows::groups(fetch(self.reads(), find).await?.iter())?)
     }
 
-    async fn bulks(&self, limit: u32) -> Result<Vec<BulkStatus>, StoreError> {
-        let find = "SELECT * FROM outbox_bulk ORDER BY selected_at DESC, rowid DESC LIMIT $1";
-        let bulks = fetch(self.reads(), sqlx::query(find).bind(limit)).await?;
-        Ok(bulks.each(|row| rows::bulk_status(row, []))?)
+    async fn bulks(
+        &self,
+        destinations: Option<&[LogicalDestinationId]>,
+        tenants: Option<&[TenantScope]>,
+        limit: u32,
+    ) -> Result<Vec<BulkStatus>, StoreError> {
+        let find = "SELECT * FROM outbox_bulk ORDER BY selected_at DESC, rowid DESC";
+        let bulks = fetch(self.reads(), sqlx::query(find)).await?;
+        let bulks = bulks.each(|row| rows::bulk_status(row, []))?;
+        Ok(BulkStatus::listed(bulks, destinations, tenants, limit))
     }
 
     async fn bulk(&self, id: &CommandId) -> Result<Option<BulkStatus>, StoreError> {
@@ -142,6 +154,53 @@ impl OperatorView for SqliteStore {
         limit: u32,
     ) -> Result<Vec<AuditRow>, StoreError> {
         Ok(audit::read(self, filter, from, limit).await?)
+    }
+
+    async fn notes(&self, _: i64) -> Result<EventNotes, StoreError> {
+        Ok(EventNotes::default())
+    }
+
+    fn location(&self) -> Option<(String, String)> {
+        None
+    }
+
+    async fn cutover(
+        &self,
+    ) -> Result<Option<application_core::operator::ports::Cutover>, StoreError> {
+        Ok(None)
+    }
+
+    async fn has_editable_schemas(&self) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
+    async fn cdc_gap_seconds(&self) -> Result<Option<u64>, StoreError> {
+        Ok(None)
+    }
+
+    async fn failing_contracts(&self) -> Result<Vec<FailingContract>, StoreError> {
+        Ok(Vec::new())
+    }
+
+    async fn failing_fields(
+        &self,
+        _: &LogicalDestinationId,
+        _: &ContractId,
+        _: Option<&[TenantScope]>,
+    ) -> Result<Vec<FailingField>, StoreError> {
+        Ok(Vec::new())
+    }
+
+    async fn unstarted_reprocessing(&self, _limit: u32) -> Result<Vec<ReplayStatus>, StoreError> {
+        Ok(Vec::new())
+    }
+
+    async fn search_audit(
+        &self,
+        criteria: &AuditCriteria,
+        page: PageRequest,
+    ) -> Result<Vec<AuditRow>, StoreError> {
+        criteria.scan(self, page).await
     }
 }
 

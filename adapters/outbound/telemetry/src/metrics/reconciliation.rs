@@ -5,7 +5,7 @@ use super::names::{
     UNEXPLAINED,
 };
 use super::{Metrics, lock};
-use application_core::operator::ports::reconciliation::Account;
+use application_core::history::ports::reconciliation::Account;
 
 impl Metrics {
     /// Replaces the gauges. An account that is not checked has none, because a zero would read as a

@@ -1,11 +1,11 @@
 use super::{ConsumerMetrics, Metrics, NatsMetrics, ProducerUsage};
 use application_core::clock::Clock;
 use application_core::health::HealthMonitor;
+use application_core::history::ports::reconciliation::Account;
 use application_core::inbox::consume;
 use application_core::inbox::consume::Observation as Consumed;
 use application_core::jobs::ports::{Depth, Waiting};
 use application_core::nats;
-use application_core::operator::ports::reconciliation::Account;
 use application_core::relay::{Observation, Observer as _, Times};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;

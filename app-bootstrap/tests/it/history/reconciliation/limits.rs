@@ -110,6 +110,10 @@ impl TopicDescriber for Denied {
     async fn describe(&self, topic: &str) -> Result<TopicFacts, TopicReadError> {
         Err(TopicReadError::Unauthorized(topic.to_owned()))
     }
+
+    async fn wait_for_transactions(&self, _topic: &str) -> Result<(), TopicReadError> {
+        Ok(())
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

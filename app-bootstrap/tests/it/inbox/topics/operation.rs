@@ -12,7 +12,8 @@ use crate::{EXIT_PARTIAL, EXIT_REJECTED};
 use application_core::inbox::ports::{
     AttachOutcome, Consumer, Headers, Inbox as _, Record, TopicStore as _,
 };
-use application_core::operator::ports::{OperatorAction, SubscriptionAction};
+use application_core::operator::actions::{ActionKind, Invocation};
+use application_core::operator::ports::OperatorAction;
 use application_core::operator::{
     ActionRequest, Denial, Justification, Operators, Principal, Reach,
 };
@@ -44,11 +45,7 @@ fn operators(app: &TestApp) -> (Operators, Principal, Justification) {
         approval: None,
     };
 
-    (
-        Operators { store: store.clone(), view: store },
-        Principal::owner("grace".parse().unwrap()),
-        why,
-    )
+    (Operators::new(&store), Principal::owner("grace".parse().unwrap()), why)
 }
 
 /// Holds a record without a key in partition 1 of topic `t`.
@@ -295,11 +292,10 @@ async fn failed_attempts_need_the_payload_permission_and_are_audited() {
     assert!(matches!(read(&limited).await, Err(Denial::Beyond)));
 
     for action in [
-        SubscriptionAction::Reset("billing".parse().unwrap()),
-        SubscriptionAction::ForceHandover("shop-events".parse().unwrap()),
+        Invocation::new(ActionKind::ResetSubscription, |_| Some("billing")).unwrap(),
+        Invocation::new(ActionKind::ForceHandover, |_| Some("shop-events")).unwrap(),
     ] {
-        let act =
-            async |principal| operators.administer(principal, &id, why.clone(), &action).await;
+        let act = async |principal| operators.invoke(principal, &id, why.clone(), &action).await;
         assert!(matches!(act(&reader).await, Err(Denial::Missing(Permission::Control))));
         assert!(matches!(act(&limited).await, Err(Denial::Beyond)));
     }

@@ -87,7 +87,7 @@ pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubj
     assert_eq!(done.refusals[0].0, events[4].id);
     assert_eq!(subject.acts().await, acts + 2 + 5, "each event has its own row");
 
-    let listed = subject.view().bulks(10).await.expect("store call");
+    let listed = subject.view().bulks(None, None, 10).await.expect("store call");
     let listed: Vec<_> = listed.into_iter().map(|one| (one.id, one.state)).collect();
     assert_eq!(listed, [(requeue, BulkState::Done), (skip, BulkState::Cancelled)]);
 

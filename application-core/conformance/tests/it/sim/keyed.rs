@@ -5,6 +5,8 @@
 use super::executor::{Executor, SimEnv};
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::{Consume, Feed, Keyed, Observation, Observer, Reading};
+use application_core::inbox::ports::Decisions;
+use application_core::inbox::ports::Outstanding;
 use application_core::inbox::ports::{
     ApplyError, DueRecord, FailedAttempt, HoldOutcome, Inbox, Later, Received, Record, Response,
     RetryStore,
@@ -286,6 +288,18 @@ impl Inbox for Simulation {
     async fn forget(&self, older_than: Duration, most: u32) -> Result<u64, StoreError> {
         self.inbox.forget(older_than, most).await
     }
+
+    async fn dead_lettered(&self, _record: &Record, _failure: &Trouble) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    async fn decisions(&self, _topic: &str, _partition: i32) -> Result<Decisions, StoreError> {
+        Ok(Decisions::default())
+    }
+
+    async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {
+        Ok(vec![false; records.len()])
+    }
 }
 
 #[async_trait::async_trait]
@@ -331,6 +345,14 @@ impl RetryStore for Simulation {
 
     async fn reopen(&self, topic: &str, outage: Duration) -> Result<(), StoreError> {
         self.inbox.reopen(topic, outage).await
+    }
+
+    async fn outstanding(&self, _topic: &str, _partition: i32) -> Result<Outstanding, StoreError> {
+        Ok(Outstanding::Unanswered)
+    }
+
+    async fn has_successor(&self, _record: &Record) -> Result<bool, StoreError> {
+        Ok(false)
     }
 }
 

@@ -5,9 +5,13 @@
 use super::executor::SimEnv;
 use super::history::Bug;
 use super::store_lock::StoreLock;
+use application_core::relay::ports::Activity;
+use application_core::relay::ports::Fetched;
+use application_core::relay::ports::Leased;
+use application_core::relay::ports::Routes;
 use application_core::relay::ports::{
-    Batch, BatchOutcome, Broker, Contracts, FetchRequest, FetchedLane, LaneWrite, LeaseRequest,
-    PublishResult, RelayStore, TopicCheck, WriteOutcome,
+    Batch, BatchOutcome, Broker, Contracts, FetchRequest, LaneWrite, LeaseRequest, PublishResult,
+    RelayStore, TopicCheck, WriteOutcome,
 };
 use application_core::relay::{LogProducer, Observation, Observer};
 use application_core::store::StoreError;
@@ -91,18 +95,22 @@ impl StoreLink {
 
 #[async_trait::async_trait]
 impl RelayStore for StoreLink {
-    async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
+    async fn lease(
+        &self,
+        lease: &LeaseRequest,
+        routes: Option<&Routes>,
+    ) -> Result<Leased, StoreError> {
         self.network_delay().await?;
-        let held = self.store.lease(lease).await?;
+        let held = self.store.lease(lease, routes).await?;
         self.env.note(|| {
-            let lanes: Vec<_> = held.iter().map(|held| held.number).collect();
+            let lanes: Vec<_> = held.lanes.iter().map(|held| held.number).collect();
             format!("{} holds {lanes:?}, busy {:?}", self.name, lease.busy)
         });
         self.network_delay().await?;
         Ok(held)
     }
 
-    async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
+    async fn read(&self, asks: &[FetchRequest], activity: Activity) -> Result<Fetched, StoreError> {
         self.env.count("reading");
         self.network_delay().await?;
         let mut asks = asks.to_vec();
@@ -118,8 +126,8 @@ impl RelayStore for StoreLink {
             }
         }
 
-        let reads = self.store.read(&asks).await?;
-        for read in &reads {
+        let reads = self.store.read(&asks, activity).await?;
+        for read in &reads.lanes {
             self.env.note(|| {
                 let events = read.events.iter();
                 let events: Vec<_> = events
@@ -271,6 +279,14 @@ impl Broker for WatchedBroker {
     async fn check_topic(&self, lane: &Lane) -> TopicCheck {
         self.broker.check_topic(lane).await
     }
+
+    fn publishes_on_settle(&self) -> bool {
+        false
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        None
+    }
 }
 
 /// The producer of the store's log.
@@ -300,6 +316,10 @@ impl Broker for LogLink {
 
     async fn check_topic(&self, lane: &Lane) -> TopicCheck {
         self.producer.check_topic(lane).await
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        None
     }
 }
 

@@ -235,8 +235,7 @@ async fn concurrent_replays_get_distinct_generations() {
 async fn reprocessing_needs_the_destroy_permission() {
     let fixture = ConsumerFixture::new().await;
     let store = Arc::new(fixture.store.clone());
-    let view = store.clone();
-    let operators = Operators { store, view };
+    let operators = Operators::new(&store);
     let replay =
         TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), true).await;
 

@@ -7,6 +7,7 @@ use super::{AdoptFiles, NewProfile, connector_file};
 use crate::{Exit, print_line, print_stderr};
 use anyhow::{Context as _, bail, ensure};
 use application_core::clock::Timer;
+use application_core::debezium::adopt::Replication;
 use application_core::debezium::adopt::{
     Connector, Plan, Planner, Remark, Request, TableInspector, TableLists, View,
 };
@@ -68,7 +69,7 @@ impl AdoptPlan {
     /// The table or the connector cannot be read, or a file cannot be written.
     pub async fn run(
         self,
-        tables: &dyn TableInspector,
+        tables: &dyn Replication,
         connect: impl FnOnce(&str) -> anyhow::Result<Arc<dyn KafkaConnect>>,
         timer: &dyn Timer,
         files: &AdoptFiles,
@@ -143,12 +144,7 @@ impl AdoptPlan {
         let brokers = &self.brokers;
         let mut written = Vec::new();
         if let Some(plan) = &mut draft.plan {
-            let lists = match tables.replication() {
-                Some(replication) => {
-                    TableLists::of(replication, plan, &config, &mut draft.remarks).await?
-                }
-                None => None,
-            };
+            let lists = TableLists::of(tables, plan, &config, &mut draft.remarks).await?;
 
             plan.table = adopted_as.unwrap_or_else(|| plan.table.clone());
             written = files.write_files(
@@ -181,13 +177,10 @@ impl AdoptPlan {
 /// Points the request at a renamed table's current name, and returns the name under which it was
 /// adopted, which its plan keeps.
 async fn follow_rename(
-    tables: &dyn TableInspector,
+    tables: &dyn Replication,
     request: &mut Request,
 ) -> anyhow::Result<Option<String>> {
-    let Some(replication) = tables.replication() else {
-        return Ok(None);
-    };
-    let Some((adopted_as, current)) = replication.renamed_table(&request.table).await? else {
+    let Some((adopted_as, current)) = tables.renamed_table(&request.table).await? else {
         return Ok(None);
     };
 

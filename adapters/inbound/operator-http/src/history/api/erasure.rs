@@ -33,7 +33,7 @@ pub(crate) async fn request_erasure(
     Body(request): Body<EraseRequest>,
 ) -> Result<Response, ApiError> {
     let subject = subject(request.clone())?;
-    Ok(respond(api.request_erasure(&who, &key, request.why()?, &subject).await?))
+    Ok(respond(api.history.request_erasure(&who, &key, request.why()?, &subject).await?))
 }
 
 /// Approve, apply or cancel an erasure
@@ -58,7 +58,7 @@ pub(crate) async fn step_erasure(
     }
 
     let command = ErasureStepCommand { erasure, step, discard_undelivered };
-    let outcome = api.step_erasure(&who, &key, request.why()?, &command).await?;
+    let outcome = api.history.step_erasure(&who, &key, request.why()?, &command).await?;
     outcome.map(respond).map_err(rejection)
 }
 
@@ -72,7 +72,7 @@ pub(crate) async fn erasures(
 ) -> Result<Json<ErasureList>, ApiError> {
     let aggregate = optional("aggregate", query.aggregate.map(AggregateId::parse))?;
     let erasures =
-        api.erasures(&who, aggregate.as_ref()).await?.into_iter().map(Into::into).collect();
+        api.history.erasures(&who, aggregate.as_ref()).await?.into_iter().map(Into::into).collect();
     Ok(Json(ErasureList { erasures }))
 }
 
@@ -85,7 +85,7 @@ pub(crate) async fn erasure(
     Who(who): Who,
     PathId(id): PathId<CommandId>,
 ) -> Result<Json<Erasure>, ApiError> {
-    Ok(Json(api.erasure(&who, &id).await?.into()))
+    Ok(Json(api.history.erasure(&who, &id).await?.into()))
 }
 
 /// List the topic records that an erasure could not delete
@@ -99,7 +99,7 @@ pub(crate) async fn erasure_offsets(
     Query(page): Query<PageQuery>,
 ) -> Result<Json<ErasureOffsets>, ApiError> {
     let (after, limit) = page.bounds();
-    let records = api.erasure_offsets(&who, &id, after, limit).await?;
+    let records = api.history.erasure_offsets(&who, &id, after, limit).await?;
     Ok(Json(ErasureOffsets::new(records, limit)))
 }
 

@@ -4,7 +4,7 @@
 use crate::api::Api;
 use crate::api::problem::ApiError;
 use crate::api::request::{Query, Who, optional};
-use application_core::operator::ports::reconciliation::DiscrepancyFilter;
+use application_core::history::ports::reconciliation::DiscrepancyFilter;
 use axum::Json;
 use axum::extract::State;
 use domain_core::identity::LogicalDestinationId;
@@ -19,7 +19,7 @@ pub(crate) async fn reconciliation_status(
     State(api): State<Api>,
     Who(who): Who,
 ) -> Result<Json<ReconciliationStatus>, ApiError> {
-    Ok(Json(api.reconciliation_accounts(&who).await?.into()))
+    Ok(Json(api.history.reconciliation_accounts(&who).await?.into()))
 }
 
 /// List missing events and unexplained records
@@ -42,6 +42,6 @@ pub(crate) async fn discrepancies(
     };
 
     let limit = query.limit.unwrap_or(100);
-    let items = api.discrepancies(&who, filter, limit).await?;
+    let items = api.history.discrepancies(&who, filter, limit).await?;
     Ok(Json(DiscrepancyList::new(items, limit)))
 }

@@ -31,7 +31,7 @@ pub(crate) async fn republish(
         canary: request.canary,
         rate: request.rate,
     };
-    let preview = api.preview_republish(&who, &key, request.why()?, selection);
+    let preview = api.history.preview_republish(&who, &key, request.why()?, selection);
     Ok(respond(preview.await?.map_err(problem)?))
 }
 

@@ -5,7 +5,8 @@ pub(crate) use library_operator_api::history::*;
 use crate::api::Api;
 use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Query, Who, instant, optional};
-use application_core::history::ports::search::{EventQuery, PageRequest};
+use application_core::history::ports::search::EventQuery;
+use application_core::operator::ports::PageRequest;
 use application_core::operator::{Denial, Principal};
 use axum::Json;
 use axum::extract::State;
@@ -31,11 +32,11 @@ pub(crate) async fn search(
     };
 
     let filter = filter(query)?;
-    let found = api.search_events(&who, filter.clone(), page).await.map_err(unsupported)?;
+    let found = api.history.search_events(&who, filter.clone(), page).await.map_err(unsupported)?;
     let positions: Vec<_> = found.events.iter().map(|event| event.position).collect();
-    let outcomes = api.consumer_outcomes(&who, &positions).await?;
+    let outcomes = api.history.consumer_outcomes(&who, &positions).await?;
     let erased = match page.cursor {
-        None => api.erased_events(&who, filter).await?,
+        None => api.history.erased_events(&who, filter).await?,
         Some(_) => Vec::new(),
     };
     Ok(Json(HistoryPage::new(found, &outcomes, erased)))
@@ -65,7 +66,7 @@ pub(crate) async fn tail(
     })?;
 
     let last = query.last.unwrap_or(DEFAULT_LAST);
-    let batch = api.tail_events(&who, filter, cursor.as_ref(), last).await;
+    let batch = api.history.tail_events(&who, filter, cursor.as_ref(), last).await;
     Ok(Json(batch.map_err(unsupported)?.into()))
 }
 
@@ -83,7 +84,7 @@ pub(crate) async fn missing_event(api: &Api, who: &Principal, event_id: &EventId
         or_event_id: true,
         ..EventQuery::default()
     };
-    let erased = api.erased_events(who, query).await.unwrap_or_default();
+    let erased = api.history.erased_events(who, query).await.unwrap_or_default();
     let Some(erasure) = erased.into_iter().next_back().map(ErasureNote::from) else {
         return Denial::Unknown.into();
     };

@@ -29,7 +29,7 @@ pub(crate) async fn start_verification(
         destination: field("destination", LogicalDestinationId::parse(body.destination.clone()))?,
         since: instant("since", body.since.as_deref())?,
     };
-    let outcome = api.request_verification(&who, &key, body.why()?, &request);
+    let outcome = api.history.request_verification(&who, &key, body.why()?, &request);
     Ok(respond(outcome.await?))
 }
 
@@ -40,7 +40,7 @@ pub(crate) async fn verifications(
     State(api): State<Api>,
     Who(who): Who,
 ) -> Result<Json<VerificationList>, ApiError> {
-    let reports = api.verifications(&who).await?;
+    let reports = api.history.verifications(&who).await?;
     Ok(Json(reports.into_iter().map(Verification::from).collect()))
 }
 
@@ -53,7 +53,7 @@ pub(crate) async fn verification(
     Who(who): Who,
     PathId(id): PathId<CommandId>,
 ) -> Result<Json<Verification>, ApiError> {
-    let report = Verification::from(api.verification(&who, &id).await?);
+    let report = Verification::from(api.history.verification(&who, &id).await?);
     Ok(Json(report))
 }
 
@@ -68,6 +68,6 @@ pub(crate) async fn verification_items(
     Query(page): Query<PageQuery>,
 ) -> Result<Json<VerificationItems>, ApiError> {
     let (after, limit) = page.bounds();
-    let items = api.verification_items(&who, &id, after, limit).await?;
+    let items = api.history.verification_items(&who, &id, after, limit).await?;
     Ok(Json(VerificationItems::new(items, limit)))
 }

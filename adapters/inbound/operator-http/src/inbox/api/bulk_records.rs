@@ -26,7 +26,7 @@ pub(crate) async fn details(
     bulks: Vec<BulkStatus>,
 ) -> Result<Vec<BulkProgress>, ApiError> {
     let filters = api.hold_filters(who, &bulks).await?;
-    let mut republishes = api.republish_statuses(who, &bulks).await?;
+    let mut republishes = api.history.republish_statuses(who, &bulks).await?;
     let requests = api.bulk_requests(who, &bulks).await?;
     let details = bulks.into_iter().map(|bulk| {
         let request = requests.iter().find(|row| row.entry.subject == bulk.id.as_str());

@@ -28,15 +28,15 @@ pub(super) fn search(query: RecordQuery) -> Result<RecordSearch, ApiError> {
         first.parse().ok().zip(second.parse().ok())
     });
 
-    let mut search = RecordSearch::default();
-    search.record = record
-        .map_err(|_| ApiError::invalid("/record: must be CONSUMER:TOPIC:PARTITION:OFFSET"))?;
-    search.subscription = query.subscription;
-    search.contract = query.contract;
-    search.failure = query.failure;
-    search.after = after.unwrap_or_default();
-    search.limit = query.limit.unwrap_or(HeldRecords::MOST);
-    Ok(search)
+    Ok(RecordSearch {
+        record: record
+            .map_err(|_| ApiError::invalid("/record: must be CONSUMER:TOPIC:PARTITION:OFFSET"))?,
+        subscription: query.subscription,
+        contract: query.contract,
+        failure: query.failure,
+        after: after.unwrap_or_default(),
+        limit: query.limit.unwrap_or(HeldRecords::MOST),
+    })
 }
 
 pub(super) fn cursor((first, second): RecordCursor) -> String {

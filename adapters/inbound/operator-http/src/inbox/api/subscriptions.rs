@@ -21,7 +21,7 @@ pub(crate) async fn subscriptions(
     let records: Vec<_> = retries.map(|retry| retry.record.clone()).collect();
     let mut details = api.retry_details(&who, &records).await?;
     let mut filtered = api.filtered_counts(&who).await?;
-    let health = match api.view.status_store() {
+    let health = match &api.status.store {
         Some(store) => store.subscription_health().await.map_err(Denial::from)?,
         None => Vec::new(),
     };

@@ -63,7 +63,7 @@ pub(crate) async fn story(
     };
     let approvals: Vec<_> =
         api.approvals(&who, &history.decisions).await?.into_iter().map(Into::into).collect();
-    let outcomes = api.consumer_outcomes(&who, &[story.position]).await?;
+    let outcomes = api.history.consumer_outcomes(&who, &[story.position]).await?;
     let records = Vec::from_iter(outcomes.iter().filter_map(|outcome| outcome.record.clone()));
     let records = api.retry_details(&who, &records).await?;
     let notes = api.notes(&who, &story).await?;

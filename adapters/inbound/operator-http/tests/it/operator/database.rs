@@ -4,7 +4,7 @@
 use crate::harness::{BASE, TOKEN, action_body, call, get, post};
 use application_core::inbox::ports::{Handler, Inbox as _};
 use application_core::operator::ports::OperatorStore as _;
-use application_core::operator::{Operators, Principal, Reach};
+use application_core::operator::{Principal, Reach};
 use application_core::relay::ports::PublishedContract;
 use application_core::sessions::{self, Host};
 use axum::Router;
@@ -89,7 +89,7 @@ impl OperatorDatabase {
     }
 
     pub(super) fn with_authenticator(&self, authenticator: Authenticator) -> Router {
-        let operators = Operators { store: self.store.clone(), view: self.store.clone() };
+        let operators = inbound_operator_http::Api::new(&self.store);
         let sessions = Host::new(self.store.clone(), [sessions::operators()]);
         surface(operators, sessions, authenticator, Arc::new(Vec::new))
     }

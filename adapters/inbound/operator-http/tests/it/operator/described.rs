@@ -5,9 +5,8 @@
 use super::console::{get_page, respond, signed_in};
 use super::database::with_database;
 use crate::harness::{ApiHarness, BASE, action_body, call, post};
-use application_core::operator::actions::ActionKind;
-use application_core::operator::ports::SubscriptionAction;
-use application_core::operator::{Justification, Operators, Principal};
+use application_core::operator::actions::{ActionKind, Invocation};
+use application_core::operator::{Justification, Principal};
 use axum::http::Request;
 use domain_core::permission::Permission;
 use serde_json::json;
@@ -58,7 +57,7 @@ async fn a_key_from_the_released_call_deduplicates_the_described_action() {
             .await
             .unwrap();
 
-        let operators = Operators { store: database.store.clone(), view: database.store.clone() };
+        let operators = inbound_operator_http::Api::new(&database.store);
         let why = Justification {
             reason_code: "OPERATOR".parse().unwrap(),
             reason: "retired".parse().unwrap(),
@@ -66,8 +65,8 @@ async fn a_key_from_the_released_call_deduplicates_the_described_action() {
             approval: None,
         };
         let (ada, key) = (Principal::owner("ada".parse().unwrap()), "k".parse().unwrap());
-        let action = SubscriptionAction::ForceHandover("shop-events".parse().unwrap());
-        operators.administer(&ada, &key, why, &action).await.unwrap();
+        let action = Invocation::new(ActionKind::ForceHandover, |_| Some("shop-events")).unwrap();
+        operators.invoke(&ada, &key, why, &action).await.unwrap().unwrap();
 
         let router = database.operator("ada");
         for (key, expected) in [("k", "no longer waits for consumers"), ("new", "UNCHANGED")] {

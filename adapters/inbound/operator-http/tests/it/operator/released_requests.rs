@@ -6,8 +6,8 @@
 
 use super::database::{OperatorDatabase, with_database};
 use crate::harness::{BASE, call, post};
-use application_core::operator::ports::SubscriptionAction;
-use application_core::operator::{Justification, Operators, Principal};
+use application_core::operator::actions::{ActionKind, Invocation};
+use application_core::operator::{Justification, Principal};
 use serde_json::json;
 
 const STOPPED_SUBSCRIPTION_AND_HANDOVER: &str = "
@@ -48,7 +48,7 @@ async fn the_routes_return_and_store_the_released_bytes() {
 async fn the_rust_api_returns_and_stores_the_released_bytes() {
     with_database(async |database| {
         database.execute(STOPPED_SUBSCRIPTION_AND_HANDOVER).await.unwrap();
-        let operators = Operators { store: database.store.clone(), view: database.store.clone() };
+        let operators = inbound_operator_http::Api::new(&database.store);
         let ada = Principal::owner("ada".parse().unwrap());
         let why = Justification {
             reason_code: "OPERATOR".parse().unwrap(),
@@ -59,12 +59,12 @@ async fn the_rust_api_returns_and_stores_the_released_bytes() {
 
         let mut responses = Vec::new();
         for (key, action) in [
-            ("k1", SubscriptionAction::Reset("billing".parse().unwrap())),
-            ("k2", SubscriptionAction::ForceHandover("shop-events".parse().unwrap())),
+            ("k1", Invocation::new(ActionKind::ResetSubscription, |_| Some("billing")).unwrap()),
+            ("k2", Invocation::new(ActionKind::ForceHandover, |_| Some("shop-events")).unwrap()),
         ] {
             let key = key.parse().unwrap();
-            let done = operators.administer(&ada, &key, why.clone(), &action).await;
-            responses.push(done.unwrap().outcome);
+            let done = operators.invoke(&ada, &key, why.clone(), &action).await;
+            responses.push(done.unwrap().unwrap().outcome);
         }
         assert_matches_recording(database, responses).await;
     })

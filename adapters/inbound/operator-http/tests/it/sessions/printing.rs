@@ -8,7 +8,7 @@ use application_core::clock::Timer;
 use application_core::operator::ports::{
     CommandStatus, CommandStore, Dispatched, OperatorStore, OperatorView, Receipt, Report, Reported,
 };
-use application_core::operator::{Operators, Principal, Reach};
+use application_core::operator::{Principal, Reach};
 use application_core::sessions;
 use application_core::sessions::{Host, Outcome, Profile, Refusal};
 use application_core::store::StoreError;
@@ -59,12 +59,12 @@ fn server() -> PgConnectOptions {
 }
 
 impl ServiceStorage {
-    async fn store(&self) -> (Arc<dyn CommandStore>, Operators) {
+    async fn store(&self) -> (Arc<dyn CommandStore>, inbound_operator_http::Api) {
         fn parts(
             store: impl CommandStore + OperatorStore + OperatorView + 'static,
-        ) -> (Arc<dyn CommandStore>, Operators) {
+        ) -> (Arc<dyn CommandStore>, inbound_operator_http::Api) {
             let store = Arc::new(store);
-            let operators = Operators { store: store.clone(), view: store.clone() };
+            let operators = inbound_operator_http::Api::of_outbox(&store);
             (store, operators)
         }
 
@@ -176,9 +176,9 @@ impl CommandStore for Gate {
         self.store.open(session).await
     }
 
-    async fn admit(&self, command: &Command) -> Result<Receipt, StoreError> {
+    async fn admit(&self, _: Option<&str>, command: &Command) -> Result<Receipt, StoreError> {
         self.pass("admission").await;
-        let receipt = self.store.admit(command).await;
+        let receipt = self.store.admit(None, command).await;
         self.pass("admitted").await;
         receipt
     }
@@ -240,7 +240,7 @@ pub(crate) struct Service {
     pub(crate) host: Host,
     /// When set, every principal is denied access to the printer's sessions.
     pub(crate) closed: Arc<AtomicBool>,
-    operators: Operators,
+    operators: inbound_operator_http::Api,
     server: OperatorServer,
 }
 
@@ -295,7 +295,11 @@ impl Service {
     }
 }
 
-async fn serve(operators: &Operators, host: &Host, principal: Principal) -> OperatorServer {
+async fn serve(
+    operators: &inbound_operator_http::Api,
+    host: &Host,
+    principal: Principal,
+) -> OperatorServer {
     let paths = surface(
         operators.clone(),
         host.clone(),

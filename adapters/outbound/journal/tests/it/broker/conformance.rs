@@ -1,6 +1,7 @@
 //! Runs the broker conformance suite.
 //! A journal is one partition, so each lane gets its own journal.
 
+use application_core::relay::ports::Routes;
 use application_core::relay::ports::{Batch, Broker, PublishResult, TopicCheck};
 use conformance::suite::{Arrived, BrokerCase, BrokerSubject};
 use domain_core::envelope::Envelope;
@@ -10,6 +11,7 @@ use domain_core::lane::Lane;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use outbound_journal::broker::{EnvelopePublished, JournalBroker, MAX_ENVELOPE_BYTES};
+use std::sync::Arc;
 
 struct Journals([JournalBroker; 2]);
 
@@ -41,6 +43,14 @@ impl Broker for Journals {
 
     async fn check_topic(&self, lane: &Lane) -> TopicCheck {
         self.of(lane).check_topic(lane).await
+    }
+
+    fn publishes_on_settle(&self) -> bool {
+        false
+    }
+
+    fn routes(&self) -> Option<Arc<Routes>> {
+        None
     }
 }
 

@@ -96,6 +96,7 @@ fn event(id: &str, padding: usize) -> OutboxEvent {
 
 async fn publish(broker: &JetStream, events: &[OutboxEvent]) -> PublishResult {
     let batch = Batch {
+        records: Default::default(),
         lane: lane(0),
         window: [0; 16],
         follows: None,

@@ -12,9 +12,7 @@ use crate::columns::Rows;
 use crate::debezium::cutover;
 use crate::errors::{Fault, Result};
 use crate::store::{Statement, Tx};
-use application_core::debezium::adopt::{
-    Capture, Lock, Plan, Published, Replication, Slot, Slots, Undelivered,
-};
+use application_core::debezium::adopt::{Capture, Lock, Plan, Published, Slot, Slots, Undelivered};
 use application_core::debezium::cutover::Ticket;
 use application_core::operator::ports::ActionContext;
 use application_core::store::StoreError;
@@ -180,10 +178,6 @@ impl Capture for PostgresStore {
 
 #[async_trait::async_trait]
 impl Slots for PostgresStore {
-    fn replication(&self) -> Option<&dyn Replication> {
-        Some(self)
-    }
-
     async fn check_privilege(&self) -> Result<bool, StoreError> {
         self.run(async |mut tx| {
             // Managed services grant this through their own roles, so only a call can tell. The

@@ -9,7 +9,7 @@ mod update;
 
 use crate::PostgresStore;
 use crate::errors::{Fault, Result};
-use application_core::debezium::adopt::{Replication, Route, Table, TableInspector};
+use application_core::debezium::adopt::{Route, Table, TableInspector};
 use application_core::store::StoreError;
 use sqlx::AssertSqlSafe;
 use std::time::Duration;
@@ -19,10 +19,6 @@ const SCAN_DEADLINE: Duration = Duration::from_secs(120);
 
 #[async_trait::async_trait]
 impl TableInspector for PostgresStore {
-    fn replication(&self) -> Option<&dyn Replication> {
-        Some(self)
-    }
-
     async fn describe(&self, table: &str) -> Result<Option<Table>, StoreError> {
         let describe = || sqlx::query(include_str!("describe.sql")).bind(table);
         let rows = self.statement(describe).await?;

@@ -61,25 +61,11 @@ impl ErasureStore for PostgresStore {
         &self,
         id: Option<&CommandId>,
         aggregate: Option<&AggregateId>,
-    ) -> Result<Vec<Erasure>, StoreError> {
-        self.run(async |tx| {
-            let query = sqlx::query(include_str!("erasures.sql"))
-                .bind(id.map(|id| id.as_str()))
-                .bind(aggregate.map(|id| id.as_str()))
-                .bind(None::<&[&str]>);
-            tx.fetch_and_commit(query).await?.each(erasure)
-        })
-        .await
-    }
-
-    async fn erasures_of(
-        &self,
-        aggregate: Option<&AggregateId>,
         tenants: Option<&[TenantScope]>,
     ) -> Result<Vec<Erasure>, StoreError> {
         self.run(async |tx| {
             let query = sqlx::query(include_str!("erasures.sql"))
-                .bind(None::<&str>)
+                .bind(id.map(|id| id.as_str()))
                 .bind(aggregate.map(|id| id.as_str()))
                 .bind(tenants.map(|all| Vec::from_iter(all.iter().map(|name| name.as_str()))));
             tx.fetch_and_commit(query).await?.each(erasure)

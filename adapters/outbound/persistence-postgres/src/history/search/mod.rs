@@ -10,11 +10,12 @@ use crate::columns::Columns;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::history::ports::search::{
-    AuditCriteria, ConsumerOutcome, ErasedEvents, EventQuery, EventSearch, FoundEvent, FoundPage,
-    PageRequest, TailBatch,
+    ConsumerOutcome, ErasedEvents, EventQuery, EventSearch, FoundEvent, FoundPage, TailBatch,
 };
 use application_core::inbox::ports::Consumer;
+use application_core::operator::ports::AuditCriteria;
 use application_core::operator::ports::HeldRecord;
+use application_core::operator::ports::PageRequest;
 use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::store::StoreError;

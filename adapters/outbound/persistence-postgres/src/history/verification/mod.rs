@@ -35,23 +35,14 @@ impl VerificationReports for PostgresStore {
         self.run_action(Duration::ZERO, &command, context, destination, request).await
     }
 
-    async fn reports(&self, id: Option<&CommandId>) -> Result<Vec<Verification>, StoreError> {
-        self.run(async |tx| {
-            let query = sqlx::query(include_str!("reports.sql"))
-                .bind(id.map(|id| id.as_str()))
-                .bind(None::<&[&str]>);
-            tx.fetch_and_commit(query).await?.each(report)
-        })
-        .await
-    }
-
-    async fn reports_of(
+    async fn reports(
         &self,
+        id: Option<&CommandId>,
         destinations: Option<&[LogicalDestinationId]>,
     ) -> Result<Vec<Verification>, StoreError> {
         self.run(async |tx| {
             let query = sqlx::query(include_str!("reports.sql"))
-                .bind(None::<&str>)
+                .bind(id.map(|id| id.as_str()))
                 .bind(destinations.map(|all| Vec::from_iter(all.iter().map(|name| name.as_str()))));
             tx.fetch_and_commit(query).await?.each(report)
         })

@@ -216,11 +216,7 @@ impl VerificationRun for Run {
         Ok(!rows.is_empty())
     }
 
-    async fn record_unexplained(&mut self, records: &[OutboxRecord]) -> Result<(), StoreError> {
-        self.record_unexplained_contents(records, &[]).await
-    }
-
-    async fn record_unexplained_contents(
+    async fn record_unexplained(
         &mut self,
         records: &[OutboxRecord],
         fingerprints: &[Option<String>],

@@ -2,6 +2,7 @@
 
 use super::{WAIT, Worker, append, scalar};
 use crate::test_db::{Login, run};
+use application_core::relay::ports::Activity;
 use application_core::relay::ports::{FetchRequest, RelayStore as _};
 use outbound_persistence_postgres::PostgresStore;
 use sqlx::Executor as _;
@@ -76,7 +77,7 @@ fn plans_cached_for_a_small_outbox_do_not_scan_a_large_one() {
                 records: 1_000,
                 ..FetchRequest::default()
             };
-            worker.store.read(&[again]).await.expect("a database response");
+            worker.store.read(&[again], Activity::Active).await.expect("a database response");
             assert_eq!(worker.deliver_once().await.concat().len(), 10);
         }
 

@@ -214,11 +214,15 @@ impl Inbox for Simulation {
     async fn forget(&self, _: Duration, _: u32) -> Result<u64, StoreError> {
         unreachable!("no cleanup runs")
     }
+
+    async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {
+        Ok(vec![false; records.len()])
+    }
 }
 
 #[async_trait::async_trait]
 impl DeadLetters for Simulation {
-    async fn send(&self, record: &Record, _: &Trouble) -> Result<(), String> {
+    async fn send(&self, record: &Record, _: &Trouble, _: Duration) -> Result<(), String> {
         let ((plan, now, mut state), event) = (self.parts(), record.offset as usize);
         let process = state.owner(plan, event);
         self.env.note(|| format!("event {event} is dead-lettered"));
@@ -241,6 +245,8 @@ impl DeadLetters for Simulation {
         }
         Ok(())
     }
+
+    fn failing(&self, _record: &Record) {}
 }
 
 impl Observer for Simulation {

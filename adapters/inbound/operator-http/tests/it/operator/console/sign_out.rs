@@ -2,7 +2,7 @@
 
 use super::respond;
 use crate::harness::{BASE, TOKEN};
-use application_core::operator::{Operators, Principal};
+use application_core::operator::Principal;
 use application_core::sessions::{self, Host};
 use axum::Router;
 use axum::http::{Request, StatusCode, request};
@@ -15,7 +15,7 @@ use testkit::postgres;
 fn replica(url: &str) -> Router {
     let store = Arc::new(PostgresStore::new(url.parse().unwrap(), 2));
     let host = Host::new(store.clone(), [sessions::operators()]);
-    let operators = Operators { store: store.clone(), view: store };
+    let operators = inbound_operator_http::Api::new(&store);
     let ada = Principal::owner(OperatorId::parse("ada").unwrap());
     surface(operators, host, Authenticator::for_one(TOKEN, ada), Arc::new(Vec::new))
 }

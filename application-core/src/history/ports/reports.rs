@@ -1,7 +1,7 @@
 //! Requests and reports of verifications, which compare a topic with the events recorded as
 //! delivered to it.
 
-use super::{ActionContext, ActionOutcome, Refusal};
+use crate::operator::ports::{ActionContext, ActionOutcome, Refusal};
 use crate::store::StoreError;
 use async_trait::async_trait;
 use domain_core::command::Command;
@@ -22,16 +22,12 @@ pub trait VerificationReports: Send + Sync {
         request: &VerificationRequest,
     ) -> Result<Result<ActionOutcome, Refusal>, StoreError>;
 
-    /// One verification, or the latest 100.
-    async fn reports(&self, id: Option<&CommandId>) -> Result<Vec<Verification>, StoreError>;
-
-    /// The latest 100 verifications of these destinations, or of all. The default does not filter.
-    async fn reports_of(
+    /// The latest 100 verifications. Each argument that is given narrows the list.
+    async fn reports(
         &self,
-        _destinations: Option<&[LogicalDestinationId]>,
-    ) -> Result<Vec<Verification>, StoreError> {
-        self.reports(None).await
-    }
+        id: Option<&CommandId>,
+        destinations: Option<&[LogicalDestinationId]>,
+    ) -> Result<Vec<Verification>, StoreError>;
 
     /// A report's missing and different events after a position.
     async fn items(

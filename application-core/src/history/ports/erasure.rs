@@ -36,22 +36,14 @@ pub trait ErasureStore: Send + Sync {
     /// legal hold and wait for those in flight.
     async fn advance(&self, id: Option<&CommandId>) -> Result<bool, StoreError>;
 
-    /// The latest 100 erasures that have the id and concern the aggregate, where these are given.
+    /// The latest 100 erasures, and as many that have not started. Each argument that is given
+    /// narrows the list.
     async fn erasures(
         &self,
         id: Option<&CommandId>,
         aggregate: Option<&AggregateId>,
+        tenants: Option<&[TenantScope]>,
     ) -> Result<Vec<Erasure>, StoreError>;
-
-    /// The latest 100 erasures of the aggregate and the tenants, where these are given, and as many
-    /// that have not started. The default does not filter by tenant.
-    async fn erasures_of(
-        &self,
-        aggregate: Option<&AggregateId>,
-        _tenants: Option<&[TenantScope]>,
-    ) -> Result<Vec<Erasure>, StoreError> {
-        self.erasures(None, aggregate).await
-    }
 
     /// The topic records of an erasure after the one with this number.
     async fn offsets(

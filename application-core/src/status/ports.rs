@@ -28,9 +28,7 @@ pub trait StatusStore: Send + Sync {
 
     /// The finding for harmful changes to the store's tables, with the store's time. It MUST NOT
     /// depend on the rows that those changes can hide.
-    async fn changed_schema(&self) -> Result<Option<(Finding, DatabaseInstant)>, StoreError> {
-        Ok(None)
-    }
+    async fn changed_schema(&self) -> Result<Option<(Finding, DatabaseInstant)>, StoreError>;
 }
 
 /// A process that runs a relay.

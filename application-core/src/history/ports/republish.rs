@@ -4,12 +4,10 @@
 //! that was started is finished even if the republish is paused or cancelled, so an old event is
 //! never a key's last record.
 
-use crate::operator::approval::is_second_operator;
-use crate::operator::ports::{ActionContext, ActionOutcome, Filter, Refusal, StoredBulk};
+use crate::operator::ports::{ActionContext, ActionOutcome, Filter, Refusal};
 use crate::store::StoreError;
-use domain_core::bulk::{BulkState, BulkStep};
 use domain_core::command::Command;
-use domain_core::identity::{CommandId, CommandName, OperatorId};
+use domain_core::identity::{CommandId, CommandName};
 use domain_core::instant::DatabaseInstant;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -87,15 +85,6 @@ pub enum RepublishRefusal {
     /// A reason that applies to every action.
     #[error(transparent)]
     Action(#[from] Refusal),
-}
-
-/// The facts that decide whether a republish needs a second operator.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RepublishApproval {
-    /// Whether an event is past its requeue horizon now, so that inboxes may have forgotten it.
-    pub past_horizon: bool,
-    /// The operator who started it.
-    pub started_by: Option<String>,
 }
 
 /// Creates and describes republishes.
@@ -184,65 +173,5 @@ impl RepublishStatus {
             out_of_order: serde_json::from_str(row.text("out_of_order")?).map_err(|_| invalid())?,
             blocked_by: blocked.then_some(RepublishRefusal::EpochChanged),
         })
-    }
-}
-
-impl RepublishApproval {
-    /// The state of a republish after a step. The horizon can pass during a pause, so resuming is
-    /// checked like starting, and a paused republish can be approved.
-    pub fn after(
-        &self,
-        step: BulkStep,
-        bulk: &StoredBulk,
-        operator: &OperatorId,
-    ) -> Result<BulkState, Refusal> {
-        if (bulk.state, step) == (BulkState::Paused, BulkStep::Approve) {
-            return Ok(BulkState::Paused);
-        }
-
-        let state = bulk.state.after(step).ok_or(Refusal::Bulk(Some(bulk.state)))?;
-        let starter = self.started_by.as_deref().unwrap_or(operator.as_str());
-        let approved = is_second_operator(starter, bulk.approver.as_deref());
-        if state == BulkState::Running && self.past_horizon && !approved {
-            Err(Refusal::NoApproval)
-        } else {
-            Ok(state)
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use domain_core::trouble::Disposition;
-
-    #[test]
-    fn needs_a_second_operator_to_start_or_resume_past_the_horizon() {
-        use BulkState::{Cancelled, Paused, Previewed, Running};
-        use BulkStep::{Apply, Approve, Cancel, Resume};
-        let ada = OperatorId::parse("ada").unwrap();
-        let denied = || Err(Refusal::NoApproval);
-
-        for (past_horizon, state, started_by, approver, step, expected) in [
-            (false, Previewed, None, None, Apply, Ok(Running)),
-            (true, Previewed, None, None, Apply, denied()),
-            (true, Previewed, None, Some("Ada"), Apply, denied()),
-            (true, Previewed, None, Some("bob"), Apply, Ok(Running)),
-            (true, Paused, Some("bob"), None, Resume, denied()),
-            (true, Paused, Some("bob"), Some("bob"), Resume, denied()),
-            (true, Paused, Some("bob"), None, Approve, Ok(Paused)),
-            (true, Paused, Some("bob"), Some("ada"), Resume, Ok(Running)),
-            (true, Paused, Some("bob"), None, Cancel, Ok(Cancelled)),
-        ] {
-            let approval =
-                RepublishApproval { past_horizon, started_by: started_by.map(str::to_owned) };
-            let bulk = StoredBulk {
-                state,
-                disposition: Disposition::Requeue,
-                approver: approver.map(str::to_owned),
-            };
-            let after = approval.after(step, &bulk, &ada);
-            assert_eq!(after, expected, "{step} on {bulk:?}, {approval:?}");
-        }
     }
 }

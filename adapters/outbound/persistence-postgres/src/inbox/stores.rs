@@ -1,0 +1,33 @@
+//! Supplies a subscription with its ports.
+
+use super::PostgresInbox;
+use super::endpoint::Forwarder;
+use application_core::inbox::ports::{Replay, SubscriptionStores};
+use std::sync::Arc;
+
+impl PostgresInbox {
+    /// This inbox as all the ports of a subscription.
+    pub fn stores(self: &Arc<Self>) -> SubscriptionStores {
+        let live = Arc::clone(self);
+        SubscriptionStores {
+            inbox: self.clone(),
+            topics: self.clone(),
+            checkpoints: self.clone(),
+            moves: self.clone(),
+            groups: Arc::new(self.store.clone()),
+            replays: self.clone(),
+            for_replay: Arc::new(move |replay| Arc::new(live.for_replay(replay)).stores()),
+        }
+    }
+
+    /// An inbox for the replay's effect generation, with none of this one's state in memory.
+    fn for_replay(&self, replay: &Replay) -> Self {
+        let mut inbox = self.clone();
+        inbox.consumer = replay.consumer.clone();
+        inbox.epoch = Arc::default();
+        inbox.pending_holds = Arc::default();
+        inbox.forwarder =
+            self.forwarder.as_ref().map(|own| Forwarder::new(Arc::clone(&own.endpoint)));
+        inbox
+    }
+}

@@ -59,7 +59,7 @@ impl ManagedBroker for JetStreamBroker {
     }
 
     async fn reload(&self, profile: &Profile) -> anyhow::Result<()> {
-        let connection = Connection::open(&profile.nats_connection()?).await?;
+        let connection = Connection::open(&profile.nats.read()?).await?;
         self.0.reload(connection, profile.stream_bindings()).await?;
         self.0.set_shared(shared_destinations(profile));
         Ok(())
@@ -68,12 +68,12 @@ impl ManagedBroker for JetStreamBroker {
 
 /// Starts connecting, with the current values of the profile's secrets.
 pub(crate) async fn connect(profile: &Profile) -> anyhow::Result<Connection> {
-    Ok(Connection::open_in_background(&profile.nats_connection()?).await?)
+    Ok(Connection::open_in_background(&profile.nats.read()?).await?)
 }
 
 /// Checks the profile's streams once.
 pub(crate) async fn probe(profile: &Profile) -> anyhow::Result<(Probe, Connection)> {
-    let connection = Connection::open(&profile.nats_connection()?).await?;
+    let connection = Connection::open(&profile.nats.read()?).await?;
     Ok((Probe::run(&connection, &profile.stream_bindings()).await, connection))
 }
 

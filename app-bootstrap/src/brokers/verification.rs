@@ -19,7 +19,7 @@ const JOB: &str = "topic verification";
 /// The verifier, with the secrets as they are now.
 pub(crate) fn open(profile: &Profile, store: Arc<PostgresStore>) -> anyhow::Result<Verifier> {
     let topics: Arc<dyn TopicDescriber> = if profile.broker() == BrokerKind::JetStream {
-        Arc::new(StreamReader::new(profile.nats_connection()?))
+        Arc::new(StreamReader::new(profile.nats.read()?))
     } else {
         profile.require_kafka("`outbox verify`")?;
         let connection = login::connection(profile, &profile.relay_login())?;

@@ -108,7 +108,7 @@ pub(super) async fn status(
 
 /// Fails after a harmful change to the executor's tables in PostgreSQL.
 async fn check_tables(nats: &Nats) -> anyhow::Result<()> {
-    let Some(url) = nats.find(keys::NATS_DATABASE) else {
+    let Some(url) = nats.database.as_ref() else {
         return Ok(());
     };
 
@@ -124,7 +124,7 @@ async fn check_tables(nats: &Nats) -> anyhow::Result<()> {
 async fn migrate(nats: &Nats, options: &Migrate<Secret>) -> anyhow::Result<()> {
     let (key, url) = match &options.user.database {
         Some(url) => ("--database", Some(url)),
-        None => (keys::NATS_DATABASE.name, nats.find(keys::NATS_DATABASE)),
+        None => (keys::NATS_DATABASE.name, nats.database.as_ref()),
     };
     let url = url.context("nats.database is not set, and the SQLite store needs no migration")?;
     let store = executor::postgres(nats, key, url)?;

@@ -4,12 +4,10 @@
 //! Invariant: the registry is called before the publishing transaction, and only `--register` looks
 //! a pinned version up.
 
-use crate::config::{Profile, keys};
+use crate::config::Profile;
 use anyhow::{Context as _, Error, anyhow, bail, ensure};
 use application_core::catalog::Catalog;
-use application_core::catalog::registry::{
-    Candidate, PinError, SubjectStrategy, Subjects, schema_id,
-};
+use application_core::catalog::registry::{Candidate, PinError, Subjects, schema_id};
 use application_core::wire::{Format, RegistrySchema, SchemaPin, SchemaType};
 use contracts::Contract;
 use contracts::command::withdrawal_advice;
@@ -176,12 +174,7 @@ pub(super) fn registrations<'c>(
             continue;
         };
 
-        let strategy = match profile.find(keys::DESTINATION_SUBJECTS.of(id)) {
-            Some("record") => SubjectStrategy::Record,
-            Some("topic-record") => SubjectStrategy::TopicRecord,
-            _ => SubjectStrategy::Topic,
-        };
-
+        let strategy = destination.records.subjects;
         let terms = contracts::formats(&profile.contracts, contracts)?;
         for contract in contracts.iter().filter(|contract| {
             contract.destination == destination.id && !terms[&key(contract)].tombstone

@@ -25,7 +25,7 @@ use application_core::BrokerKind;
 use application_core::health::HealthMonitor;
 use contracts::Published as PublishedContracts;
 use outbound_telemetry::NatsMetrics;
-use outbound_traces::Traces;
+use outbound_telemetry::Traces;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;

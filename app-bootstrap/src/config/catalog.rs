@@ -1,6 +1,6 @@
 //! Reads the desired catalog from a profile and its contract files.
 
-use super::{Profile, keys};
+use super::Profile;
 use application_core::catalog::{Binding, Catalog, ContractVersion, Desired};
 use application_core::relay::ports::Destination;
 use contracts::{Contract, Findings};
@@ -42,7 +42,7 @@ impl Profile {
             binding.format = self.destination_format(name);
             binding.options = options.remove(name).unwrap_or_default();
             binding.requires_validation =
-                self.find(keys::DESTINATION_UNVALIDATED_PAYLOADS.of(name)) == Some("refuse");
+                self.destination(name).is_some_and(|destination| destination.requires_validation);
         }
         bindings
     }

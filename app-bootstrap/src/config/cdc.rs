@@ -2,49 +2,87 @@
 //! outbox.
 
 use super::values::Validation;
+use super::values::Values;
 use super::{Profile, Secret, keys};
 use application_core::debezium::cdc::{EXTRA_PROPERTIES, Settings, is_extra_property};
 use application_core::debezium::ports::cdc::Policy;
 use application_core::debezium::ports::connect::ConnectorConfig;
 use secrecy::ExposeSecret as _;
+use std::time::Duration;
+
+/// The `[cdc]` table.
+#[derive(Debug, Clone)]
+pub(crate) struct Cdc {
+    pub(super) connect_url: Option<String>,
+    pub(super) connect_auth: Option<Secret>,
+    /// The connector's extra properties.
+    properties: Option<Secret>,
+    /// The start of the connectors' and slots' names.
+    name: String,
+    heartbeat_topic: String,
+    shadow_topic: String,
+    policy: Policy,
+    allows_other_slots: bool,
+    maximum_lag: Duration,
+    maximum_retained_wal: u64,
+}
+
+impl Cdc {
+    pub(super) fn of(values: Values<'_>) -> Self {
+        let name = values.get(keys::CDC_NAME);
+        let topic = |key, suffix| {
+            values.find(key).map_or_else(|| format!("{name}.{suffix}"), str::to_owned)
+        };
+
+        Self {
+            connect_url: values.find(keys::CDC_CONNECT_URL).map(str::to_owned),
+            connect_auth: values.find(keys::CDC_CONNECT_AUTH).cloned(),
+            properties: values.find(keys::CDC_PROPERTIES).cloned(),
+            name: name.to_owned(),
+            heartbeat_topic: topic(keys::CDC_HEARTBEAT_TOPIC, "heartbeat"),
+            shadow_topic: topic(keys::CDC_SHADOW_TOPIC, "shadow"),
+            policy: Policy {
+                allow_ordered: values.get(keys::CDC_ORDERED_CONTRACTS) == "allow",
+                allow_unvalidated: values.get(keys::CDC_UNVALIDATED_PAYLOADS) == "allow",
+            },
+            allows_other_slots: values.get(keys::CDC_OTHER_SLOTS) == "allow",
+            maximum_lag: values.get(keys::CDC_MAXIMUM_LAG),
+            maximum_retained_wal: values.get(keys::CDC_MAXIMUM_RETAINED_WAL),
+        }
+    }
+}
 
 impl Profile {
     /// The URL and credentials of Kafka Connect, if the profile has a `[cdc]` table.
     pub(crate) fn connect_endpoint(&self) -> Option<(&str, Option<Secret>)> {
-        Some((self.find(keys::CDC_CONNECT_URL)?, self.find(keys::CDC_CONNECT_AUTH).cloned()))
+        Some((self.cdc.connect_url.as_deref()?, self.cdc.connect_auth.clone()))
     }
 
     /// The CDC settings, with `cdc.properties` as it is now.
     pub(crate) fn cdc_settings(&self) -> Settings {
-        let prefix = self.get(keys::CDC_NAME);
-        let topic = |topic: Option<&str>, suffix| {
-            topic.map_or_else(|| format!("{prefix}.{suffix}"), str::to_owned)
-        };
-        let source = match self.find(keys::CDC_PROPERTIES).map(Secret::read) {
+        let cdc = &self.cdc;
+        let source = match cdc.properties.as_ref().map(Secret::read) {
             Some(Ok(text)) => properties(text.expose_secret()),
             Some(Err(error)) => Err(error.to_string()),
             None => Err("missing; it tells Debezium how to reach the database".to_owned()),
         };
 
         Settings {
-            prefix: prefix.to_owned(),
+            prefix: cdc.name.clone(),
             source: source.map_err(|problem| format!("{}: {problem}", keys::CDC_PROPERTIES)),
-            heartbeat_topic: topic(self.find(keys::CDC_HEARTBEAT_TOPIC), "heartbeat"),
-            shadow_topic: topic(self.find(keys::CDC_SHADOW_TOPIC), "shadow"),
+            heartbeat_topic: cdc.heartbeat_topic.clone(),
+            shadow_topic: cdc.shadow_topic.clone(),
             record_bytes: self
                 .destinations
                 .iter()
                 .map(|destination| destination.record_bytes)
                 .max()
                 .unwrap_or_default(),
-            policy: Policy {
-                allow_ordered: self.get(keys::CDC_ORDERED_CONTRACTS) == "allow",
-                allow_unvalidated: self.get(keys::CDC_UNVALIDATED_PAYLOADS) == "allow",
-            },
-            allow_other_slots: self.get(keys::CDC_OTHER_SLOTS) == "allow",
+            policy: cdc.policy,
+            allow_other_slots: cdc.allows_other_slots,
             production: self.environment == super::Environment::Production,
-            maximum_lag: self.get(keys::CDC_MAXIMUM_LAG),
-            maximum_retained_wal: self.get(keys::CDC_MAXIMUM_RETAINED_WAL),
+            maximum_lag: cdc.maximum_lag,
+            maximum_retained_wal: cdc.maximum_retained_wal,
         }
     }
 }

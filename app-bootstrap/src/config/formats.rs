@@ -1,55 +1,88 @@
 //! The settings that shape each destination's records.
 
 use super::values::Validation;
+use super::values::Values;
 use super::{Profile, keys};
+use application_core::catalog::registry::SubjectStrategy;
 use application_core::history::reconcile::Setting;
 use application_core::wire::{DestinationFormat, DestinationOptions, Format, HeaderSet, KeySource};
 use domain_core::lane::Partitioner;
 use std::collections::BTreeMap;
 
+/// How a destination's records are written. `None` stands for a key that the profile omits.
+#[derive(Debug, Clone)]
+pub struct Records {
+    pub format: Option<Format>,
+    pub key: Option<KeySource>,
+    pub partitioner: Option<Partitioner>,
+    /// The source of each declared header, by its name.
+    pub headers: BTreeMap<String, String>,
+    /// How a registry format names its subjects.
+    pub subjects: SubjectStrategy,
+}
+
+impl Records {
+    pub(super) fn of(values: Values<'_>, name: &str) -> Self {
+        Self {
+            format: values.find(keys::DESTINATION_FORMAT.of(name)).and_then(Format::from_name),
+            key: values.find(keys::DESTINATION_KEY.of(name)).and_then(KeySource::from_name),
+            partitioner: values
+                .find(keys::DESTINATION_PARTITIONER.of(name))
+                .and_then(Partitioner::from_name),
+            headers: declarations(values.list(keys::DESTINATION_HEADERS.of(name))),
+            subjects: match values.find(keys::DESTINATION_SUBJECTS.of(name)) {
+                Some("record") => SubjectStrategy::Record,
+                Some("topic-record") => SubjectStrategy::TopicRecord,
+                _ => SubjectStrategy::Topic,
+            },
+        }
+    }
+}
+
 impl Profile {
     /// The format and key that `contracts publish` sets for a destination.
     pub fn destination_format(&self, destination: &str) -> DestinationFormat {
-        let format =
-            self.find(keys::DESTINATION_FORMAT.of(destination)).and_then(Format::from_name);
-        let key = self.find(keys::DESTINATION_KEY.of(destination)).and_then(KeySource::from_name);
-        DestinationFormat { format: format.unwrap_or_default(), key: key.unwrap_or_default() }
+        let records = self.records(destination);
+        DestinationFormat {
+            format: records.and_then(|records| records.format).unwrap_or_default(),
+            key: records.and_then(|records| records.key).unwrap_or_default(),
+        }
     }
 
     /// The other settings that `contracts publish` stores, by destination.
     pub(crate) fn destination_options(&self) -> BTreeMap<String, DestinationOptions> {
-        let entry = |name: &str| {
+        let entry = |destination: &super::Destination| {
             let options = DestinationOptions {
-                partitioner: self.partitioner(name),
-                headers: declarations(
-                    self.find(keys::DESTINATION_HEADERS.of(name)).unwrap_or_default(),
-                ),
-                normalizes_request_ids: self.find(keys::REQUEST_IDS) == Some("normalize"),
+                partitioner: destination.records.partitioner.unwrap_or_default(),
+                headers: destination.records.headers.clone(),
+                normalizes_request_ids: self.normalizes_request_ids,
                 ..DestinationOptions::default()
             };
-            (name.to_owned(), options)
+            (destination.id.to_string(), options)
         };
-        self.destinations.iter().map(|destination| entry(destination.id.as_str())).collect()
+        self.destinations.iter().map(entry).collect()
     }
 
     pub(crate) fn partitioner(&self, destination: &str) -> Partitioner {
-        let name = self.find(keys::DESTINATION_PARTITIONER.of(destination));
-        name.and_then(Partitioner::from_name).unwrap_or_default()
+        self.records(destination).and_then(|records| records.partitioner).unwrap_or_default()
     }
 
     /// Whether the profile states a destination's setting, instead of leaving it at its default.
     pub(crate) fn sets(&self, destination: &str, setting: Setting) -> bool {
-        let key = match setting {
-            Setting::Format => keys::DESTINATION_FORMAT,
-            Setting::Key => keys::DESTINATION_KEY,
-            Setting::Partitioner => keys::DESTINATION_PARTITIONER,
-        };
-        self.find(key.of(destination)).is_some()
+        self.records(destination).is_some_and(|records| match setting {
+            Setting::Format => records.format.is_some(),
+            Setting::Key => records.key.is_some(),
+            Setting::Partitioner => records.partitioner.is_some(),
+        })
     }
 
     /// Whether a destination may have a compacted topic and tombstone contracts.
     pub fn allows_compaction(&self, destination: &str) -> bool {
-        self.find(keys::DESTINATION_COMPACTION.of(destination)) == Some("allowed")
+        self.destination(destination).is_some_and(|destination| destination.allows_compaction)
+    }
+
+    fn records(&self, destination: &str) -> Option<&Records> {
+        Some(&self.destination(destination)?.records)
     }
 }
 

@@ -3,15 +3,12 @@
 //! Invariant: a profile's destinations are all on Kafka or all on JetStream, and it sets no key
 //! that its broker ignores.
 
-use super::index::Index;
-use super::nats::connection;
 use super::read::{Problem, Setting};
 use super::value::Value;
 use super::values::{Validation, Values};
 use super::{Environment, Profile, keys};
 use domain_core::subject::{MOST_TOKENS, is_token};
 use domain_core::topic::StreamSubject;
-use outbound_messaging_nats::Settings;
 use outbound_messaging_nats::jetstream::{Binding, Bindings};
 use std::collections::BTreeSet;
 
@@ -48,18 +45,14 @@ const DEFAULT_RECORD_BYTES: u64 = 1 << 20;
 
 impl Profile {
     pub(crate) fn stream_bindings(&self) -> Bindings {
-        let index = Index::new(&self.settings);
-        let values = Values(&index);
-
         let bindings = self.destinations.iter().filter_map(|destination| {
-            let id = destination.id.as_str();
             let target = StreamSubject::parse(&destination.topic)?;
             let binding = Binding {
                 stream: target.stream.to_owned(),
                 subject: target.subject.to_owned(),
                 message_bytes: destination.record_bytes as usize,
-                minimum_retention: values.find(keys::DESTINATION_MINIMUM_RETENTION.of(id)),
-                minimum_replicas: values.find(keys::DESTINATION_MINIMUM_REPLICATION_FACTOR.of(id)),
+                minimum_retention: destination.minimum_retention,
+                minimum_replicas: destination.minimum_replicas,
                 advised_replicas: match self.environment {
                     Environment::Production => 3,
                     Environment::Development => 1,
@@ -70,21 +63,13 @@ impl Profile {
         bindings.collect()
     }
 
-    /// The connection settings, with the current value of `nats.password`.
-    pub(crate) fn nats_connection(&self) -> anyhow::Result<Settings> {
-        connection::settings(&self.file, Values(&self.settings))
-    }
-
     /// The contents of the credential files, which a connection reads again only after a refusal.
     /// It reads the TLS files on each reconnect.
     pub(crate) fn nats_credentials(&self) -> Vec<u8> {
-        let files = [keys::NATS_CREDENTIALS_FILE, keys::NATS_NKEY_FILE];
-        let files = files.into_iter().filter_map(|key| self.find(key));
-        let read = |path| library_input::CREDENTIALS.read(connection::beside(&self.file, path));
-        let settings = connection::settings(&self.file, Values(&self.settings));
-        let tls = settings.ok().and_then(|settings| settings.preloaded_tls_files());
-        files
-            .flat_map(|path| read(path).unwrap_or_default())
+        let tls = self.nats.read().ok().and_then(|settings| settings.preloaded_tls_files());
+        self.nats
+            .credential_files()
+            .flat_map(|path| library_input::CREDENTIALS.read(path).unwrap_or_default())
             .chain(tls.into_iter().flatten().flatten().flat_map(String::into_bytes))
             .collect()
     }

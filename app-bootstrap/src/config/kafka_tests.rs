@@ -19,7 +19,7 @@ fn profile(kafka: &str, subscription: &str) -> Result<Profile, Vec<Problem>> {
 fn infers_the_login_without_a_mechanism() {
     let released = profile("username=$;password=$;ca=$", "").unwrap();
     assert_eq!(released.relay_login().kind, LoginKind::ScramSha512);
-    assert!(released.kafka.protection.is_some() && !released.relay_login().uses_system_cas());
+    assert!(!released.relay_login().uses_system_cas());
     let mutual = profile("certificate=$;key=$", "").unwrap().relay_login();
     assert_eq!(mutual.kind, LoginKind::MutualTls);
     assert!(mutual.uses_system_cas() && mutual.secrets().any(|(key, ..)| key == "certificate"));

@@ -1,8 +1,8 @@
 //! Every key of a profile, with its type, default and description.
 //!
-//! To add a key, add a row here and read it with `profile.get(keys::NAME)`, or with
-//! `profile.find(keys::NAME)` if it may be unset. A row named `_` is read as part of its table, by
-//! `login.rs` or `topics.rs`.
+//! To add a key, add a row here and a field of the profile. Fill the field with
+//! `values.get(keys::NAME)`, or with `values.find(keys::NAME)` if the key may be unset. A row named
+//! `_` is read as part of its table, by `login.rs` or `topics.rs`.
 //!
 //! Invariant: this is the only list.
 //! Parsing, `config show` and `docs/reference/configuration.md` are derived from it.

@@ -1,16 +1,24 @@
 //! Loads a profile's file and builds a [`Profile`] from its settings.
 
+use super::cdc::Cdc;
+use super::formats::Records;
 use super::index::Index;
-use super::login::LoginKind;
-use super::profile::{Destination, Environment, Evidence, Kafka, Profile, Protection, Relay};
+use super::login::Login;
+use super::nats::connection::NatsConnection;
+use super::operators::SignInSettings;
+use super::postgres::Postgres;
+use super::profile::{Destination, Environment, Evidence, Kafka, Profile, Relay};
 use super::read::{self, Problem, Setting};
+use super::registry::RegistrySettings;
 use super::secret::Secret;
 use super::value::Value;
 use super::values::{Values, narrow};
 use super::{broker, jetstream, keys, layout1, log, operators, subscriptions, validate};
+use application_core::relay::Polling;
 use domain_core::capacity::BacklogQuota;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{LogicalDestinationId, TenantMode};
+use outbound_messaging_kafka::Compression;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -156,6 +164,12 @@ fn build(file: &Path, mut settings: Vec<Setting>) -> Profile {
         tenants: TenantMode::from_name(values.get(keys::TENANTS)).expect(VALIDATED),
         runtime_directory: directory.join(values.find(keys::RUNTIME_DIRECTORY).expect("set above")),
         kafka: kafka(values, directory),
+        compression: Compression::from_name(values.get(keys::KAFKA_COMPRESSION)).expect(VALIDATED),
+        normalizes_request_ids: values.find(keys::REQUEST_IDS) == Some("normalize"),
+        postgres: Postgres::of(values),
+        nats: NatsConnection::of(values, file),
+        registry: RegistrySettings::of(values),
+        cdc: Cdc::of(values),
         destinations: destinations(values),
         subscriptions: values
             .subscriptions()
@@ -164,6 +178,11 @@ fn build(file: &Path, mut settings: Vec<Setting>) -> Profile {
         relay: Relay {
             window_records: narrow(values.get(keys::RELAY_BATCH_SIZE)),
             look_every: values.get(keys::RELAY_POLL_INTERVAL),
+            polling: if values.is_written(keys::RELAY_POLL_INTERVAL) {
+                Polling::Fixed
+            } else {
+                Polling::Adaptive
+            },
             lease: values.get(keys::RELAY_LEASE),
         },
         keep: values.get(keys::RETENTION_PERIOD),
@@ -175,25 +194,19 @@ fn build(file: &Path, mut settings: Vec<Setting>) -> Profile {
         },
         operators_database: values.find(keys::OPERATORS_DATABASE).cloned(),
         operators: operators::of(values, directory),
+        sign_in: SignInSettings::of(values),
         metrics: values.find(keys::METRICS_LISTEN),
         settings,
     }
 }
 
 fn kafka(values: Values<'_>, directory: &Path) -> Kafka {
-    let scram = [keys::KAFKA_USERNAME, keys::KAFKA_PASSWORD, keys::KAFKA_CA];
-    let protection = match scram.map(|key| values.find(key).cloned()) {
-        [Some(username), Some(password), Some(ca)]
-            if LoginKind::of(values) == Some(LoginKind::ScramSha512) =>
-        {
-            Some(Protection { username, password, ca })
-        }
-        _ => None,
-    };
-
     Kafka {
         brokers: values.list(keys::KAFKA_BROKERS).to_vec(),
-        protection,
+        login: Login::of(values),
+        timeout: values.get(keys::KAFKA_TIMEOUT),
+        session_timeout: values.get(keys::KAFKA_SESSION_TIMEOUT),
+        consumer_memory: values.get(keys::KAFKA_CONSUMER_MEMORY),
         evidence: values.find(keys::KAFKA_EVIDENCE).map(|file| Evidence {
             file: directory.join(file),
             keys: values.list(keys::KAFKA_EVIDENCE_KEYS).to_vec(),
@@ -209,6 +222,15 @@ fn destinations(values: Values<'_>) -> Vec<Destination> {
             values.get(keys::DESTINATION_MINIMUM_IN_SYNC_REPLICAS.of(name)),
         ),
         record_bytes: narrow(values.get(keys::DESTINATION_RECORD_BYTES.of(name))),
+        minimum_retention: values.find(keys::DESTINATION_MINIMUM_RETENTION.of(name)),
+        minimum_replicas: values.find(keys::DESTINATION_MINIMUM_REPLICATION_FACTOR.of(name)),
+        records: Records::of(values, name),
+        allows_compaction: values.find(keys::DESTINATION_COMPACTION.of(name)) == Some("allowed"),
+        requires_validation: values.find(keys::DESTINATION_UNVALIDATED_PAYLOADS.of(name))
+            == Some("refuse"),
+        is_shared: values.find(keys::DESTINATION_SHARED_TOPIC.of(name)) == Some("true"),
+        consumer_groups: values.list(keys::DESTINATION_CONSUMER_GROUPS.of(name)).to_vec(),
+        declared: super::topics::declared(values, &format!("destinations.{name}.declared")),
     };
 
     let topics = values.each(keys::DESTINATION_TOPIC);

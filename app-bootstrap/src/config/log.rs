@@ -37,8 +37,7 @@ impl Profile {
     /// The bytes of records that all subscriptions may keep in memory.
     pub(crate) fn consumer_memory(&self) -> u64 {
         // The two keys have the same default, and a profile can set only one of them.
-        let for_logs = self.find(keys::POSTGRES_CONSUMER_MEMORY);
-        for_logs.unwrap_or_else(|| self.get(keys::KAFKA_CONSUMER_MEMORY))
+        self.postgres.consumer_memory.unwrap_or(self.kafka.consumer_memory)
     }
 
     /// The key that sets [`Self::consumer_memory`].

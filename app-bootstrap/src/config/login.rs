@@ -53,11 +53,51 @@ pub enum LoginKind {
 pub struct Login {
     /// The mechanism.
     pub kind: LoginKind,
-    /// The narrowest table that sets any of them, such as `subscriptions.billing.kafka`.
-    pub table: String,
-    /// The settings, by their key within the table.
-    /// Those of a narrower table replace those of `[kafka]`.
-    settings: BTreeMap<String, Setting>,
+    /// The values of `[kafka]`, with those of narrower tables in their place.
+    pub(crate) values: LoginTable,
+}
+
+/// The login keys of one table. `None` stands for a key that it omits.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LoginTable {
+    /// Such as `subscriptions.billing.kafka`. After a merge, the narrowest table.
+    pub(crate) name: String,
+    /// Each secret with its full key, by its key within the table.
+    secrets: BTreeMap<String, (String, Secret)>,
+    pub(crate) oauth_token_url: Option<String>,
+    pub(crate) oauth_scopes: Option<Vec<String>>,
+    pub(crate) oauth_extensions: Option<Vec<String>>,
+    pub(crate) aws_region: Option<String>,
+    pub(crate) aws_role_arn: Option<String>,
+}
+
+impl LoginTable {
+    /// `None` if the profile has no such table.
+    pub(super) fn of(values: Values<'_>, name: &str) -> Option<Self> {
+        let settings: BTreeMap<_, _> = values.written_in(name).collect();
+        if settings.is_empty() {
+            return None;
+        }
+
+        let secrets = settings.iter().filter_map(|(key, setting)| match &setting.value {
+            Some(Value::Secret(secret)) => {
+                Some(((*key).to_owned(), (setting.name.clone(), secret.clone())))
+            }
+            _ => None,
+        });
+        let list = |key| settings.get(key).map(|setting| texts(setting).to_vec());
+        let text = |key| list(key)?.pop();
+
+        Some(Self {
+            name: name.to_owned(),
+            secrets: secrets.collect(),
+            oauth_token_url: text(TOKEN_URL),
+            oauth_scopes: list(login_key(keys::KAFKA_OAUTH_SCOPES)),
+            oauth_extensions: list(EXTENSIONS),
+            aws_region: text(REGION),
+            aws_role_arn: text(login_key(keys::KAFKA_AWS_ROLE_ARN)),
+        })
+    }
 }
 
 impl LoginKind {
@@ -123,9 +163,43 @@ impl LoginKind {
 }
 
 impl Login {
+    /// The login of `[kafka]`.
+    pub(super) fn of(values: Values<'_>) -> Self {
+        let empty = || LoginTable { name: ROOT.to_owned(), ..LoginTable::default() };
+        Self {
+            kind: LoginKind::of(values).expect("validated by the parser"),
+            values: LoginTable::of(values, ROOT).unwrap_or_else(empty),
+        }
+    }
+
+    /// This login with the values of a narrower table, if there is one.
+    fn overridden_by(self, narrower: Option<LoginTable>) -> Self {
+        let Some(narrower) = narrower else {
+            return self;
+        };
+
+        let wider = self.values;
+        let values = LoginTable {
+            name: narrower.name,
+            secrets: wider.secrets.into_iter().chain(narrower.secrets).collect(),
+            oauth_token_url: narrower.oauth_token_url.or(wider.oauth_token_url),
+            oauth_scopes: narrower.oauth_scopes.or(wider.oauth_scopes),
+            oauth_extensions: narrower.oauth_extensions.or(wider.oauth_extensions),
+            aws_region: narrower.aws_region.or(wider.aws_region),
+            aws_role_arn: narrower.aws_role_arn.or(wider.aws_role_arn),
+        };
+        Self { values, ..self }
+    }
+
+    /// The narrowest table that sets any of its values.
+    pub fn table(&self) -> &str {
+        &self.values.name
+    }
+
     /// Whether brokers are verified with the operating system's CAs.
     pub fn uses_system_cas(&self) -> bool {
-        self.kind != LoginKind::Plaintext && !self.settings.contains_key(login_key(keys::KAFKA_CA))
+        self.kind != LoginKind::Plaintext
+            && !self.values.secrets.contains_key(login_key(keys::KAFKA_CA))
     }
 
     /// A digest of the operating system's CAs, if this login uses them and they can be read.
@@ -135,58 +209,32 @@ impl Login {
     }
 
     pub(crate) fn is_the_relays(&self) -> bool {
-        self.table == ROOT
+        self.table() == ROOT
     }
 
     /// Each secret with its key within the table and its full key.
     pub(crate) fn secrets(&self) -> impl Iterator<Item = (&str, &str, &Secret)> {
-        self.settings.iter().filter_map(|(key, setting)| match &setting.value {
-            Some(Value::Secret(secret)) => Some((key.as_str(), setting.name.as_str(), secret)),
-            _ => None,
-        })
-    }
-
-    /// The effective value of a `[kafka]` key.
-    pub(crate) fn find<T: ValueType>(&self, key: OptionalKey<T>) -> Option<T::Ref<'_>> {
-        T::extract(self.settings.get(login_key(key))?.value.as_ref()?)
+        self.values
+            .secrets
+            .iter()
+            .map(|(key, (full, secret))| (key.as_str(), full.as_str(), secret))
     }
 }
 
 impl Profile {
     /// The login that produces events.
     pub fn relay_login(&self) -> Login {
-        self.login(&[])
+        self.kafka.login.clone()
     }
 
     /// The login that consumes for a subscription; the relay's by default.
     pub fn subscription_login(&self, subscription: &Subscription) -> Login {
-        self.login(&tables_of(subscription.consumer.as_str())[..1])
+        self.relay_login().overridden_by(subscription.login.clone())
     }
 
     /// The login that produces a subscription's dead letters; the subscription's by default.
     pub fn dead_letter_login(&self, subscription: &Subscription) -> Login {
-        self.login(&tables_of(subscription.consumer.as_str()))
-    }
-
-    /// The provisioning evidence that the broker must match.
-    pub(crate) fn broker_evidence(&self) -> Option<&super::Evidence> {
-        self.kafka.evidence.as_ref()
-    }
-
-    fn login(&self, overrides: &[String]) -> Login {
-        let values = Values(&self.settings);
-        let mut login = Login {
-            kind: LoginKind::of(values).expect("validated by the parser"),
-            table: ROOT.to_owned(),
-            settings: BTreeMap::new(),
-        };
-        for table in std::iter::once(ROOT).chain(overrides.iter().map(String::as_str)) {
-            for (key, setting) in values.written_in(table) {
-                login.table = table.to_owned();
-                login.settings.insert(key.to_owned(), setting.clone());
-            }
-        }
-        login
+        self.subscription_login(subscription).overridden_by(subscription.dead_letter_login.clone())
     }
 }
 
@@ -269,7 +317,7 @@ fn check_value(key: &str, text: &str) -> Result<(), LoginError> {
     }
 }
 
-fn tables_of(subscription: &str) -> [String; 2] {
+pub(super) fn tables_of(subscription: &str) -> [String; 2] {
     ["kafka", "dead-letter-kafka"].map(|table| format!("subscriptions.{subscription}.{table}"))
 }
 

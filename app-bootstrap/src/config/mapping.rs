@@ -2,50 +2,41 @@
 //! which have no envelope, into events: which contract each gets, where its id comes from, and
 //! which headers are forwarded.
 
+use super::keys;
 use super::values::{Validation, Values};
-use super::{Profile, Subscription, keys};
 use contracts::Mapping;
 
-impl Profile {
-    /// How one of its subscriptions reads records that name no contract.
-    pub fn mapping(&self, subscription: &Subscription) -> Mapping {
-        let values = Values(&self.settings);
-        let name = subscription.consumer.as_str();
-        let mut mapping = event_types(values, name);
-        if let Some(header) = values.find(keys::SUBSCRIPTION_TYPE_HEADER.of(name)) {
-            mapping = mapping.type_header(header);
-        }
-        if let Some(contract) = values.find(keys::SUBSCRIPTION_DEFAULT_CONTRACT.of(name)) {
-            mapping = mapping.default_contract(contract);
-        }
-
-        if let Some(contract) = values.find(keys::SUBSCRIPTION_TOMBSTONE_CONTRACT.of(name)) {
-            mapping = mapping.tombstones(contract);
-        }
-        if let Some(rule) = values.find(keys::SUBSCRIPTION_ID.of(name)) {
-            mapping = mapping.id(rule);
-        }
-
-        if ignores_id_header(values, name) {
-            mapping = mapping.ignore_id_header();
-        }
-        if values.find(keys::SUBSCRIPTION_KEY_FORMAT.of(name)) == Some("registry") {
-            mapping = mapping.decode_keys();
-        }
-
-        if reads_schema_type(values, name) {
-            mapping = mapping.type_from_schema();
-        }
-        if values.find(keys::SUBSCRIPTION_UNIONS.of(name)) == Some("unwrap") {
-            mapping = mapping.unwrap_unions();
-        }
-        forward(mapping, self.forwarded_headers(subscription))
+/// How the subscription `name` reads records that name no contract.
+pub(super) fn of(values: Values<'_>, name: &str) -> Mapping {
+    let mut mapping = event_types(values, name);
+    if let Some(header) = values.find(keys::SUBSCRIPTION_TYPE_HEADER.of(name)) {
+        mapping = mapping.type_header(header);
+    }
+    if let Some(contract) = values.find(keys::SUBSCRIPTION_DEFAULT_CONTRACT.of(name)) {
+        mapping = mapping.default_contract(contract);
     }
 
-    pub(crate) fn forwarded_headers(&self, subscription: &Subscription) -> &[String] {
-        Values(&self.settings)
-            .list(keys::SUBSCRIPTION_FORWARD_HEADERS.of(subscription.consumer.as_str()))
+    if let Some(contract) = values.find(keys::SUBSCRIPTION_TOMBSTONE_CONTRACT.of(name)) {
+        mapping = mapping.tombstones(contract);
     }
+    if let Some(rule) = values.find(keys::SUBSCRIPTION_ID.of(name)) {
+        mapping = mapping.id(rule);
+    }
+
+    if ignores_id_header(values, name) {
+        mapping = mapping.ignore_id_header();
+    }
+    if values.find(keys::SUBSCRIPTION_KEY_FORMAT.of(name)) == Some("registry") {
+        mapping = mapping.decode_keys();
+    }
+
+    if reads_schema_type(values, name) {
+        mapping = mapping.type_from_schema();
+    }
+    if values.find(keys::SUBSCRIPTION_UNIONS.of(name)) == Some("unwrap") {
+        mapping = mapping.unwrap_unions();
+    }
+    forward(mapping, values.list(keys::SUBSCRIPTION_FORWARD_HEADERS.of(name)))
 }
 
 /// Rejects malformed mappings, and those to contracts that the subscription does not list.

@@ -1,8 +1,8 @@
 //! The profile: one TOML file that configures a deployment.
 //!
 //! `keys.rs` declares every key. [`load`] parses the file (`read.rs`), checks the rules that
-//! involve several keys (`validate.rs`) and builds a [`Profile`]. Most other files interpret the
-//! keys of one table.
+//! involve several keys (`validate.rs`) and builds a [`Profile`]. Most other files read and
+//! validate the keys of one table. Code outside this module sees only the typed fields.
 //!
 //! Invariant: a [`Profile`] has passed every check that needs no connection, and all errors are
 //! reported together with their line numbers. Loading opens no file but the profile.
@@ -52,9 +52,7 @@ pub use login::{Login, LoginKind};
 pub(crate) use nats::Nats;
 pub use operators::Operators;
 pub(crate) use parts::Part;
-pub use profile::{
-    Destination, Environment, Evidence, Kafka, Profile, Protection, Relay, Subscription,
-};
+pub use profile::{Destination, Environment, Evidence, Kafka, Profile, Relay, Subscription};
 pub use read::{Problem, Setting};
 pub use schema::{Default, Key};
 pub use secret::{Secret, SecretError};

@@ -2,6 +2,7 @@
 //!
 //! Invariant: every request needs a token. Only development may omit the issuer.
 
+use super::Secret;
 use super::keys;
 use super::profile::{Environment, Profile};
 use super::values::{Validation, Values};
@@ -20,6 +21,65 @@ pub struct Operators {
     pub listen: SocketAddr,
     /// The issuer of access tokens. Without one, in development, a token is generated at startup.
     pub issuer: Option<Issuer>,
+}
+
+/// The keys of `[operators]` that describe how people sign in to the console.
+#[derive(Debug, Clone)]
+pub(crate) struct SignInSettings {
+    /// `operators.keys` as it was written.
+    token_keys: Option<String>,
+    name_claim: Option<String>,
+    person_claim: Option<String>,
+    token_header: Option<String>,
+    /// The deployment's name, which the console shows.
+    environment_name: Option<String>,
+    sso: Option<Sso>,
+}
+
+/// The `[operators.sso]` table.
+#[derive(Debug, Clone)]
+struct Sso {
+    client_id: String,
+    client_secret: Option<Secret>,
+    redirect_url: Url,
+    scopes: Vec<String>,
+}
+
+impl SignInSettings {
+    pub(super) fn of(values: Values<'_>) -> Self {
+        let text = |key| values.find(key).map(str::to_owned);
+        Self {
+            token_keys: text(keys::OPERATORS_KEYS),
+            name_claim: text(keys::OPERATORS_NAME_CLAIM),
+            person_claim: text(keys::OPERATORS_PERSON_CLAIM),
+            token_header: text(keys::OPERATORS_TOKEN_HEADER),
+            environment_name: text(keys::OPERATORS_ENVIRONMENT_NAME),
+            sso: Sso::of(values),
+        }
+    }
+}
+
+impl Sso {
+    fn of(values: Values<'_>) -> Option<Self> {
+        Some(Self {
+            client_id: values.find(keys::OPERATORS_SSO_CLIENT_ID)?.to_owned(),
+            client_secret: values.find(keys::OPERATORS_SSO_CLIENT_SECRET).cloned(),
+            redirect_url: Url::parse(values.find(keys::OPERATORS_SSO_REDIRECT_URL)?).ok()?,
+            scopes: values.list(keys::OPERATORS_SSO_SCOPES).to_vec(),
+        })
+    }
+
+    fn into_client(self) -> SsoClient {
+        let secret = self
+            .client_secret
+            .map(|secret| Box::new(move || secret.read().map_err(|error| error.to_string())) as _);
+        SsoClient {
+            id: self.client_id,
+            secret,
+            redirect_url: self.redirect_url,
+            scopes: self.scopes,
+        }
+    }
 }
 
 /// `None` if the API is disabled.
@@ -169,22 +229,10 @@ fn check_sso(validation: &mut Validation<'_>) {
 }
 
 impl Profile {
-    fn sso_client(&self) -> Option<SsoClient> {
-        let secret = self.find(keys::OPERATORS_SSO_CLIENT_SECRET).cloned();
-        Some(SsoClient {
-            id: self.find(keys::OPERATORS_SSO_CLIENT_ID)?.to_owned(),
-            secret: secret.map(|secret| {
-                Box::new(move || secret.read().map_err(|error| error.to_string())) as _
-            }),
-            redirect_url: Url::parse(self.find(keys::OPERATORS_SSO_REDIRECT_URL)?).ok()?,
-            scopes: self.find(keys::OPERATORS_SSO_SCOPES).unwrap_or_default().to_vec(),
-        })
-    }
-
     /// Rejects a URL that would be read as a file name.
     /// Loading accepts it, so that a relay with such a profile still starts.
     pub(crate) fn check_token_keys(&self) -> anyhow::Result<()> {
-        let source = self.find(keys::OPERATORS_KEYS).unwrap_or_default();
+        let source = self.sign_in.token_keys.as_deref().unwrap_or_default();
         anyhow::ensure!(
             source.starts_with("https://") || !source.contains("://"),
             "{}: operators.keys: must be a file or an https:// URL; if the provider has no TLS, save its keys in a file",
@@ -197,7 +245,7 @@ impl Profile {
     /// Staging needs a production profile too, so that has no default name.
     pub(crate) fn installation(&self) -> Installation {
         let default = (self.environment == Environment::Development).then_some("development");
-        let name = self.find(keys::OPERATORS_ENVIRONMENT_NAME).or(default);
+        let name = self.sign_in.environment_name.as_deref().or(default);
         Installation::new(name, self.broker().name())
     }
 
@@ -205,11 +253,11 @@ impl Profile {
     pub(crate) fn authenticator(&self) -> Option<Authenticator> {
         let issuer = self.operators.as_ref()?.issuer.clone()?;
         let sign_in = SignIn {
-            name_claim: self.find(keys::OPERATORS_NAME_CLAIM).map(str::to_owned),
-            token_header: self.find(keys::OPERATORS_TOKEN_HEADER).map(str::to_owned),
-            sso: self.sso_client(),
+            name_claim: self.sign_in.name_claim.clone(),
+            token_header: self.sign_in.token_header.clone(),
+            sso: self.sign_in.sso.clone().map(Sso::into_client),
         };
-        let person_claim = self.find(keys::OPERATORS_PERSON_CLAIM);
+        let person_claim = self.sign_in.person_claim.as_deref();
         Some(Authenticator::with_sign_in(issuer, sign_in).with_person_claim(person_claim))
     }
 }

@@ -140,8 +140,20 @@ impl Profile {
                     (profile.operators_database).clone_from(&newer.operators_database);
                 }
                 Part::Destinations => profile.destinations.clone_from(&newer.destinations),
-                Part::Broker => profile.kafka = newer.kafka.clone(),
-                Part::Nats | Part::Connect => {}
+                Part::Broker => {
+                    profile.kafka = newer.kafka.clone();
+                    for own in &mut profile.subscriptions {
+                        if let Some(newer) = newer.subscription(own.consumer.as_str()) {
+                            own.login.clone_from(&newer.login);
+                            own.dead_letter_login.clone_from(&newer.dead_letter_login);
+                        }
+                    }
+                }
+                Part::Nats => profile.nats = newer.nats.clone(),
+                Part::Connect => {
+                    profile.cdc.connect_url.clone_from(&newer.cdc.connect_url);
+                    profile.cdc.connect_auth.clone_from(&newer.cdc.connect_auth);
+                }
                 Part::Webhook(name) => {
                     let mut own = profile.subscriptions.iter_mut();
                     if let Some(own) =
@@ -150,6 +162,7 @@ impl Profile {
                     {
                         own.url.clone_from(&newer.url);
                         own.secret = newer.secret.clone();
+                        own.webhook = newer.webhook.clone();
                     }
                 }
             }
@@ -228,7 +241,7 @@ mod tests {
         assert_eq!(merged.parts(), old.parts());
         assert_eq!(merged.database, new.database);
         assert_eq!(merged.kafka.brokers, ["new.invalid:9092"]);
-        assert_eq!(merged.compression(), old.compression());
+        assert_eq!(merged.compression, old.compression);
         assert_eq!(merged.connect_endpoint().unwrap().0, "http://old.invalid");
 
         for (name, version) in [("kept", "new"), ("removed", "old")] {
@@ -236,7 +249,7 @@ mod tests {
             assert_eq!(subscription.url, format!("http://{version}.invalid"));
             assert_eq!(subscription.contracts, ["shop.old.placed"]);
             let login = merged.subscription_login(subscription);
-            let password = login.find(keys::KAFKA_PASSWORD).unwrap();
+            let password = login.secrets().find(|(key, ..)| *key == "password").unwrap().2;
             assert_eq!(password.to_string(), format!("secret://env/{version}"));
             assert_eq!(subscription.secret, *password);
         }

@@ -1,8 +1,7 @@
 //! The keys of a profile that tune its use of the database.
 
+use super::keys;
 use super::values::{Values, narrow};
-use super::{Environment, Profile, keys};
-use application_core::relay::Polling;
 use outbound_persistence_postgres::{TlsPolicy, TruncatePolicy};
 
 impl Values<'_> {
@@ -16,47 +15,39 @@ impl Values<'_> {
     }
 }
 
-impl Profile {
-    pub(crate) fn tls_policy(&self) -> TlsPolicy {
-        Values(&self.settings).tls_policy()
-    }
-
+/// The `[postgres]` table.
+#[derive(Debug, Clone, Copy)]
+pub struct Postgres {
+    pub tls_policy: TlsPolicy,
     /// Whether the database's storage is declared durable without `fsync`.
-    pub fn durable_storage(&self) -> bool {
-        self.get(keys::POSTGRES_STORAGE) == "durable"
-    }
-
+    pub has_durable_storage: bool,
     /// Whether a failover is declared to change the database's address.
-    pub(crate) fn has_changing_address(&self) -> bool {
-        self.get(keys::POSTGRES_ADDRESS) == "changing"
-    }
-
+    pub has_changing_address: bool,
     /// Whether the database's users must be kept out of the server's other outboxes.
-    pub(crate) fn requires_own_users(&self) -> bool {
-        self.environment == Environment::Production
-            && self.find(keys::POSTGRES_SHARED_USERS) != Some("true")
-    }
-
+    pub requires_own_users: bool,
     /// Pooled database connections of one process.
-    pub fn max_connections(&self) -> u32 {
-        narrow(self.get(keys::POSTGRES_MAX_CONNECTIONS))
-    }
-
-    /// Adaptive, unless the profile sets a poll interval.
-    pub(crate) fn polling(&self) -> Polling {
-        if Values(&self.settings).is_written(keys::RELAY_POLL_INTERVAL) {
-            Polling::Fixed
-        } else {
-            Polling::Adaptive
-        }
-    }
-
+    pub max_connections: u32,
     /// When the pending queue may be truncated.
-    pub fn truncate(&self) -> TruncatePolicy {
-        match self.get(keys::POSTGRES_TRUNCATE) {
-            "always" => TruncatePolicy::Always,
-            "never" => TruncatePolicy::Never,
-            _ => TruncatePolicy::Auto,
+    pub truncate: TruncatePolicy,
+    /// The bytes of records that all subscriptions to logs may keep in memory.
+    pub consumer_memory: Option<u64>,
+}
+
+impl Postgres {
+    pub(super) fn of(values: Values<'_>) -> Self {
+        let shares_users = values.find(keys::POSTGRES_SHARED_USERS) == Some("true");
+        Self {
+            tls_policy: values.tls_policy(),
+            has_durable_storage: values.get(keys::POSTGRES_STORAGE) == "durable",
+            has_changing_address: values.get(keys::POSTGRES_ADDRESS) == "changing",
+            requires_own_users: values.is_production() && !shares_users,
+            max_connections: narrow(values.get(keys::POSTGRES_MAX_CONNECTIONS)),
+            truncate: match values.get(keys::POSTGRES_TRUNCATE) {
+                "always" => TruncatePolicy::Always,
+                "never" => TruncatePolicy::Never,
+                _ => TruncatePolicy::Auto,
+            },
+            consumer_memory: values.find(keys::POSTGRES_CONSUMER_MEMORY),
         }
     }
 }

@@ -1,15 +1,24 @@
-//! A validated profile.
-//!
-//! These structs are released and cannot gain fields.
-//! Newer keys are read with `Profile::get` and `Profile::find`.
+//! A validated profile. [`super::load()`] reads every key into one of these fields.
 
+use super::cdc::Cdc;
+use super::formats::Records;
+use super::login::{Login, LoginTable};
+use super::nats::connection::NatsConnection;
 use super::operators::Operators;
+use super::operators::SignInSettings;
+use super::postgres::Postgres;
 use super::read::Setting;
-use super::schema::{TypedKey, ValueType};
+use super::registry::RegistrySettings;
 use super::secret::Secret;
 use super::values::Values;
+use super::webhook::Webhook;
+use application_core::relay::Polling;
+use contracts::Mapping;
 use domain_core::capacity::BacklogQuota;
 use domain_core::identity::{ConsumerId, LogicalDestinationId, TenantMode};
+use inbound_messaging_kafka::Start;
+use outbound_messaging_kafka::Compression;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -33,6 +42,16 @@ pub struct Profile {
     pub runtime_directory: PathBuf,
     /// The Kafka cluster.
     pub kafka: Kafka,
+    /// The codec for events and dead letters.
+    pub compression: Compression,
+    /// Whether an invalid correlation or causation id is replaced instead of rejected.
+    pub normalizes_request_ids: bool,
+    pub postgres: Postgres,
+    /// The connection to NATS, for JetStream destinations.
+    pub(crate) nats: NatsConnection,
+    /// The schema registry, if there is one.
+    pub(crate) registry: Option<RegistrySettings>,
+    pub(crate) cdc: Cdc,
     /// The destinations; none if the profile only reads other services' topics.
     pub destinations: Vec<Destination>,
     /// The webhook subscriptions.
@@ -47,9 +66,11 @@ pub struct Profile {
     pub operators_database: Option<Secret>,
     /// The operator API and console, if they are enabled.
     pub operators: Option<Operators>,
+    /// How operators sign in.
+    pub(crate) sign_in: SignInSettings,
     /// The address of `/metrics`, `/readyz` and `/livez`, if they are enabled.
     pub metrics: Option<SocketAddr>,
-    /// Every key, with its value and line.
+    /// Every key with its value and line, for showing and comparing profiles.
     pub settings: Vec<Setting>,
 }
 
@@ -67,8 +88,13 @@ pub enum Environment {
 pub struct Kafka {
     /// The bootstrap servers; empty if the broker is JetStream or PostgreSQL.
     pub brokers: Vec<String>,
-    /// Set only for SCRAM-SHA-512 with `kafka.ca`; [`Profile::relay_login`] describes every login.
-    pub protection: Option<Protection>,
+    /// The relay's login, which is also the default of every subscription.
+    pub login: Login,
+    /// The limit for one broker request.
+    pub timeout: Duration,
+    pub session_timeout: Duration,
+    /// The bytes of records that all subscriptions may keep in memory.
+    pub consumer_memory: u64,
     /// The owner's attestation that the cluster must match, if there is one.
     pub evidence: Option<Evidence>,
 }
@@ -82,17 +108,6 @@ pub struct Evidence {
     pub keys: Vec<String>,
 }
 
-/// TLS with a SCRAM login.
-#[derive(Debug, Clone)]
-pub struct Protection {
-    /// The SCRAM username.
-    pub username: Secret,
-    /// The SCRAM password.
-    pub password: Secret,
-    /// The CA certificates that verify the brokers.
-    pub ca: Secret,
-}
-
 /// A destination and its topic.
 #[derive(Debug, Clone)]
 pub struct Destination {
@@ -104,6 +119,22 @@ pub struct Destination {
     pub minimum_in_sync_replicas: u32,
     /// The maximum record size in bytes.
     pub record_bytes: u32,
+    /// The lowest acceptable retention of the topic.
+    pub minimum_retention: Option<Duration>,
+    /// The lowest acceptable replication factor.
+    pub minimum_replicas: Option<u64>,
+    /// How its records are written.
+    pub records: Records,
+    /// Whether its topic may be compacted, and its contracts may have tombstones.
+    pub allows_compaction: bool,
+    /// Whether an append must have validated its payload.
+    pub requires_validation: bool,
+    /// Whether other outboxes publish to its topic under the same name.
+    pub is_shared: bool,
+    /// The consumer groups that must finish the old partitions before added ones are used.
+    pub consumer_groups: Vec<String>,
+    /// The topic's declared, unverified settings, by Kafka's names.
+    pub declared: BTreeMap<String, String>,
 }
 
 /// A webhook that receives the events of one destination.
@@ -125,6 +156,21 @@ pub struct Subscription {
     pub secret: Secret,
     /// The topic for rejected events. Without one, they are held.
     pub dead_letter_topic: Option<String>,
+    /// That topic's declared, unverified settings, by Kafka's names.
+    pub dead_letter_declared: BTreeMap<String, String>,
+    /// Whether it has a `topic` instead of a `destination`.
+    pub is_external: bool,
+    pub group_prefix: Option<String>,
+    /// Where it begins if it has not read the topic before.
+    pub start: Start,
+    pub webhook: Webhook,
+    /// How it reads records that name no contract.
+    pub mapping: Mapping,
+    pub forwarded_headers: Vec<String>,
+    /// Its own Kafka credentials, which replace the relay's.
+    pub(super) login: Option<LoginTable>,
+    /// The credentials for its dead letters, which replace its own.
+    pub(super) dead_letter_login: Option<LoginTable>,
 }
 
 /// The relay's batching, polling and lease.
@@ -134,19 +180,15 @@ pub struct Relay {
     pub window_records: u32,
     /// The poll interval.
     pub look_every: Duration,
+    /// Adaptive, unless the profile sets a poll interval.
+    pub polling: Polling,
     /// How long an unresponsive relay keeps its partitions.
     pub lease: Duration,
 }
 
 impl Profile {
-    /// The value of a key that is required or has a default.
-    pub(crate) fn get<T: ValueType>(&self, key: TypedKey<'_, T, true>) -> T::Ref<'_> {
-        Values(&self.settings).get(key)
-    }
-
-    /// The value of an optional key, if it is set.
-    pub(crate) fn find<T: ValueType>(&self, key: TypedKey<'_, T, false>) -> Option<T::Ref<'_>> {
-        Values(&self.settings).find(key)
+    pub(crate) fn destination(&self, name: &str) -> Option<&Destination> {
+        self.destinations.iter().find(|destination| destination.id.as_str() == name)
     }
 }
 

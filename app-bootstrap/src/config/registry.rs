@@ -1,28 +1,50 @@
 //! The `[registry]` table.
 
+use super::Secret;
+use super::schema::{OptionalKey, types};
 use super::values::Validation;
+use super::values::Values;
 use super::{Profile, keys};
 use anyhow::Context as _;
 use application_core::wire::Format;
 use outbound_schema_registry::{Registry, RegistryLogin};
 use secrecy::ExposeSecret as _;
 
+/// The `[registry]` table.
+#[derive(Debug, Clone)]
+pub(crate) struct RegistrySettings {
+    url: String,
+    ca: Option<Secret>,
+    certificate: Option<Secret>,
+    key: Option<Secret>,
+    basic_auth: Option<Secret>,
+    bearer_token: Option<Secret>,
+}
+
+impl RegistrySettings {
+    pub(super) fn of(values: Values<'_>) -> Option<Self> {
+        let secret = |key: OptionalKey<types::Secret>| values.find(key).cloned();
+        Some(Self {
+            url: values.find(keys::REGISTRY_URL)?.to_owned(),
+            ca: secret(keys::REGISTRY_CA),
+            certificate: secret(keys::REGISTRY_CERTIFICATE),
+            key: secret(keys::REGISTRY_KEY),
+            basic_auth: secret(keys::REGISTRY_BASIC_AUTH),
+            bearer_token: secret(keys::REGISTRY_BEARER_TOKEN),
+        })
+    }
+}
+
 impl Profile {
     /// The registry's client, if the profile has one. Its login is read again for each request.
     pub(crate) fn registry(&self) -> anyhow::Result<Option<Registry>> {
-        let Some(url) = self.find(keys::REGISTRY_URL) else {
+        let Some(settings) = self.registry.clone() else {
             return Ok(None);
         };
 
-        let ca = self
-            .find(keys::REGISTRY_CA)
-            .map(|ca| ca.read().context(keys::REGISTRY_CA.name))
-            .transpose()?;
-
-        let mut registry = Registry::new(url, ca.as_ref().map(|ca| ca.expose_secret()))?;
-        if let (Some(chain), Some(key)) =
-            (self.find(keys::REGISTRY_CERTIFICATE).cloned(), self.find(keys::REGISTRY_KEY).cloned())
-        {
+        let ca = settings.ca.map(|ca| ca.read().context(keys::REGISTRY_CA.name)).transpose()?;
+        let mut registry = Registry::new(&settings.url, ca.as_ref().map(|ca| ca.expose_secret()))?;
+        if let (Some(chain), Some(key)) = (settings.certificate, settings.key) {
             registry = registry.with_client_certificate(move || {
                 let chain = chain.read().context(keys::REGISTRY_CERTIFICATE.name)?;
                 let key = key.read().context(keys::REGISTRY_KEY.name)?;
@@ -30,17 +52,17 @@ impl Profile {
             })?;
         }
 
-        let logins: [(_, fn(_) -> _); 2] = [
-            (keys::REGISTRY_BASIC_AUTH, RegistryLogin::Basic),
-            (keys::REGISTRY_BEARER_TOKEN, RegistryLogin::Bearer),
-        ];
-
-        for (key, login) in logins {
-            if let Some(secret) = self.find(key).cloned() {
-                registry = registry.with_login(move || {
-                    secret.read().map(login).map_err(|error| format!("{key}: {error}"))
-                });
-            }
+        if let Some(secret) = settings.basic_auth {
+            registry = registry.with_login(move || {
+                let login = secret.read().map(RegistryLogin::Basic);
+                login.map_err(|error| format!("{}: {error}", keys::REGISTRY_BASIC_AUTH))
+            });
+        }
+        if let Some(secret) = settings.bearer_token {
+            registry = registry.with_login(move || {
+                let login = secret.read().map(RegistryLogin::Bearer);
+                login.map_err(|error| format!("{}: {error}", keys::REGISTRY_BEARER_TOKEN))
+            });
         }
         Ok(Some(registry))
     }

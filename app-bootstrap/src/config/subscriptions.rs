@@ -1,27 +1,13 @@
 //! The source of each subscription: one of the profile's destinations, or another service's topic.
 
+use super::Webhook;
+use super::login::{self, LoginTable};
 use super::values::{Validation, Values, narrow};
-use super::{Profile, Subscription, broker, keys};
+use super::{Subscription, broker, keys};
 use domain_core::identity::ConsumerId;
 use inbound_messaging_kafka::{Configuration, Start};
 
 const VALIDATED: &str = "the profile was validated";
-
-impl Profile {
-    /// Whether a subscription has a `topic` instead of a `destination`.
-    pub(crate) fn is_external(&self, subscription: &Subscription) -> bool {
-        self.find(keys::SUBSCRIPTION_TOPIC.of(subscription.consumer.as_str())).is_some()
-    }
-
-    pub(crate) fn group_prefix(&self, subscription: &Subscription) -> Option<&str> {
-        self.find(keys::SUBSCRIPTION_GROUP_PREFIX.of(subscription.consumer.as_str()))
-    }
-
-    pub(crate) fn start(&self, subscription: &Subscription) -> Start {
-        let start = self.find(keys::SUBSCRIPTION_START.of(subscription.consumer.as_str()));
-        start.map(|start| start.parse().expect(VALIDATED)).unwrap_or_default()
-    }
-}
 
 pub(super) fn build(values: Values<'_>, name: &str) -> Subscription {
     let destination = values.find(keys::SUBSCRIPTION_DESTINATION.of(name));
@@ -36,6 +22,9 @@ pub(super) fn build(values: Values<'_>, name: &str) -> Subscription {
     };
 
     let contracts = values.find(keys::SUBSCRIPTION_CONTRACTS.of(name));
+    let start = values.find(keys::SUBSCRIPTION_START.of(name));
+    let [login, dead_letter_login] =
+        login::tables_of(name).map(|table| LoginTable::of(values, &table));
     Subscription {
         consumer: ConsumerId::parse(name).expect(VALIDATED),
         destination: destination.unwrap_or("external").to_owned(),
@@ -48,6 +37,18 @@ pub(super) fn build(values: Values<'_>, name: &str) -> Subscription {
         dead_letter_topic: values
             .find(keys::SUBSCRIPTION_DEAD_LETTER_TOPIC.of(name))
             .map(str::to_owned),
+        dead_letter_declared: super::topics::declared(
+            values,
+            &format!("subscriptions.{name}.dead-letter-declared"),
+        ),
+        is_external: values.find(keys::SUBSCRIPTION_TOPIC.of(name)).is_some(),
+        group_prefix: values.find(keys::SUBSCRIPTION_GROUP_PREFIX.of(name)).map(str::to_owned),
+        start: start.map(|start| start.parse().expect(VALIDATED)).unwrap_or_default(),
+        webhook: Webhook::of(values, name),
+        mapping: super::mapping::of(values, name),
+        forwarded_headers: values.list(keys::SUBSCRIPTION_FORWARD_HEADERS.of(name)).to_vec(),
+        login,
+        dead_letter_login,
     }
 }
 

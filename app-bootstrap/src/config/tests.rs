@@ -320,6 +320,9 @@ fn production_verifies_the_database_unless_a_key_says_otherwise() {
     let unverified = "[postgres]\nserver-certificate = \"unverified\"";
 
     for (keys, policy) in [("", TlsPolicy::Verified), (unverified, TlsPolicy::Encrypted)] {
-        assert_eq!(read(&format!("{PRODUCTION_PROFILE}{keys}")).unwrap().tls_policy(), policy);
+        assert_eq!(
+            read(&format!("{PRODUCTION_PROFILE}{keys}")).unwrap().postgres.tls_policy,
+            policy
+        );
     }
 }

@@ -2,40 +2,24 @@
 //!
 //! Invariant: every declaration belongs to a topic of the profile.
 
-use super::index::Index;
 use super::values::{Validation, Values};
 use super::{Environment, Profile, Value, keys};
-use outbound_messaging_kafka::{Compression, Durability, Options};
+use outbound_messaging_kafka::{Durability, Options};
 use std::collections::BTreeMap;
 
 impl Profile {
-    /// The codec for events and dead letters.
-    pub fn compression(&self) -> Compression {
-        Compression::from_name(self.get(keys::KAFKA_COMPRESSION)).expect("validated by the parser")
-    }
-
     /// The declared, unverified settings by topic and then by Kafka's name for the setting.
     pub fn declared_settings(&self) -> BTreeMap<String, BTreeMap<String, String>> {
-        let destinations = self.destinations.iter().map(|destination| {
-            (&destination.topic, format!("destinations.{}.declared", destination.id))
-        });
+        let destinations =
+            self.destinations.iter().map(|destination| (&destination.topic, &destination.declared));
         let dead_letters = self.subscriptions.iter().filter_map(|subscription| {
-            Some((
-                subscription.dead_letter_topic.as_ref()?,
-                format!("subscriptions.{}.dead-letter-declared", subscription.consumer),
-            ))
+            Some((subscription.dead_letter_topic.as_ref()?, &subscription.dead_letter_declared))
         });
 
         let mut declared = BTreeMap::<_, BTreeMap<_, _>>::new();
-        let index = Index::new(&self.settings);
-        for (topic, table) in dead_letters.chain(destinations) {
-            for (name, setting) in Values(&index).written_in(&table) {
-                let value = match &setting.value {
-                    Some(Value::Text(text)) => text.clone(),
-                    Some(other) => other.to_string(),
-                    None => continue,
-                };
-                declared.entry(topic.clone()).or_default().insert(name.to_owned(), value);
+        for (topic, settings) in dead_letters.chain(destinations) {
+            if !settings.is_empty() {
+                declared.entry(topic.clone()).or_default().extend(settings.clone());
             }
         }
         declared
@@ -43,26 +27,23 @@ impl Profile {
 
     /// The consumer groups declared for a destination.
     pub fn consumer_groups(&self, destination: &str) -> Vec<String> {
-        let key = keys::DESTINATION_CONSUMER_GROUPS.of(destination);
-        Values(&self.settings).list(key).to_vec()
+        self.destination(destination).map(|found| found.consumer_groups.clone()).unwrap_or_default()
     }
 
     /// Whether other outboxes publish to a destination's topic under the same name.
     pub(crate) fn shares_topic(&self, destination: &str) -> bool {
-        self.find(keys::DESTINATION_SHARED_TOPIC.of(destination)) == Some("true")
+        self.destination(destination).is_some_and(|found| found.is_shared)
     }
 
     pub(crate) fn kafka_options(&self) -> Options {
         let mut options = Options::default();
-        options.compression = self.compression();
-        options.session_timeout = Some(self.get(keys::KAFKA_SESSION_TIMEOUT));
+        options.compression = self.compression;
+        options.session_timeout = Some(self.kafka.session_timeout);
         options.consumer_memory = usize::try_from(self.consumer_memory()).ok();
         options.declared_settings = self.declared_settings();
 
-        let compactable = self
-            .destinations
-            .iter()
-            .filter(|destination| self.allows_compaction(destination.id.as_str()));
+        let compactable =
+            self.destinations.iter().filter(|destination| destination.allows_compaction);
         options.compactable_topics =
             compactable.map(|destination| destination.topic.clone()).collect();
         options.durability = self.durability();
@@ -85,16 +66,27 @@ impl Profile {
             .filter_map(|subscription| Some((subscription.dead_letter_topic.clone()?, default)));
 
         let destinations = self.destinations.iter().map(|destination| {
-            let id = destination.id.as_str();
             let durability = Durability {
-                minimum_retention: self.find(keys::DESTINATION_MINIMUM_RETENTION.of(id)),
-                minimum_replicas: self.find(keys::DESTINATION_MINIMUM_REPLICATION_FACTOR.of(id)),
+                minimum_retention: destination.minimum_retention,
+                minimum_replicas: destination.minimum_replicas,
                 ..default
             };
             (destination.topic.clone(), durability)
         });
         dead_letters.chain(destinations).collect()
     }
+}
+
+/// The settings that a `declared` table states, by Kafka's names.
+pub(super) fn declared(values: Values<'_>, table: &str) -> BTreeMap<String, String> {
+    let entries = values.written_in(table).filter_map(|(name, setting)| {
+        let value = match setting.value.as_ref()? {
+            Value::Text(text) => text.clone(),
+            other => other.to_string(),
+        };
+        Some((name.to_owned(), value))
+    });
+    entries.collect()
 }
 
 /// Rejects dead-letter settings of a subscription that has no dead-letter topic.

@@ -1,7 +1,8 @@
 //! How a subscription calls its receiver.
 
+use super::values::Values;
 use super::values::narrow;
-use super::{Profile, Secret, Subscription, keys};
+use super::{Secret, keys};
 use domain_core::inbox::schedule::Policy;
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -23,42 +24,38 @@ pub struct Webhook {
     pub headers: Option<Secret>,
     /// `user:password` for Basic authentication.
     pub basic_auth: Option<Secret>,
+    /// The CA certificates that verify the receiver.
+    pub ca: Option<Secret>,
+    /// The client certificate for mutual TLS.
+    pub certificate: Option<Secret>,
+    /// That certificate's private key.
+    pub key: Option<Secret>,
 }
 
-impl Profile {
-    /// A receiver's CA, and the client certificate and key for it, each with the name of its
-    /// profile key.
-    pub(crate) fn webhook_tls(&self, name: &str) -> [Option<(String, &Secret)>; 3] {
-        [
-            keys::SUBSCRIPTION_CA.of(name),
-            keys::SUBSCRIPTION_CERTIFICATE.of(name),
-            keys::SUBSCRIPTION_KEY.of(name),
-        ]
-        .map(|key| Some((key.to_string(), self.find(key)?)))
-    }
-
-    /// The request and retry settings of one of its subscriptions.
-    pub fn webhook(&self, subscription: &Subscription) -> Webhook {
-        let name = subscription.consumer.as_str();
-        let timeout = self.get(keys::SUBSCRIPTION_TIMEOUT.of(name));
+impl Webhook {
+    pub(super) fn of(values: Values<'_>, name: &str) -> Self {
+        let timeout = values.get(keys::SUBSCRIPTION_TIMEOUT.of(name));
         let mut policy = Policy::default();
-        policy.concurrency = narrow(self.get(keys::SUBSCRIPTION_CONCURRENCY.of(name))) as usize;
+        policy.concurrency = narrow(values.get(keys::SUBSCRIPTION_CONCURRENCY.of(name))) as usize;
         policy.attempt_timeout = Some(timeout);
         policy.drain_timeout = LONGEST_DRAIN.min(timeout + DRAIN_MARGIN);
 
-        if let Some(rate) = self.find(keys::SUBSCRIPTION_RATE_LIMIT.of(name)) {
+        if let Some(rate) = values.find(keys::SUBSCRIPTION_RATE_LIMIT.of(name)) {
             policy.rate_limit = NonZeroU32::new(narrow(rate));
         }
-        if let Some(delays) = self.find(keys::SUBSCRIPTION_RETRY_SCHEDULE.of(name)) {
+        if let Some(delays) = values.find(keys::SUBSCRIPTION_RETRY_SCHEDULE.of(name)) {
             policy.retry_schedule =
                 delays.iter().filter_map(|delay| super::value::delay(delay)).collect();
         }
 
-        Webhook {
+        Self {
             policy,
             timeout,
-            headers: self.find(keys::SUBSCRIPTION_HEADERS.of(name)).cloned(),
-            basic_auth: self.find(keys::SUBSCRIPTION_BASIC_AUTH.of(name)).cloned(),
+            headers: values.find(keys::SUBSCRIPTION_HEADERS.of(name)).cloned(),
+            basic_auth: values.find(keys::SUBSCRIPTION_BASIC_AUTH.of(name)).cloned(),
+            ca: values.find(keys::SUBSCRIPTION_CA.of(name)).cloned(),
+            certificate: values.find(keys::SUBSCRIPTION_CERTIFICATE.of(name)).cloned(),
+            key: values.find(keys::SUBSCRIPTION_KEY.of(name)).cloned(),
         }
     }
 }

@@ -83,7 +83,7 @@ impl Tuple {
     }
 
     fn kafka_cards(profile: &Profile) -> BTreeSet<&'static str> {
-        let compression = match profile.compression() {
+        let compression = match profile.compression {
             Compression::None => "kafka-compression-none.v1",
             _ => "kafka-compression-batch.v1",
         };
@@ -104,9 +104,7 @@ impl Tuple {
             .destinations
             .iter()
             .map(|destination| profile.destination_format(destination.id.as_str()).format);
-        if profile.find(crate::config::keys::REGISTRY_URL).is_some()
-            || formats.any(|format| format.schema_type().is_some())
-        {
+        if profile.registry.is_some() || formats.any(|format| format.schema_type().is_some()) {
             selected.insert("schema-registry-pinned.v1");
         }
 

@@ -2,7 +2,7 @@
 //! renewed without its key.
 
 use super::database::{DATABASE, OPERATOR_DATABASE, Stores};
-use crate::config::{Part, Profile, keys};
+use crate::config::{Part, Profile};
 use application_core::health::{About, Finding};
 use domain_core::severity::code;
 use outbound_messaging_kafka::ClientCertificate;
@@ -44,7 +44,7 @@ impl Certificates {
     ) {
         let mut databases = vec![(DATABASE, &stores.relay)];
         databases.extend(
-            profile.find(keys::OPERATORS_DATABASE).map(|_| (OPERATOR_DATABASE, &stores.operators)),
+            profile.operators_database.as_ref().map(|_| (OPERATOR_DATABASE, &stores.operators)),
         );
 
         let mut sources = Vec::from_iter(profile.client_certificates());

@@ -113,10 +113,10 @@ impl Stores {
         let (_, (key, url)) = pools[0];
         let url = read_url(url).context(key)?;
         let url = url.expose_secret();
-        let login = PostgresStore::try_out(url, profile.tls_policy()).await;
+        let login = PostgresStore::try_out(url, profile.postgres.tls_policy).await;
         login.map_err(anyhow::Error::from_boxed).context(key)?;
         for (store, _) in pools {
-            store.renew(url, profile.tls_policy()).context(key)?;
+            store.renew(url, profile.postgres.tls_policy).context(key)?;
             log_url_warnings(key, store);
         }
         Ok(())
@@ -144,7 +144,7 @@ pub(crate) fn open(
         DATABASE => "countersign_relay",
         _ => "countersign_operator",
     };
-    let connections = profile.max_connections() - 2 * quarter(profile);
+    let connections = profile.postgres.max_connections - 2 * quarter(profile);
     Ok(pool(profile, key, url, connections)?.with_required_role(role))
 }
 
@@ -175,7 +175,7 @@ pub(crate) fn check_topics(profile: &Profile, published: &[Destination]) -> anyh
 /// The share of `postgres.max-connections` that operators get, and that all subscriptions get
 /// together.
 fn quarter(profile: &Profile) -> u32 {
-    profile.max_connections() / 4
+    profile.postgres.max_connections / 4
 }
 
 /// A common mistake in a PostgreSQL URL. The parser's error would blame its ports and parameters.
@@ -223,8 +223,9 @@ fn pool(
 ) -> anyhow::Result<PostgresStore> {
     let url = read_url(url).context(key)?;
     let mut store =
-        PostgresStore::at(url.expose_secret(), profile.tls_policy(), connections).context(key)?;
-    if profile.has_changing_address() {
+        PostgresStore::at(url.expose_secret(), profile.postgres.tls_policy, connections)
+            .context(key)?;
+    if profile.postgres.has_changing_address {
         store = store.with_changing_address();
     }
 
@@ -233,7 +234,7 @@ fn pool(
 }
 
 fn switch(profile: &Profile, store: &PostgresStore, key: &str, url: &Secret) -> anyhow::Result<()> {
-    store.renew(read_url(url)?.expose_secret(), profile.tls_policy())?;
+    store.renew(read_url(url)?.expose_secret(), profile.postgres.tls_policy)?;
     log_url_warnings(key, store);
     Ok(())
 }

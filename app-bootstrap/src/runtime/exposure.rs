@@ -36,7 +36,7 @@ pub(crate) async fn find(
 
 /// Starts the check, if the profile calls for it.
 pub(crate) fn spawn(runtime: &mut Runtime, profile: &Profile, stores: &Stores) {
-    if !profile.requires_own_users() {
+    if !profile.postgres.requires_own_users {
         return;
     }
 

@@ -66,7 +66,7 @@ impl RelayOptions {
                 look_every: profile.relay.look_every,
                 lease: profile.relay.lease,
             },
-            polling: profile.polling(),
+            polling: profile.relay.polling,
             observer: None,
             start: None,
         }
@@ -168,7 +168,7 @@ impl Runtime {
             observer: self.metrics.clone(),
             settings: jobs::Settings {
                 retention: profile.keep,
-                truncate: profile.truncate(),
+                truncate: profile.postgres.truncate,
                 backlog: profile.backlog,
             },
         };

@@ -6,7 +6,7 @@ use application_core::inbox::consume::Observer;
 use application_core::inbox::ports::{Consumer, Endpoint};
 use library_consumer::member::Member;
 use outbound_persistence_postgres::PostgresInbox;
-use outbound_traces::Traces;
+use outbound_telemetry::Traces;
 use std::sync::Arc;
 
 /// The parts of a member that all subscriptions share.
@@ -29,7 +29,7 @@ impl Members {
         observer: Arc<dyn Observer>,
     ) -> Member {
         let consumer = Consumer { id: subscription.consumer.clone(), effect_generation: 0 };
-        let Webhook { policy, timeout, .. } = profile.webhook(subscription);
+        let Webhook { policy, timeout, .. } = subscription.webhook.clone();
         let inboxes = &self.stores.inboxes;
         let inbox =
             inboxes.forwarding_inbox(consumer.clone(), endpoint, PostgresInbox::MOST_STORED);
@@ -42,7 +42,7 @@ impl Members {
         member.deliver_by_key(policy, inbox);
         member.memory_budget = usize::try_from(profile.consumer_memory()).ok();
         member.observer = Some(observer);
-        member.start = profile.start(subscription);
+        member.start = subscription.start.clone();
         member
     }
 }

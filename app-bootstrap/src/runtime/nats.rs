@@ -108,7 +108,7 @@ pub(crate) async fn serve(
     outbox: impl AsyncFnOnce(&NatsMetrics) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let mut signals = host.signals()?;
-    if !nats.is_active() {
+    if !nats.is_active {
         signals.idle().await;
         return Ok(());
     }
@@ -148,7 +148,7 @@ pub(crate) async fn serve(
             };
         }
 
-        if let Some(address) = nats.find(keys::METRICS_LISTEN) {
+        if let Some(address) = nats.metrics {
             let server = OperatorServer::start(address, pages(status_pages(&metrics))).await;
             _status =
                 Some(server.with_context(|| format!("metrics.listen: cannot bind {address}"))?);
@@ -230,7 +230,7 @@ async fn replacement(
         IntervalTimer.sleep(POLL_INTERVAL).await;
         // `follow` reports an invalid file.
         if let Ok(Some(latest)) = Nats::load(&nats.file)
-            && latest.environment() == nats.environment()
+            && latest.environment == nats.environment
         {
             *nats = latest;
         }
@@ -257,11 +257,10 @@ pub(crate) async fn open_and_test(
     nats: &Nats,
     metrics: &NatsMetrics,
 ) -> anyhow::Result<(Operations, Policy)> {
-    if let Some(url) = nats.find(keys::NATS_DATABASE) {
+    if let Some(url) = nats.database.as_ref() {
         let key = keys::NATS_DATABASE.name;
         let login =
-            PostgresStore::try_out(url.read().context(key)?.expose_secret(), nats.tls_policy())
-                .await;
+            PostgresStore::try_out(url.read().context(key)?.expose_secret(), nats.tls_policy).await;
         login.map_err(anyhow::Error::from_boxed).context(key)?;
     }
 
@@ -277,11 +276,8 @@ fn digest(nats: &Nats) -> Sha256Digest {
     let settings = nats.settings.iter().filter(|setting| {
         setting.name.starts_with("nats.") && !policy.iter().any(|key| setting.name.starts_with(key))
     });
-    let files = [keys::NATS_CREDENTIALS_FILE, keys::NATS_NKEY_FILE]
-        .into_iter()
-        .filter_map(|key| nats.path(key));
-
-    let tls = nats.connection().ok().and_then(|settings| settings.preloaded_tls_files());
+    let files = nats.connection.credential_files().cloned();
+    let tls = nats.connection.read().ok().and_then(|settings| settings.preloaded_tls_files());
     let files: String = files
         .map(|file| changes::content(&Secret::File(file)))
         .chain(tls.into_iter().flatten().flatten())
@@ -296,7 +292,7 @@ pub(crate) fn postgres(
     url: &Secret,
 ) -> anyhow::Result<PostgresStore> {
     let store =
-        PostgresStore::at(url.read().context(key)?.expose_secret(), nats.tls_policy(), CONNECTIONS)
+        PostgresStore::at(url.read().context(key)?.expose_secret(), nats.tls_policy, CONNECTIONS)
             .context(key)?;
     for warning in store.url_warnings() {
         tracing::warn!("{key} URL: {warning}");
@@ -360,22 +356,18 @@ async fn open(
     require_connection: bool,
     metrics: &NatsMetrics,
 ) -> anyhow::Result<(Operations, Policy)> {
-    let store = match nats.find(keys::NATS_DATABASE) {
+    let store = match nats.database.as_ref() {
         Some(url) => Store::Postgres(postgres(nats, keys::NATS_DATABASE.name, url)?),
-        None => Store::Sqlite(
-            nats.path(keys::NATS_STATE_FILE)
-                .unwrap_or_else(|| nats.file.with_file_name("operations.db")),
-        ),
+        None => Store::Sqlite(nats.state_file.clone()),
     };
-    let mut config =
-        Config::new(nats.path(keys::NATS_BUNDLE).context("nats.bundle is missing")?, store);
-    config.application = nats.text(keys::NATS_APPLICATION);
+    let mut config = Config::new(nats.bundle.clone().context("nats.bundle is missing")?, store);
+    config.application = nats.application.clone();
 
     config.require_connection = require_connection;
-    config.nats = nats.connection()?;
-    config.principal = nats.text(keys::NATS_PRINCIPAL).unwrap_or(config.principal);
-    config.peer = nats.text(keys::NATS_PEER).unwrap_or(config.peer);
-    config.retention = nats.find(keys::NATS_RETENTION).unwrap_or(config.retention);
+    config.nats = nats.connection.read()?;
+    config.principal = nats.principal.clone().unwrap_or(config.principal);
+    config.peer = nats.peer.clone().unwrap_or(config.peer);
+    config.retention = nats.retention.unwrap_or(config.retention);
     config.policy = policy(nats);
 
     let policy = config.policy.clone();
@@ -387,10 +379,10 @@ async fn open(
 
 fn policy(nats: &Nats) -> Policy {
     let mut policy = Policy::default();
-    policy.groups = nats.groups();
-    policy.revoked = nats.list(keys::NATS_REVOKED).into_iter().collect();
+    policy.groups = nats.groups.clone();
+    policy.revoked = nats.revoked.iter().cloned().collect();
 
-    policy.attestation = match (nats.evidence(), nats.environment()) {
+    policy.attestation = match (nats.evidence.clone(), nats.environment) {
         (None, Environment::Development) => Attestation::TrustSubjects,
         (None, Environment::Production) => Attestation::Missing,
         (Some(evidence), environment) => match evidence.read() {

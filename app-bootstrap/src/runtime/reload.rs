@@ -223,7 +223,7 @@ impl Reloader {
 fn digest(part: &Part, profile: &Profile) -> Sha256Digest {
     let mut files: Vec<u8> = Vec::new();
     if *part == Part::Broker {
-        let evidence = profile.broker_evidence().and_then(|files| files.read().ok());
+        let evidence = profile.kafka.evidence.as_ref().and_then(|files| files.read().ok());
         files.extend(evidence.unwrap_or_default().concat());
         let system_cas = profile.relay_login().system_cas_digest();
         files.extend(system_cas.iter().flat_map(Sha256Digest::as_bytes));
@@ -256,7 +256,7 @@ async fn reload(
         Part::Connect => connect_client(profile).map(drop),
         Part::Webhook(name) => profile
             .subscription(name)
-            .map_or(Ok(()), |subscription| callback(profile, subscription).map(drop)),
+            .map_or(Ok(()), |subscription| callback(subscription).map(drop)),
     }
 }
 

@@ -38,7 +38,7 @@ type State = Arc<Mutex<Result<Arc<ConsumerStatus>, String>>>;
 #[async_trait::async_trait]
 pub(crate) trait Consumers: Send + Sync {
     /// Whether it runs this subscription.
-    fn serves(&self, _: &Profile, _: &Subscription) -> bool {
+    fn serves(&self, _: &Subscription) -> bool {
         true
     }
 
@@ -75,7 +75,7 @@ impl Runtime {
         let all = profile.subscriptions.iter();
 
         let mut states = BTreeMap::new();
-        for subscription in all.filter(|subscription| consumers.serves(&profile, subscription)) {
+        for subscription in all.filter(|subscription| consumers.serves(subscription)) {
             let name = subscription.consumer.to_string();
             let state: State = Arc::new(Mutex::new(Ok(Arc::default())));
             let counts = ConsumerMetrics { metrics: self.metrics.clone(), consumer: name.clone() };

@@ -10,17 +10,19 @@ use secrecy::{ExposeSecret as _, SecretString};
 use std::collections::BTreeSet;
 
 /// Builds the client from the current values of its secrets.
-pub(crate) fn callback(profile: &Profile, subscription: &Subscription) -> anyhow::Result<Callback> {
+pub(crate) fn callback(subscription: &Subscription) -> anyhow::Result<Callback> {
     let name = subscription.consumer.as_str();
     let read = |key: String, secret: &Secret| secret.read().context(key);
-    let webhook = profile.webhook(subscription);
+    let webhook = &subscription.webhook;
     let secret = signing_secret(subscription)?;
 
-    let [ca, certificate, key] = profile
-        .webhook_tls(name)
-        .map(|setting| setting.map(|(key, secret)| read(key, secret)).transpose());
-    let ca = ca?;
-    let identity = certificate?.zip(key?);
+    let read_set =
+        |key, secret: &Option<Secret>| secret.as_ref().map(|secret| read(key, secret)).transpose();
+    let ca = read_set(keys::SUBSCRIPTION_CA.of(name).to_string(), &webhook.ca)?;
+    let certificate =
+        read_set(keys::SUBSCRIPTION_CERTIFICATE.of(name).to_string(), &webhook.certificate)?;
+    let identity =
+        certificate.zip(read_set(keys::SUBSCRIPTION_KEY.of(name).to_string(), &webhook.key)?);
     let ca = ca.as_ref().map(|ca| ca.expose_secret());
 
     let mut callback = Callback::with_tls(&subscription.url, &secret, ca, identity)
@@ -45,7 +47,7 @@ pub(crate) fn callback(profile: &Profile, subscription: &Subscription) -> anyhow
 
     Ok(callback
         .with_timeout(webhook.timeout)
-        .with_forwarded_headers(profile.forwarded_headers(subscription))
+        .with_forwarded_headers(&subscription.forwarded_headers)
         .with_destination(&subscription.destination))
 }
 
@@ -89,16 +91,15 @@ pub(crate) fn connect_client(profile: &Profile) -> anyhow::Result<ConnectClient>
 /// a name is probably misspelt, and the real contract's events would be skipped permanently. A
 /// mapped contract need not be published.
 pub(crate) fn unknown(
-    profile: &Profile,
     subscription: &Subscription,
     published: &[PublishedContract],
 ) -> Option<String> {
-    if profile.is_external(subscription) {
+    if subscription.is_external {
         return None;
     }
 
     let is_own = |contract: &PublishedContract| contract.destination == subscription.destination;
-    let unknown = unpublished(profile, subscription, published);
+    let unknown = unpublished(subscription, published);
 
     (published.iter().any(is_own) && !unknown.is_empty()).then(|| {
         format!(
@@ -113,14 +114,13 @@ pub(crate) fn unknown(
 
 /// The contracts of a subscription that are neither published for its destination nor mapped.
 pub(crate) fn unpublished(
-    profile: &Profile,
     subscription: &Subscription,
     published: &[PublishedContract],
 ) -> Vec<String> {
     let own = published.iter().filter(|contract| contract.destination == subscription.destination);
     let known: BTreeSet<_> = own.map(|contract| contract.name.as_str()).collect();
 
-    let mapping = profile.mapping(subscription);
+    let mapping = subscription.mapping.clone();
     let named =
         subscription.contracts.iter().filter(|name| mapping.contracts().all(|(id, _)| id != *name));
     named.filter(|name| !known.contains(name.as_str())).cloned().collect()

@@ -15,7 +15,7 @@ pub(crate) async fn inspect_groups(
 ) -> Result<(), SurveyError> {
     let mut groups = Vec::new();
     for subscription in &profile.subscriptions {
-        groups.push(group(profile, store, subscription).await?);
+        groups.push(group(store, subscription).await?);
     }
 
     let login = |name: &str| {

@@ -27,7 +27,7 @@ impl SubscriptionLogins {
                 .values()
                 .map(|secret| Sha256Digest::of(secret.expose_secret().as_bytes()))
                 .collect();
-            Some((login.table.clone(), digests))
+            Some((login.table().to_owned(), digests))
         });
         Self(digests.collect())
     }
@@ -38,7 +38,7 @@ impl SubscriptionLogins {
         use FailureClass::{AuthenticationFailed, TlsFailed, Unauthorized, Unknown};
         let current = Self::read(profile);
         let changed: Vec<_> = own_logins(profile)
-            .filter(|(login, _, _)| self.0.get(&login.table) != current.0.get(&login.table))
+            .filter(|(login, _, _)| self.0.get(login.table()) != current.0.get(login.table()))
             .collect();
 
         for (login, topic, access) in changed {
@@ -48,7 +48,7 @@ impl SubscriptionLogins {
                     AuthenticationFailed | TlsFailed | Unauthorized | Unknown
                 )
             {
-                return Err(failure).context(login.table);
+                return Err(failure).context(login.table().to_owned());
             }
         }
         Ok(current)
@@ -95,13 +95,13 @@ pub(crate) fn connection(profile: &Profile, login: &Login) -> anyhow::Result<Con
     Ok(Connection {
         brokers: profile.kafka.brokers.clone(),
         security,
-        timeout: profile.get(keys::KAFKA_TIMEOUT),
+        timeout: profile.kafka.timeout,
     })
 }
 
 fn tls(login: &Login) -> anyhow::Result<Tls> {
     let secrets = read(login)?;
-    let table = || login.table.clone();
+    let table = || login.table().to_owned();
     let secret = |key| secrets.get(login_key(key));
 
     let mut tls = match secret(keys::KAFKA_CA) {
@@ -135,22 +135,22 @@ fn sasl(login: &Login, secrets: &Secrets<'_>) -> Result<Option<Sasl>, LoginError
         LoginKind::ScramSha512 => Sasl::scram_sha_512(username, password)?,
         LoginKind::OAuthBearer => {
             let mut client = ClientCredentials::new(
-                login.find(keys::KAFKA_OAUTH_TOKEN_URL).unwrap_or_default(),
+                login.values.oauth_token_url.as_deref().unwrap_or_default(),
                 secret(keys::KAFKA_OAUTH_CLIENT_ID),
                 secret(keys::KAFKA_OAUTH_CLIENT_SECRET),
             )?;
-            for scope in login.find(keys::KAFKA_OAUTH_SCOPES).unwrap_or_default() {
+            for scope in login.values.oauth_scopes.iter().flatten() {
                 client = client.scope(scope);
             }
 
-            for extension in login.find(keys::KAFKA_OAUTH_EXTENSIONS).unwrap_or_default() {
+            for extension in login.values.oauth_extensions.iter().flatten() {
                 client = client.extension(extension)?;
             }
             Sasl::oauth(client)
         }
         LoginKind::AwsMskIam => {
-            let mut iam = MskIam::new(login.find(keys::KAFKA_AWS_REGION).unwrap_or_default())?;
-            if let Some(role) = login.find(keys::KAFKA_AWS_ROLE_ARN) {
+            let mut iam = MskIam::new(login.values.aws_region.as_deref().unwrap_or_default())?;
+            if let Some(role) = &login.values.aws_role_arn {
                 iam = iam.assume_role(role);
             }
             Sasl::msk_iam(iam)

@@ -72,7 +72,7 @@ impl ManagedBroker for ReadOnly {
             match login::probe(profile, &login, &subscription.topic, Access::Read).await? {
                 // A deleted topic must not block the rotation of a secret.
                 Err(failure) if failure.class == FailureClass::DestinationMissing => {}
-                result => result.context(login.table)?,
+                result => result.context(login.table().to_owned())?,
             }
         }
         Ok(())

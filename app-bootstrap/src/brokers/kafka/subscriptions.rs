@@ -39,12 +39,12 @@ async fn consumer(
     observer: Arc<dyn Observer>,
 ) -> anyhow::Result<KafkaConsumer> {
     let stores = &members.stores;
-    let callback = Arc::new(callback(profile, subscription)?);
+    let callback = Arc::new(callback(subscription)?);
     let reader = connection(profile, &profile.subscription_login(subscription))?;
     let dead_letters = connection(profile, &profile.dead_letter_login(subscription))?;
     let mut configuration = Configuration::new(reader, &subscription.topic);
     let published = stores.relay.contracts().await?;
-    if let Some(unknown) = unknown(profile, subscription, &published) {
+    if let Some(unknown) = unknown(subscription, &published) {
         anyhow::bail!(unknown);
     }
 
@@ -53,7 +53,7 @@ async fn consumer(
     configuration.dead_letter_topic = subscription.dead_letter_topic.clone();
     configuration.record_bytes = subscription.record_bytes;
 
-    let mut contracts = contracts::Subscription::new(if profile.is_external(subscription) {
+    let mut contracts = contracts::Subscription::new(if subscription.is_external {
         subscription.record_bytes as usize
     } else {
         usize::MAX
@@ -67,7 +67,7 @@ async fn consumer(
     }
 
     contracts.set_mapping(
-        published.iter().fold(profile.mapping(subscription), |mapping, contract| {
+        published.iter().fold(subscription.mapping.clone(), |mapping, contract| {
             mapping.aggregate_type(&contract.name, &contract.aggregate)
         }),
     )?;
@@ -75,13 +75,13 @@ async fn consumer(
     let member =
         members.build(profile, subscription, &subscription.topic, contracts, callback, observer);
     let mut consumer = KafkaConsumer::new(configuration, member)?;
-    if profile.group_prefix(subscription).is_none() {
+    if subscription.group_prefix.as_deref().is_none() {
         let default = super::topics::default_group(&stores.relay, subscription).await?;
         consumer = consumer.in_default_group(default);
     }
 
     Ok(consumer
-        .on_own_destination(!profile.is_external(subscription))
+        .on_own_destination(!subscription.is_external)
         .with_dead_letter_security(dead_letters.security)
         .with_options(profile.kafka_options()))
 }

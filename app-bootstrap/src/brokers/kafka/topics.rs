@@ -37,12 +37,11 @@ pub(crate) fn watch(profile: &LiveProfile, stores: &Stores, broker: &KafkaBroker
 
 /// A subscription's Kafka group.
 pub(crate) async fn group(
-    profile: &Profile,
     store: &PostgresStore,
     subscription: &Subscription,
 ) -> Result<String, StoreError> {
     let default = default_group(store, subscription).await?;
-    match profile.group_prefix(subscription) {
+    match subscription.group_prefix.as_deref() {
         Some(prefix) => Ok(format!("{prefix}{}", default.ending)),
         None => store.default_group(&default).await,
     }
@@ -73,8 +72,8 @@ pub(super) async fn group_to_join(
     subscription: &Subscription,
 ) -> anyhow::Result<String> {
     let name = subscription.consumer.as_str();
-    let prefix = profile.group_prefix(subscription);
-    let group = group(profile, store, subscription).await?;
+    let prefix = subscription.group_prefix.as_deref();
+    let group = group(store, subscription).await?;
     let Some(former) = store.change_group_prefix(name, prefix, &group, None).await? else {
         return Ok(group);
     };
@@ -104,7 +103,7 @@ pub(crate) async fn handover_groups(
         let mut groups = profile.consumer_groups(destination.id.as_str());
         for subscription in &profile.subscriptions {
             if subscription.topic == destination.topic {
-                groups.push(group(profile, store, subscription).await?);
+                groups.push(group(store, subscription).await?);
             }
         }
         all.insert(destination.id.to_string(), groups);
@@ -136,7 +135,7 @@ impl KafkaInspector {
         let profile = &*self.profile.get();
         let mut login = configuration(profile)?.connection;
         for subscription in &profile.subscriptions {
-            if group(profile, &self.store, subscription).await? == name {
+            if group(&self.store, subscription).await? == name {
                 login = connection(profile, &profile.subscription_login(subscription))?;
             }
         }

@@ -14,7 +14,7 @@ use application_core::relay::Polling;
 use domain_core::topic::LogTopic;
 use inbound_messaging_kafka::Start;
 use library_consumer::event_log::{LogConsumer, LogWatch, Logs};
-use outbound_traces::Traces;
+use outbound_telemetry::Traces;
 use std::sync::Arc;
 
 pub(crate) struct LogConsumers {
@@ -31,7 +31,7 @@ impl LogConsumers {
         traces: &Traces,
         relay: &mut RelayOptions,
     ) -> Self {
-        let own = profile.subscriptions.iter().filter(|one| !profile.is_external(one));
+        let own = profile.subscriptions.iter().filter(|one| !one.is_external);
         let destinations = Vec::from_iter(own.map(|one| one.destination.clone()));
         let is_needed = !destinations.is_empty();
         let interval = (relay.polling == Polling::Fixed).then_some(relay.settings.look_every);
@@ -93,9 +93,9 @@ impl Consumers for LogConsumers {
         observer: Arc<dyn Observer>,
         stop: Stop<'static>,
     ) -> anyhow::Result<Opened> {
-        let callback = Arc::new(callback(profile, subscription)?);
+        let callback = Arc::new(callback(subscription)?);
         let published = self.members.stores.relay.contracts().await?;
-        if let Some(unknown) = unknown(profile, subscription, &published) {
+        if let Some(unknown) = unknown(subscription, &published) {
             anyhow::bail!(unknown);
         }
 

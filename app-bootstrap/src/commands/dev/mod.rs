@@ -24,7 +24,7 @@ use application_core::BrokerKind;
 use application_core::relay::LogProducer;
 use inbound_cli::{print_line, print_stderr};
 use outbound_persistence_postgres::{PostgresStore, SCHEMA_VERSION};
-use outbound_traces::Traces;
+use outbound_telemetry::Traces;
 use producer::DevProducer;
 use reload::Reloader;
 use std::fmt::Write as _;

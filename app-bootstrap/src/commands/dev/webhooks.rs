@@ -38,13 +38,13 @@ impl DevConsumers {
 /// Fails if a subscription's secrets are unusable, and names those that `dev` cannot run.
 pub(super) fn check(profile: &Profile) -> anyhow::Result<()> {
     for subscription in &profile.subscriptions {
-        if profile.is_external(subscription) {
+        if subscription.is_external {
             print_stderr(format_args!(
                 "subscription {} reads a Kafka topic, so only `countersign serve` runs it",
                 subscription.consumer
             ));
         } else {
-            callback(profile, subscription)?;
+            callback(subscription)?;
         }
     }
     Ok(())
@@ -52,8 +52,8 @@ pub(super) fn check(profile: &Profile) -> anyhow::Result<()> {
 
 #[async_trait::async_trait]
 impl Consumers for DevConsumers {
-    fn serves(&self, profile: &Profile, subscription: &Subscription) -> bool {
-        !profile.is_external(subscription)
+    fn serves(&self, subscription: &Subscription) -> bool {
+        !subscription.is_external
     }
 
     async fn open(
@@ -64,7 +64,7 @@ impl Consumers for DevConsumers {
         stop: Stop<'static>,
     ) -> anyhow::Result<Opened> {
         let name = subscription.consumer.as_str();
-        let unknown = unpublished(profile, subscription, &self.store.contracts().await?);
+        let unknown = unpublished(subscription, &self.store.contracts().await?);
         let has_changed = self.note_awaited(name, &unknown);
 
         if !unknown.is_empty() {
@@ -83,7 +83,7 @@ impl Consumers for DevConsumers {
             print(name, "starting, because all its contracts exist now");
         }
 
-        let callback = callback(profile, subscription)?;
+        let callback = callback(subscription)?;
         let printer =
             Arc::new(Printer { name: name.to_owned(), callback, stall: Mutex::default() });
         let observer = Arc::new((printer.clone(), observer));

@@ -32,7 +32,7 @@ pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &m
         let login = profile.relay_login();
         for destination in &profile.destinations {
             let label = format!("reading topic {}", destination.topic);
-            checked.insert((label.clone(), login.table.clone()));
+            checked.insert((label.clone(), login.table().to_owned()));
             let result = login::probe(profile, &login, &destination.topic, Access::Read).await;
             record(findings, label, &login, result);
         }
@@ -42,7 +42,7 @@ pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &m
         let login = profile.subscription_login(subscription);
         let topic = &subscription.topic;
         let label = format!("reading topic {topic}");
-        if checked.insert((label.clone(), login.table.clone())) {
+        if checked.insert((label.clone(), login.table().to_owned())) {
             let result = login::probe(profile, &login, topic, Access::Read).await;
             record(findings, label, &login, result);
         }
@@ -53,7 +53,7 @@ pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &m
 
         let login = profile.dead_letter_login(subscription);
         let label = format!("dead-letter topic {topic}");
-        if checked.insert((label.clone(), login.table.clone())) {
+        if checked.insert((label.clone(), login.table().to_owned())) {
             let result = dead_letters(profile, &login, topic, findings).await;
             record(findings, label, &login, result);
         }
@@ -77,7 +77,7 @@ fn record(
     result: anyhow::Result<Result<(), Failure>>,
 ) {
     if !login.is_the_relays() {
-        label = format!("{label} as {}", login.table);
+        label = format!("{label} as {}", login.table());
     }
     match result {
         Ok(Ok(())) => findings.pass(label, "exists, and the principal has access"),

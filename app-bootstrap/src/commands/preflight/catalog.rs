@@ -127,7 +127,7 @@ fn subscriptions(
         known.extend(local.iter().map(PublishedContract::from));
     }
     for subscription in &profile.subscriptions {
-        if let Some(unknown) = unknown(profile, subscription, &known) {
+        if let Some(unknown) = unknown(subscription, &known) {
             findings.fail("subscriptions", unknown);
         }
     }

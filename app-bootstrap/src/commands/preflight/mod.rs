@@ -197,23 +197,22 @@ async fn check_connection(
         self::roles::check(&store, &platform, findings).await;
     }
 
-    if key == DATABASE && profile.requires_own_users() {
+    if key == DATABASE && profile.postgres.requires_own_users {
         self::roles::check_exposure(profile, &store, findings).await;
     }
 
-    if key == DATABASE && profile.max_connections() * 2 > platform.connection_limit {
+    if key == DATABASE && profile.postgres.max_connections * 2 > platform.connection_limit {
         findings.warn(
             "postgres.max-connections",
             format!(
                 "{} per process is more than half of the {} connections that this user may open; \
                  lower it or raise the limit, so that applications and a second relay can connect",
-                profile.max_connections(),
-                platform.connection_limit
+                profile.postgres.max_connections, platform.connection_limit
             ),
         );
     }
 
-    fitness.durable |= profile.durable_storage() && !platform.asynchronous_commit;
+    fitness.durable |= profile.postgres.has_durable_storage && !platform.asynchronous_commit;
     let now = wall_clock();
     let user = store.quoted_user().await;
     let failures = database_problems(&fitness, roles, user.as_deref().unwrap_or("the user"), now);

@@ -9,7 +9,7 @@ use outbound_callback_http::HandshakeError;
 pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
     let stage = findings.stage;
     let try_one = |subscription| async move {
-        let callback = callback(profile, subscription)?;
+        let callback = callback(subscription)?;
         anyhow::Ok(if stage.is_last() { callback.handshake().await } else { Ok(()) })
     };
     let results = join_all(profile.subscriptions.iter().map(try_one)).await;

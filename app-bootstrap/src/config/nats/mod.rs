@@ -4,11 +4,15 @@
 pub(super) mod connection;
 pub(super) mod rules;
 
-use super::schema::{OptionalKey, ValueType, types};
+use super::Secret;
 use super::values::{Validation, Values};
 use super::{Environment, Evidence, Problems, ProfileError, Setting, keys, read};
+use connection::NatsConnection;
+use outbound_persistence_postgres::TlsPolicy;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The keys that are valid outside `[nats]` in a profile without an outbox.
 const SHARED: [&str; 4] = [
@@ -24,29 +28,61 @@ pub(crate) struct Nats {
     pub(crate) file: PathBuf,
     /// Whether the profile configures an outbox too.
     pub(crate) has_outbox: bool,
+    pub(crate) environment: Environment,
+    /// `false` if `expected-state` is `DISABLED`.
+    pub(crate) is_active: bool,
+    pub(crate) connection: NatsConnection,
+    /// The PostgreSQL URL. Without one, the executor uses `state_file`.
+    pub(crate) database: Option<Secret>,
+    pub(crate) tls_policy: TlsPolicy,
+    pub(crate) state_file: PathBuf,
+    pub(crate) bundle: Option<PathBuf>,
+    pub(crate) application: Option<String>,
+    pub(crate) principal: Option<String>,
+    pub(crate) peer: Option<String>,
+    pub(crate) retention: Option<Duration>,
+    /// The peers of each group.
+    pub(crate) groups: BTreeMap<String, Vec<String>>,
+    pub(crate) revoked: Vec<String>,
+    pub(crate) evidence: Option<Evidence>,
+    pub(crate) metrics: Option<SocketAddr>,
+    /// Every key with its value and line, for showing and comparing profiles.
     pub(crate) settings: Vec<Setting>,
+}
+
+/// What a profile file configures.
+enum Contents {
+    NoNats,
+    /// Only NATS, with these validated settings.
+    NatsAlone(Vec<Setting>),
+    /// NATS and an outbox. The outbox's loader validates both.
+    NatsAndOutbox,
 }
 
 impl Nats {
     /// Reads a profile. `None` if it has no `[nats]` keys or cannot be read; [`super::load()`]
     /// reports the latter.
     pub(crate) fn load(file: &Path) -> Result<Option<Self>, ProfileError> {
-        let mut nats = Self::read(file)?;
-        if let Some(nats) = nats.as_mut().filter(|nats| nats.has_outbox) {
-            nats.settings = super::load::load(file)?.settings;
-        }
-        Ok(nats)
+        Ok(match Self::read(file)? {
+            Contents::NoNats => None,
+            Contents::NatsAlone(settings) => Some(Self::of(file, settings)),
+            Contents::NatsAndOutbox => {
+                Some(Self { has_outbox: true, ..Self::of(file, super::load::load(file)?.settings) })
+            }
+        })
     }
 
     /// Like [`Self::load`], but `None` if the profile configures an outbox too.
     pub(crate) fn load_alone(file: &Path) -> Result<Option<Self>, ProfileError> {
-        Ok(Self::read(file)?.filter(|nats| !nats.has_outbox))
+        Ok(match Self::read(file)? {
+            Contents::NatsAlone(settings) => Some(Self::of(file, settings)),
+            Contents::NoNats | Contents::NatsAndOutbox => None,
+        })
     }
 
-    /// The settings are validated only if the profile has no outbox.
-    fn read(file: &Path) -> Result<Option<Self>, ProfileError> {
+    fn read(file: &Path) -> Result<Contents, ProfileError> {
         let text = match super::load::read_file(file) {
-            Err(ProfileError::Unreadable { .. }) => return Ok(None),
+            Err(ProfileError::Unreadable { .. }) => return Ok(Contents::NoNats),
             text => text?,
         };
 
@@ -56,14 +92,14 @@ impl Nats {
         })?;
         let misspelled = problems.iter().any(|problem| problem.key.starts_with("nats."));
         if !rules::is_configured(Values(&settings)) && !misspelled {
-            return Ok(None);
+            return Ok(Contents::NoNats);
         }
 
         let is_ours = |name: &str| name.starts_with("nats.") || SHARED.contains(&name);
         let has_outbox =
             settings.iter().any(|setting| setting.line.is_some() && !is_ours(&setting.name));
         if has_outbox {
-            return Ok(Some(Self { file: file.to_owned(), has_outbox, settings }));
+            return Ok(Contents::NatsAndOutbox);
         }
 
         settings.retain(|setting| is_ours(&setting.name));
@@ -76,57 +112,39 @@ impl Nats {
         if !problems.is_empty() {
             return Err(ProfileError::Refused(Problems { file: file.to_owned(), problems }));
         }
-        Ok(Some(Self { file: file.to_owned(), has_outbox, settings }))
+        Ok(Contents::NatsAlone(settings))
     }
 
-    pub(crate) fn environment(&self) -> Environment {
-        Environment::of(self.values())
-    }
+    fn of(file: &Path, settings: Vec<Setting>) -> Self {
+        let values = Values(&settings);
+        let text = |key| values.find(key).map(str::to_owned);
+        let path = |key| values.find(key).map(|path| connection::beside(file, path));
+        let groups = values.each(keys::NATS_GROUP_PEERS);
 
-    pub(crate) fn is_active(&self) -> bool {
-        self.values().get(keys::EXPECTED_STATE) == "ACTIVE"
-    }
-
-    pub(crate) fn tls_policy(&self) -> outbound_persistence_postgres::TlsPolicy {
-        self.values().tls_policy()
-    }
-
-    /// The value of a key, if it is set.
-    pub(crate) fn find<T: ValueType>(&self, key: OptionalKey<T>) -> Option<T::Ref<'_>> {
-        self.values().find(key)
-    }
-
-    pub(crate) fn text(&self, key: OptionalKey<types::Name>) -> Option<String> {
-        self.find(key).map(str::to_owned)
-    }
-
-    pub(crate) fn list(&self, key: OptionalKey<types::Names>) -> Vec<String> {
-        self.values().list(key).to_vec()
-    }
-
-    /// A path, resolved against the profile's directory.
-    pub(crate) fn path(&self, key: OptionalKey<types::Path>) -> Option<PathBuf> {
-        Some(connection::beside(&self.file, self.find(key)?))
-    }
-
-    pub(crate) fn connection(&self) -> anyhow::Result<outbound_messaging_nats::Settings> {
-        connection::settings(&self.file, self.values())
-    }
-
-    pub(crate) fn evidence(&self) -> Option<Evidence> {
-        Some(Evidence {
-            file: self.path(keys::NATS_EVIDENCE)?,
-            keys: self.list(keys::NATS_EVIDENCE_KEYS),
-        })
-    }
-
-    pub(crate) fn groups(&self) -> BTreeMap<String, Vec<String>> {
-        let groups = self.values().each(keys::NATS_GROUP_PEERS);
-        groups.map(|(name, peers)| (name.to_owned(), peers.to_vec())).collect()
-    }
-
-    fn values(&self) -> Values<'_> {
-        Values(&self.settings)
+        Self {
+            file: file.to_owned(),
+            has_outbox: false,
+            environment: Environment::of(values),
+            is_active: values.get(keys::EXPECTED_STATE) == "ACTIVE",
+            connection: NatsConnection::of(values, file),
+            database: values.find(keys::NATS_DATABASE).cloned(),
+            tls_policy: values.tls_policy(),
+            state_file: path(keys::NATS_STATE_FILE)
+                .unwrap_or_else(|| file.with_file_name("operations.db")),
+            bundle: path(keys::NATS_BUNDLE),
+            application: text(keys::NATS_APPLICATION),
+            principal: text(keys::NATS_PRINCIPAL),
+            peer: text(keys::NATS_PEER),
+            retention: values.find(keys::NATS_RETENTION),
+            groups: groups.map(|(name, peers)| (name.to_owned(), peers.to_vec())).collect(),
+            revoked: values.list(keys::NATS_REVOKED).to_vec(),
+            evidence: path(keys::NATS_EVIDENCE).map(|file| Evidence {
+                file,
+                keys: values.list(keys::NATS_EVIDENCE_KEYS).to_vec(),
+            }),
+            metrics: values.find(keys::METRICS_LISTEN),
+            settings,
+        }
     }
 }
 
@@ -150,8 +168,8 @@ mod tests {
             .unwrap()
             .unwrap();
         assert!(!nats.has_outbox);
-        assert_eq!(nats.groups()["north"], ["ada", "bob"]);
-        assert_eq!(nats.path(keys::NATS_BUNDLE), Some(nats.file.with_file_name("plant")));
+        assert_eq!(nats.groups["north"], ["ada", "bob"]);
+        assert_eq!(nats.bundle.clone(), Some(nats.file.with_file_name("plant")));
         assert!(load(&format!("{development}{outbox}{NATS}")).unwrap().unwrap().has_outbox);
         assert!(load(&format!("{development}{outbox}")).unwrap().is_none());
 

@@ -1,7 +1,7 @@
 //! Consumer spans. Each lasts from passing an event to the inbox until its transaction commits or
 //! fails.
 
-use crate::spans::Spans;
+use super::spans::Spans;
 use application_core::inbox::ports::{
     ApplyError, Decisions, FailedAttempt, HoldOutcome, Inbox, Received, Record,
 };

@@ -1,7 +1,7 @@
 //! Producer spans. Each lasts from passing an event to the broker client until its batch has a
 //! result.
 
-use crate::spans::Spans;
+use super::spans::Spans;
 use application_core::relay::ports::{
     Batch, BatchOutcome, Broker, PublishResult, Routes, TopicCheck,
 };

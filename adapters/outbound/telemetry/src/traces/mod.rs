@@ -3,7 +3,6 @@
 //! Invariant: an event has spans only if the trace that appended it is sampled. The record's trace
 //! context is never changed, so the send and process spans are siblings under the application's
 //! span. Names and attributes follow OpenTelemetry's messaging conventions.
-#![forbid(unsafe_code)]
 
 mod applying;
 mod collector;

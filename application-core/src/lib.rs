@@ -8,6 +8,7 @@
 mod advice;
 mod audit;
 mod borrowing;
+mod broker_error;
 pub mod catalog;
 pub mod clock;
 pub mod copies;
@@ -29,6 +30,7 @@ pub mod wire;
 
 pub use advice::{BrokerKind, DEVELOPMENT_PAYLOAD_ADVICE, advice};
 pub use borrowing::SendHandler;
+pub use broker_error::BrokerError;
 
 /// The cause of a technical error, as its adapter saw it. Adapters keep secrets and payloads out.
 pub type Cause = Box<dyn std::error::Error + Send + Sync + 'static>;

@@ -7,6 +7,7 @@ use crate::runtime::database;
 use anyhow::{Context as _, bail};
 use application_core::store::StoreError;
 use inbound_cli::{Database, Migrate, print_line, print_stderr};
+use outbound_persistence_postgres::MigrationProgress;
 use outbound_persistence_postgres::{Layout1, Layout1Import, PostgresStore};
 use std::path::Path;
 
@@ -69,13 +70,6 @@ pub(super) async fn warn(store: &PostgresStore) {
     }
 }
 
-/// Whether a line of a migration's progress is a routine step, and not a wait or a repair.
-pub(super) fn is_routine(line: &str) -> bool {
-    const STEPS: [&str; 3] =
-        ["applied migration", "recorded existing migration", "installed functions"];
-    STEPS.iter().any(|step| line.starts_with(step))
-}
-
 /// Connects with `--database`, or else as the profile's user.
 pub(super) fn open_as_owner(
     profile: &Profile,
@@ -94,7 +88,7 @@ pub(super) async fn apply(
     file: &Path,
     store: &PostgresStore,
     from: &Layout1,
-    mut report: impl FnMut(String) + Send,
+    mut report: impl FnMut(MigrationProgress) + Send,
 ) -> anyhow::Result<()> {
     store.migrate_schema(&mut report).await?;
     // Layout 1 kept contracts and topics in its profile, not in the database.

@@ -13,6 +13,7 @@ use crate::runtime::database;
 use anyhow::Context as _;
 use application_core::store::StoreError;
 use inbound_cli::{Database, Exit, divert_prose, print_stderr};
+use outbound_persistence_postgres::MigrationProgress;
 use outbound_persistence_postgres::{Layout1, PostgresStore, SCHEMA_VERSION};
 use std::process::ExitCode;
 
@@ -59,10 +60,10 @@ pub(super) async fn run(
 /// Migrates. An upgrade prints each of its few steps, and a first installation one line for all.
 async fn update_schema(profile: &Profile, owner: &PostgresStore) -> anyhow::Result<()> {
     let mut is_first_installation = false;
-    let report = |line: String| {
-        is_first_installation |= line.starts_with("applied migration 0001_");
-        if !(is_first_installation && migrate::is_routine(&line)) {
-            print_stderr(line);
+    let report = |progress| {
+        is_first_installation |= matches!(progress, MigrationProgress::Applied { version: 1, .. });
+        if !is_first_installation || matches!(progress, MigrationProgress::Notice(_)) {
+            print_stderr(progress);
         }
     };
     migrate::apply(&profile.file, owner, &Layout1::Detect, report).await?;

@@ -136,8 +136,8 @@ async fn monitor(
             let stalled = (!reasons.is_empty())
                 .then(|| Finding::subscription_stalled(name, &reasons))
                 .or_else(|| {
-                    let reason = state.as_ref().ok()?.without_progress(health.delivery_limit())?;
-                    Some(Finding::subscription_without_progress(name, reason))
+                    let stall = state.as_ref().ok()?.without_progress(health.delivery_limit())?;
+                    Some(Finding::subscription_without_progress(name, stall))
                 });
 
             let held = held.get(name).map(|records| Finding::records_held(name, *records));

@@ -2,6 +2,7 @@
 
 use application_core::relay::ports::Contracts;
 use application_core::store::StoreError;
+use application_core::wire::InvalidPayload;
 use std::time::Duration;
 
 /// Each destination with its partitions. A store of one lane ignores the numbers.
@@ -76,7 +77,7 @@ impl Contracts for FixtureContracts {
         contract(contract_id, version).map(|_| HORIZON)
     }
 
-    fn check(&self, _: &str, _: u32, _: &str) -> Result<(), String> {
+    fn check(&self, _: &str, _: u32, _: &str) -> Result<(), InvalidPayload> {
         Ok(())
     }
 

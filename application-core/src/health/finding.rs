@@ -2,6 +2,7 @@
 
 use super::Role;
 use crate::advice::QUOTA_ADVICE;
+use crate::inbox::ports::{Stall, StallKind};
 use domain_core::failure::THROTTLED;
 use domain_core::identity::LogicalDestinationId;
 use domain_core::severity::code;
@@ -102,23 +103,18 @@ impl Finding {
 
     /// A subscription makes no progress and reports no error.
     /// A restart may not help, so it stays ready.
-    pub fn subscription_without_progress(name: &str, reason: String) -> Self {
+    pub fn subscription_without_progress(name: &str, stall: Stall) -> Self {
         Self {
-            code: Self::stall_code(&reason),
+            code: Self::stall_code(&[stall.kind]),
             stops: &[],
-            ..Self::subscription_stalled(name, &[reason])
+            ..Self::subscription_stalled(name, &[stall.reason])
         }
     }
 
-    /// Begins the reason of a partition that has read everything before another producer's open
-    /// transaction.
-    pub const OPEN_TRANSACTION: &'static str = "another producer has an open Kafka transaction";
-
-    /// The code for the reasons that a subscription's members stored.
-    /// Any cause but an open transaction pages.
-    pub(crate) fn stall_code(reasons: &str) -> &'static str {
-        let mut reasons = reasons.split("; ");
-        if reasons.all(|reason| reason.starts_with(Self::OPEN_TRANSACTION)) {
+    /// The code for the stalls of a subscription's members. Any cause but an open transaction pages.
+    pub(crate) fn stall_code(stalls: &[StallKind]) -> &'static str {
+        let is_open_transaction = |kind: &StallKind| *kind == StallKind::OpenTransaction;
+        if !stalls.is_empty() && stalls.iter().all(is_open_transaction) {
             code::OPEN_TRANSACTION
         } else {
             code::CONSUMER_WAITS

@@ -5,7 +5,7 @@
 //! raises none.
 
 use super::{About, Finding};
-use crate::inbox::ports::PAUSED;
+use crate::inbox::ports::StallKind;
 use domain_core::severity::code;
 use serde::Deserialize;
 
@@ -35,9 +35,9 @@ pub struct SubscriptionHealth {
     recent_failing: u64,
     /// Counted only until it exceeds three times `recent_failing`.
     recent_applied: u64,
-    /// The distinct reasons that its members have reported in the last minute; `None` from one that
+    /// The kinds of stall that its members have reported in the last minute; `None` from one that
     /// is not stalled.
-    reports: Vec<Option<String>>,
+    stalls: Vec<Option<StallKind>>,
     incidents: Vec<Incident>,
 }
 
@@ -72,7 +72,7 @@ impl SubscriptionHealth {
     }
 
     fn pause(&self) -> (&'static str, String) {
-        let is_confirmed = self.reports.iter().all(|reason| reason.as_deref() == Some(PAUSED));
+        let is_confirmed = self.stalls.iter().all(|kind| *kind == Some(StallKind::Paused));
         let fact = if is_confirmed {
             "an operator has paused this subscription"
         } else {
@@ -84,10 +84,8 @@ impl SubscriptionHealth {
 
     fn failures(&self) -> Option<(&'static str, String)> {
         // A subscription that is stalled or not served has its own finding.
-        let mut reasons = self.reports.iter().flatten();
-        if self.reports.is_empty()
-            || reasons.any(|reason| Finding::stall_code(reason) == code::CONSUMER_WAITS)
-        {
+        let mut stalls = self.stalls.iter().flatten();
+        if self.stalls.is_empty() || stalls.any(|kind| *kind != StallKind::OpenTransaction) {
             return None;
         }
 

@@ -28,7 +28,7 @@ pub struct TopicWatch {
 #[derive(Debug, thiserror::Error)]
 enum Incomplete {
     #[error("group {group}: {reason}")]
-    Offsets { group: String, reason: String },
+    Offsets { group: String, reason: crate::BrokerError },
     #[error("{}", .0.join(", "))]
     Behind(Vec<String>),
     #[error(transparent)]

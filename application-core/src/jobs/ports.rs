@@ -4,6 +4,7 @@
 
 pub use crate::health::jobs::{Depth, Waiting};
 
+use crate::BrokerError;
 use crate::health::{AppendObstacle, LaneHead};
 use crate::history::ports::reconciliation::LogBounds;
 use crate::store::StoreError;
@@ -78,7 +79,7 @@ pub trait TopicInspector: Send + Sync {
         topic: &str,
         group: &str,
         partitions: i32,
-    ) -> Result<(TopicIdentity, Vec<PartitionOffsets>), String>;
+    ) -> Result<(TopicIdentity, Vec<PartitionOffsets>), BrokerError>;
 
     /// The topic's offsets now, without reading a record. `None` if the broker is unavailable.
     async fn log_bounds(&self, topic: &str) -> Option<LogBounds>;

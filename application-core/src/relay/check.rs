@@ -65,7 +65,7 @@ pub(super) fn validate(
             let findings = contracts.check(contract, version, envelope.payload).err();
             return Some(hold(
                 FailureClass::InvalidPayload,
-                findings.unwrap_or_else(|| error.to_string()),
+                findings.map_or_else(|| error.to_string(), |invalid| invalid.0),
             ));
         }
         Some(Err(error)) => return Some(hold(FailureClass::InvalidPayload, error.to_string())),
@@ -81,7 +81,7 @@ pub(super) fn validate(
     if !pending.vouched
         && let Err(reason) = contracts.check(contract, version, envelope.payload)
     {
-        return Some(hold(FailureClass::InvalidPayload, reason));
+        return Some(hold(FailureClass::InvalidPayload, reason.0));
     }
 
     let (numerator, denominator) = GIVE_UP_AFTER;
@@ -138,6 +138,7 @@ fn too_old(age: Duration) -> Failure {
 mod tests {
     use super::*;
     use crate::store::StoreError;
+    use crate::wire::InvalidPayload;
 
     const HORIZON: Duration = Duration::from_secs(4_000);
 
@@ -151,9 +152,9 @@ mod tests {
             known.then_some(HORIZON)
         }
 
-        fn check(&self, _: &str, _: u32, payload: &str) -> Result<(), String> {
+        fn check(&self, _: &str, _: u32, payload: &str) -> Result<(), InvalidPayload> {
             let fine = payload != "{}";
-            fine.then_some(()).ok_or_else(|| "/total is missing".to_owned())
+            Ok(fine.then_some(()).ok_or_else(|| "/total is missing".to_owned())?)
         }
 
         async fn refresh(&self) -> Result<(), StoreError> {

@@ -64,7 +64,9 @@ pub(crate) fn render(
                 format.destination.format.pin().ok_or(RenderError::Format(UNPINNED))?;
             // The registry's framing: a zero byte and the schema id.
             let mut value = [&[0][..], &id.to_be_bytes()].concat();
-            encoder.encode(envelope.payload, &mut value).map_err(RenderError::Encoder)?;
+            encoder
+                .encode(envelope.payload, &mut value)
+                .map_err(|invalid| RenderError::Encoder(invalid.0))?;
             (Some(value), plain(&fields))
         }
         Format::Envelope

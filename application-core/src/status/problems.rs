@@ -234,7 +234,7 @@ fn of_subscription(subscription: &SubscriptionStatus) -> Option<Finding> {
         "INACTIVE" => return Some(Finding::subscription_inactive(name, reason)),
         code::LOG_TRUNCATED => code::LOG_TRUNCATED,
         code::CLUSTER_CHANGED => code::CLUSTER_CHANGED,
-        _ => Finding::stall_code(reason.unwrap_or_default()),
+        _ => Finding::stall_code(&subscription.stalls),
     };
 
     let reason = reason.unwrap_or("it has stopped until an operator resets it");

@@ -64,6 +64,7 @@ fn report(snapshot: &mut Snapshot, relay: usize, code: &str, about: &About, seco
 
 fn subscription(state: &str) -> SubscriptionStatus {
     SubscriptionStatus {
+        stalls: Vec::new(),
         consumer: "billing".to_owned(),
         topic: "shop.events".to_owned(),
         group: "billing".to_owned(),

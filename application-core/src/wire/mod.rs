@@ -10,6 +10,7 @@ mod cloud_event;
 mod converter;
 mod encoding;
 mod headers;
+mod invalid_payload;
 mod layout;
 pub mod metadata;
 mod options;
@@ -23,6 +24,7 @@ pub use captured::{
     UNION_HEADER,
 };
 pub(crate) use encoding::quote;
+pub use invalid_payload::InvalidPayload;
 pub use {
     converter::{key_text, unwrap_converter},
     headers::HeaderSet,

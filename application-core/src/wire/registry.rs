@@ -4,6 +4,7 @@
 //! database, and stays readable.
 
 use super::Captured;
+use crate::wire::InvalidPayload;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -90,7 +91,7 @@ pub trait Encoder: fmt::Debug + Send + Sync + RefUnwindSafe {
     ///
     /// # Errors
     /// Where the payload does not fit. The message MUST NOT quote a value.
-    fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Result<(), String>;
+    fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Result<(), InvalidPayload>;
 }
 
 /// Compiles a schema's encoder.

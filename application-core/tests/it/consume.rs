@@ -1,6 +1,7 @@
 //! The consumer advances its offset only after a record is applied, dead-lettered or held.
 
 use crate::{outcome_unknown, refused, unavailable};
+use application_core::BrokerError;
 use application_core::clock::Timer;
 use application_core::inbox::consume::DeadLetters;
 use application_core::inbox::consume::{Consume, Observation, Observer, Reading, Source};
@@ -38,7 +39,7 @@ mock! {
     DeadLetters {}
     #[async_trait]
     impl DeadLetters for DeadLetters {
-        async fn send(&self, record: &Record, trouble: &Trouble, failing_for: Duration) -> Result<(), String>;
+        async fn send(&self, record: &Record, trouble: &Trouble, failing_for: Duration) -> Result<(), BrokerError>;
         fn failing(&self, record: &Record);
     }
 }
@@ -87,7 +88,7 @@ impl Ports {
 
     fn expect_dead_letter(&mut self, result: Result<(), String>) {
         let call = self.dead_letters.expect_send().once();
-        call.in_sequence(&mut self.order).return_const(result);
+        call.in_sequence(&mut self.order).return_const(result.map_err(BrokerError::from));
     }
 
     fn expect_backoff(&mut self, millis: u64) {

@@ -4,6 +4,7 @@
 
 use crate::operate::MockStore;
 use crate::{refused, unavailable};
+use application_core::BrokerError;
 use application_core::health::AppendObstacle;
 use application_core::health::HealthMonitor;
 use application_core::health::LaneHead;
@@ -67,7 +68,7 @@ mock! {
     impl TopicInspector for Inspector {
         fn topics(&self) -> Vec<(String, String)>;
         async fn identify(&self, topic: &str) -> Option<TopicIdentity>;
-        async fn group_offsets(&self, topic: &str, group: &str, partitions: i32) -> Result<(TopicIdentity, Vec<PartitionOffsets>), String>;
+        async fn group_offsets(&self, topic: &str, group: &str, partitions: i32) -> Result<(TopicIdentity, Vec<PartitionOffsets>), BrokerError>;
         fn disconnect(&self);
 
 

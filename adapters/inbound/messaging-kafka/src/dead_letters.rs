@@ -7,6 +7,7 @@
 mod producer;
 
 use crate::configuration::ClientSettings;
+use application_core::BrokerError;
 use application_core::inbox::consume::DeadLetters;
 use application_core::inbox::ports::{Consumer, Record};
 use application_core::wire::DERIVED_HEADERS;
@@ -93,7 +94,7 @@ impl DeadLetters for DeadLetterTopic {
         record: &Record,
         failure: &Trouble,
         failing_for: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), BrokerError> {
         let failing_since = lock(&self.failing)
             .get(&record.partition)
             .copied()
@@ -163,7 +164,7 @@ impl DeadLetters for DeadLetterTopic {
             key: record.key.as_deref(),
             ..FutureRecord::to(&self.topic).headers(headers.clone())
         };
-        self.producer.send(cluster, letter).await.map_err(|reason| explain(&reason))
+        self.producer.send(cluster, letter).await.map_err(|reason| explain(&reason).into())
     }
 }
 

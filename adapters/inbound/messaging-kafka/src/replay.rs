@@ -12,7 +12,7 @@ mod reader;
 use crate::configuration::ClientSettings;
 use crate::member::KafkaMember;
 use crate::threads::{DropOffThread, StopOnDrop};
-use application_core::inbox::consume::chain;
+use application_core::BrokerError;
 use application_core::inbox::ports::{CommitOrigin, OffsetRange, Replay};
 use application_core::inbox::replay::{Bounds, Broker, Plan, Session, Stop, Tally};
 use domain_core::topic::TopicIdentity;
@@ -36,12 +36,12 @@ struct KafkaSession {
 
 #[async_trait::async_trait]
 impl Broker for KafkaMember {
-    async fn identify(&self, topic: &str) -> Result<TopicIdentity, String> {
+    async fn identify(&self, topic: &str) -> Result<TopicIdentity, BrokerError> {
         let (identity, _partitions) = self.inspector(topic)?.identify().await?;
         Ok(identity)
     }
 
-    fn open(&self, replay: &Replay) -> Result<Box<dyn Session + '_>, String> {
+    fn open(&self, replay: &Replay) -> Result<Box<dyn Session + '_>, BrokerError> {
         let member = self.member.for_replay(replay);
         let settings =
             ClientSettings { client_id: None, throttle: Arc::default(), ..self.settings.clone() };
@@ -59,12 +59,12 @@ impl Broker for KafkaMember {
 
 #[async_trait::async_trait]
 impl Session for KafkaSession {
-    async fn bounds(&self) -> Result<Vec<Bounds>, String> {
+    async fn bounds(&self) -> Result<Vec<Bounds>, BrokerError> {
         let scope = self.replay.scope.clone();
         self.blocking(move |reader| reader.bounds(&scope)).await
     }
 
-    async fn scan(&self, ranges: Vec<OffsetRange>, tally: Tally) -> Result<Tally, String> {
+    async fn scan(&self, ranges: Vec<OffsetRange>, tally: Tally) -> Result<Tally, BrokerError> {
         // Dropping this future ends the scan.
         let guard = StopOnDrop::default();
         let cancelled = guard.flag();
@@ -72,9 +72,9 @@ impl Session for KafkaSession {
         self.blocking(move |reader| reader.scan(&subscription, &ranges, tally, &cancelled)).await
     }
 
-    async fn consume(&self, plan: Arc<Plan>, stop: Stop<'_>) -> Result<(), String> {
+    async fn consume(&self, plan: Arc<Plan>, stop: Stop<'_>) -> Result<(), BrokerError> {
         let member = Member { replay: Some(plan), ..self.member.clone() };
-        member.consume(&self.settings, stop).await.map_err(|error| chain(&error))
+        member.consume(&self.settings, stop).await.map_err(|error| BrokerError::caused_by(&error))
     }
 
     fn stall_reasons(&self) -> Vec<String> {
@@ -83,10 +83,10 @@ impl Session for KafkaSession {
 
     /// The replay's progress in each partition: its group's committed offset, limited to the
     /// checkpoint that the database has saved.
-    async fn committed(&self, partitions: Vec<i32>) -> Result<BTreeMap<i32, i64>, String> {
+    async fn committed(&self, partitions: Vec<i32>) -> Result<BTreeMap<i32, i64>, BrokerError> {
         let commits = self.blocking(move |reader| reader.committed(&partitions)).await?;
         let checkpoints = self.member.stores.checkpoints.replay_checkpoints(&self.replay.id).await;
-        let checkpoints = checkpoints.map_err(|error| chain(&error))?;
+        let checkpoints = checkpoints.map_err(|error| BrokerError::caused_by(&error))?;
 
         // After a restore the commits are ahead of the database, and must not finish the replay.
         let offsets = commits.into_iter().filter_map(|(partition, offset, origin)| match origin {
@@ -98,7 +98,7 @@ impl Session for KafkaSession {
         Ok(offsets.collect())
     }
 
-    async fn log_start(&self, partition: i32) -> Result<i64, String> {
+    async fn log_start(&self, partition: i32) -> Result<i64, BrokerError> {
         self.blocking(move |reader| reader.log_start(partition)).await
     }
 }
@@ -109,7 +109,7 @@ impl KafkaSession {
     async fn blocking<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Reader) -> KafkaResult<T> + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, BrokerError> {
         let reader = Arc::clone(&lock(&self.reader));
         let task = tokio::task::spawn_blocking(move || {
             let result = read(&reader);
@@ -120,6 +120,6 @@ impl KafkaSession {
         if is_outdated && let Ok(new) = Reader::new(&self.member, &self.settings) {
             *lock(&self.reader) = DropOffThread::new(Arc::new(new));
         }
-        result.map_err(|error| error.to_string())
+        result.map_err(|error| BrokerError::new(error.to_string()))
     }
 }

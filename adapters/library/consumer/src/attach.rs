@@ -65,7 +65,7 @@ async fn try_attach(member: &Member, source: &dyn TopicSource) -> Result<TopicSt
     if let Some(replay) = &member.replay {
         pin_topic(&*member.stores.replays, replay.id(), &observed, Stage::Running)
             .await
-            .map_err(AttachError::Transient)?;
+            .map_err(|error| AttachError::Transient(error.to_string()))?;
     }
 
     let Some(store) = member.topic_store() else {

@@ -203,7 +203,7 @@ impl<'a> Monitor<'a> {
                 .into_iter()
                 .next()
                 .or(wait)
-                .or_else(|| member.status.without_progress(DELIVERY_LIMIT))
+                .or_else(|| Some(member.status.without_progress(DELIVERY_LIMIT)?.reason))
                 .or_else(|| session.is_paused.then(|| PAUSED.to_owned())),
             partitions: owned.into_iter().map(report).collect(),
         }

@@ -7,9 +7,9 @@ use crate::delivery_counts::DeliveryCounts;
 use crate::log::{Log, report};
 use crate::sync::lock;
 use crate::topic_status::TopicStatus;
-use application_core::health::Finding;
 use application_core::inbox::consume::{Observation, Observer};
 use application_core::inbox::ports::Record;
+use application_core::inbox::ports::{OPEN_TRANSACTION, Stall, StallKind};
 use domain_core::identity::EventId;
 use domain_core::inbox::{Answer, Trouble};
 use domain_core::severity::code;
@@ -181,7 +181,7 @@ impl ConsumerStatus {
     /// Describes a partition that has unread records and has finished none for `limit` plus the
     /// time that one attempt may take, without an error.
     #[doc(hidden)]
-    pub fn without_progress(&self, limit: Duration) -> Option<String> {
+    pub fn without_progress(&self, limit: Duration) -> Option<Stall> {
         let state = self.state();
         let limit = limit + state.attempt_timeout.unwrap_or_default();
         let overdue = state.waiting.iter().filter(|(_, (_, since))| since.elapsed() > limit);
@@ -193,15 +193,20 @@ impl ConsumerStatus {
         // Prefer a partition that no open transaction blocks, because only that case pages an
         // operator.
         Some(match causes.min()? {
-            (None, partition, next) => format!(
-                "partition {partition} has unread records from offset {next}, and has finished none for over {limit:?}. \
+            (None, partition, next) => Stall {
+                kind: StallKind::Other,
+                reason: format!(
+                    "partition {partition} has unread records from offset {next}, and has finished none for over {limit:?}. \
                  Look for a handler that hangs"
-            ),
-            (Some(first), partition, _) => format!(
-                "{} at offset {first} of partition {partition}, which has blocked the later records for over {limit:?}. \
-                 Consumption resumes when it commits or aborts",
-                Finding::OPEN_TRANSACTION
-            ),
+                ),
+            },
+            (Some(first), partition, _) => Stall {
+                kind: StallKind::OpenTransaction,
+                reason: format!(
+                    "{OPEN_TRANSACTION} at offset {first} of partition {partition}, which has blocked the later \
+                     records for over {limit:?}. Consumption resumes when it commits or aborts"
+                ),
+            },
         })
     }
 

@@ -6,6 +6,7 @@
 use crate::Contract;
 use application_core::relay::ports::{Contracts, PublishedContract};
 use application_core::store::StoreError;
+use application_core::wire::InvalidPayload;
 use futures_util::future::BoxFuture;
 use shared_contract::findings::Findings;
 use shared_contract::json;
@@ -73,15 +74,15 @@ impl Contracts for Published {
         Some(known.requeue_horizon)
     }
 
-    fn check(&self, contract_id: &str, version: u32, payload: &str) -> Result<(), String> {
-        let known = self
-            .known(contract_id, version)
-            .ok_or("this contract version is not published; run `countersign contracts publish`")?;
+    fn check(&self, contract_id: &str, version: u32, payload: &str) -> Result<(), InvalidPayload> {
+        let known = self.known(contract_id, version).ok_or_else(|| {
+            "this contract version is not published; run `countersign contracts publish`".to_owned()
+        })?;
         let payload = json::read(payload.as_bytes(), json::MAXIMUM_DEPTH)
             .map_err(|error| error.to_string())?;
         let compiled = known.compiled.get_or_init(|| Schema::compile(&known.schema));
         let schema = compiled.as_ref().map_err(ToString::to_string)?;
-        schema.check(&payload).map_err(|findings| findings.to_string())
+        Ok(schema.check(&payload).map_err(|findings| findings.to_string())?)
     }
 
     async fn refresh(&self) -> Result<(), StoreError> {
@@ -145,7 +146,7 @@ mod tests {
             (r#"{"total":7}"#, "/total"),
         ] {
             let refusal = check(payload).expect_err(payload);
-            assert!(refusal.contains(named), "{refusal}");
+            assert!(refusal.0.contains(named), "{refusal}");
         }
     }
 }

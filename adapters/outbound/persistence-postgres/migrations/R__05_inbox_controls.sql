@@ -36,6 +36,14 @@
 --   `are_twins` compares their `twin_hash`.
 SET LOCAL search_path = countersign, pg_temp;
 
+-- Returns the kind of the reason that a member has reported in `inbox_partition`, or null if it has reported none.
+-- Members of every release write these phrases, so they never change, and nothing else reads them.
+CREATE OR REPLACE FUNCTION stall_kind(reason text) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE
+    RETURN CASE WHEN reason = 'paused by an operator' THEN 'PAUSED'
+                WHEN starts_with(reason, 'another producer has an open Kafka transaction') THEN 'OPEN_TRANSACTION'
+                WHEN strpos(reason, 'the receiver asked for a pause') > 0 THEN 'THROTTLED'
+                WHEN reason IS NOT NULL THEN 'OTHER' END;
+
 -- Pauses or resumes a subscription. It is paused while its row in `inbox_pause` has a null `resumed_at`. Returns null
 -- if it was in that state already, and otherwise the details for the caller's audit row:
 -- - `handovers`, for a pause: the destinations whose handover waits for this subscription's group.
@@ -55,8 +63,8 @@ BEGIN
         IF NOT FOUND THEN
             RETURN NULL;
         END IF;
-        -- A member confirms a pause by reporting this reason. A confirmation of an earlier pause must not count.
-        UPDATE inbox_partition SET reason = NULL WHERE consumer_id = consumer AND reason = 'paused by an operator';
+        -- A member confirms a pause in its report. A confirmation of an earlier pause must not count.
+        UPDATE inbox_partition SET reason = NULL WHERE consumer_id = consumer AND stall_kind(reason) = 'PAUSED';
         RETURN json_build_object('handovers', ARRAY(
             SELECT DISTINCT h.destination FROM outbox_handover h
               JOIN inbox_subscription s ON s.group_id = ANY (h.groups)

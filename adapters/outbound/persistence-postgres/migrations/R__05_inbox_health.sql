@@ -70,6 +70,7 @@ END $$;
 -- - `oldest_failure_seconds`: the time since the first failure of any held or retrying record, or null.
 -- - `paused_seconds`: the length of the current pause, or null.
 -- - `reports`: the stall reasons that members have reported in the last minute. A member that is not stalled adds null.
+-- - `stalls`: the kinds of those reasons. Only 0.1.9 reads `reports`.
 -- - `recent_failing`: the recent stored records of failing keys, including the blocked ones. It is 0 unless
 --   `keys_failing_15m` is at least ten, because the alert needs that many (`MANY_KEYS`).
 -- - `recent_applied`: the recently applied events. The alert only asks whether they are more than three times
@@ -136,6 +137,9 @@ AS $$
                'reports', ARRAY(SELECT DISTINCT reason FROM inbox_partition
                                  WHERE consumer_id = name
                                    AND reported_at > statement_timestamp() - interval '1 minute'),
+               'stalls', ARRAY(SELECT DISTINCT stall_kind(reason) FROM inbox_partition
+                                WHERE consumer_id = name
+                                  AND reported_at > statement_timestamp() - interval '1 minute'),
                'recent_failing', recent_failing.records,
                'recent_applied', (SELECT count(*) FROM (
                                       SELECT FROM inbox_consumption

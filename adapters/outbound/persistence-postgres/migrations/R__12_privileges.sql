@@ -209,7 +209,7 @@ GRANT SELECT ON inbox_pause, inbox_stored_record TO countersign_consumer, counte
 -- Locking a row through the view needs the privilege to update a column.
 GRANT UPDATE (retry_at) ON inbox_stored_record TO countersign_operator;
 GRANT SELECT ON inbox_failed_record TO countersign_reader, countersign_operator;
-GRANT EXECUTE ON FUNCTION subscription_health TO countersign_relay, countersign_reader, countersign_operator;
+GRANT EXECUTE ON FUNCTION subscription_health, stall_kind TO countersign_relay, countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION note_incident, change_group_prefix, enter_default_group TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION save_delivery_counts TO countersign_consumer;
 GRANT SELECT ON inbox_delivery_count TO countersign_reader, countersign_operator;

@@ -7,6 +7,7 @@
 
 use crate::PostgresStore;
 use crate::errors::Fault;
+use crate::migrate::MigrationProgress::{self, Notice};
 use crate::relay::catalog::{PUBLISH_CONTRACT, with_contract};
 use crate::store::Tx;
 use application_core::relay::ports::PublishedContract;
@@ -33,7 +34,7 @@ impl PostgresStore {
     /// use.
     pub async fn migrate_for_development(
         &self,
-        mut report: impl FnMut(String) + Send,
+        mut report: impl FnMut(MigrationProgress) + Send,
     ) -> Result<(), StoreError> {
         if let Some(reason) = self.platform().await?.unsupported {
             return Err(Fault::Unready(reason).into());
@@ -63,7 +64,7 @@ impl PostgresStore {
             tx.commit().await
         })
         .await?;
-        report("marked the database as a development database".to_owned());
+        report(Notice("marked the database as a development database".to_owned()));
         Ok(())
     }
 

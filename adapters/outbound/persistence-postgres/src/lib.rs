@@ -37,7 +37,9 @@ pub use connection::url::{TlsPolicy, UrlError};
 pub use exposure::Exposure;
 pub use fitness::Fitness;
 pub use inbox::PostgresInbox;
-pub use migrate::{Layout1, Layout1Import, Platform, SCHEMA_VERSION, migration_script};
+pub use migrate::{
+    Layout1, Layout1Import, MigrationProgress, Platform, SCHEMA_VERSION, migration_script,
+};
 pub use migrate::{SchemaPresence, receipts_script};
 pub use relay::append_rules::AppendRules;
 pub use relay::clusters::DestinationCluster;

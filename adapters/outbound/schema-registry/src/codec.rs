@@ -4,6 +4,7 @@
 use crate::error::{BodyError, SchemaError};
 use crate::integers::with_plain_integers;
 use crate::{avro, protobuf};
+use application_core::wire::InvalidPayload;
 use application_core::wire::{Encoder, RecordType, RegistrySchema, SchemaType};
 use serde_json::Value;
 
@@ -105,8 +106,8 @@ impl Codec {
 }
 
 impl Encoder for Codec {
-    fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Result<(), String> {
-        match self {
+    fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Result<(), InvalidPayload> {
+        Ok(match self {
             Self::Avro(schema) => schema.encode(&with_plain_integers(payload), body),
             Self::Protobuf(schema) => schema.encode(&with_plain_integers(payload), body),
             Self::Json { .. } => {
@@ -114,6 +115,6 @@ impl Encoder for Codec {
                 Ok(())
             }
         }
-        .map_err(|error| error.to_string())
+        .map_err(|error| error.to_string())?)
     }
 }

@@ -50,7 +50,7 @@ impl Case {
         let mut body = Vec::new();
         let encoded = self.codec.encode(&payload.to_string(), &mut body);
         assert_eq!(self.contract.check(payload).is_ok(), encoded.is_ok(), "{payload}: {encoded:?}");
-        encoded.map(|()| body)
+        encoded.map(|()| body).map_err(|invalid| invalid.0)
     }
 
     fn decode(&self, body: &[u8]) -> Result<Value, String> {

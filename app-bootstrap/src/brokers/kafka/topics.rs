@@ -8,6 +8,7 @@ use crate::config::{Profile, Subscription};
 use crate::runtime::LiveProfile;
 use crate::runtime::database::Stores;
 use anyhow::Context as _;
+use application_core::BrokerError;
 use application_core::history::ports::reconciliation::LogBounds;
 use application_core::inbox::ports::{DefaultGroup, GroupStore as _};
 use application_core::jobs::TopicWatch;
@@ -158,7 +159,7 @@ impl TopicInspector for KafkaInspector {
         topic: &str,
         group: &str,
         partitions: i32,
-    ) -> Result<(TopicIdentity, Vec<PartitionOffsets>), String> {
+    ) -> Result<(TopicIdentity, Vec<PartitionOffsets>), BrokerError> {
         let key = (topic.to_owned(), group.to_owned());
         let open = self.clients().remove(&key);
         let client = match open {

@@ -8,6 +8,7 @@ pub(crate) use subscriptions::LogConsumers;
 use crate::config::Profile;
 use crate::runtime::database::Stores;
 use crate::runtime::{BrokerStatus, LiveProfile, ManagedBroker};
+use application_core::BrokerError;
 use application_core::history::ports::reconciliation::LogBounds;
 use application_core::jobs::TopicWatch;
 use application_core::jobs::ports::{PartitionOffsets, TopicInspector};
@@ -79,8 +80,8 @@ impl TopicInspector for LogInspector {
         _: &str,
         _: &str,
         _: i32,
-    ) -> Result<(TopicIdentity, Vec<PartitionOffsets>), String> {
-        Err("a log has no consumer groups".to_owned())
+    ) -> Result<(TopicIdentity, Vec<PartitionOffsets>), BrokerError> {
+        Err(BrokerError::new("a log has no consumer groups"))
     }
 
     fn disconnect(&self) {}

@@ -23,6 +23,7 @@ use anyhow::{Context as _, ensure};
 use application_core::BrokerKind;
 use application_core::relay::LogProducer;
 use inbound_cli::{print_line, print_stderr};
+use outbound_persistence_postgres::MigrationProgress;
 use outbound_persistence_postgres::{PostgresStore, SCHEMA_VERSION};
 use outbound_telemetry::Traces;
 use producer::DevProducer;
@@ -145,12 +146,9 @@ fn printable(json: &str) -> String {
 /// Waits and repairs are still printed as they happen.
 async fn migrate(store: &PostgresStore) -> anyhow::Result<()> {
     let mut migrated = false;
-    let report = |line: String| {
-        if super::migrate::is_routine(&line) {
-            migrated = true;
-        } else {
-            print_stderr(line);
-        }
+    let report = |progress| match progress {
+        MigrationProgress::Notice(text) => print_stderr(text),
+        _ => migrated = true,
     };
     store.migrate_for_development(report).await?;
 

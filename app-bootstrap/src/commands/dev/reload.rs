@@ -11,6 +11,7 @@ use application_core::clock::Timer as _;
 use application_core::relay::ports::{Contracts, PublishedContract};
 use application_core::store::StoreError;
 use application_core::wire::Format;
+use application_core::wire::InvalidPayload;
 use contracts::{Contract, Findings, Published};
 use inbound_cli::print_stderr;
 use outbound_persistence_postgres::PostgresStore;
@@ -170,7 +171,7 @@ impl Contracts for Replaceable {
         self.current().requeue_horizon(contract_id, version)
     }
 
-    fn check(&self, contract_id: &str, version: u32, payload: &str) -> Result<(), String> {
+    fn check(&self, contract_id: &str, version: u32, payload: &str) -> Result<(), InvalidPayload> {
         self.current().check(contract_id, version, payload)
     }
 

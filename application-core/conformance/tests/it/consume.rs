@@ -3,6 +3,7 @@
 //! builds a record; the fake handler fails on the ids in `bad()`, transiently (`Later`) if they
 //! start with `late`.
 
+use application_core::BrokerError;
 use application_core::inbox::consume::{Consume, DeadLetters, Observation, Observer, Reading};
 use application_core::inbox::ports::{Received, Record};
 use application_core::operator::ports::ResumeRequest;
@@ -26,11 +27,11 @@ struct DeadLetterTopic {
 
 #[async_trait::async_trait]
 impl DeadLetters for DeadLetterTopic {
-    async fn send(&self, record: &Record, _: &Trouble, _: Duration) -> Result<(), String> {
+    async fn send(&self, record: &Record, _: &Trouble, _: Duration) -> Result<(), BrokerError> {
         let failing = |left: u32| left.checked_sub(1);
         let order = Ordering::Relaxed;
         if self.failures.fetch_update(order, order, failing).is_ok() {
-            return Err("not acknowledged".to_owned());
+            return Err("not acknowledged".to_owned().into());
         }
         self.sent.lock().expect("nobody panicked").push(record.offset);
         Ok(())

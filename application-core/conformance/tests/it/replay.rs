@@ -2,6 +2,7 @@
 //! those. It is cancelled (`Lost`) if its records are deleted or its topic is recreated. The tests
 //! run the use case on an in-memory topic and the fake inbox.
 
+use application_core::BrokerError;
 use application_core::clock::Clock as _;
 use application_core::inbox::consume;
 use application_core::inbox::consume::{Consume, Reader, Reading};
@@ -268,20 +269,20 @@ fn cancels_a_replay_whose_topic_was_recreated() {
 
 #[async_trait::async_trait]
 impl Broker for ReplayHarness {
-    async fn identify(&self, _: &str) -> Result<TopicIdentity, String> {
+    async fn identify(&self, _: &str) -> Result<TopicIdentity, BrokerError> {
         let state = self.state();
-        state.broker_error.map_or(Ok(()), Err)?;
+        state.broker_error.map_or(Ok(()), |error| Err(BrokerError::new(error)))?;
         Ok(TopicIdentity { cluster_id: None, topic_id: Some(state.topic_id.to_owned()) })
     }
 
-    fn open(&self, replay: &Replay) -> Result<Box<dyn Session + '_>, String> {
+    fn open(&self, replay: &Replay) -> Result<Box<dyn Session + '_>, BrokerError> {
         Ok(Box::new(FakeSession(self, replay.scope.clone())))
     }
 }
 
 #[async_trait::async_trait]
 impl Session for FakeSession<'_> {
-    async fn bounds(&self) -> Result<Vec<Bounds>, String> {
+    async fn bounds(&self) -> Result<Vec<Bounds>, BrokerError> {
         let log = self.0.state().log.clone();
         let offset_at = |time: DatabaseInstant| time.epoch_micros().clamp(log.start, log.end);
         Ok(vec![Bounds {
@@ -291,16 +292,18 @@ impl Session for FakeSession<'_> {
         }])
     }
 
-    async fn scan(&self, ranges: Vec<OffsetRange>, mut tally: Tally) -> Result<Tally, String> {
+    async fn scan(&self, ranges: Vec<OffsetRange>, mut tally: Tally) -> Result<Tally, BrokerError> {
         let offsets = ranges.iter().flat_map(|range| range.begin..range.end);
         offsets.for_each(|offset| tally.add(record(offset)));
         Ok(tally)
     }
 
-    async fn consume(&self, plan: Arc<Plan>, stop: Stop<'_>) -> Result<(), String> {
+    async fn consume(&self, plan: Arc<Plan>, stop: Stop<'_>) -> Result<(), BrokerError> {
         let harness = self.0;
         let observed = harness.identify(TOPIC).await?;
-        pin_topic(harness, plan.id(), &observed, Stage::Running).await?;
+        pin_topic(harness, plan.id(), &observed, Stage::Running)
+            .await
+            .map_err(|error| error.to_string())?;
         harness.state().consuming = true;
 
         let consume = Consume {
@@ -331,12 +334,12 @@ impl Session for FakeSession<'_> {
         Vec::from_iter(self.0.state().stall.map(str::to_owned))
     }
 
-    async fn committed(&self, _: Vec<i32>) -> Result<BTreeMap<i32, i64>, String> {
+    async fn committed(&self, _: Vec<i32>) -> Result<BTreeMap<i32, i64>, BrokerError> {
         let committed = self.0.state().committed;
         Ok(committed.map(|next| (0, next)).into_iter().collect())
     }
 
-    async fn log_start(&self, _: i32) -> Result<i64, String> {
+    async fn log_start(&self, _: i32) -> Result<i64, BrokerError> {
         Ok(self.0.state().log.start)
     }
 }

@@ -342,7 +342,7 @@ impl Consume {
                     }
                     return true;
                 }
-                Err(reason) => self.wait(record.partition, &reason, &mut waited).await,
+                Err(error) => self.wait(record.partition, &error.to_string(), &mut waited).await,
             }
         }
         false

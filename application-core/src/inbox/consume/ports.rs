@@ -1,6 +1,7 @@
 //! The ports that consuming needs besides the inbox: a record source, a decoder, a dead-letter
 //! topic and an observer.
 
+use crate::BrokerError;
 use crate::inbox::ports::{Received, Record};
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use std::sync::Arc;
@@ -33,7 +34,7 @@ pub trait DeadLetters: Send + Sync {
         record: &Record,
         failure: &Trouble,
         failing_for: Duration,
-    ) -> Result<(), String>;
+    ) -> Result<(), BrokerError>;
 
     /// Notes that a batch stopped at this record, so that [`send`](Self::send) can report its first
     /// failure.

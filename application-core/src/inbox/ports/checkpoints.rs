@@ -60,9 +60,6 @@ pub enum CommitOrigin {
     OtherClient,
 }
 
-/// The reason in the reports of a member that has stopped for an operator's pause.
-pub const PAUSED: &str = "paused by an operator";
-
 /// A newly assigned partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AssignedPartition {

@@ -20,6 +20,7 @@ mod record;
 mod replay;
 mod replay_store;
 mod retry;
+mod stall;
 mod store;
 mod subscription_stores;
 mod topic_state;
@@ -27,7 +28,7 @@ mod topics;
 
 pub use checkpoints::{
     AssignedPartition, CheckpointOwner, CheckpointStore, CheckpointUpdate, CommitOrigin,
-    DatabaseEpoch, DeliveryCount, IGNORES_ID_HEADER, PAUSED, ResumePoints, SaveOutcome, StartState,
+    DatabaseEpoch, DeliveryCount, IGNORES_ID_HEADER, ResumePoints, SaveOutcome, StartState,
 };
 pub use decisions::{Decisions, Fingerprint};
 pub use groups::{
@@ -44,8 +45,9 @@ pub use replay::{
     ReplayStatus, Selected,
 };
 pub use replay_store::ReplayStore;
+pub use retry::Outstanding;
 pub use retry::{DueRecord, HoldOutcome, RetryStore};
-pub use retry::{Outstanding, THROTTLED};
+pub use stall::{OPEN_TRANSACTION, PAUSED, Stall, StallKind, THROTTLED};
 pub use store::Inbox;
 pub use subscription_stores::SubscriptionStores;
 pub use topic_state::{MemberReport, PartitionReport, PartitionState, TopicState};

@@ -11,9 +11,6 @@ use domain_core::inbox::schedule::Retry;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The words by which a member's stall reason shows that it waits for a `Retry-After` to pass.
-pub const THROTTLED: &str = "the receiver asked for a pause";
-
 /// The result of storing a failed record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HoldOutcome {

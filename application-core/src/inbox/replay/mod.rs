@@ -8,6 +8,7 @@ mod count;
 mod plan;
 mod port;
 
+use crate::BrokerError;
 use crate::inbox::ports::ReplayStore;
 pub use count::Tally;
 pub use plan::Plan;
@@ -57,18 +58,13 @@ pub enum Stage {
 
 /// Why a replay could not be counted or run.
 #[derive(Debug, thiserror::Error)]
-enum ReplayError {
-    /// The message of a [`Broker`], a [`Session`] or [`pin_topic`].
-    #[error("{0}")]
-    Topic(String),
+pub enum ReplayError {
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
+    #[error("the topic was replaced, so the counted offsets are lost; request a new replay")]
+    TopicReplaced,
     #[error("{}", chain(.0))]
     Store(#[from] StoreError),
-}
-
-impl From<String> for ReplayError {
-    fn from(message: String) -> Self {
-        Self::Topic(message)
-    }
 }
 
 impl Replays<'_> {
@@ -179,17 +175,16 @@ pub async fn pin_topic(
     id: &CommandId,
     observed: &TopicIdentity,
     stage: Stage,
-) -> Result<(), String> {
-    let pinned = store.pin_replay(id, observed).await.map_err(|error| chain(&error))?;
+) -> Result<(), ReplayError> {
+    let pinned = store.pin_replay(id, observed).await?;
     if pinned.change_to(observed).is_none() {
         return Ok(());
     }
 
-    let reason = "the topic was replaced, so the counted offsets are lost; request a new replay";
-    let lost = ReplayReport::Lost { running: stage == Stage::Running, what: reason.to_owned() };
-    let reported = store.report(id, &lost).await;
-    reported.map_err(|error| chain(&error))?;
-    Err(reason.to_owned())
+    let error = ReplayError::TopicReplaced;
+    let lost = ReplayReport::Lost { running: stage == Stage::Running, what: error.to_string() };
+    store.report(id, &lost).await?;
+    Err(error)
 }
 
 /// Measures the offsets that the group has left.

@@ -1,7 +1,8 @@
 //! The broker port for replays.
-//! Errors are messages for operators, and every failed call is retried.
+//! Every failed call is retried.
 
 use super::{Plan, Tally};
+use crate::BrokerError;
 use crate::inbox::ports::{OffsetRange, Replay};
 use domain_core::identity::CommandId;
 use domain_core::topic::TopicIdentity;
@@ -16,10 +17,10 @@ pub type Stop<'a> = BoxFuture<'a, ()>;
 #[async_trait::async_trait]
 pub trait Broker: Send + Sync {
     /// The topic's current cluster id and topic id.
-    async fn identify(&self, topic: &str) -> Result<TopicIdentity, String>;
+    async fn identify(&self, topic: &str) -> Result<TopicIdentity, BrokerError>;
 
     /// Creates a session without joining the replay's group.
-    fn open(&self, replay: &Replay) -> Result<Box<dyn Session + '_>, String>;
+    fn open(&self, replay: &Replay) -> Result<Box<dyn Session + '_>, BrokerError>;
 }
 
 /// Access to one replay's topic and consumer group.
@@ -27,24 +28,24 @@ pub trait Broker: Send + Sync {
 pub trait Session: Send + Sync {
     /// The bounds of each partition that the replay's scope
     /// [includes](crate::inbox::ports::ReplayScope::includes_partition).
-    async fn bounds(&self) -> Result<Vec<Bounds>, String>;
+    async fn bounds(&self) -> Result<Vec<Bounds>, BrokerError>;
 
     /// Adds every record of these non-empty ranges to the tally, in offset order.
     /// MUST NOT commit offsets.
-    async fn scan(&self, ranges: Vec<OffsetRange>, tally: Tally) -> Result<Tally, String>;
+    async fn scan(&self, ranges: Vec<OffsetRange>, tally: Tally) -> Result<Tally, BrokerError>;
 
     /// Joins the group and passes each partition's records to [`Plan::take`] until `stop`
     /// completes. MUST call [`pin_topic`](super::pin_topic) whenever it attaches to the topic.
-    async fn consume(&self, plan: Arc<Plan>, stop: Stop<'_>) -> Result<(), String>;
+    async fn consume(&self, plan: Arc<Plan>, stop: Stop<'_>) -> Result<(), BrokerError>;
 
     /// Why [`consume`](Self::consume) is stalled; empty if it is not.
     fn stall_reasons(&self) -> Vec<String>;
 
     /// The group's next offset in each of these partitions that has a commit.
-    async fn committed(&self, partitions: Vec<i32>) -> Result<BTreeMap<i32, i64>, String>;
+    async fn committed(&self, partitions: Vec<i32>) -> Result<BTreeMap<i32, i64>, BrokerError>;
 
     /// The first offset that a partition still holds.
-    async fn log_start(&self, partition: i32) -> Result<i64, String>;
+    async fn log_start(&self, partition: i32) -> Result<i64, BrokerError>;
 }
 
 /// The offsets that limit a replay in one partition.

@@ -10,7 +10,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-const UNDECLARED: &str = "not declared";
 const MAX_FIELDS: usize = 10;
 
 /// A contract of which a large share of events has failed.
@@ -33,8 +32,7 @@ pub struct FailingContract {
 pub struct FailingField {
     /// A JSON Pointer, or `payload` for the whole.
     pub field: String,
-    /// `not declared`, `missing` or `invalid`.
-    pub problem: &'static str,
+    pub problem: FieldProblem,
     /// The number of events in which it fails.
     pub events: u64,
 }
@@ -45,10 +43,11 @@ impl FailingField {
     pub fn tally<'r>(reasons: impl IntoIterator<Item = &'r str>, schemas: &str) -> Vec<Self> {
         let mut counts = BTreeMap::new();
         for reason in reasons {
+            let violations = Violation::from_stored(reason);
             let mut fields: BTreeSet<_> =
-                reason.split("; ").filter_map(|error| parse(error, schemas)).collect();
+                violations.map(|found| (found.masked_pointer(schemas), found.problem)).collect();
             if fields.is_empty() {
-                fields.insert(("payload".to_owned(), "invalid"));
+                fields.insert(("payload".to_owned(), FieldProblem::Invalid));
             }
             for field in fields {
                 *counts.entry(field).or_insert(0) += 1;
@@ -71,24 +70,59 @@ impl fmt::Display for FailingField {
     }
 }
 
-/// Parses `POINTER: RULE`.
-fn parse(error: &str, schemas: &str) -> Option<(String, &'static str)> {
-    let (pointer, rule) = error.strip_prefix('/')?.split_once(": ")?;
-    let problem = if rule.starts_with("unexpected property") {
-        UNDECLARED
-    } else if rule.contains("is a required property") {
-        "missing"
-    } else {
-        "invalid"
-    };
+/// What is wrong with a field.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FieldProblem {
+    Invalid,
+    Missing,
+    Undeclared,
+}
 
-    let last = pointer.matches('/').count();
-    let steps = pointer.split('/').enumerate().map(|(index, step)| {
-        let shown = schemas.contains(&format!("\"{step}\""))
-            || problem == UNDECLARED && index == last && is_identifier(step);
-        format!("/{}", if shown { step } else { "*" })
-    });
-    Some((steps.collect(), problem))
+impl fmt::Display for FieldProblem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Invalid => "invalid",
+            Self::Missing => "missing",
+            Self::Undeclared => "not declared",
+        })
+    }
+}
+
+/// One violation of a payload's schema.
+struct Violation<'r> {
+    /// The field's JSON Pointer, without its first slash.
+    path: &'r str,
+    problem: FieldProblem,
+}
+
+impl<'r> Violation<'r> {
+    /// Decodes the reason of an event that failed with `INVALID_PAYLOAD`. Every release stores it as
+    /// `POINTER: RULE; POINTER: RULE`, so that form and the two phrases below are a stored format.
+    fn from_stored(reason: &'r str) -> impl Iterator<Item = Self> {
+        reason.split("; ").filter_map(|entry| {
+            let (path, rule) = entry.strip_prefix('/')?.split_once(": ")?;
+            let problem = if rule.starts_with("unexpected property") {
+                FieldProblem::Undeclared
+            } else if rule.contains("is a required property") {
+                FieldProblem::Missing
+            } else {
+                FieldProblem::Invalid
+            };
+            Some(Self { path, problem })
+        })
+    }
+
+    /// The field's pointer, with `*` for each step that may be payload data.
+    fn masked_pointer(&self, schemas: &str) -> String {
+        let last = self.path.matches('/').count();
+        let steps = self.path.split('/').enumerate().map(|(index, step)| {
+            let is_undeclared_name =
+                self.problem == FieldProblem::Undeclared && index == last && is_identifier(step);
+            let is_shown = is_undeclared_name || schemas.contains(&format!("\"{step}\""));
+            format!("/{}", if is_shown { step } else { "*" })
+        });
+        steps.collect()
+    }
 }
 
 /// Whether a name looks like a field name rather than data.

@@ -4,6 +4,7 @@
 
 use super::records::{RecordPage, RecordSearch, VersionedRetry};
 use super::{ActionContext, ActionOutcome, HeldRecord, Hold, OperatorAction, Refusal};
+use crate::inbox::ports::StallKind;
 use crate::inbox::ports::{ContractFilter, ReplayRequest};
 use crate::store::StoreError;
 use domain_core::audit::AuditEntry;
@@ -68,6 +69,8 @@ pub struct SubscriptionStatus {
     pub state: String,
     /// Why it is stalled or stopped.
     pub reason: Option<String>,
+    /// The kinds of stall that `reason` describes, if it comes from its members' reports.
+    pub stalls: Vec<StallKind>,
     /// Offsets in the topic that the group has not committed.
     pub unread: u64,
     /// Records stored in the database, including held ones.

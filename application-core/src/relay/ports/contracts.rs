@@ -1,6 +1,7 @@
 //! The relay's port for looking up contracts and validating payloads.
 
 use crate::store::StoreError;
+use crate::wire::InvalidPayload;
 use std::time::Duration;
 
 /// One version of a contract, as it is published in a store. It never changes.
@@ -39,7 +40,7 @@ pub trait Contracts: Send + Sync {
     ///
     /// # Errors
     /// The schema violations, with JSON pointers and without values.
-    fn check(&self, contract_id: &str, version: u32, payload: &str) -> Result<(), String>;
+    fn check(&self, contract_id: &str, version: u32, payload: &str) -> Result<(), InvalidPayload>;
 
     /// Reads the published contracts again, after one was not known.
     ///

@@ -58,18 +58,19 @@ pub fn init(folder: &Path, broker: Broker) -> anyhow::Result<()> {
         print_line(format_args!("wrote {}", file.display()))?;
     }
 
-    let written = contracts::command::add_sample(
-        &folder.join(CONTRACTS),
+    // Its report is left out, because the warnings about inferred types do not concern the example.
+    let directory = folder.join(CONTRACTS);
+    contracts::command::add_sample(
+        &directory,
         &[folder.join("order.json")],
         "shop.order.placed",
         1,
         Some("shop-events"),
         Some("order"),
     )?;
-
-    // The warnings about inferred types do not concern the example.
-    let mut files = written.lines().filter(|line| line.starts_with("Wrote "));
-    files.try_for_each(print_line)?;
+    for name in ["shop.order.placed.v1.toml", "shop.order.placed.v1.schema.json"] {
+        print_line(format_args!("Wrote {}", directory.join(name).display()))?;
+    }
 
     print_line(format_args!(
         "\n{introduction}\n\

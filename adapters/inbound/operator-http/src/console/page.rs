@@ -244,13 +244,10 @@ pub(crate) fn command(text: &str) -> Markup {
     html! { div.command { span.fine { "CLI equivalent" } code { (text) } } }
 }
 
-/// The time between two timestamps, formatted by [`duration`].
-pub(crate) fn age(from: &str, to: &str) -> String {
-    let parse = |text| OffsetDateTime::parse(text, &Rfc3339);
-    let (Ok(from), Ok(to)) = (parse(from), parse(to)) else {
-        return String::new();
-    };
-    duration((to - from).whole_seconds().max(0).unsigned_abs())
+/// The whole seconds from one RFC 3339 time to a later one.
+pub(crate) fn seconds_between(from: &str, to: &str) -> Option<u64> {
+    let parse = |text| OffsetDateTime::parse(text, &Rfc3339).ok();
+    Some((parse(to)? - parse(from)?).whole_seconds().max(0).unsigned_abs())
 }
 
 /// Formats a duration as `8 s`, `58 min`, `3 h 12 min` or `2 d 1 h`.
@@ -301,7 +298,7 @@ mod tests {
             ("", ""),
         ];
         for (to, shown) in ages {
-            assert_eq!(age(from, to), shown);
+            assert_eq!(seconds_between(from, to).map(duration).unwrap_or_default(), shown);
         }
         assert_eq!([0, 999, 1_000, 1_234_567].map(count), ["0", "999", "1,000", "1,234,567"]);
         assert_eq!([999, 1_000].map(|number| at_least(number, 1_000)), ["999", "1,000+"]);

@@ -6,8 +6,8 @@ use super::{LogConsumer, Logs, PARTITION};
 use crate::member::Member;
 use crate::status::ConsumerStatus;
 use crate::time::Sleep;
+use application_core::BrokerError;
 use application_core::clock::Timer as _;
-use application_core::inbox::consume::chain;
 use application_core::inbox::ports::{OffsetRange, ReadLimit, Replay};
 use application_core::inbox::replay::{Bounds, Broker, Plan, Session, Stop, Tally};
 use application_core::store::StoreError;
@@ -33,11 +33,11 @@ struct LogSession<'a> {
 
 #[async_trait::async_trait]
 impl Broker for LogConsumer {
-    async fn identify(&self, _: &str) -> Result<TopicIdentity, String> {
+    async fn identify(&self, _: &str) -> Result<TopicIdentity, BrokerError> {
         Ok(LogTopic::identity())
     }
 
-    fn open(&self, replay: &Replay) -> Result<Box<dyn Session + '_>, String> {
+    fn open(&self, replay: &Replay) -> Result<Box<dyn Session + '_>, BrokerError> {
         let destination = destination_of(&replay.topic).map_err(|error| error.to_string())?;
         Ok(Box::new(LogSession {
             logs: &self.logs,
@@ -69,20 +69,20 @@ impl LogSession<'_> {
 
 #[async_trait::async_trait]
 impl Session for LogSession<'_> {
-    async fn bounds(&self) -> Result<Vec<Bounds>, String> {
+    async fn bounds(&self) -> Result<Vec<Bounds>, BrokerError> {
         if !self.replay.scope.includes_partition(PARTITION) {
             return Ok(Vec::new());
         }
-        Ok(vec![self.read_bounds().await.map_err(|error| chain(&error))?])
+        Ok(vec![self.read_bounds().await.map_err(|error| BrokerError::caused_by(&error))?])
     }
 
-    async fn scan(&self, ranges: Vec<OffsetRange>, mut tally: Tally) -> Result<Tally, String> {
+    async fn scan(&self, ranges: Vec<OffsetRange>, mut tally: Tally) -> Result<Tally, BrokerError> {
         for OffsetRange { begin: mut next, end, .. } in ranges {
             while next < end {
                 let page = self.logs.reader.read(&self.destination, next, SCAN_LIMIT).await;
-                let page = page.map_err(|error| chain(&error))?;
+                let page = page.map_err(|error| BrokerError::caused_by(&error))?;
                 if page.next == next {
-                    return Err("the log has lost its end, as after a failover".to_owned());
+                    return Err("the log has lost its end, as after a failover".to_owned().into());
                 }
 
                 let records = page.records.into_iter().filter(|record| record.offset < end);
@@ -93,7 +93,7 @@ impl Session for LogSession<'_> {
         Ok(tally)
     }
 
-    async fn consume(&self, plan: Arc<Plan>, mut stop: Stop<'_>) -> Result<(), String> {
+    async fn consume(&self, plan: Arc<Plan>, mut stop: Stop<'_>) -> Result<(), BrokerError> {
         let until_owner_is = async |is_here: bool| {
             while self.live.partitions().is_empty() == is_here {
                 Sleep.sleep(OWNER_INTERVAL).await;
@@ -111,20 +111,23 @@ impl Session for LogSession<'_> {
             }
         };
         let member = Member { replay: Some(plan), ..self.member.clone() };
-        member.consume(self.logs, stop).await.map_err(|error| chain(&error))
+        member.consume(self.logs, stop).await.map_err(|error| BrokerError::caused_by(&error))
     }
 
     fn stall_reasons(&self) -> Vec<String> {
         self.member.status.stall_reasons()
     }
 
-    async fn committed(&self, _: Vec<i32>) -> Result<BTreeMap<i32, i64>, String> {
+    async fn committed(&self, _: Vec<i32>) -> Result<BTreeMap<i32, i64>, BrokerError> {
         let store = &self.member.stores.checkpoints;
-        store.replay_checkpoints(&self.replay.id).await.map_err(|error| chain(&error))
+        store
+            .replay_checkpoints(&self.replay.id)
+            .await
+            .map_err(|error| BrokerError::caused_by(&error))
     }
 
     /// Deleting a replay's events cancels it, and erased ones are passed.
-    async fn log_start(&self, _: i32) -> Result<i64, String> {
+    async fn log_start(&self, _: i32) -> Result<i64, BrokerError> {
         Ok(0)
     }
 }

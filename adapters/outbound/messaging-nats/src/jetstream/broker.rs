@@ -9,6 +9,7 @@ use super::binding::Bindings;
 use super::monitor::{Monitor, State};
 use super::{batch, message};
 use crate::Connection;
+use application_core::BrokerError;
 use application_core::history::ports::reconciliation::LogBounds;
 use application_core::jobs::ports::{PartitionOffsets, TopicInspector};
 use application_core::relay::ports::{
@@ -264,8 +265,8 @@ impl TopicInspector for JetStream {
         _topic: &str,
         _group: &str,
         _partitions: i32,
-    ) -> Result<(TopicIdentity, Vec<PartitionOffsets>), String> {
-        Err("a relay for JetStream cannot read a Kafka consumer group".to_owned())
+    ) -> Result<(TopicIdentity, Vec<PartitionOffsets>), BrokerError> {
+        Err(BrokerError::new("a relay for JetStream cannot read a Kafka consumer group"))
     }
 
     fn disconnect(&self) {}

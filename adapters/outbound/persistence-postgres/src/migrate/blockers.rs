@@ -3,6 +3,7 @@
 
 use super::connection::Connection;
 use crate::PostgresStore;
+use crate::migrate::MigrationProgress::{self, Notice};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -41,7 +42,7 @@ impl Blockers {
         &mut self,
         connection: &mut Connection,
         deadline: Instant,
-        report: &mut (dyn FnMut(String) + Send),
+        report: &mut (dyn FnMut(MigrationProgress) + Send),
     ) -> sqlx::Result<bool> {
         let mut is_long = false;
         loop {
@@ -53,10 +54,10 @@ impl Blockers {
                 return Ok(is_long);
             }
             if !std::mem::replace(&mut is_long, true) {
-                report(format!(
+                report(Notice(format!(
                     "waiting for long transactions, while appends continue: {}",
                     self.list()
-                ));
+                )));
             }
         }
     }

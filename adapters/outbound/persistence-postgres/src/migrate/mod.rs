@@ -9,6 +9,7 @@ mod citus;
 mod connection;
 mod inspect;
 mod layout1;
+mod progress;
 mod receipts;
 mod roles;
 mod script;
@@ -26,6 +27,8 @@ use crate::errors::Fault;
 use crate::tables::row_security::{self, Restriction};
 use application_core::store::StoreError;
 use connection::Connection;
+pub use progress::MigrationProgress;
+use progress::MigrationProgress::Notice;
 use source::{CATALOG_DIGEST, LATEST_VERSION, REPEATABLE, VERSIONED, Versioned, repeatable_digest};
 use sqlx::postgres::PgRow;
 use std::time::Duration;
@@ -39,8 +42,8 @@ const OLD_RELAYS: &str = include_str!("old_relays.sql");
 
 /// The result of one step, with a description of each change.
 enum Step {
-    More(Vec<String>),
-    Last(Vec<String>),
+    More(Vec<MigrationProgress>),
+    Last(Vec<MigrationProgress>),
     /// This and the following results roll the step back.
     Rejected(String),
     NeedsContracts(String),
@@ -78,7 +81,7 @@ impl PostgresStore {
     /// As [`migrate`](Self::migrate).
     pub async fn migrate_schema(
         &self,
-        mut report: impl FnMut(String) + Send,
+        mut report: impl FnMut(MigrationProgress) + Send,
     ) -> Result<(), StoreError> {
         let mut connection = self.connect_to_migrate().await?;
         let mut task = Task::Schema { is_first: true };
@@ -126,7 +129,7 @@ async fn step_with_retries(
     store: &PostgresStore,
     connection: &mut Connection,
     task: Task<'_>,
-    report: &mut (dyn FnMut(String) + Send),
+    report: &mut (dyn FnMut(MigrationProgress) + Send),
 ) -> Result<Step, Fault> {
     let mut deadline = None;
     let mut short_waits = 0;
@@ -223,12 +226,12 @@ async fn step(connection: &mut Connection, task: Task<'_>, may_queue: bool) -> s
     }
 
     if history.iter().all(|(version, _)| *version <= LATEST_VERSION) {
-        changes.extend(citus::install(connection).await?);
+        changes.extend(citus::install(connection).await?.map(Notice));
         changes.extend(install_definitions(connection).await?);
     }
 
-    changes.extend(connection.texts(include_str!("seed.sql")).await?);
-    changes.extend(repair_sequences(connection).await?);
+    changes.extend(connection.texts(include_str!("seed.sql")).await?.into_iter().map(Notice));
+    changes.extend(repair_sequences(connection).await?.into_iter().map(Notice));
     Ok(Step::Last(changes))
 }
 
@@ -237,17 +240,18 @@ async fn apply(
     connection: &mut Connection,
     migration: &Versioned,
     version: i64,
-) -> sqlx::Result<String> {
+) -> sqlx::Result<MigrationProgress> {
     let marker = migration.marker().unwrap_or_default();
     let exists = format!(
         "SELECT FROM pg_class WHERE relnamespace = 'countersign'::regnamespace AND relname = '{marker}' UNION ALL \
          SELECT FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace AND proname = '{marker}'"
     );
-    let action = if connection.run(&exists).await?.is_empty() {
+    let name = migration.name;
+    let progress = if connection.run(&exists).await?.is_empty() {
         run_file(connection, &migration.statements()).await?;
-        "applied"
+        MigrationProgress::Applied { version, name }
     } else {
-        "recorded existing"
+        MigrationProgress::Recorded { name }
     };
 
     let record = format!(
@@ -257,11 +261,13 @@ async fn apply(
         migration.checksum()
     );
     connection.run(&record).await?;
-    Ok(format!("{action} migration {}", migration.name))
+    Ok(progress)
 }
 
 /// Applies the repeatable migrations if they, or the catalog that they produced, have changed.
-async fn install_definitions(connection: &mut Connection) -> sqlx::Result<Option<String>> {
+async fn install_definitions(
+    connection: &mut Connection,
+) -> sqlx::Result<Option<MigrationProgress>> {
     let digests = format!("'{}', ({CATALOG_DIGEST})", repeatable_digest());
     let current =
         format!("SELECT FROM installation WHERE (source_digest, catalog_digest) = ({digests})");
@@ -275,7 +281,7 @@ async fn install_definitions(connection: &mut Connection) -> sqlx::Result<Option
          DO UPDATE SET source_digest = excluded.source_digest, catalog_digest = excluded.catalog_digest"
     );
     connection.run(&record).await?;
-    Ok(Some("installed functions and privileges".to_owned()))
+    Ok(Some(MigrationProgress::InstalledDefinitions))
 }
 
 async fn repair_sequences(connection: &mut Connection) -> sqlx::Result<Vec<String>> {

@@ -4,7 +4,6 @@
 use super::holds::named;
 use crate::errors::Result;
 use crate::store::Tx;
-use application_core::inbox::ports::THROTTLED;
 use application_core::operator::actions::{Invocation, Rejection};
 use application_core::operator::ports::HeldRecord;
 use serde_json::{Value, json};
@@ -40,8 +39,7 @@ pub(super) async fn retry_now(
         .bind(record.map(|record| record.consumer.effect_generation))
         .bind(record.map(|record| &record.topic))
         .bind(record.map(|record| record.partition))
-        .bind(record.map(|record| record.offset))
-        .bind(THROTTLED);
+        .bind(record.map(|record| record.offset));
 
     let (records, is_known, is_throttled): (i64, bool, bool) = tx.one(retry).await?;
     Ok(match records {

@@ -7,8 +7,8 @@ use crate::columns::{Columns, Rows, parse_json};
 use crate::errors::{Fault, Result};
 use crate::jobs::topics::identity;
 use crate::store::Tx;
-use application_core::inbox::ports::PAUSED;
 use application_core::operator::execute::Effect;
+use application_core::operator::ports::InvalidData;
 use application_core::operator::ports::records::{RecordPage, RecordSearch, VersionedRetry};
 use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::operator::ports::{
@@ -36,7 +36,7 @@ impl SubscriptionAdmin for PostgresStore {
 
     async fn statuses(&self) -> Result<Vec<SubscriptionStatus>, StoreError> {
         self.run(async |mut tx| {
-            let read = sqlx::query(include_str!("sql/subscriptions.sql")).bind(PAUSED);
+            let read = sqlx::query(include_str!("sql/subscriptions.sql"));
             let rows = tx.fetch(read).await?;
             let retries = retries(&mut tx, u32::MAX, 3).await?;
             tx.commit().await?;
@@ -232,6 +232,8 @@ fn status(row: Columns<'_>, retries: &[PendingRetry]) -> Decoded<SubscriptionSta
         identity: identity(row)?,
         state: row.get("state")?,
         reason: row.get("reason")?,
+        stalls: serde_json::from_str(row.get("stalls")?)
+            .map_err(|error| InvalidData(format!("column stalls is invalid: {error}")))?,
         unread: row.count("unread")?,
         stored: row.count("stored")?,
         held: row.count("held")?,

@@ -8,6 +8,7 @@
 use crate::columns::{Columns, from_row};
 use crate::errors::Fault;
 use crate::store::Tx;
+use application_core::wire::InvalidPayload;
 use application_core::wire::{
     ContractFormat, DestinationFormat, Encoder, Encoders, EventFormat, Format, HeaderSet,
     KeySource, Layout,
@@ -31,12 +32,12 @@ from_row!(FormatRow<'r>: wire_format, has_own_key, event_type, tombstone);
 struct InvalidSchema(String);
 
 impl Encoder for InvalidSchema {
-    fn encode(&self, _payload: &str, _body: &mut Vec<u8>) -> Result<(), String> {
-        Err(format!(
+    fn encode(&self, _payload: &str, _body: &mut Vec<u8>) -> Result<(), InvalidPayload> {
+        Err(InvalidPayload(format!(
             "the registry schema of this contract version does not compile: {}. \
              Publish a new version, and compensate the event",
             self.0
-        ))
+        )))
     }
 }
 

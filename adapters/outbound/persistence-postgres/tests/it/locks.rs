@@ -97,7 +97,7 @@ fn a_migration_waits_only_for_the_transactions_that_block_it() {
 
         let (store, (send, mut reports)) =
             (test_db.store(Login::Owner), tokio::sync::mpsc::unbounded_channel());
-        let migrate = store.migrate_schema(move |line| drop(send.send(line)));
+        let migrate = store.migrate_schema(move |line| drop(send.send(line.to_string())));
         let unblock = async {
             let report = reports.recv().await.expect("a report");
             assert!(report.contains("'blocker'") && !report.contains("'reader'"), "{report}");

@@ -41,6 +41,7 @@ mod scheduling;
 mod settings;
 mod settlement;
 mod silence;
+mod stall_kinds;
 mod tables;
 mod test_db;
 mod trace_context;

@@ -39,7 +39,7 @@ fn encode((codec, contract): &(Codec, Schema), payload: &str) -> Result<String, 
     let checked = contract.check(&serde_json::from_str(payload).unwrap());
     checked.map_err(|findings| format!("the contract rejects it: {findings}"))?;
     let mut body = Vec::new();
-    codec.encode(payload, &mut body)?;
+    codec.encode(payload, &mut body).map_err(|invalid| invalid.0)?;
     Ok(hex::encode(body))
 }
 

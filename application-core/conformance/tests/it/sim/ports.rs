@@ -15,6 +15,7 @@ use application_core::relay::ports::{
 };
 use application_core::relay::{LogProducer, Observation, Observer};
 use application_core::store::StoreError;
+use application_core::wire::InvalidPayload;
 use conformance::broker::FakeBroker;
 use conformance::fixture::FixtureContracts;
 use conformance::store::FakeStore;
@@ -340,9 +341,9 @@ impl Contracts for ContractsLink {
         read.then(|| FixtureContracts.requeue_horizon(contract_id, version)).flatten()
     }
 
-    fn check(&self, _: &str, _: u32, payload: &str) -> Result<(), String> {
+    fn check(&self, _: &str, _: u32, payload: &str) -> Result<(), InvalidPayload> {
         if payload.contains(INVALID) {
-            Err("its schema does not allow it".to_owned())
+            Err("its schema does not allow it".to_owned().into())
         } else {
             Ok(())
         }

@@ -21,7 +21,7 @@ pub(crate) async fn causes(
     for group in groups {
         let fields = api.failing_fields(&who, &group).await?.into_iter().map(|cause| FieldCause {
             field: cause.field,
-            problem: cause.problem.to_owned(),
+            problem: cause.problem.to_string(),
             events: cause.events,
         });
         causes.push(Cause { fields: fields.collect(), ..group.into() });

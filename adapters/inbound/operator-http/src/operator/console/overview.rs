@@ -6,9 +6,8 @@ use crate::advice;
 use crate::console::action::actions_on_outbox;
 use crate::console::context::{Context, Form, Params};
 use crate::console::form::{buttons, handle};
-use crate::console::page::{
-    ErrorPage, age, at_least, badge, command, page, prose, quantity, timestamp,
-};
+use crate::console::page::{ErrorPage, at_least, badge, command, page, prose, quantity, timestamp};
+use crate::console::page::{duration, seconds_between};
 use crate::console::runbooks;
 use crate::operator::api::causes::{Cause, Causes};
 use crate::operator::api::throughput::{SubscriptionThroughput, Throughput};
@@ -79,9 +78,10 @@ pub(crate) async fn action_form(
 }
 
 fn figures(status: &OutboxStatus) -> Markup {
-    let oldest = status.oldest.as_ref().map(|oldest| age(oldest, &status.at));
+    let seconds = status.oldest.as_ref().and_then(|oldest| seconds_between(oldest, &status.at));
+    let oldest = seconds.map(duration);
     // An event in flight is only seconds old, which is no reason for alarm.
-    let old = oldest.as_ref().is_some_and(|age| !age.ends_with(" s"));
+    let old = seconds >= Some(60);
 
     html! {
         ul.figures {

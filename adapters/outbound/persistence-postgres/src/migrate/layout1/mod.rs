@@ -10,6 +10,7 @@ use super::{Step, Task, step_with_retries};
 use crate::PostgresStore;
 use crate::columns::{from_row, scalar};
 use crate::errors::Fault;
+use crate::migrate::MigrationProgress::{self, Notice};
 use application_core::store::StoreError;
 use sqlx::{FromRow as _, Row as _};
 use std::time::Duration;
@@ -66,7 +67,7 @@ impl PostgresStore {
     pub async fn import_layout1(
         &self,
         from: &Layout1,
-        mut report: impl FnMut(String) + Send,
+        mut report: impl FnMut(MigrationProgress) + Send,
     ) -> Result<Layout1Import, StoreError> {
         let mut connection = Connection::open(self).await?;
         let mut waiting_since = None;
@@ -82,7 +83,7 @@ impl PostgresStore {
                 Step::NeedsContracts(reason) => break Layout1Import::NeedsContracts(reason),
                 Step::Waiting(reason) => {
                     let since = waiting_since.get_or_insert_with(|| {
-                        report(reason.clone());
+                        report(Notice(reason.clone()));
                         Instant::now()
                     });
                     if since.elapsed() > DRAIN_LIMIT {
@@ -135,7 +136,7 @@ pub(super) async fn step(connection: &mut Connection, from: &Layout1) -> sqlx::R
     for source in new {
         let skip = "INSERT INTO layout1_import (source, phase) VALUES ({name}, 'SKIPPED') \
                     RETURNING format('left the layout 1 outbox in schema %I alone', source)";
-        changes.extend(connection.texts(&source.sql(skip)).await?);
+        changes.extend(connection.texts(&source.sql(skip)).await?.into_iter().map(Notice));
     }
     Ok(Step::Last(changes))
 }
@@ -213,7 +214,7 @@ impl Source {
             {
                 return Ok(self.rejection(INTERRUPTED, &[problem]));
             }
-            changes.push(scalar(&row)?);
+            changes.push(Notice(scalar(&row)?));
         }
         Ok(Step::More(changes))
     }

@@ -11,7 +11,6 @@ WITH due AS (
 )
 SELECT (SELECT count(*) FROM due) AS records,
        EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1) AS is_known,
-       -- A member that waits for a `Retry-After` has the words $6 in its report.
        EXISTS (SELECT FROM countersign.inbox_partition
-                WHERE consumer_id = $1 AND strpos(reason, $6) > 0
+                WHERE consumer_id = $1 AND countersign.stall_kind(reason) = 'THROTTLED'
                   AND reported_at > clock_timestamp() - interval '1 minute') AS is_throttled

@@ -2,7 +2,7 @@
 --
 -- Members report every 2 seconds, and less often while their requests to the brokers time out. A
 -- member without partitions cannot report, so the findings of the relays that run webhook
--- subscriptions count too. Reason $1 confirms a pause.
+-- subscriptions count too.
 WITH stalled AS MATERIALIZED (
     SELECT finding ->> 'subscription' AS consumer_id, min(finding ->> 'text') AS reason
       FROM countersign.live_relays() AS r, jsonb_array_elements(r.findings) AS finding
@@ -17,15 +17,8 @@ SELECT s.consumer_id, s.topic, s.group_id, s.cluster_id, s.topic_id, s.loss, p.u
             WHEN EXISTS (SELECT FROM countersign.inbox_pause u WHERE u.consumer_id = s.consumer_id AND u.resumed_at IS NULL)
                 THEN CASE WHEN p.paused THEN 'PAUSED' ELSE 'PAUSE_PENDING' END
             ELSE 'ACTIVE' END AS state,
-       coalesce('the offsets belong to cluster ' || s.cluster_id || ', the brokers to ' || s.found_cluster_id,
-                (SELECT 'this database may be a copy (DATABASE_COPY)' FROM countersign.reported_copy()),
-                (SELECT 'this database is refused as a copy (DATABASE_COPY)' FROM countersign.inbox_group
-                  WHERE group_id = s.group_id COLLATE "C" AND refused_since IS NOT NULL LIMIT 1),
-                CASE WHEN p.live IS NOT TRUE OR p.reason IS NULL THEN stalled.reason END,
-                CASE WHEN h.stored > 0 AND p.live IS NOT TRUE
-                     THEN 'no process delivers its stored records; start one, or run `countersign subscriptions retire '
-                          || s.consumer_id || '`' END,
-                p.reason) AS reason
+       coalesce(cause.reason, p.reason) AS reason,
+       coalesce(to_json(CASE WHEN cause.reason IS NULL THEN p.stalls END), '[]')::text AS stalls
   FROM countersign.inbox_subscription s
   LEFT JOIN stalled ON stalled.consumer_id = s.consumer_id AND s.moved_to IS NULL
  CROSS JOIN LATERAL (
@@ -33,8 +26,10 @@ SELECT s.consumer_id, s.topic, s.group_id, s.cluster_id, s.topic_id, s.loss, p.u
                bool_or(truncated) AS truncated,
                max(reported_at) > clock_timestamp() - interval '1 minute' AS live,
                (extract(epoch FROM max(reported_at)) * 1000000)::bigint AS reported_at,
-               string_agg(DISTINCT nullif(reason, $1), '; ') AS reason, bool_and(reason IS NOT DISTINCT FROM $1) AS paused
-          FROM countersign.inbox_partition i
+               string_agg(DISTINCT reason, '; ') FILTER (WHERE kind <> 'PAUSED') AS reason,
+               array_agg(DISTINCT kind) FILTER (WHERE kind <> 'PAUSED') AS stalls,
+               bool_and(kind IS NOT DISTINCT FROM 'PAUSED') AS paused
+          FROM countersign.inbox_partition i CROSS JOIN countersign.stall_kind(i.reason) AS kind
          -- Keys finish out of order, so records past the committed offset can be stored already.
          CROSS JOIN LATERAL (
                 SELECT count(*) AS stored FROM countersign.inbox_hold h
@@ -44,6 +39,16 @@ SELECT s.consumer_id, s.topic, s.group_id, s.cluster_id, s.topic_id, s.loss, p.u
  CROSS JOIN LATERAL (
         SELECT count(*) AS stored, count(*) FILTER (WHERE is_held) AS held, count(*) FILTER (WHERE is_retrying) AS retrying
           FROM countersign.inbox_stored_record WHERE consumer_id = s.consumer_id AND effect_generation = 0 AND topic = s.topic) AS h
+ -- A cause that explains more than the members' own reports.
+ CROSS JOIN LATERAL (
+        SELECT coalesce('the offsets belong to cluster ' || s.cluster_id || ', the brokers to ' || s.found_cluster_id,
+                        (SELECT 'this database may be a copy (DATABASE_COPY)' FROM countersign.reported_copy()),
+                        (SELECT 'this database is refused as a copy (DATABASE_COPY)' FROM countersign.inbox_group
+                          WHERE group_id = s.group_id COLLATE "C" AND refused_since IS NOT NULL LIMIT 1),
+                        CASE WHEN p.live IS NOT TRUE OR p.reason IS NULL THEN stalled.reason END,
+                        CASE WHEN h.stored > 0 AND p.live IS NOT TRUE
+                             THEN 'no process delivers its stored records; start one, or run `countersign subscriptions retire '
+                                  || s.consumer_id || '`' END) AS reason) AS cause
  -- A topic that the subscription has left is listed only while something remains to be done there.
  WHERE s.moved_to IS NULL OR h.stored > 0 OR p.live AND p.unread > 0
  ORDER BY s.consumer_id, s.topic

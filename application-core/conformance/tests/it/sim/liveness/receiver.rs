@@ -7,6 +7,7 @@ use super::plan::{Bug, Failure};
 use super::state::Slot;
 use super::store::RecordState;
 use super::{MINUTE, RETRY_AFTER, SECOND, Simulation};
+use application_core::BrokerError;
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::{DeadLetters, Observation, Observer};
 use application_core::inbox::ports::{
@@ -222,7 +223,7 @@ impl Inbox for Simulation {
 
 #[async_trait::async_trait]
 impl DeadLetters for Simulation {
-    async fn send(&self, record: &Record, _: &Trouble, _: Duration) -> Result<(), String> {
+    async fn send(&self, record: &Record, _: &Trouble, _: Duration) -> Result<(), BrokerError> {
         let ((plan, now, mut state), event) = (self.parts(), record.offset as usize);
         let process = state.owner(plan, event);
         self.env.note(|| format!("event {event} is dead-lettered"));

@@ -141,7 +141,7 @@ impl Store {
             "longest_retry_seconds": longest.unwrap_or_default().as_secs_f64().round() as u64,
             "recent_failing": recent_failing,
             "recent_applied": recent_applied.min(3 * recent_failing + 1),
-            "reports": [null],
+            "stalls": [null],
             "incidents": [],
         })
     }

@@ -102,7 +102,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     let lsn = outbox.cdc.current_lsn().await.unwrap();
     assert_eq!(outbox.published(2).await, ["denied", "twice"]);
     assert_eq!(outbox.cdc.confirm(Production).await.unwrap().missing, 0);
-    assert!(!outbox.cdc.status(Production).await.unwrap().unwrap().covers(lsn));
+    assert!(!outbox.cdc.verify(Production).await.unwrap().unwrap().covers(lsn));
 
     worker.kill().await;
     let report = outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");

@@ -26,7 +26,7 @@ fn monitored_metrics() -> BTreeSet<&'static str> {
 async fn wait_for_gap(outbox: &CdcOutbox) -> GapCause {
     within(CONNECT_LIMIT, "a gap is suspected", async || {
         outbox.cdc.confirm(Production).await.unwrap();
-        Some(outbox.cdc.status(Production).await.ok()??.gap()?.cause)
+        Some(outbox.cdc.verify(Production).await.ok()??.gap()?.cause)
     })
     .await
 }

@@ -80,7 +80,7 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     // A record with the right id but another value or key does not confirm its event.
     outbox.cdc.stop(Shadow).await.unwrap();
     within(CONNECT_LIMIT, "the shadow stops", async || {
-        outbox.cdc.status(Shadow).await.unwrap()?.is_stopped().then_some(())
+        outbox.cdc.verify(Shadow).await.unwrap()?.is_stopped().then_some(())
     })
     .await;
     outbox.append(&["altered", "rekeyed"]).await;

@@ -7,7 +7,7 @@
 
 use super::access::authorize;
 use super::approval::ApprovalClass;
-use super::ports::{ActionContext, ActionOutcome, OperatorStore, Refusal};
+use super::ports::{ActionContext, ActionOutcome, Refusal};
 use super::{Denial, Operators, Principal};
 use crate::audit::{denial_entry, self_approval_entry};
 use async_trait::async_trait;

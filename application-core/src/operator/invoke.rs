@@ -6,7 +6,7 @@ use super::access::covers_destination;
 use super::action::{Action, Requirements, submit};
 use super::actions::{ActionKind, Invocation, Rejection};
 use super::approval::ApprovalClass;
-use super::ports::{ActionContext, ActionOutcome, OperatorStore};
+use super::ports::{ActionContext, ActionOutcome};
 use super::{Denial, Justification, Operators, Principal};
 use domain_core::identity::{CommandId, LogicalDestinationId};
 

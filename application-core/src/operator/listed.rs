@@ -5,7 +5,7 @@ use super::access::within_reach;
 use super::action::{Action, Requirements, submit};
 use super::actions::Rejection;
 use super::ports::listed::{ListedItems, ListedSelection};
-use super::ports::{ActionContext, ActionOutcome, OperatorStore};
+use super::ports::{ActionContext, ActionOutcome};
 use super::{Denial, Justification, Operators, Principal};
 use domain_core::identity::CommandId;
 use domain_core::permission::Permission;

@@ -5,7 +5,7 @@ use super::access::{covers_destination, may_read, within_reach};
 use super::action::{Action, Requirements, submit};
 use super::approval::ApprovalClass;
 use super::ports::{
-    ActionContext, ActionOutcome, DispositionRequest, Fence, OperatorAction, OperatorStore, Refusal,
+    ActionContext, ActionOutcome, DispositionRequest, Fence, OperatorAction, Refusal,
 };
 use super::{Denial, Justification, Operators, Principal};
 use crate::inbox::ports::ReplayStatus;

@@ -10,7 +10,7 @@ use crate::checkpoints::checkpointed_stamp;
 use crate::member::Member;
 use crate::source::{SourceError, TopicSource};
 use crate::start::Start;
-use application_core::inbox::ports::{CheckpointStore, IGNORES_ID_HEADER, StartState};
+use application_core::inbox::ports::{IGNORES_ID_HEADER, StartState};
 use application_core::store::StoreError;
 use domain_core::topic::{LogTopic, OffsetStamp, TopicIdentity};
 

@@ -5,6 +5,7 @@
 //! reports as proved holds for every value that the contracts allow.
 #![forbid(unsafe_code)]
 
+mod application;
 mod bundle;
 pub mod code;
 #[cfg(feature = "command")]
@@ -21,6 +22,7 @@ mod init;
 mod lock;
 mod model;
 mod profile;
+mod proof;
 mod protocols;
 mod resources;
 mod rules;
@@ -32,12 +34,13 @@ mod strict;
 mod validate;
 mod views;
 
-pub use bundle::{Bundle, Locked, Options, Proof, Refused};
+pub use bundle::{Bundle, Locked, Options, Refused};
 pub use diff::Change;
 pub use finding::Finding;
 pub use generate::{Generated, Language};
 pub use imports::update_imports;
 pub use init::init;
+pub use proof::Proof;
 pub use resources::{Resource, ResourcesError};
 pub use sarif::sarif;
 pub use views::Pair;

@@ -23,7 +23,7 @@
 -- - `request_timeout` and `settles_at`: how long, and until when, the phase REQUESTS lasts. They are null without it.
 --
 -- Entry point: `advance_erasure`, which the relay's erasure job and `countersign erasures follow` call. The phases'
--- functions are in R__07_history_erasure_phases.sql, and R__07_history_erasure_subject.sql finds what a job erases.
+-- functions are in R__07_history_erasure_phase_*.sql, and R__07_history_erasure_subject.sql finds what a job erases.
 --
 -- Terms:
 -- - An aggregate is the entity that an event is about, such as one order. An event without a tenant has `system`.

@@ -165,7 +165,9 @@ fn direct_dispatch_addresses_one_peer_and_offline_peers_can_be_excluded() {
     let mut harness = ExecutorHarness::new(direct);
     let id = harness.start("inspect", json!({"crew": "dee", "site": ""}));
     harness.answer_request(0, true);
-    assert_eq!(harness.wait(&id).branches[0].peer, "dee");
+    let branches = harness.wait(&id).branches;
+    assert_eq!(Vec::from_iter(branches.iter().map(|branch| &branch.peer)), ["dee"]);
+    assert_eq!(harness.published("ask").len(), 1);
 
     let mut harness = ExecutorHarness::new(
         inspect(Mode::AllSuccessful).with(|it| it.audience.include_offline = false),

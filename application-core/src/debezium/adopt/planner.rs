@@ -3,7 +3,7 @@
 //! connector's output is a remark.
 
 use super::coverage::{Reader, TABLES};
-use super::{Connector, Plan, Remark, Settings, TableInspector, translate};
+use super::{Connector, Plan, Remark, Settings, translate};
 use crate::debezium::adopt::Replication;
 use crate::debezium::ports::connect::ConnectorConfig;
 use crate::store::StoreError;

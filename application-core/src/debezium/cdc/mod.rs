@@ -11,6 +11,7 @@ mod findings;
 mod monitor;
 mod setup;
 mod status;
+mod verify;
 
 pub use config::{EXTRA_PROPERTIES, is_extra_property};
 pub use monitor::{CdcMonitor, watch_unconfigured};

@@ -55,7 +55,7 @@ impl CdcMonitor {
 
         let mut checks_since_restart = RESTART_CHECKS;
         loop {
-            match job.call(self.cdc.status(role)).await {
+            match job.call(self.cdc.verify(role)).await {
                 Ok(mut status) => {
                     job.check(Ok(()));
                     (self.measure)(role, status.as_ref());

@@ -203,7 +203,7 @@ impl Cdc {
     /// Requires an intact slot: Debezium would create a missing one at the current position, and
     /// skip earlier events.
     async fn with_slot(&self, role: ConnectorRole) -> Result<Connector, CdcError> {
-        self.status(role).await?;
+        self.verify(role).await?;
         let connector = self.usable(role).await?;
         match connector.start_lsn {
             Some(_) => Ok(connector),

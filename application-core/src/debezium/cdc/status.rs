@@ -1,15 +1,10 @@
-//! Checks a CDC connector in PostgreSQL and Kafka Connect for skipped events (a gap) and changed
-//! settings (drift).
-//!
-//! Invariant: the database checks run even while Kafka Connect is unreachable.
+//! The state of a Debezium connector, as PostgreSQL and Kafka Connect report it. The connector
+//! streams the outbox from a replication slot, and commits its progress to both.
 
-use super::findings;
-use super::setup::version_problem;
-use super::{Cdc, CdcError, config};
 use crate::debezium::ports::cdc::{Connector, Gap};
-use crate::debezium::ports::connect::{ConnectError, ConnectorStatus, SourceOffset};
+use crate::debezium::ports::connect::{ConnectError, ConnectorStatus};
 use crate::health::Finding;
-use domain_core::cdc::{ConnectorRole, GapCause, Lsn, Positions};
+use domain_core::cdc::Lsn;
 
 /// The verified state of a connector.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,13 +21,6 @@ pub struct CdcStatus {
     pub slot_lsn: Option<Lsn>,
     /// The end of the last transaction in Connect's committed offset.
     pub connect_lsn: Option<Lsn>,
-}
-
-/// An existing connector's state in Kafka Connect.
-struct Live {
-    status: ConnectorStatus,
-    offset: Option<SourceOffset>,
-    drift: Vec<String>,
 }
 
 impl CdcStatus {
@@ -55,7 +43,7 @@ impl CdcStatus {
         self.is_streaming() && self.findings.is_empty()
     }
 
-    /// The unresolved gap.
+    /// The range of events that the connector may have skipped, until an operator has resolved it.
     pub fn gap(&self) -> Option<&Gap> {
         self.connector.gap.as_ref().filter(|gap| !gap.resolved)
     }
@@ -68,93 +56,5 @@ impl CdcStatus {
     /// The failure of the connector or its task.
     pub fn failure(&self) -> Option<&str> {
         self.task.as_ref().ok()?.as_ref()?.failure()
-    }
-}
-
-impl Cdc {
-    /// Verifies the role's connector, if it has one.
-    /// Records a gap, or else the connector's progress.
-    ///
-    /// # Errors
-    /// [`CdcError::Store`]. An unreachable Connect cluster is a finding.
-    pub async fn status(&self, role: ConnectorRole) -> Result<Option<CdcStatus>, CdcError> {
-        let Some(before) = self.store.connector(role).await? else {
-            return Ok(None);
-        };
-
-        let live = self.live(&before).await;
-        let known = live.as_ref().ok().and_then(Option::as_ref);
-        let offset = |key| known?.offset.as_ref()?.offset.get(key)?.as_u64().map(Lsn);
-        let connect_lsn = offset("lsn_commit");
-        let slot_lsn = before.slot.and_then(|slot| slot.confirmed_lsn);
-
-        if let (Some(start), None, false) = (before.start_lsn, before.gap, before.retiring) {
-            let mut gap = database_gap(&before);
-            if let (None, Some(slot), Some(_)) = (gap, slot_lsn, known) {
-                let positions = Positions {
-                    start,
-                    slot,
-                    connect: connect_lsn.max(offset("lsn")),
-                    wal: self.store.current_lsn().await?,
-                };
-                gap = positions.gap();
-            }
-
-            match (gap, connect_lsn.zip(slot_lsn)) {
-                (Some(cause), _) => self.store.report_gap(&before, cause).await?,
-                (None, Some((connect, slot))) => {
-                    self.store.checkpoint(&before, connect, slot).await?
-                }
-                (None, None) => {}
-            }
-        }
-
-        let Some(connector) = self.store.connector(role).await? else {
-            return Ok(None);
-        };
-
-        let mut drift = connector.drift.clone();
-        drift.extend(known.iter().flat_map(|live| live.drift.clone()));
-        let mut status = CdcStatus {
-            task: live.map(|live| live.map(|live| live.status)),
-            findings: Vec::new(),
-            unconfirmed: connector.comparison.missing,
-            slot_lsn,
-            connect_lsn,
-            connector,
-        };
-        status.findings = findings::of(&status, &drift, &self.settings);
-        Ok(Some(status))
-    }
-
-    async fn live(&self, connector: &Connector) -> Result<Option<Live>, ConnectError> {
-        let name = &connector.name;
-        let (Some(config), Some(status)) =
-            (self.connect.config(name).await?, self.connect.status(name).await?)
-        else {
-            return Ok(None);
-        };
-
-        let mut drift = Vec::from_iter(version_problem(&self.connect.versions().await?));
-        let keys = config::differences(&connector.config, &config);
-        if !keys.is_empty() {
-            let keys = keys.join(", ");
-            drift.push(format!(
-                "properties were changed in Kafka Connect ({keys}); run `countersign cdc update`"
-            ));
-        }
-
-        let offset = self.connect.offsets(name).await?.into_iter().find(|offset| {
-            offset.partition.get("server").is_some_and(|server| server == name.as_str())
-        });
-        Ok(Some(Live { status, offset, drift }))
-    }
-}
-
-fn database_gap(connector: &Connector) -> Option<GapCause> {
-    match connector.slot {
-        _ if connector.server_changed => Some(GapCause::Failover),
-        None => Some(GapCause::SlotMissing),
-        Some(slot) => slot.lost.then_some(GapCause::WalLost),
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Invariant: no call reads a payload.
 
+use crate::operator::ports::HeldRecord;
 use crate::operator::ports::PageRequest;
-use crate::operator::ports::{HeldRecord, OperatorView};
 use crate::store::StoreError;
 use domain_core::consumption::Consumption;
 use domain_core::failure::Failure;

@@ -8,7 +8,7 @@ use super::plan::Selector;
 use super::{Bounds, ReplayError, Session, Stage, truncated};
 use crate::inbox::ports::ReplayStore;
 use crate::inbox::ports::{
-    Fate, Fates, Ignored, Inbox, OffsetRange, Record, Replay, ReplayReport, Selected,
+    Fate, Fates, Ignored, OffsetRange, Record, Replay, ReplayReport, Selected,
 };
 use domain_core::hashing::Sha256Digest;
 use std::collections::{BTreeMap, BTreeSet};

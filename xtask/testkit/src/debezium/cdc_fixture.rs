@@ -143,7 +143,7 @@ impl CdcOutbox {
 
     pub async fn until(&self, what: &str, holds: impl Fn(&CdcStatus) -> bool) -> CdcStatus {
         within(CONNECT_LIMIT, what, async || {
-            self.cdc.status(Production).await.unwrap().filter(&holds)
+            self.cdc.verify(Production).await.unwrap().filter(&holds)
         })
         .await
     }

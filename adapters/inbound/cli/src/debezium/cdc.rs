@@ -186,7 +186,7 @@ impl CdcSession {
     }
 
     async fn status(&self, role: ConnectorRole) -> Result<CdcStatus, CdcError> {
-        self.cdc.status(role).await?.ok_or(CdcError::NoConnector(role))
+        self.cdc.verify(role).await?.ok_or(CdcError::NoConnector(role))
     }
 
     async fn print_config(&self, role: ConnectorRole) -> anyhow::Result<()> {
@@ -202,7 +202,7 @@ impl CdcSession {
     async fn verify(&self) -> anyhow::Result<Exit> {
         let mut passed = true;
         for role in [Production, Shadow] {
-            if self.cdc.status(role).await?.is_some() {
+            if self.cdc.verify(role).await?.is_some() {
                 let unreadable = self.cdc.confirm(role).await.err();
                 passed &= self.print_status(&self.status(role).await?)?;
                 if let Some(error) = unreadable {

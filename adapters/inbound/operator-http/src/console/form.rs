@@ -12,8 +12,12 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 
 /// Each action's button with its effect, or with the reason why it is unavailable.
-/// `query` prefills the forms.
-pub(crate) fn buttons(base_url: &str, query: &str, actions: &[Action]) -> Markup {
+pub(crate) fn buttons(base_url: &str, actions: &[Action]) -> Markup {
+    prefilled_buttons(base_url, "", actions)
+}
+
+/// Like [`buttons`], with a query string that prefills the forms.
+pub(crate) fn prefilled_buttons(base_url: &str, query: &str, actions: &[Action]) -> Markup {
     let mark = if query.is_empty() { "" } else { "?" };
     let linked =
         actions.iter().map(|action| (format!("{base_url}/{}{mark}{query}", action.word), action));
@@ -41,15 +45,24 @@ pub(crate) fn linked_buttons<'a>(actions: impl Iterator<Item = (String, &'a Acti
     }
 }
 
-/// Executes a submitted form. Otherwise, or if the action is rejected, shows the form.
-pub(crate) async fn handle(
+/// Where an action's form stands in the console.
+pub(crate) struct Placement<'a> {
+    /// Names the event, record or job that the action is about, above the form.
+    pub(crate) subject: &'a Markup,
+    /// The URL of the link "Go back".
+    pub(crate) back: &'a str,
+    /// The URL to which a successful action redirects.
+    pub(crate) done: &'a str,
+}
+
+/// Serves the form of the action whose URL ends with `word`. Executes it if it was submitted.
+/// Otherwise, or if the action is rejected, shows it.
+pub(crate) async fn serve_form(
     context: &Context,
     actions: Vec<Action>,
     word: &str,
     mut form: Form,
-    back: &str,
-    done: &str,
-    subject: &Markup,
+    Placement { subject, back, done }: Placement<'_>,
 ) -> Result<Response, ErrorPage> {
     let Some(action) = actions.into_iter().find(|action| action.word == word) else {
         return Err(missing().await);

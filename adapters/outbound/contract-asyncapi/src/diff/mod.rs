@@ -8,6 +8,7 @@ mod fields;
 mod operations;
 mod profile;
 mod resources;
+mod sides;
 
 use crate::bundle::{Bundle, Refused};
 use crate::documents::Node;
@@ -15,6 +16,7 @@ use crate::model::{Contract, Model};
 use crate::schema::Identity;
 use serde::Serialize;
 use serde_json::Value;
+use sides::Sides;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -43,9 +45,16 @@ struct Version<'m, 'a> {
     contract: &'m Contract<'a>,
 }
 
-/// Collects the changes to one subject. Every pair in this module is `[old, new]`.
+/// Whether a change breaks a caller or a linked counterpart.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Impact {
+    Breaking,
+    Compatible,
+}
+
+/// Collects the changes to one subject: a contract, or a part of one.
 struct Diff<'d, 'm, 'a> {
-    versions: [Version<'m, 'a>; 2],
+    versions: Sides<Version<'m, 'a>>,
     subject: String,
     changes: &'d mut Vec<Change>,
 }
@@ -53,14 +62,14 @@ struct Diff<'d, 'm, 'a> {
 impl Bundle {
     /// Lists the changes in a newer bundle.
     pub fn changes(&self, newer: &Self) -> Result<Vec<Change>, Refused> {
-        let models = [self.draft()?, newer.draft()?];
-        let [before, after] = by_name(&models);
+        let models = Sides { old: self.draft()?, new: newer.draft()? };
+        let Sides { old: before, new: after } = by_name(&models);
 
         let mut changes = Vec::new();
         for id in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
             let subject = id.clone();
-            if let (Some(old), Some(new)) = (before.get(id), after.get(id)) {
-                Diff { versions: [*old, *new], subject, changes: &mut changes }.contract();
+            if let (Some(&old), Some(&new)) = (before.get(id), after.get(id)) {
+                Diff { versions: Sides { old, new }, subject, changes: &mut changes }.contract();
             } else {
                 let is_gone = before.contains_key(id);
                 let text = if is_gone { "removed" } else { "added" }.to_owned();
@@ -73,7 +82,7 @@ impl Bundle {
 
 impl<'m, 'a> Diff<'_, 'm, 'a> {
     fn contract(&mut self) {
-        let [old, new] = self.versions.map(|version| version.contract);
+        let Sides { old, new } = self.versions.map(|version| version.contract);
         let Contract {
             version,
             sha256,
@@ -99,13 +108,14 @@ impl<'m, 'a> Diff<'_, 'm, 'a> {
         for name in operations.keys().chain(new.operations.keys()).collect::<BTreeSet<_>>() {
             let mut diff = self.about(name);
             match (old.own(name), new.own(name)) {
-                (Some(old), Some(new)) => diff.operation([old, new]),
+                (Some(old), Some(new)) => diff.operation(Sides { old, new }),
                 (Some(_), None) => diff.breaking("removed"),
                 (None, _) => diff.compatible("added"),
             }
         }
 
-        let profiles = [root, &new.root].map(|root| root.value.get("x-nats-contract"));
+        let profiles =
+            Sides { old: root, new: &new.root }.map(|root| root.value.get("x-nats-contract"));
         self.field(&fields::PROFILE, "", profiles);
         self.resources();
     }
@@ -117,22 +127,26 @@ impl<'m, 'a> Diff<'_, 'm, 'a> {
     }
 
     fn breaking(&mut self, text: impl Into<String>) {
-        self.add(true, text.into());
+        self.add(Impact::Breaking, text.into());
     }
 
     fn compatible(&mut self, text: impl Into<String>) {
-        self.add(false, text.into());
+        self.add(Impact::Compatible, text.into());
     }
 
     /// Reports two values if they differ.
-    fn value(&mut self, breaks: bool, name: &str, values: [Option<&Value>; 2]) {
-        if values[0] != values[1] {
-            let [from, to] = values.map(|it| it.map_or("unset".to_owned(), Value::to_string));
-            self.add(breaks, format!("{name} changed from {from} to {to}"));
+    fn value<V: Into<Value>>(&mut self, impact: Impact, name: &str, values: Sides<Option<V>>) {
+        let values = values.map(|value| value.map(Into::into));
+        if values.differ() {
+            let Sides { old, new } =
+                values.map(|it| it.map_or("unset".to_owned(), |it| it.to_string()));
+            self.add(impact, format!("{name} changed from {old} to {new}"));
         }
     }
 
-    fn add(&mut self, breaks: bool, text: String) {
+    fn add(&mut self, impact: Impact, text: String) {
+        let breaks = impact == Impact::Breaking;
+
         // Keep a malicious key from sending control sequences to the terminal.
         let text = text.trim_start().replace(char::is_control, "\u{fffd}");
         self.changes.push(Change { breaks, subject: self.subject.clone(), text });
@@ -151,9 +165,9 @@ impl<'a> Version<'_, 'a> {
 }
 
 /// Each bundle's contracts by id. Several versions of one contract are named by version too.
-fn by_name<'m, 'a>(models: &'m [Model<'a>; 2]) -> [BTreeMap<String, Version<'m, 'a>>; 2] {
+fn by_name<'m, 'a>(models: &'m Sides<Model<'a>>) -> Sides<BTreeMap<String, Version<'m, 'a>>> {
     let mut several = BTreeSet::new();
-    for model in models {
+    for model in [&models.old, &models.new] {
         let mut seen = BTreeSet::new();
         let ids = model.contracts.iter().map(|contract| contract.id);
         several.extend(ids.filter(|id| !seen.insert(*id)));
@@ -166,7 +180,7 @@ fn by_name<'m, 'a>(models: &'m [Model<'a>; 2]) -> [BTreeMap<String, Version<'m, 
             contract.id.to_owned()
         }
     };
-    models.each_ref().map(|model| {
+    Sides { old: &models.old, new: &models.new }.map(|model| {
         let contracts = model.contracts.iter();
         contracts.map(|contract| (name(contract), Version { model, contract })).collect()
     })

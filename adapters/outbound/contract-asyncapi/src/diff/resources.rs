@@ -1,6 +1,6 @@
 //! Compares the settings of streams and consumers. No change to them is breaking.
 
-use super::{Diff, Version};
+use super::{Diff, Impact, Sides, Version};
 use crate::profile::{Native, Source};
 use crate::rules::native;
 use serde_json::{Map, Value};
@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 impl Diff<'_, '_, '_> {
     pub(super) fn resources(&mut self) {
-        let [before, after] = self.versions.map(settings);
+        let Sides { old: before, new: after } = self.versions.map(settings);
         for resource in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
             let mut diff = self.about(resource);
             match (before.get(resource), after.get(resource)) {
                 (Some(old), Some(new)) => {
                     for field in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
-                        diff.value(false, field, [old.get(field), new.get(field)]);
+                        let values = Sides { old, new }.map(|side| side.get(field).cloned());
+                        diff.value(Impact::Compatible, field, values);
                     }
                 }
                 (Some(_), None) => diff.compatible("removed"),

@@ -26,8 +26,7 @@ use crate::errors::Fault;
 use crate::jobs::topics::identity;
 use crate::store::{Statement, Tx};
 use application_core::inbox::ports::{
-    AttachOutcome, CheckpointStore, MemberReport, PartitionState, PeerContracts, TopicState,
-    TopicStore,
+    AttachOutcome, MemberReport, PartitionState, PeerContracts, TopicState, TopicStore,
 };
 use application_core::operator::ports::rows::Row as _;
 use application_core::store::StoreError;

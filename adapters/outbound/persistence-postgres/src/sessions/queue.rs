@@ -22,7 +22,6 @@ use application_core::sessions::ports::{
 use application_core::store::StoreError;
 use domain_core::command::{Command, Session, Update, UpdateKind};
 use domain_core::identity::{ClaimToken, CommandId, OperatorId, SessionId};
-use futures_util::stream::StreamExt as _;
 use serde_json::json;
 use sqlx::{Postgres, Transaction};
 use std::sync::Arc;

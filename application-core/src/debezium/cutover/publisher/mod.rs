@@ -160,7 +160,7 @@ impl Switch {
     /// The connector's status. Fails if events may be missing from its stream, since it can then
     /// never catch up.
     async fn intact_connector(&self) -> Result<CdcStatus, StepError> {
-        let status = self.cdc.status(PRODUCTION).await?;
+        let status = self.cdc.verify(PRODUCTION).await?;
         let missing = || StepError::Failed("there is no managed connector".to_owned());
         let status = status.ok_or_else(missing)?;
         require(
@@ -190,7 +190,7 @@ impl Switch {
 
     async fn stop_connector(&self) -> StepResult {
         self.cdc.stop(PRODUCTION).await?;
-        let status = self.cdc.status(PRODUCTION).await?;
+        let status = self.cdc.verify(PRODUCTION).await?;
         let stopped = status.is_none_or(|status| status.is_stopped());
         Ok(wait_for(stopped, "the connector to stop"))
     }

@@ -87,7 +87,7 @@ impl Procedure for ToPolling {
         let switch = &self.0;
         switch.check(Authority::Cdc).await?;
 
-        let status = switch.cdc.status(PRODUCTION).await?;
+        let status = switch.cdc.verify(PRODUCTION).await?;
         let status = status.filter(|status| status.connector.epoch.is_some());
 
         let unmanaged = "the CDC epoch was not started by `countersign cutover`; leave it with `countersign outbox epoch`, \
@@ -190,7 +190,7 @@ impl ToPolling {
     /// Stops the connector. If Connect is unreachable, an unused slot shows that the connector
     /// reads nothing.
     async fn fence(&self, cx: &Context<'_>) -> StepResult {
-        let Some(status) = self.0.cdc.status(PRODUCTION).await? else {
+        let Some(status) = self.0.cdc.verify(PRODUCTION).await? else {
             return Ok(Outcome::Done);
         };
 
@@ -212,7 +212,7 @@ impl ToPolling {
     /// Starts the connector again, unless it has a data gap: Debezium would silently replace a lost
     /// slot.
     async fn restart(&self) -> StepResult {
-        let status = self.0.cdc.status(PRODUCTION).await?;
+        let status = self.0.cdc.verify(PRODUCTION).await?;
         if status.is_some_and(|status| status.gap().is_none()) {
             self.0.cdc.start(PRODUCTION).await?;
         }

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail, ensure};
 use application_core::clock::Timer;
 use application_core::debezium::adopt::Replication;
 use application_core::debezium::adopt::{
-    Connector, Plan, Planner, Remark, Request, TableInspector, TableLists, View,
+    Connector, Plan, Planner, Remark, Request, TableLists, View,
 };
 use application_core::debezium::ports::connect::{ConnectError, ConnectorConfig, KafkaConnect};
 use clap::Args;

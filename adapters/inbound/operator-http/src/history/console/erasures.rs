@@ -3,7 +3,7 @@
 
 use crate::console::action::{erasure_preview, erasure_steps};
 use crate::console::context::{Context, Form, Params, segment, url};
-use crate::console::form::{buttons, handle};
+use crate::console::form::{Placement, buttons, prefilled_buttons, serve_form};
 use crate::console::page::{ErrorPage, badge, command, count, page, prose, quantity, timestamp};
 use crate::console::table::{pagination, table, time};
 use axum::extract::Path;
@@ -19,7 +19,7 @@ pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
         th { "Erasure" } th { "State" } th.number { "Events" } th { "Ticket" } th { "Operators" } th { "Requested (UTC)" }
     };
     let body = html! {
-        (buttons(LIST, "", &[erasure_preview(&context.who)]))
+        (buttons(LIST, &[erasure_preview(&context.who)]))
         @if list.erasures.is_empty() { p.empty { "No erasures yet." } }
         @else { (table("Erasures", &head, &html! { @for one in &list.erasures { (row(one)) } })) }
         (command("countersign erasures list"))
@@ -69,7 +69,8 @@ fn target(erasure: &Erasure) -> String {
 pub(crate) async fn preview(context: Context, form: Form) -> Result<Response, ErrorPage> {
     let actions = vec![erasure_preview(&context.who)];
     let done = format!("{LIST}/{}?{}", segment(&form.key), form.params.reasons());
-    handle(&context, actions, "preview", form, LIST, &done, &html! {}).await
+    let placement = Placement { subject: &html! {}, back: LIST, done: &done };
+    serve_form(&context, actions, "preview", form, placement).await
 }
 
 pub(crate) async fn show(
@@ -85,7 +86,7 @@ pub(crate) async fn show(
     let actions = erasure_steps(&context.who, &erasure);
     let body = html! {
         (summary(&erasure))
-        (buttons(&format!("/console{path}"), &params.reasons(), &actions))
+        (prefilled_buttons(&format!("/console{path}"), &params.reasons(), &actions))
         @if !erasure.remaining.is_empty() {
             h2 { @if erasure.state == "DONE" { "Where the data may remain" } @else { "Subscriptions that have not finished" } }
             ul.bullets { @for place in &erasure.remaining { li { (prose(place)) } } }
@@ -109,7 +110,8 @@ pub(crate) async fn step(
     let actions = erasure_steps(&context.who, &erasure);
     let back = format!("{LIST}/{}?{}", segment(&id), form.params.reasons());
     let subject = summary(&erasure);
-    handle(&context, actions, &word, form, &back, &back, &subject).await
+    let placement = Placement { subject: &subject, back: &back, done: &back };
+    serve_form(&context, actions, &word, form, placement).await
 }
 
 fn summary(erasure: &Erasure) -> Markup {

@@ -2,7 +2,7 @@
 
 use crate::console::action::{republish_preview, verification_action};
 use crate::console::context::{Context, Form, Params, segment};
-use crate::console::form::{buttons, handle};
+use crate::console::form::{Placement, buttons, prefilled_buttons, serve_form};
 use crate::console::page::{ErrorPage, badge, command, count, page, prose, quantity, timestamp};
 use crate::console::table::{event_link, pagination, table, time};
 use axum::extract::Path;
@@ -20,7 +20,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
     };
 
     let body = html! {
-        (buttons("/console/recovery", "", &actions))
+        (buttons("/console/recovery", &actions))
         p.fine { "Republishes are listed with the " a href="/console/bulk" { "bulk actions" } "." }
         (reconciliation)
         h2 { "Verifications" }
@@ -58,7 +58,8 @@ pub(crate) async fn start(
     };
     let done = format!("{list}/{}?{}", segment(&form.key), form.params.reasons());
     let back = "/console/recovery";
-    handle(&context, actions, &word, form, back, &done, &html! {}).await
+    let placement = Placement { subject: &html! {}, back, done: &done };
+    serve_form(&context, actions, &word, form, placement).await
 }
 
 pub(crate) async fn report(
@@ -80,7 +81,7 @@ pub(crate) async fn report(
     let body = html! {
         (summary(&report))
         @if let Some(items) = &items {
-            (buttons("/console/recovery", &next.query(), &[republish_preview(&context.who)]))
+            (prefilled_buttons("/console/recovery", &next.query(), &[republish_preview(&context.who)]))
             h2 { (quantity(&count(damaged), "missing or different events")) }
             (events(items))
             (pagination(&params, items.events.len(), "events", items.next_cursor.as_deref()))

@@ -7,7 +7,7 @@ use crate::console::action::{
     actions_on_matching_records, actions_on_record, actions_on_selected_records, options,
 };
 use crate::console::context::{Context, Form, Params, segment, url};
-use crate::console::form::{handle, linked_buttons};
+use crate::console::form::{Placement, linked_buttons, serve_form};
 use crate::console::page::{ErrorPage, badge, command, count, page, quantity, timestamp};
 use crate::console::runbooks;
 use crate::console::table::{checkbox, select_header, table, time, toolbar};
@@ -161,5 +161,6 @@ pub(crate) async fn decide(
         actions_on_record(&context.who, &id, failed.state, failed.row_version, &form.params);
     let back = format!("/console/inbox/{}", segment(&id));
     let subject = html! { p.subject { a href=(back) { (id) } } (failed.summary) };
-    handle(&context, actions, &word, form, &back, "/console/inbox", &subject).await
+    let placement = Placement { subject: &subject, back: &back, done: "/console/inbox" };
+    serve_form(&context, actions, &word, form, placement).await
 }

@@ -2,7 +2,7 @@
 
 use crate::console::action::{replay_preview, replay_steps};
 use crate::console::context::{Context, Form, Params, segment};
-use crate::console::form::{buttons, handle};
+use crate::console::form::{Placement, buttons, prefilled_buttons, serve_form};
 use crate::console::page::{ErrorPage, badge, command, count, page, quantity};
 use crate::console::table::table;
 use crate::inbox::api::replay::{ReplayLine, Replays};
@@ -16,7 +16,7 @@ pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
     let Replays { replays } = context.get("/replays").await?;
     let new = replay_preview(&context.who, &Params::default());
     let body = html! {
-        (buttons(LIST, "", &[new]))
+        (buttons(LIST, &[new]))
         @if replays.is_empty() { p.empty { "No replays yet. A replay makes a consumer read part of its topic again." } }
         @else {
             (table("Replays", &html! { th { "Replay" } th { "State" } th { "Progress" } }, &html! { @for one in &replays {
@@ -50,7 +50,8 @@ fn line(replay: &ReplayLine) -> Markup {
 pub(crate) async fn preview(context: Context, form: Form) -> Result<Response, ErrorPage> {
     let actions = vec![replay_preview(&context.who, &form.params)];
     let done = format!("{LIST}/{}?{}", segment(&form.key), form.params.reasons());
-    handle(&context, actions, "count", form, LIST, &done, &html! {}).await
+    let placement = Placement { subject: &html! {}, back: LIST, done: &done };
+    serve_form(&context, actions, "count", form, placement).await
 }
 
 pub(crate) async fn progress(
@@ -62,7 +63,7 @@ pub(crate) async fn progress(
     let actions = replay_steps(&context.who, &replay);
     let body = html! {
         (summary(&replay))
-        (buttons(&format!("{LIST}/{}", segment(&id)), &params.reasons(), &actions))
+        (prefilled_buttons(&format!("{LIST}/{}", segment(&id)), &params.reasons(), &actions))
         (command(&format!("countersign replay show {id}")))
     };
     Ok(page(&context, "Replay", &body))
@@ -77,7 +78,8 @@ pub(crate) async fn step(
     let actions = replay_steps(&context.who, &replay);
     let back = format!("{LIST}/{}?{}", segment(&id), form.params.reasons());
     let subject = summary(&replay);
-    handle(&context, actions, &word, form, &back, &back, &subject).await
+    let placement = Placement { subject: &subject, back: &back, done: &back };
+    serve_form(&context, actions, &word, form, placement).await
 }
 
 fn summary(replay: &ReplayLine) -> Markup {

@@ -3,7 +3,7 @@
 
 use crate::console::action::{Action, missing_or_limited, quoted};
 use crate::console::context::{Context, Form, segment, url};
-use crate::console::form::handle;
+use crate::console::form::{Placement, serve_form};
 use crate::console::page::ErrorPage;
 use crate::console::reads::RESPONSES;
 use application_core::operator::Principal;
@@ -49,5 +49,6 @@ pub(crate) async fn form(
     };
     let subject = html! { p.subject { "Record " code { (id) } } };
     let actions = vec![action(&context.who, &id)];
-    handle(&context, actions, RESPONSES, form, &back, &back, &subject).await
+    let placement = Placement { subject: &subject, back: &back, done: &back };
+    serve_form(&context, actions, RESPONSES, form, placement).await
 }

@@ -4,7 +4,7 @@ use crate::console::action::{
     FILTER, actions_on_matching_events, actions_on_matching_records, bulk_steps,
 };
 use crate::console::context::{Context, Form, Params, segment};
-use crate::console::form::{buttons, handle};
+use crate::console::form::{Placement, prefilled_buttons, serve_form};
 use crate::console::page::{ErrorPage, badge, command, count, page, prose, quantity, timestamp};
 use crate::console::table::{event_link, table};
 use crate::console::words;
@@ -31,7 +31,8 @@ pub(crate) async fn select(
     };
     let list = format!("/console/events?{}", form.params.only(&FILTER).query());
     let done = format!("/console/bulk/{}?{}", form.key, form.params.reasons());
-    handle(&context, actions, &word, form, &list, &done, &subject).await
+    let placement = Placement { subject: &subject, back: &list, done: &done };
+    serve_form(&context, actions, &word, form, placement).await
 }
 
 /// The form is the preview: records that are held after it was shown are left out. A retry needs no
@@ -65,7 +66,8 @@ pub(crate) async fn select_records(
     let list = format!("/console/inbox?{}", filter.query());
 
     let done = format!("/console/bulk/{id}?{}", params.reasons());
-    let response = handle(&context, actions, &word, form, &list, &done, &subject).await?;
+    let placement = Placement { subject: &subject, back: &list, done: &done };
+    let response = serve_form(&context, actions, &word, form, placement).await?;
     if word == "retry" && response.status().is_redirection() {
         let start = json!({
             "step": BulkStep::Apply.as_str(),
@@ -124,7 +126,7 @@ pub(crate) async fn progress(
     let actions = bulk_steps(&context.who, &id, &progress);
     let body = html! {
         (summary(&progress))
-        (buttons(&format!("/console/bulk/{id}"), &params.reasons(), &actions))
+        (prefilled_buttons(&format!("/console/bulk/{id}"), &params.reasons(), &actions))
         @if !progress.refusals.is_empty() {
             h2 { "Not applied" }
             (table("Not applied", &html! { th { "Item" } th { "Cause" } }, &html! { @for one in &progress.refusals {
@@ -145,7 +147,8 @@ pub(crate) async fn step(
     let actions = bulk_steps(&context.who, &id, &progress);
     let back = format!("/console/bulk/{id}?{}", form.params.reasons());
     let subject = summary(&progress);
-    handle(&context, actions, &word, form, &back, &back, &subject).await
+    let placement = Placement { subject: &subject, back: &back, done: &back };
+    serve_form(&context, actions, &word, form, placement).await
 }
 
 fn summary(bulk: &BulkProgress) -> Markup {

@@ -4,7 +4,7 @@
 use super::described::buttons_of;
 use super::outbox_actions::controls;
 use crate::console::context::{Context, Form, Params};
-use crate::console::form::{buttons, handle};
+use crate::console::form::{Placement, buttons, serve_form};
 use crate::console::page::{ErrorPage, page};
 use application_core::operator::actions::ActionKind;
 use axum::http::Uri;
@@ -18,7 +18,7 @@ pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
     let status: OutboxStatus = context.get("/standing").await?;
     let body = html! {
         h2 { "Whole outbox" }
-        (buttons("/console/outbox", "", &controls(&context.who, &status, &Params::default())))
+        (buttons("/console/outbox", &controls(&context.who, &status, &Params::default())))
         h2 { "Recovery and maintenance" }
         (buttons_of(&context.who, ActionKind::ALL))
     };
@@ -30,5 +30,6 @@ pub(crate) async fn form(context: Context, uri: Uri, form: Form) -> Result<Respo
     let status: OutboxStatus = context.get("/standing").await?;
     let actions = controls(&context.who, &status, &form.params);
     let word = uri.path().rsplit('/').next().unwrap_or_default();
-    handle(&context, actions, word, form, URL, "/console", &html! {}).await
+    let placement = Placement { subject: &html! {}, back: URL, done: "/console" };
+    serve_form(&context, actions, word, form, placement).await
 }

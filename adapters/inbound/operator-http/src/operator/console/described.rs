@@ -17,7 +17,7 @@ pub(crate) const URL: &str = "/console/actions";
 pub(crate) fn buttons_of(who: &Principal, kinds: &[ActionKind]) -> Markup {
     let params = Params::default();
     let actions = kinds.iter().map(|kind| action(kind.descriptor(), who, &params));
-    buttons(URL, "", &actions.collect::<Vec<_>>())
+    buttons(URL, &actions.collect::<Vec<_>>())
 }
 
 /// An action, and the URL of its form with these fields filled in.

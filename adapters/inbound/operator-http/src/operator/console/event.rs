@@ -5,7 +5,7 @@ use super::audit::approval;
 use super::{consumers, development};
 use crate::console::action::{Action, actions_on_event, missing_or_limited};
 use crate::console::context::{Context, Form, Params, segment};
-use crate::console::form::{handle, linked_buttons};
+use crate::console::form::{Placement, linked_buttons, serve_form};
 use crate::console::page::{ErrorPage, at_least, badge, command, page, prose, quantity, timestamp};
 use crate::console::runbooks;
 use crate::console::table::aggregate_link;
@@ -33,7 +33,8 @@ pub(crate) async fn action_form(
     let actions = all_actions(&context, &event, &form.params).await?;
     let back = format!("/console/events/{id}");
     // The fragment highlights the newest history entry.
-    handle(&context, actions, &word, form, &back, &format!("{back}#latest"), &subject).await
+    let placement = Placement { subject: &subject, back: &back, done: &format!("{back}#latest") };
+    serve_form(&context, actions, &word, form, placement).await
 }
 
 pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Response, ErrorPage> {

@@ -31,18 +31,25 @@ pub(crate) fn actions_on_event(
     let decisions = decisions.map(|disposition| decision(who, event, state, *disposition, &seen));
     decisions
         .chain([true, false].map(|held| legal_hold(who, event, held)))
-        .chain([payload(who, ("outbox", "events"), &event.event_id, &event.sensitivity)])
+        .chain([read_payload(who, Stage::Outbox, &event.event_id, &event.sensitivity)])
         .collect()
+}
+
+/// Where an event is stored.
+#[derive(Clone, Copy)]
+pub(crate) enum Stage {
+    Scheduled,
+    Outbox,
 }
 
 /// The action that reads a payload.
 /// `collection` is the event's API path, and `group` its CLI command.
-pub(crate) fn payload(
-    who: &Principal,
-    (collection, group): (&str, &str),
-    id: &str,
-    sensitivity: &str,
-) -> Action {
+pub(crate) fn read_payload(who: &Principal, stage: Stage, id: &str, sensitivity: &str) -> Action {
+    let (collection, group) = match stage {
+        Stage::Scheduled => ("scheduled", "scheduled"),
+        Stage::Outbox => ("outbox", "events"),
+    };
+
     Action {
         word: PAYLOAD,
         name: "Read payload",

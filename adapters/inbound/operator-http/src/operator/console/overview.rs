@@ -5,7 +5,7 @@ use super::chart::{deliveries, last_hour};
 use crate::advice;
 use crate::console::action::actions_on_outbox;
 use crate::console::context::{Context, Form, Params};
-use crate::console::form::{buttons, handle};
+use crate::console::form::{Placement, buttons, serve_form};
 use crate::console::page::{ErrorPage, at_least, badge, command, page, prose, quantity, timestamp};
 use crate::console::page::{duration, seconds_between};
 use crate::console::runbooks;
@@ -58,7 +58,7 @@ pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
         (facts(&status))
         section aria-labelledby="acts" {
             h2 #acts { "Outbox actions" }
-            (buttons("/console/outbox", "", &actions_on_outbox(&context.who, &status, &Params::default())))
+            (buttons("/console/outbox", &actions_on_outbox(&context.who, &status, &Params::default())))
             p { a href=(super::described::URL) { "More actions" } }
             (command("countersign outbox status"))
         }
@@ -74,7 +74,8 @@ pub(crate) async fn action_form(
 ) -> Result<Response, ErrorPage> {
     let status: OutboxStatus = context.get("/standing").await?;
     let actions = actions_on_outbox(&context.who, &status, &form.params);
-    handle(&context, actions, &word, form, "/console", "/console", &html! {}).await
+    let placement = Placement { subject: &html! {}, back: "/console", done: "/console" };
+    serve_form(&context, actions, &word, form, placement).await
 }
 
 fn figures(status: &OutboxStatus) -> Markup {

@@ -415,17 +415,3 @@ fn error_code_reference_is_up_to_date() {
         "docs/reference/operator-codes.md is out of date: COUNTERSIGN_UPDATE=1 cargo test -p inbound-operator-http writes it"
     );
 }
-
-#[tokio::test]
-async fn record_lists_ignore_unknown_parameters_and_clamp_the_limit() {
-    let harness = ApiHarness::new().await;
-    let router = harness.authenticated();
-    for list in ["inbox", "inbox/retries"] {
-        for query in ["_=1", "_=1&_=2", "limit=5000", "limit=0", "limit=-1", "limit=99999999999"] {
-            let (status, body) = call(&router, get(&format!("{BASE}/{list}?{query}"))).await;
-            assert_eq!(status, StatusCode::OK, "{list}?{query}: {body}");
-        }
-        let (status, _) = call(&router, get(&format!("{BASE}/{list}?failure=MISTYPED"))).await;
-        assert_eq!(status, StatusCode::BAD_REQUEST);
-    }
-}

@@ -116,3 +116,39 @@ async fn lists_consumers_without_a_subscription_by_their_latest_receipt() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn record_lists_ignore_unknown_parameters_and_clamp_the_limit() {
+    // With the first record, 1,001 are held and 1,001 are retrying.
+    let copy_record = "INSERT INTO countersign.inbox_hold (consumer_id, effect_generation, topic, \
+            partition, record_offset, scope, record_value, envelope_sha256, tenant_scope, reason, \
+            trouble, retry_at) \
+        SELECT consumer_id, 0, topic, partition, n, int8send(n), record_value, envelope_sha256, \
+            tenant_scope, reason, CASE WHEN n <= 1001 THEN trouble END, \
+            CASE WHEN n > 1001 THEN now() + interval '1 hour' END \
+        FROM countersign.inbox_hold, generate_series(2, 2002) AS n";
+
+    with_database(async |database| {
+        database.hold_record(1).await;
+        database.execute(copy_record).await.unwrap();
+
+        for list in ["inbox", "inbox/retries"] {
+            for (query, rows) in [
+                ("_=1", 1_000),
+                ("_=1&_=2&limit=7", 7),
+                ("limit=5000", 1_000),
+                ("limit=99999999999", 1_000),
+                ("limit=0", 1),
+                ("limit=-1", 1),
+            ] {
+                let page = database.read(&format!("/{list}?{query}")).await;
+                assert_eq!(page["records"].as_array().map(Vec::len), Some(rows), "{list}?{query}");
+            }
+
+            let mistyped = get(&format!("{BASE}/{list}?failure=MISTYPED"));
+            let (status, _) = call(&database.operator("ada"), mistyped).await;
+            assert_eq!(status, StatusCode::BAD_REQUEST);
+        }
+    })
+    .await;
+}

@@ -1,0 +1,46 @@
+-- Part of an erasure's last phase, SOURCES: removes its events from the tables of layout 1, which is the schema of
+-- Countersign's prototype. An import of those tables (`layout1_import`) copies their events and leaves them behind.
+--
+-- Entry point: `erase_imported_envelopes`, which `finish_erasure` calls.
+--
+-- Terms:
+-- - A `job` is a row of `outbox_erasure`, which erases the events of an aggregate (such as one order) or a tenant.
+--   Those of its columns `aggregate_id`, `aggregate_type` and `tenant_scope` that are null match every event.
+-- - An envelope is the JSON document that holds an event's payload.
+-- - An event with a legal hold is not erased.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- Overwrites a job's envelopes in the imported tables. `notes` names the tables that it could not change.
+CREATE OR REPLACE FUNCTION erase_imported_envelopes(job outbox_erasure, OUT erased_rows bigint, OUT notes text[])
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    old       regclass;
+    event_ids text[];
+BEGIN
+    erased_rows := 0;
+    notes := '{}';
+    FOR old IN SELECT to_regclass(format('%I.outbox_event', source)) FROM layout1_import WHERE phase = 'DONE' LOOP
+        CONTINUE WHEN old IS NULL;
+        BEGIN
+            EXECUTE format($query$
+                SELECT array_agg(o.event_id) FROM %s o
+                 WHERE coalesce(o.aggregate_id = $1, true) AND coalesce(o.aggregate_type = $2, true)
+                   AND coalesce(o.tenant_scope = $3, true) AND o.envelope_bytes <> 'erased'
+                   AND NOT EXISTS (SELECT FROM outbox_event e JOIN outbox_legal_hold USING (position)
+                                    WHERE e.event_id = o.event_id COLLATE "C")
+            $query$, old) INTO event_ids USING job.aggregate_id, job.aggregate_type, job.tenant_scope;
+
+            CONTINUE WHEN event_ids IS NULL;
+            -- Other tables of layout 1 refer to these rows, so they stay without their envelopes.
+            EXECUTE format('ALTER TABLE %s DISABLE TRIGGER outbox_event_insert_only', old);
+            EXECUTE format('UPDATE %s SET envelope_bytes = ''erased'' WHERE event_id = ANY ($1)', old) USING event_ids;
+            EXECUTE format('ALTER TABLE %s ENABLE TRIGGER outbox_event_insert_only', old);
+            erased_rows := erased_rows + cardinality(event_ids);
+        EXCEPTION WHEN syntax_error_or_access_rule_violation OR integrity_constraint_violation OR query_canceled THEN
+            notes := notes || format('The imported table %s could not be changed (SQLSTATE %s). '
+                                     'Drop it once no program writes to it.',
+                                     old, SQLSTATE);
+        END;
+    END LOOP;
+END $$;

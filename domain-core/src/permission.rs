@@ -2,8 +2,8 @@
 //!
 //! Invariant: the names are stable; profiles and refusals use them.
 
+use crate::delivery::Disposition;
 use crate::failure::named;
-use crate::trouble::Disposition;
 
 named!(
     /// One permission.

@@ -6,7 +6,7 @@
 //! stopped, and timed by the topic's end offsets once the connector resumes.
 
 use crate::setup::{
-    BenchDatabase, LOOK_EVERY, Load, ROUTER_TABLE, Topic, Topology, resident_mib, settle, until,
+    BenchDatabase, Load, POLL_INTERVAL, ROUTER_TABLE, Topic, Topology, resident_mib, settle, until,
 };
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -88,10 +88,10 @@ pub(crate) async fn measure(worker: &Worker, load: Load) -> Peer {
     let pipeline = Pipeline::start(worker, Topology::LOCAL).await;
     let Pipeline { database, topic, path, .. } = &pipeline;
     let first = WARM_UP.min(load.events);
-    insert(database, first, load.scopes).await;
+    insert(database, first, load.aggregates).await;
     worker.until_records(path, topic, first.into()).await;
     pipeline.stop().await;
-    insert(database, load.events, load.scopes).await;
+    insert(database, load.events, load.aggregates).await;
     settle();
 
     let before = topic.records();
@@ -108,14 +108,14 @@ pub(crate) async fn measure(worker: &Worker, load: Load) -> Peer {
 }
 
 /// One row a statement, as services write them.
-async fn insert(database: &BenchDatabase, events: u32, scopes: u32) {
+async fn insert(database: &BenchDatabase, events: u32, aggregates: u32) {
     let payload = crate::setup::PAYLOAD;
     // The size of a Countersign envelope: the payload plus about 370 bytes.
     let padding = "x".repeat(350);
     database
         .run(format!(
             "DO $$ BEGIN FOR i IN 1..{events} LOOP \
-                 INSERT INTO outbox VALUES (gen_random_uuid(), 'order', 'order-' || i % {scopes}, \
+                 INSERT INTO outbox VALUES (gen_random_uuid(), 'order', 'order-' || i % {aggregates}, \
                         'OrderPlaced', '{{\"padding\":\"{padding}\",\"order\":{payload}}}'); \
              END LOOP; END $$; CHECKPOINT"
         ))
@@ -124,7 +124,7 @@ async fn insert(database: &BenchDatabase, events: u32, scopes: u32) {
 
 impl Worker {
     async fn until_records(&self, path: &str, topic: &Topic, records: u64) {
-        until("Debezium's records", LOOK_EVERY, async || {
+        until("Debezium's records", POLL_INTERVAL, async || {
             let found = topic.records();
             assert!(
                 found >= records || self.state(path).await != "FAILED",

@@ -1,7 +1,7 @@
 //! A backlog through `countersign serve`, until its last event is recorded.
 
 use crate::report::Report;
-use crate::setup::{BenchOutbox, LOOK_EVERY, Load, Topology, resident_mib, settle, until};
+use crate::setup::{BenchOutbox, Load, POLL_INTERVAL, Topology, resident_mib, settle, until};
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -23,7 +23,7 @@ pub(crate) async fn measure(bench: &BenchOutbox, load: Load) -> Drained {
     // costs the broker a request per partition, so both the relay and Debezium are polled
     // infrequently.
     let all = u64::from(load.events);
-    until("every record", LOOK_EVERY, async || bench.topic.records() >= all).await;
+    until("every record", POLL_INTERVAL, async || bench.topic.records() >= all).await;
     until("every event recorded", Duration::from_millis(5), async || {
         !bench.waiting(&mut connection).await
     })
@@ -47,7 +47,7 @@ pub(crate) async fn compare(
     events: u32,
     report: &mut Report,
 ) {
-    let load = Load { events, scopes: 4_000 };
+    let load = Load { events, aggregates: 4_000 };
     let mut rates = [Vec::new(), Vec::new()];
     for turn in 0..5 {
         for index in [turn % 2, 1 - turn % 2] {

@@ -10,7 +10,7 @@ const TURNS: usize = 3;
 
 pub(crate) async fn measure(events: u32, report: &mut Report) {
     let mut registry = Server::start("registry", &[]);
-    let (url, load) = (registry.url().await, Load { events, scopes: 4_000 });
+    let (url, load) = (registry.url().await, Load { events, aggregates: 4_000 });
     let mut turns = [("payload", Vec::new()), ("avro", Vec::new())];
     for _ in 0..TURNS {
         for (format, results) in &mut turns {

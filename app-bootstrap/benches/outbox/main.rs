@@ -33,7 +33,7 @@ const LARGE: u32 = 5_100_000;
 
 /// The sizes and parts that the command line selects.
 struct Sizes {
-    scopes: Vec<u32>,
+    aggregates: Vec<u32>,
     writers: Vec<usize>,
     events: u32,
     recorded: u32,
@@ -62,7 +62,7 @@ struct Sizes {
 impl Sizes {
     fn from_arguments() -> Self {
         let mut sizes = Self {
-            scopes: vec![1, 100, 4_000, 100_000],
+            aggregates: vec![1, 100, 4_000, 100_000],
             writers: vec![1, 16, 64],
             events: 400_000,
             recorded: RECORDED,
@@ -110,7 +110,7 @@ impl Sizes {
                 "--stored" => sizes.stored = number(),
                 "--quick" => {
                     sizes.length = Length::Quick;
-                    sizes.scopes = vec![4_000];
+                    sizes.aggregates = vec![4_000];
                     sizes.writers = vec![16];
                     (sizes.events, sizes.recorded, sizes.single) = (2_000, 2_000, 20);
                     sizes.turn = Duration::from_millis(30);
@@ -118,12 +118,12 @@ impl Sizes {
                 "--events" => sizes.events = number(),
                 // Measures only the drains, over this many aggregates.
                 "--scopes" => {
-                    sizes.scopes = vec![number()];
+                    sizes.aggregates = vec![number()];
                     sizes.writers.clear();
                     sizes.recorded = 0;
                 }
                 "--truncation" => {
-                    sizes.scopes.clear();
+                    sizes.aggregates.clear();
                     sizes.writers.clear();
                     sizes.truncation = true;
                 }
@@ -188,8 +188,8 @@ async fn main() {
     }
 
     let mut memory = Vec::new();
-    for scopes in &sizes.scopes {
-        memory.extend(drains(&sizes, *scopes, &mut report).await);
+    for aggregates in &sizes.aggregates {
+        memory.extend(drains(&sizes, *aggregates, &mut report).await);
     }
 
     if let Some(worst) = memory.into_iter().reduce(f64::max) {
@@ -221,8 +221,8 @@ async fn appends(sizes: &Sizes, writers: usize, report: &mut Report) {
 
 /// Drains the same events with the relay, the bare producer and Debezium. Returns the relay's
 /// memory relative to Debezium's.
-async fn drains(sizes: &Sizes, scopes: u32, report: &mut Report) -> Option<f64> {
-    let load = Load { events: sizes.events, scopes };
+async fn drains(sizes: &Sizes, aggregates: u32, report: &mut Report) -> Option<f64> {
+    let load = Load { events: sizes.events, aggregates };
     let bench = BenchOutbox::create().await;
     bench.fill(load).await;
 
@@ -232,16 +232,16 @@ async fn drains(sizes: &Sizes, scopes: u32, report: &mut Report) -> Option<f64> 
     let drained = drain::measure(&bench, load).await;
     bench.remove().await;
 
-    let name = format!("drain_{scopes}");
+    let name = format!("drain_{aggregates}");
     report.value(&name, drained.rate, "events/s");
     report.value(&format!("{name}_memory"), drained.resident_mib, "MiB");
-    report.value(&format!("bare_producer_{scopes}"), bare, "records/s");
-    report.ratio(&format!("drain_vs_bare_producer_{scopes}"), drained.rate / bare);
-    report.value(&format!("bare_copy_{scopes}"), copy, "records/s");
-    report.ratio(&format!("drain_vs_bare_copy_{scopes}"), drained.rate / copy);
+    report.value(&format!("bare_producer_{aggregates}"), bare, "records/s");
+    report.ratio(&format!("drain_vs_bare_producer_{aggregates}"), drained.rate / bare);
+    report.value(&format!("bare_copy_{aggregates}"), copy, "records/s");
+    report.ratio(&format!("drain_vs_bare_copy_{aggregates}"), drained.rate / copy);
 
     let peer = debezium::measure(sizes.worker.as_ref()?, load).await;
-    let name = format!("debezium_{scopes}");
+    let name = format!("debezium_{aggregates}");
     report.value(&name, peer.rate, "events/s");
     report.value(&format!("{name}_memory"), peer.resident_mib, "MiB");
     report.ratio(&format!("drain_vs_{name}"), drained.rate / peer.rate);
@@ -256,7 +256,7 @@ async fn adverse_conditions(sizes: &Sizes, report: &mut Report) {
     const SNAPSHOT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM pg_class";
     const WRITER: &str =
         "BEGIN; SELECT countersign.append('bench.order.placed', 'another', '{}', 1)";
-    let load = Load { events: sizes.events, scopes: 4_000 };
+    let load = Load { events: sizes.events, aggregates: 4_000 };
 
     let mut plain = None;
     for (beside, recorded, before_backlog, after_backlog) in [

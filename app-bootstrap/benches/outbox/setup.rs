@@ -21,7 +21,7 @@ pub(crate) const PARTITIONS: i32 = 6;
 const LIMIT: Duration = Duration::from_secs(600);
 
 /// The interval between polls of a topic's end offsets.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(50);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The payload of every event: some 330 bytes, as an order has them.
 pub(crate) const PAYLOAD: &str = r#"{"id":"0193d2c3-aaaa-7000-8000-000000000001","customer":"someone@example.org","total":"129.90","lines":[{"sku":"ABC-1","quantity":2,"price":"19.95"},{"sku":"ABC-2","quantity":1,"price":"90.00"}],"note":"leave it at the door, please, and do not ring the bell","createdAt":"2026-12-17T16:00:00Z"}"#;
@@ -78,7 +78,7 @@ impl Topology {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
     pub(crate) events: u32,
-    pub(crate) scopes: u32,
+    pub(crate) aggregates: u32,
 }
 
 fn environment(name: &str) -> String {
@@ -196,7 +196,7 @@ impl Topic {
         let topic = Self { name, partitions, watch };
 
         // The broker creates many partitions in the background.
-        until("every partition has a leader", LOOK_EVERY, async || topic.is_ready()).await;
+        until("every partition has a leader", POLL_INTERVAL, async || topic.is_ready()).await;
         topic
     }
 
@@ -339,11 +339,11 @@ impl BenchOutbox {
 
     /// Appends a backlog of prevalidated events, in order per aggregate.
     pub(crate) async fn fill(&self, load: Load) {
-        let Load { events, scopes } = load;
+        let Load { events, aggregates } = load;
         self.database
             .run(format!(
-                "SELECT count(countersign.append('bench.order.placed', 'order-' || i % {scopes}, \
-                        '{PAYLOAD}', 1 + i / {scopes}, event_id => gen_random_uuid()::text, \
+                "SELECT count(countersign.append('bench.order.placed', 'order-' || i % {aggregates}, \
+                        '{PAYLOAD}', 1 + i / {aggregates}, event_id => gen_random_uuid()::text, \
                         schema_sha256 => (SELECT schema_sha256 FROM countersign.outbox_contract))) \
                    FROM generate_series(0, {events} - 1) i; \
                  ANALYZE; CHECKPOINT"
@@ -363,7 +363,7 @@ impl BenchOutbox {
             return;
         }
 
-        self.fill(Load { events: 1, scopes: 1 }).await;
+        self.fill(Load { events: 1, aggregates: 1 }).await;
         let mut connection = self.database.connect().await;
         let columns: String = sqlx::query_scalar(
             "SELECT string_agg(CASE attname \

@@ -8,7 +8,7 @@ use application_core::debezium::ports::cdc::CdcStore as _;
 use application_core::health::Finding;
 use application_core::jobs::TopicWatch;
 use application_core::jobs::ports::TopicInspector as _;
-use application_core::relay::ports::Broker;
+use application_core::relay::ports::RelayBroker;
 use domain_core::cdc::ConnectorRole;
 use domain_core::identity::LogicalDestinationId;
 use outbound_messaging_nats::Connection;
@@ -38,7 +38,7 @@ fn shared_destinations(profile: &Profile) -> Vec<String> {
 
 #[async_trait::async_trait]
 impl ManagedBroker for JetStreamBroker {
-    fn producer(self: Arc<Self>) -> Arc<dyn Broker> {
+    fn producer(self: Arc<Self>) -> Arc<dyn RelayBroker> {
         self.0.clone()
     }
 

@@ -10,7 +10,7 @@ use application_core::debezium::adopt::{PollerTakeover, Revert, Takeover};
 use application_core::debezium::cutover::publisher::{
     Switch, TO_CDC, TO_POLLING, ToCdc, ToPolling,
 };
-use application_core::debezium::cutover::{Event, Observer, Procedure, Runner};
+use application_core::debezium::cutover::{CutoverObserver, Event, Procedure, Runner};
 use domain_core::topic::StreamSubject;
 use inbound_cli::{CutoverCommand, CutoverPrinter, CutoverSession, Database, Exit, print_stderr};
 use outbound_messaging_kafka::KafkaWriteAccess;
@@ -128,7 +128,7 @@ struct Terminal {
     interrupted: AtomicBool,
 }
 
-impl Observer for Terminal {
+impl CutoverObserver for Terminal {
     fn observe(&self, event: Event<'_>) {
         self.printer.observe(event);
         #[cfg(all(debug_assertions, feature = "demo"))]

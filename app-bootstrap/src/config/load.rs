@@ -176,8 +176,8 @@ fn build(file: &Path, mut settings: Vec<Setting>) -> Profile {
             .map(|name| subscriptions::build(values, name))
             .collect(),
         relay: Relay {
-            window_records: narrow(values.get(keys::RELAY_BATCH_SIZE)),
-            look_every: values.get(keys::RELAY_POLL_INTERVAL),
+            batch_size: narrow(values.get(keys::RELAY_BATCH_SIZE)),
+            poll_interval: values.get(keys::RELAY_POLL_INTERVAL),
             polling: if values.is_written(keys::RELAY_POLL_INTERVAL) {
                 Polling::Fixed
             } else {

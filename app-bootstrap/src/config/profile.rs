@@ -11,7 +11,7 @@ use super::read::Setting;
 use super::registry::RegistrySettings;
 use super::secret::Secret;
 use super::values::Values;
-use super::webhook::Webhook;
+use super::webhook::WebhookSettings;
 use application_core::relay::Polling;
 use contracts::Mapping;
 use domain_core::capacity::BacklogQuota;
@@ -163,7 +163,7 @@ pub struct Subscription {
     pub group_prefix: Option<String>,
     /// Where it begins if it has not read the topic before.
     pub start: Start,
-    pub webhook: Webhook,
+    pub webhook: WebhookSettings,
     /// How it reads records that name no contract.
     pub mapping: Mapping,
     pub forwarded_headers: Vec<String>,
@@ -177,9 +177,9 @@ pub struct Subscription {
 #[derive(Debug, Clone, Copy)]
 pub struct Relay {
     /// The maximum number of events in a batch.
-    pub window_records: u32,
+    pub batch_size: u32,
     /// The poll interval.
-    pub look_every: Duration,
+    pub poll_interval: Duration,
     /// Adaptive, unless the profile sets a poll interval.
     pub polling: Polling,
     /// How long an unresponsive relay keeps its partitions.

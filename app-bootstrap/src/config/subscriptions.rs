@@ -1,6 +1,6 @@
 //! The source of each subscription: one of the profile's destinations, or another service's topic.
 
-use super::Webhook;
+use super::WebhookSettings;
 use super::login::{self, LoginTable};
 use super::values::{Validation, Values, narrow};
 use super::{Subscription, broker, keys};
@@ -44,7 +44,7 @@ pub(super) fn build(values: Values<'_>, name: &str) -> Subscription {
         is_external: values.find(keys::SUBSCRIPTION_TOPIC.of(name)).is_some(),
         group_prefix: values.find(keys::SUBSCRIPTION_GROUP_PREFIX.of(name)).map(str::to_owned),
         start: start.map(|start| start.parse().expect(VALIDATED)).unwrap_or_default(),
-        webhook: Webhook::of(values, name),
+        webhook: WebhookSettings::of(values, name),
         mapping: super::mapping::of(values, name),
         forwarded_headers: values.list(keys::SUBSCRIPTION_FORWARD_HEADERS.of(name)).to_vec(),
         login,

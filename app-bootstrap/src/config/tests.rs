@@ -124,8 +124,8 @@ fn every_default_is_a_valid_value_of_its_key() {
 fn reads_and_shows_the_relay_and_retention_keys() {
     let keys = "[relay]\nbatch-size = 7\npoll-interval = \"9ms\"\n[retention]\nperiod = \"2h\"";
     let profile = read(&format!("{PRODUCTION_PROFILE}{keys}")).unwrap();
-    assert_eq!(profile.relay.window_records, 7);
-    assert_eq!(profile.relay.look_every, Duration::from_millis(9));
+    assert_eq!(profile.relay.batch_size, 7);
+    assert_eq!(profile.relay.poll_interval, Duration::from_millis(9));
     assert_eq!(profile.keep, Duration::from_hours(2));
     assert!(profile.as_text().contains("\nrelay.batch-size = 7 "));
 

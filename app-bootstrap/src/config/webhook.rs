@@ -15,7 +15,7 @@ const LONGEST_DRAIN: Duration = Duration::from_secs(65);
 
 /// The request and retry settings of a subscription.
 #[derive(Debug, Clone)]
-pub struct Webhook {
+pub struct WebhookSettings {
     /// Concurrency, rate limit and retry schedule.
     pub policy: Policy,
     /// The time limit of one request.
@@ -32,7 +32,7 @@ pub struct Webhook {
     pub key: Option<Secret>,
 }
 
-impl Webhook {
+impl WebhookSettings {
     pub(super) fn of(values: Values<'_>, name: &str) -> Self {
         let timeout = values.get(keys::SUBSCRIPTION_TIMEOUT.of(name));
         let mut policy = Policy::default();

@@ -5,18 +5,18 @@ use super::live_profile::LiveProfile;
 use crate::config::Profile;
 use application_core::health::Finding;
 use application_core::jobs::TopicWatch;
-use application_core::relay::ports::Broker;
+use application_core::relay::ports::RelayBroker;
 use domain_core::identity::LogicalDestinationId;
 use outbound_telemetry::ProducerUsage;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A [`Broker`] that a long-running process also monitors and reconfigures.
+/// A [`RelayBroker`] that a long-running process also monitors and reconfigures.
 #[async_trait::async_trait]
 pub(crate) trait ManagedBroker: Send + Sync {
     /// The port that the relay publishes to.
-    fn producer(self: Arc<Self>) -> Arc<dyn Broker>;
+    fn producer(self: Arc<Self>) -> Arc<dyn RelayBroker>;
 
     /// The ports of the jobs that detect recreated topics and start using added partitions.
     /// `None` without topics.

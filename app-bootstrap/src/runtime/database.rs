@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use application_core::catalog::compare_topics;
 use application_core::clock::Timer as _;
 use application_core::health::HealthMonitor;
-use application_core::relay::{Observation, Observer as _};
+use application_core::relay::{Observation, RelayObserver as _};
 use application_core::store::StoreError;
 use outbound_persistence_postgres::{Destination, PostgresStore};
 use outbound_telemetry::log_entries;

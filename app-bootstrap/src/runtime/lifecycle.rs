@@ -13,8 +13,8 @@ use super::supervisor::Supervisor;
 use crate::config::{Part, Profile};
 use application_core::health::HealthMonitor;
 use application_core::jobs::{self, BackgroundJobs, TopicWatch};
-use application_core::relay::ports::{Broker, Contracts, RelayStore};
-use application_core::relay::{Observer, Polling, Relay, Settings};
+use application_core::relay::ports::{Contracts, RelayBroker, RelayStore};
+use application_core::relay::{Polling, Relay, RelayObserver, Settings};
 use application_core::signal::Signal;
 use application_core::status::ports::Process;
 use application_core::status::report_findings;
@@ -48,7 +48,7 @@ pub(crate) struct RelayOptions {
     pub(crate) settings: Settings,
     pub(crate) polling: Polling,
     /// Replaces the health monitor and the metrics as the relay's observer.
-    pub(crate) observer: Option<Arc<dyn Observer>>,
+    pub(crate) observer: Option<Arc<dyn RelayObserver>>,
     /// The relay starts only when this receives its value.
     pub(crate) start: Option<oneshot::Receiver<()>>,
 }
@@ -59,11 +59,11 @@ impl RelayOptions {
         Self {
             settings: Settings {
                 limits: Limits {
-                    records: profile.relay.window_records,
+                    records: profile.relay.batch_size,
                     first_wait: BACKOFF.0,
                     longest_wait: BACKOFF.1,
                 },
-                look_every: profile.relay.look_every,
+                poll_interval: profile.relay.poll_interval,
                 lease: profile.relay.lease,
             },
             polling: profile.relay.polling,
@@ -100,7 +100,7 @@ impl Runtime {
     pub(crate) fn spawn_relay(
         &mut self,
         store: Arc<dyn RelayStore>,
-        broker: Arc<dyn Broker>,
+        broker: Arc<dyn RelayBroker>,
         contracts: Arc<dyn Contracts>,
         options: RelayOptions,
     ) {

@@ -1,9 +1,9 @@
 //! Builds this process's member of a subscription, whichever broker it reads from.
 
 use super::database::Stores;
-use crate::config::{Profile, Subscription, Webhook};
+use crate::config::{Profile, Subscription, WebhookSettings};
 use application_core::inbox::consume::Observer;
-use application_core::inbox::ports::{Consumer, Endpoint};
+use application_core::inbox::ports::{Consumer, Webhook};
 use library_consumer::member::Member;
 use outbound_persistence_postgres::PostgresInbox;
 use outbound_telemetry::Traces;
@@ -17,7 +17,7 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// A member that reads `topic` as `contracts` says, delivers by key to `endpoint`, and starts
+    /// A member that reads `topic` as `contracts` says, delivers by key to `webhook`, and starts
     /// where the profile says.
     pub(crate) fn build(
         &self,
@@ -25,14 +25,13 @@ impl Members {
         subscription: &Subscription,
         topic: &str,
         contracts: contracts::Subscription,
-        endpoint: Arc<dyn Endpoint>,
+        webhook: Arc<dyn Webhook>,
         observer: Arc<dyn Observer>,
     ) -> Member {
         let consumer = Consumer { id: subscription.consumer.clone(), effect_generation: 0 };
-        let Webhook { policy, timeout, .. } = subscription.webhook.clone();
+        let WebhookSettings { policy, timeout, .. } = subscription.webhook.clone();
         let inboxes = &self.stores.inboxes;
-        let inbox =
-            inboxes.forwarding_inbox(consumer.clone(), endpoint, PostgresInbox::MOST_STORED);
+        let inbox = inboxes.webhook_inbox(consumer.clone(), webhook, PostgresInbox::MOST_STORED);
         let inbox = Arc::new(inbox.with_handler_timeout(timeout));
 
         let traces = self.traces.clone();

@@ -13,7 +13,7 @@ use super::descriptor::Descriptor;
 use super::intervals::capped;
 use super::lifecycle::Runtime;
 use super::live_profile::LiveProfile;
-use super::webhook::{callback, connect_client};
+use super::webhook::{connect_client, webhook};
 use crate::config::{self, Part, Profile};
 use application_core::health::{About, Finding, HealthMonitor};
 use domain_core::failure::FailureClass;
@@ -256,7 +256,7 @@ async fn reload(
         Part::Connect => connect_client(profile).map(drop),
         Part::Webhook(name) => profile
             .subscription(name)
-            .map_or(Ok(()), |subscription| callback(subscription).map(drop)),
+            .map_or(Ok(()), |subscription| webhook(subscription).map(drop)),
     }
 }
 

@@ -4,49 +4,49 @@
 use crate::config::{Profile, Secret, Subscription, keys};
 use anyhow::Context as _;
 use application_core::relay::ports::PublishedContract;
-use outbound_callback_http::Callback;
 use outbound_kafka_connect::ConnectClient;
+use outbound_webhook_http::HttpWebhook;
 use secrecy::{ExposeSecret as _, SecretString};
 use std::collections::BTreeSet;
 
 /// Builds the client from the current values of its secrets.
-pub(crate) fn callback(subscription: &Subscription) -> anyhow::Result<Callback> {
+pub(crate) fn webhook(subscription: &Subscription) -> anyhow::Result<HttpWebhook> {
     let name = subscription.consumer.as_str();
     let read = |key: String, secret: &Secret| secret.read().context(key);
-    let webhook = &subscription.webhook;
+    let settings = &subscription.webhook;
     let secret = signing_secret(subscription)?;
 
     let read_set =
         |key, secret: &Option<Secret>| secret.as_ref().map(|secret| read(key, secret)).transpose();
-    let ca = read_set(keys::SUBSCRIPTION_CA.of(name).to_string(), &webhook.ca)?;
+    let ca = read_set(keys::SUBSCRIPTION_CA.of(name).to_string(), &settings.ca)?;
     let certificate =
-        read_set(keys::SUBSCRIPTION_CERTIFICATE.of(name).to_string(), &webhook.certificate)?;
+        read_set(keys::SUBSCRIPTION_CERTIFICATE.of(name).to_string(), &settings.certificate)?;
     let identity =
-        certificate.zip(read_set(keys::SUBSCRIPTION_KEY.of(name).to_string(), &webhook.key)?);
+        certificate.zip(read_set(keys::SUBSCRIPTION_KEY.of(name).to_string(), &settings.key)?);
     let ca = ca.as_ref().map(|ca| ca.expose_secret());
 
-    let mut callback = Callback::with_tls(&subscription.url, &secret, ca, identity)
+    let mut webhook = HttpWebhook::with_tls(&subscription.url, &secret, ca, identity)
         .map_err(anyhow::Error::from_boxed)
         .with_context(|| format!("subscriptions.{name}"))?;
-    if let Some(credentials) = &webhook.basic_auth {
+    if let Some(credentials) = &settings.basic_auth {
         let key = keys::SUBSCRIPTION_BASIC_AUTH.of(name);
         let credentials = read(key.to_string(), credentials)?;
         anyhow::ensure!(
             credentials.expose_secret().contains(':'),
             "{key}: expected `user:password`"
         );
-        callback = callback.with_basic_auth(&credentials);
+        webhook = webhook.with_basic_auth(&credentials);
     }
 
-    if let Some(headers) = &webhook.headers {
+    if let Some(headers) = &settings.headers {
         let key = keys::SUBSCRIPTION_HEADERS.of(name);
-        callback = callback
+        webhook = webhook
             .with_headers(&read(key.to_string(), headers)?)
             .with_context(|| key.to_string())?;
     }
 
-    Ok(callback
-        .with_timeout(webhook.timeout)
+    Ok(webhook
+        .with_timeout(settings.timeout)
         .with_forwarded_headers(&subscription.forwarded_headers)
         .with_destination(&subscription.destination))
 }
@@ -65,7 +65,7 @@ fn signing_secret(subscription: &Subscription) -> anyhow::Result<SecretString> {
 
     // Base64 has no spaces, so any around it are left from copying.
     let secret = SecretString::from(secret.expose_secret().trim());
-    Callback::check_secret(&secret).with_context(key)?;
+    HttpWebhook::check_secret(&secret).with_context(key)?;
     Ok(secret)
 }
 

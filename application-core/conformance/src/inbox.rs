@@ -57,7 +57,7 @@ struct Tables {
 struct Stored {
     record: Record,
     /// Why it was held; `None` if it is only queued behind another record, or in backoff.
-    trouble: Option<Trouble>,
+    failure: Option<Trouble>,
     /// Whether an operator has requested a retry since it was held.
     released: bool,
     version: i64,
@@ -70,7 +70,7 @@ struct Stored {
 impl Stored {
     /// Whether the record blocks its key.
     fn is_held(&self) -> bool {
-        self.trouble.is_some() && !self.released
+        self.failure.is_some() && !self.released
     }
 }
 
@@ -140,10 +140,11 @@ impl FakeInboxes {
 
 impl Tables {
     /// The first stored record of an ordering key.
-    fn first(&self, consumer: &Consumer, scope: &[u8]) -> Option<&Stored> {
+    fn first(&self, consumer: &Consumer, ordering_key: &[u8]) -> Option<&Stored> {
         let stored = self.stored.iter();
-        let same_key = stored
-            .filter(|((owner, ..), stored)| owner == consumer && stored.record.scope() == scope);
+        let same_key = stored.filter(|((owner, ..), stored)| {
+            owner == consumer && stored.record.scope() == ordering_key
+        });
         let same_key = same_key.map(|(_, stored)| stored);
         same_key.min_by_key(|stored| stored.arrival)
     }
@@ -156,12 +157,12 @@ impl FakeInbox {
         matches!(self.apply_one(&mut copy, event), Ok(Answer::Applied))
     }
 
-    /// Stores a record unless its partition is full. With `trouble`, it also holds the record.
+    /// Stores a record unless its partition is full. With a `failure`, it also holds the record.
     fn store(
         &self,
         tables: &mut Tables,
         record: &Record,
-        trouble: Option<&Trouble>,
+        failure: Option<&Trouble>,
     ) -> HoldOutcome {
         let key = (self.consumer.clone(), record.partition, record.offset);
         // A recreated topic reuses offsets.
@@ -185,7 +186,7 @@ impl FakeInbox {
         let arrival = tables.arrival;
         let stored = tables.stored.entry(key).or_insert_with(|| Stored {
             record: record.clone(),
-            trouble: None,
+            failure: None,
             released: false,
             version: 0,
             failures: None,
@@ -193,9 +194,9 @@ impl FakeInbox {
             since: self.tables.now(),
         });
 
-        if trouble.is_some() {
+        if failure.is_some() {
             stored.version += 1;
-            stored.trouble = trouble.cloned();
+            stored.failure = failure.cloned();
             stored.released = false;
         }
         HoldOutcome::Stored
@@ -223,23 +224,23 @@ impl FakeInbox {
         let answer = match tables.applied.get(&key) {
             Some((sha256, _)) if *sha256 == event.envelope_sha256 => Answer::Duplicate,
             Some(_) => {
-                let trouble = Trouble::new(TroubleClass::IdentityCollision, "another document");
-                return Err(ApplyError::Failed(trouble));
+                let failure = Trouble::new(TroubleClass::IdentityCollision, "another document");
+                return Err(ApplyError::Failed(failure));
             }
             None => {
                 if self.tables.bad().contains(&id) && id.starts_with("late") {
                     return Err(ApplyError::Later(Later("not now".to_owned())));
                 }
                 if self.tables.bad().contains(&id) {
-                    let trouble = Trouble::new(TroubleClass::HandlerFailed, "it is bad");
-                    return Err(ApplyError::Failed(trouble));
+                    let failure = Trouble::new(TroubleClass::HandlerFailed, "it is bad");
+                    return Err(ApplyError::Failed(failure));
                 }
 
                 let purge_horizon = tables.purge_horizon.get(&self.consumer);
                 let purge_horizon = purge_horizon.map(|before| before.epoch_micros() / 1_000);
                 if record.timestamp.is_some_and(|at| Some(at) <= purge_horizon) {
-                    let trouble = Trouble::new(TroubleClass::Forgotten, "it may have been applied");
-                    return Err(ApplyError::Failed(trouble));
+                    let failure = Trouble::new(TroubleClass::Forgotten, "it may have been applied");
+                    return Err(ApplyError::Failed(failure));
                 }
 
                 let applied = (event.envelope_sha256, self.tables.now());
@@ -272,9 +273,9 @@ impl Inbox for FakeInbox {
         Ok(answers)
     }
 
-    async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<HoldOutcome, StoreError> {
+    async fn hold(&self, record: &Record, failure: &Trouble) -> Result<HoldOutcome, StoreError> {
         let mut tables = self.tables.connect()?;
-        Ok(self.store(&mut tables, record, Some(trouble)))
+        Ok(self.store(&mut tables, record, Some(failure)))
     }
 
     async fn released(&self, _: &str, partition: i32) -> Result<Vec<Record>, StoreError> {
@@ -291,9 +292,9 @@ impl Inbox for FakeInbox {
 
         // Interleave the keys, so that a long queue delays no other: each key's first record, then
         // each second one.
-        let mut scopes = BTreeMap::new();
+        let mut aggregates = BTreeMap::new();
         free.sort_by_cached_key(|stored| {
-            let before = scopes.entry(stored.record.scope()).or_insert(0);
+            let before = aggregates.entry(stored.record.scope()).or_insert(0);
             *before += 1;
             *before
         });
@@ -347,9 +348,11 @@ impl FakeInboxes {
         let tables = self.tables();
         let held = tables.stored.iter();
         let held = held.filter_map(|((consumer, partition, offset), stored)| {
-            let scope = stored.record.scope();
+            let ordering_key = stored.record.scope();
             let behind = tables.stored.iter().filter(|((owner, ..), other)| {
-                owner == consumer && other.arrival > stored.arrival && other.record.scope() == scope
+                owner == consumer
+                    && other.arrival > stored.arrival
+                    && other.record.scope() == ordering_key
             });
 
             Some(Hold {
@@ -360,7 +363,7 @@ impl FakeInboxes {
                     offset: *offset,
                 },
                 event_id: stored.record.headers.id.clone(),
-                trouble: stored.trouble.clone()?,
+                failure: stored.failure.clone()?,
                 released: stored.released,
                 since: stored.since,
                 row_version: stored.version,
@@ -378,16 +381,16 @@ impl FakeInboxes {
         let skips = request.how == Resume::Skip;
 
         // Releasing raises the version. A second retry with the old version must get `NotHeld`,
-        // because a version mismatch (`HeldAnew`) would tell the operator that the record has
+        // because a version mismatch (`HeldAgain`) would tell the operator that the record has
         // failed again.
         let held = stored.filter(|stored| {
-            stored.trouble.is_some()
+            stored.failure.is_some()
                 && (skips || !stored.released || stored.version == request.row_version)
         });
         request.judge(approved, held.as_ref().map(|held| held.version))?;
 
         let held = held.ok_or(Refusal::NotHeld)?;
-        let trouble = held.trouble.clone().ok_or(Refusal::NotHeld)?;
+        let failure = held.failure.clone().ok_or(Refusal::NotHeld)?;
         held.released = true;
         held.version += 1;
         if let Some(failures) = &mut held.failures {
@@ -411,6 +414,6 @@ impl FakeInboxes {
         }
 
         let sha256 = Record::sha256_of(&record.value);
-        Ok(request.outcome(record.headers.id.as_deref(), trouble.class, sha256))
+        Ok(request.outcome(record.headers.id.as_deref(), failure.class, sha256))
     }
 }

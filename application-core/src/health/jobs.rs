@@ -34,25 +34,25 @@ pub enum Observation<'a> {
 }
 
 /// Receives [`Observation`]s. It must not block.
-pub trait Observer: Send + Sync {
+pub trait JobObserver: Send + Sync {
     /// Called once for each observation.
     fn observe(&self, observation: Observation<'_>);
 }
 
-impl Observer for () {
+impl JobObserver for () {
     fn observe(&self, _: Observation<'_>) {}
 }
 
 /// Reports the first refusal in a series of a job's failures.
 pub struct FailureReporter<'a> {
     job: &'static str,
-    observer: &'a dyn Observer,
+    observer: &'a dyn JobObserver,
     reported: bool,
 }
 
 impl<'a> FailureReporter<'a> {
     /// A reporter for the named job.
-    pub fn new(job: &'static str, observer: &'a dyn Observer) -> Self {
+    pub fn new(job: &'static str, observer: &'a dyn JobObserver) -> Self {
         Self { job, observer, reported: false }
     }
 
@@ -77,7 +77,7 @@ pub struct Depth {
     /// Pending events by destination.
     pub destinations: Vec<Waiting>,
     /// Failed events: destination, state, failure class and count.
-    pub troubles: Vec<(String, String, String, u64)>,
+    pub failures: Vec<(String, String, String, u64)>,
     /// Events parked behind a failed event.
     pub parked: u64,
     /// Requeued events that retention has not removed yet.

@@ -30,8 +30,8 @@ pub use state::HealthState;
 pub use subscription::SubscriptionHealth;
 
 use crate::clock::Clock;
-use crate::relay::ports::{Broker, RouteProblem};
-use crate::relay::{Observation, Observer};
+use crate::relay::ports::{RelayBroker, RouteProblem};
+use crate::relay::{Observation, RelayObserver};
 use crate::store::StoreError;
 use crate::watchdog::{Liveness, Watchdog};
 use std::ops::Deref;
@@ -58,7 +58,7 @@ pub struct Job<'a> {
     name: &'static str,
     health: &'a HealthMonitor,
     liveness: Liveness,
-    observer: Option<&'a dyn jobs::Observer>,
+    observer: Option<&'a dyn jobs::JobObserver>,
 }
 
 impl HealthMonitor {
@@ -104,7 +104,7 @@ impl HealthMonitor {
     pub fn job<'a>(
         &'a self,
         name: &'static str,
-        observer: Option<&'a dyn jobs::Observer>,
+        observer: Option<&'a dyn jobs::JobObserver>,
     ) -> Job<'a> {
         let id = self.state().progress.start_job(name, self.clock.now());
         Job { id, name, health: self, liveness: self.watchdog.watch(name), observer }
@@ -131,7 +131,7 @@ impl HealthMonitor {
     }
 
     /// Probes the broker, so that an outage is detected even when there is nothing to send.
-    pub fn probe(&self, broker: &dyn Broker) {
+    pub fn probe(&self, broker: &dyn RelayBroker) {
         let now = self.clock.now();
         self.state().probe(now, broker.reachable(), |lane| broker.ready(lane));
     }
@@ -174,7 +174,7 @@ impl HealthMonitor {
     }
 }
 
-impl Observer for HealthMonitor {
+impl RelayObserver for HealthMonitor {
     fn observe(&self, observation: Observation) {
         let now = self.clock.now();
         self.state().observe(observation, now);

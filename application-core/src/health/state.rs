@@ -11,13 +11,13 @@ use super::successes::Successes;
 use super::{About, Finding, LaneReport, Level, LogEntry, Reason, Report, Role};
 use crate::relay::Observation;
 use crate::{BrokerKind, DEVELOPMENT_PAYLOAD_ADVICE, advice};
+use domain_core::delivery::State;
 use domain_core::diagnosis::{Step, without_addresses};
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
 use domain_core::instant::MonotonicInstant;
 use domain_core::lane::Lane;
 use domain_core::severity::code;
-use domain_core::trouble::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -123,7 +123,7 @@ impl HealthState {
                     .collect();
                 self.active = Some(now);
             }
-            Observation::Looked => self.active = Some(now),
+            Observation::Polled => self.active = Some(now),
             Observation::Recorded { lane, events, .. } => {
                 self.active = Some(now);
                 self.successes.acknowledgement = Some(now);
@@ -452,7 +452,7 @@ impl HealthState {
             reasons,
             seconds_since_active: self.active.map(|active| active.until(now).as_secs()),
             recorded: self.recorded,
-            in_trouble: self.failed_events(),
+            failed_events: self.failed_events(),
             lanes: self.lanes.values().map(lane).collect(),
         }
     }

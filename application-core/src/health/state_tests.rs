@@ -1,10 +1,10 @@
 use super::{About, Finding, HealthState, Level, Role};
 use crate::relay::Observation;
+use domain_core::delivery::State;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
 use domain_core::instant::MonotonicInstant;
 use domain_core::lane::Lane;
-use domain_core::trouble::State;
 use std::time::Duration;
 
 fn at(seconds: u64) -> MonotonicInstant {
@@ -227,7 +227,7 @@ fn logs_few_failed_events_singly_and_many_together() {
 
     let report = state.report(at(2));
     // The first two are among them: an operator had sent them again.
-    assert_eq!((report.ready, report.in_trouble), (true, 3_810));
+    assert_eq!((report.ready, report.failed_events), (true, 3_810));
     assert_eq!(report.reasons[0].finding.code, "TROUBLE");
 
     state.set_failed_events(at(3), 0);
@@ -238,7 +238,7 @@ fn logs_few_failed_events_singly_and_many_together() {
 
     // One that the store has counted is requeued and given up again.
     state.observe(failed_event(1), at(6));
-    assert_eq!(state.report(at(6)).in_trouble, 2);
+    assert_eq!(state.report(at(6)).failed_events, 2);
 }
 
 #[test]

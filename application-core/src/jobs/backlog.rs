@@ -3,10 +3,10 @@
 use super::{BackgroundJobs, Observation};
 use crate::health::{About, Finding, Job, Role};
 use crate::jobs::ports::Depth;
-use crate::operator::ports::Fence;
+use crate::operator::ports::PauseTarget;
 use domain_core::capacity::{BacklogQuota, BacklogSample, CapacityBreach, breaches};
+use domain_core::delivery::State;
 use domain_core::severity::code;
-use domain_core::trouble::State;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(15);
@@ -29,13 +29,13 @@ impl BackgroundJobs {
             }
 
             if let Some(outbox) = &outbox {
-                let failed = usize::try_from(outbox.in_trouble()).unwrap_or(usize::MAX);
+                let failed = usize::try_from(outbox.failed_events()).unwrap_or(usize::MAX);
                 self.health.set_failed_events(failed);
                 let findings = breaches(limits, &outbox.backlog, previous.as_ref())
                     .into_iter()
                     .map(|breach| limit_exceeded(breach, limits, &outbox.backlog))
                     .chain(outbox.epoch.frozen.then(|| appends_frozen(by_cutover)))
-                    .chain(outbox.fences.iter().filter_map(paused));
+                    .chain(outbox.pauses.iter().filter_map(paused));
                 self.health.set_findings("backlog", findings.collect());
                 previous = Some(outbox.backlog);
             }
@@ -52,7 +52,7 @@ impl BackgroundJobs {
 
             self.observer.observe(Observation::Backlog {
                 depth: depth.as_ref(),
-                blocked_aggregates: outbox.map(|outbox| outbox.scopes),
+                blocked_aggregates: outbox.map(|outbox| outbox.aggregates),
             });
             job.check(round.and(cutover).and(contracts));
             self.timer.sleep(INTERVAL).await;
@@ -110,7 +110,7 @@ fn limit_exceeded(breach: CapacityBreach, limits: &BacklogQuota, now: &BacklogSa
 
 pub(crate) fn unverified(depth: &Depth) -> Option<Finding> {
     let state = State::LegacyRecordedUnverified.as_str();
-    let groups = depth.troubles.iter().filter(|(_, other, ..)| other == state);
+    let groups = depth.failures.iter().filter(|(_, other, ..)| other == state);
     let events: u64 = groups.map(|(.., events)| events).sum();
 
     (events > 0).then(|| Finding {
@@ -141,14 +141,14 @@ pub(crate) fn appends_frozen(by_cutover: bool) -> Finding {
     }
 }
 
-pub(crate) fn paused(pause: &Fence) -> Option<Finding> {
+pub(crate) fn paused(pause: &PauseTarget) -> Option<Finding> {
     let (about, flag) = match pause {
-        Fence::Everything => (About::Whole("outbox"), "--all".to_owned()),
-        Fence::Destination(destination) => {
+        PauseTarget::Everything => (About::Whole("outbox"), "--all".to_owned()),
+        PauseTarget::Destination(destination) => {
             (About::Destination(destination.clone()), format!("--destination {destination}"))
         }
         // A paused aggregate affects no other.
-        Fence::Scope(_) => return None,
+        PauseTarget::Aggregate(_) => return None,
     };
 
     Some(Finding {

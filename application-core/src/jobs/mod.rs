@@ -18,7 +18,7 @@ mod scheduled;
 mod step_size;
 
 use crate::debezium::adopt::AdoptionQueue;
-pub use crate::health::jobs::{FailureReporter, Observation, Observer};
+pub use crate::health::jobs::{FailureReporter, JobObserver, Observation};
 use crate::history::ports::erasure::ErasureStore;
 use crate::history::ports::reconciliation::ReconciliationStore;
 use crate::operator::ports::scheduled::Schedule;
@@ -79,7 +79,7 @@ pub struct BackgroundJobs {
     /// Receives findings.
     pub health: Arc<HealthMonitor>,
     /// Receives measurements and failures.
-    pub observer: Arc<dyn Observer>,
+    pub observer: Arc<dyn JobObserver>,
     /// Limits and policies.
     pub settings: Settings,
 }

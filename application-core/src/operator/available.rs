@@ -5,9 +5,9 @@
 
 use super::{Denial, Operators, Principal};
 use domain_core::authority::Authority;
+use domain_core::delivery::{Disposition, State};
 use domain_core::failure::FailureClass;
 use domain_core::identity::EventId;
-use domain_core::trouble::{Disposition, State};
 
 /// The actions that can succeed on an event, whatever the principal's permissions.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl Operators {
         event_id: &EventId,
     ) -> Result<AvailableActions, Denial> {
         let event = self.seen(who, event_id).await?;
-        let state = event.standing.state;
+        let state = event.delivery.state;
         let class = event.failure.map(|failure| failure.class);
         let is_fixable =
             class == Some(FailureClass::InvalidPayload) && self.view.has_editable_schemas().await?;

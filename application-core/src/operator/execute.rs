@@ -19,14 +19,14 @@ pub use bulk::advance_bulk;
 use self::NotApplied::StoreFailed;
 use crate::operator::ports::{
     ActionContext, ActionOutcome, Applied, BulkTransaction, CommandTransaction, ControlTransaction,
-    DeliveryStatus, DispositionRequest, EventTransaction, Fence, InboxTransaction, InvalidData,
-    OperatorAction, Receipt, Refusal, StoredEvent,
+    DeliveryStatus, DispositionRequest, EventTransaction, InboxTransaction, InvalidData,
+    OperatorAction, PauseTarget, Receipt, Refusal, StoredEvent,
 };
 use domain_core::authority::Authority;
 use domain_core::command::Command;
+use domain_core::delivery::{Disposition, State};
 use domain_core::failure::FailureClass;
 use domain_core::identity::CommandId;
-use domain_core::trouble::{Disposition, State};
 use serde_json::Value;
 
 /// A transaction that supports every operator action.
@@ -205,7 +205,7 @@ async fn make_changes<T: ActionTransaction>(
 
     // Pausing a misspelled destination would otherwise succeed and pause nothing.
     if let Action::Rebind { destination }
-    | Action::Fence { fence: Fence::Destination(destination), .. } = action
+    | Action::Pause { pause: PauseTarget::Destination(destination), .. } = action
         && !tx.is_published(destination).await.map_err(StoreFailed)?
     {
         return Err(Refusal::NoDestination.into());
@@ -214,7 +214,7 @@ async fn make_changes<T: ActionTransaction>(
     let approved = context.approval.is_some();
     match action {
         Action::Dispose(request) => dispose(tx, request, approved).await,
-        Action::Fence { fence, raised } => require_change(tx.set_paused(fence, *raised).await),
+        Action::Pause { pause, paused } => require_change(tx.set_paused(pause, *paused).await),
         Action::Admission { frozen, .. } => require_change(tx.set_frozen(*frozen).await),
         Action::Epoch { expected, authority, .. } => switch_epoch(tx, *expected, *authority).await,
         Action::Rebind { destination } => from_port(tx.rebind(destination).await),
@@ -279,7 +279,7 @@ async fn dispose<T: ActionTransaction>(
     let event = tx.lock_event(&request.event_id).await.map_err(StoreFailed)?;
     let event = event.ok_or(Refusal::NoEvent)?;
 
-    let before = event.details.standing;
+    let before = event.details.delivery;
     if request.disposition == Disposition::Requeue
         && has_invalid_payload(&event)
         && !tx.has_editable_schemas().await.map_err(StoreFailed)?
@@ -316,7 +316,7 @@ async fn disposition_outcome<T: EventTransaction>(
     after: DeliveryStatus,
 ) -> Result<Value, T::Error> {
     let details = &event.details;
-    let mut outcome = request.outcome(details.standing, after, details.failure.as_ref());
+    let mut outcome = request.outcome(details.delivery, after, details.failure.as_ref());
     outcome["schemaSha256"] = tx.schema_hash(event).await?.into();
     outcome["contract"] = details.contract.0.as_str().into();
     outcome["version"] = details.contract.1.into();
@@ -328,5 +328,5 @@ async fn disposition_outcome<T: EventTransaction>(
 /// Whether the event is held because its payload failed validation.
 fn has_invalid_payload(event: &StoredEvent) -> bool {
     let class = event.details.failure.as_ref().map(|failure| failure.class);
-    (event.details.standing.state, class) == (State::Hold, Some(FailureClass::InvalidPayload))
+    (event.details.delivery.state, class) == (State::Hold, Some(FailureClass::InvalidPayload))
 }

@@ -5,16 +5,16 @@ use super::access::{covers_destination, may_read, within_reach};
 use super::action::{Action, Requirements, submit};
 use super::approval::ApprovalClass;
 use super::ports::{
-    ActionContext, ActionOutcome, DispositionRequest, Fence, OperatorAction, Refusal,
+    ActionContext, ActionOutcome, DispositionRequest, OperatorAction, PauseTarget, Refusal,
 };
 use super::{Denial, Justification, Operators, Principal};
 use crate::inbox::ports::ReplayStatus;
 use async_trait::async_trait;
 use domain_core::bulk::BulkStep;
+use domain_core::delivery::Disposition;
 use domain_core::identity::CommandId;
 use domain_core::inbox::Resume;
 use domain_core::permission::Permission;
-use domain_core::trouble::Disposition;
 
 /// A request for an operator action. The authenticated principal is passed separately.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct ActionRequest {
     /// The reason, for the audit log.
     pub why: Justification,
     /// The action.
-    pub deed: OperatorAction,
+    pub action: OperatorAction,
 }
 
 impl Operators {
@@ -37,7 +37,7 @@ impl Operators {
         who: &Principal,
         request: ActionRequest,
     ) -> Result<ActionOutcome, Denial> {
-        let mut action = request.deed;
+        let mut action = request.action;
         if let OperatorAction::Select(selection) = &mut action {
             selection.filter = within_reach(who, std::mem::take(&mut selection.filter));
         }
@@ -101,10 +101,10 @@ impl Action for OperatorAction {
                 to_dispose(bulk.disposition.is_destructive())
                     .with_approval(ApprovalClass::SecondOperator { other_than })
             }
-            Self::Replay(request) => to_dispose(request.anew),
+            Self::Replay(request) => to_dispose(request.reprocess),
             Self::ReplayStep { replay, step } => {
                 let replay = operators.view.replays(Some(replay), 1).await?.pop();
-                let reprocesses = replay.as_ref().is_some_and(ReplayStatus::is_anew);
+                let reprocesses = replay.as_ref().is_some_and(ReplayStatus::reprocesses);
                 let other_than = replay.and_then(|replay| match step {
                     BulkStep::Approve => Some(replay.asked_by),
                     _ => replay.approver,
@@ -115,7 +115,7 @@ impl Action for OperatorAction {
                 operators.seen(who, event_id).await?;
                 Requirements::new(&[Permission::Control], true)
             }
-            Self::Fence { .. }
+            Self::Pause { .. }
             | Self::Rebind { .. }
             | Self::Admission { .. }
             | Self::Epoch { .. } => Requirements::new(&[Permission::Control], true),
@@ -151,7 +151,7 @@ fn is_in_reach(who: &Principal, action: &OperatorAction) -> bool {
         | OperatorAction::LegalHold { .. }
         | OperatorAction::Select(_)
         | OperatorAction::Bulk { .. } => true,
-        OperatorAction::Fence { fence: Fence::Destination(destination), .. }
+        OperatorAction::Pause { pause: PauseTarget::Destination(destination), .. }
         | OperatorAction::Rebind { destination } => covers_destination(who, destination),
         _ => !who.is_limited(),
     }

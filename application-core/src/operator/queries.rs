@@ -6,8 +6,8 @@ use crate::inbox::ports::ReplayStatus;
 use crate::operator::ports::failures::FailingField;
 use crate::operator::ports::notes::EventNotes;
 use crate::operator::ports::{
-    AuditFilter, BulkStatus, EventDetails, EventHistory, Fence, Filter, Group, Groups, HeldRecord,
-    Hold, Minute, OutboxStatus, Page,
+    AuditFilter, BulkStatus, EventDetails, EventHistory, Filter, Group, Groups, HeldRecord, Hold,
+    Minute, OutboxStatus, Page, PauseTarget,
 };
 use domain_core::audit::AuditRow;
 use domain_core::failure::FailureClass;
@@ -23,7 +23,7 @@ impl Operators {
         if !who.may(Permission::Read) {
             return Err(Denial::Unknown);
         }
-        let event = self.view.story(event_id).await?;
+        let event = self.view.event_details(event_id).await?;
         let visible = |event: &EventDetails| {
             who.destinations.covers(&event.destination) && who.tenants.covers(&event.tenant)
         };
@@ -34,7 +34,7 @@ impl Operators {
     ///
     /// # Errors
     /// [`Denial::Unknown`] if the event does not exist, or the principal may not see it.
-    pub async fn told(
+    pub async fn event_with_history(
         &self,
         who: &Principal,
         event_id: &EventId,
@@ -66,12 +66,18 @@ impl Operators {
     }
 
     /// The first event of each blocked or paused aggregate that the principal may see.
-    pub async fn scopes(&self, who: &Principal, after: i64, limit: u32) -> Result<Page, Denial> {
+    pub async fn blocked_aggregates(
+        &self,
+        who: &Principal,
+        after: i64,
+        limit: u32,
+    ) -> Result<Page, Denial> {
         may_read(who)?;
         let destinations = narrowed(&who.destinations, None);
         let tenants = narrowed(&who.tenants, None);
-        let scopes = self.view.scopes(destinations.as_deref(), tenants.as_deref(), after, limit);
-        Ok(scopes.await?)
+        let aggregates =
+            self.view.blocked_aggregates(destinations.as_deref(), tenants.as_deref(), after, limit);
+        Ok(aggregates.await?)
     }
 
     /// The failed events that the principal may see, grouped by cause.
@@ -139,24 +145,24 @@ impl Operators {
 
     /// The outbox's status, with the pauses that the principal may see.
     /// Counting stops at `count_limit`.
-    pub async fn standing(
+    pub async fn outbox_status(
         &self,
         who: &Principal,
         count_limit: u64,
     ) -> Result<OutboxStatus, Denial> {
         may_read(who)?;
         let mut status = self.view.outbox(count_limit).await?;
-        status.fences.retain(|fence| match fence {
-            Fence::Everything => true,
-            Fence::Destination(destination) => who.destinations.covers(destination),
+        status.pauses.retain(|pause| match pause {
+            PauseTarget::Everything => true,
+            PauseTarget::Destination(destination) => who.destinations.covers(destination),
             // An ordering key does not reveal its destination or tenant.
-            Fence::Scope(_) => !who.is_limited(),
+            PauseTarget::Aggregate(_) => !who.is_limited(),
         });
         Ok(status)
     }
 
     /// The whole outbox's recent throughput, per minute.
-    pub async fn minutes(&self, who: &Principal) -> Result<[Minute; Minute::TOLD], Denial> {
+    pub async fn minutes(&self, who: &Principal) -> Result<[Minute; Minute::REPORTED], Denial> {
         may_read(who)?;
         Ok(self.view.minutes().await?)
     }

@@ -49,7 +49,7 @@ fn page_of(all: Vec<Hold>, search: &RecordSearch) -> RecordPage<Hold> {
     for hold in all {
         let record = &hold.record;
         let name = record.consumer.id.to_string();
-        let failure = hold.trouble.class.to_string();
+        let failure = hold.failure.class.to_string();
         let matches = search.contract.is_none()
             && search.record.iter().all(|wanted| wanted == record)
             && search.subscription.iter().all(|wanted| *wanted == name)

@@ -25,7 +25,7 @@ impl ReplayStatus {
             BulkStep::Apply => !is_second_operator(operator.as_str(), self.approver.as_deref()),
             _ => false,
         };
-        if self.is_anew() && lacks_second_person { Err(Refusal::NoApproval) } else { Ok(after) }
+        if self.reprocesses() && lacks_second_person { Err(Refusal::NoApproval) } else { Ok(after) }
     }
 }
 
@@ -52,7 +52,7 @@ mod tests {
             counted: None,
             fates: None,
             left: None,
-            trouble: None,
+            problem: None,
         };
         let begin = |replay: &ReplayStatus| replay.after(BulkStep::Apply, &operator("ada"));
 

@@ -41,7 +41,7 @@ impl RepublishApproval {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domain_core::trouble::Disposition;
+    use domain_core::delivery::Disposition;
 
     #[test]
     fn needs_a_second_operator_to_start_or_resume_past_the_horizon() {

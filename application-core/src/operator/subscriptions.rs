@@ -158,7 +158,7 @@ impl Action for SubscriptionAction {
                 unlimited(&[Read, Dispose, Destroy])
             }
             Self::Select(_) => unlimited(&[Read, Dispose]),
-            Self::Replay(request, _) if request.anew => unlimited(&[Dispose, Destroy]),
+            Self::Replay(request, _) if request.reprocess => unlimited(&[Dispose, Destroy]),
             Self::Replay(..) => unlimited(&[Dispose]),
         })
     }

@@ -32,7 +32,7 @@ const WAKE_UP_GRACE: Duration = Duration::from_millis(5);
 /// How a relay without a backlog schedules its cycles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Polling {
-    /// Polls at [`Settings::look_every`](super::Settings::look_every), and sends and records events
+    /// Polls at [`Settings::poll_interval`](super::Settings::look_every), and sends and records events
     /// at once.
     Fixed,
     /// Runs a cycle every 22 ms, slowing to 120 ms when the outbox has been idle for a minute or

@@ -6,11 +6,11 @@
 use super::render::{UNPINNED, render};
 use crate::relay::ports::{Contracts, OutboxEvent, PendingEvent};
 use crate::wire::{EventFormat, WireRecord};
+use domain_core::delivery::State;
 use domain_core::envelope::{Envelope, LayoutError};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::hashing::{PartitionKey, envelope_sha256};
 use domain_core::identity::SYSTEM_SCOPE;
-use domain_core::trouble::State;
 use std::time::Duration;
 
 /// The fraction of the requeue horizon, as numerator and denominator, after which a pending event
@@ -55,7 +55,7 @@ pub(super) fn validate(
     let rendered = format.map(|format| render(&pending.event, &envelope, format));
     let (record, ordering_key) = match rendered {
         None => (None, None),
-        Some(Ok(rendered)) => (Some(rendered.record), rendered.scope),
+        Some(Ok(rendered)) => (Some(rendered.record), rendered.ordering_key),
         // Encoding with the registry schema (the pin) stops at the first bad field.
         // The contract's check lists all.
         Some(Err(error))
@@ -76,9 +76,9 @@ pub(super) fn validate(
         return Some(hold(FailureClass::RecordIntegrity, reason.to_owned()));
     }
 
-    // A payload that its writer has validated (`vouched`) is not checked again.
+    // A payload that its writer has validated is not checked again.
     let horizon = contracts.requeue_horizon(contract, version)?;
-    if !pending.vouched
+    if !pending.prevalidated
         && let Err(reason) = contracts.check(contract, version, envelope.payload)
     {
         return Some(hold(FailureClass::InvalidPayload, reason.0));
@@ -191,7 +191,7 @@ mod tests {
                 traceparent: None,
                 tracestate: None,
             },
-            vouched: false,
+            prevalidated: false,
             age: Duration::ZERO,
             blocked: false,
         }
@@ -234,7 +234,7 @@ mod tests {
     fn validates_a_payload_unless_it_was_prevalidated() {
         let mut empty = pending(1, "{}");
         assert_eq!(verdict(&empty), Some((State::Hold, FailureClass::InvalidPayload)));
-        empty.vouched = true;
+        empty.prevalidated = true;
         assert_eq!(verdict(&empty), None);
     }
 

@@ -179,7 +179,7 @@ impl ActiveLane {
                 budget.min(self.pace.records().saturating_mul(PREFETCH_BATCHES))
             },
             rest: prefetched.map(|prefetched| (prefetched.revision, prefetched.events)),
-            under_way: excluded,
+            in_flight: excluded,
         })
     }
 

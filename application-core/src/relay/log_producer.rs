@@ -3,7 +3,7 @@
 //! Invariant: nothing is written here. The store adds a batch of this producer to the log in the
 //! transaction that settles it, so a failover cannot undo the one and keep the other.
 
-use super::ports::{Batch, Broker, PublishResult, Routes, TopicCheck};
+use super::ports::{Batch, PublishResult, RelayBroker, Routes, TopicCheck};
 use crate::relay::ports::BatchOutcome;
 use crate::signal::lock;
 use domain_core::failure::Failure;
@@ -30,7 +30,7 @@ impl LogProducer {
 }
 
 #[async_trait::async_trait]
-impl Broker for LogProducer {
+impl RelayBroker for LogProducer {
     /// A log has envelopes whatever the wire format is, because its readers post envelopes.
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         Box::pin(std::future::ready(PublishResult {

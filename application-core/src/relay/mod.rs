@@ -20,10 +20,10 @@ pub use cadence::Polling;
 pub use check::GIVE_UP_AFTER;
 pub use fast_polls::FastPolls;
 pub use log_producer::LogProducer;
-pub use observe::{Observation, Observer, Times};
+pub use observe::{Observation, RelayObserver, Times};
 
 use crate::clock::{Clock, Timer};
-use crate::relay::ports::{Broker, Contracts, RelayStore};
+use crate::relay::ports::{Contracts, RelayBroker, RelayStore};
 use crate::signal::Signal;
 use crate::stop::with_stop;
 use crate::watchdog::Liveness;
@@ -39,7 +39,7 @@ pub struct Settings {
     pub limits: Limits,
     /// The poll interval. With [`Polling::Adaptive`], it applies only while the relay has a
     /// backlog.
-    pub look_every: Duration,
+    pub poll_interval: Duration,
     /// How long a worker keeps a lane without renewing its lease.
     pub lease: Duration,
 }
@@ -49,7 +49,7 @@ pub struct Relay {
     /// The outbox.
     pub store: Arc<dyn RelayStore>,
     /// The broker that events are published to.
-    pub broker: Arc<dyn Broker>,
+    pub broker: Arc<dyn RelayBroker>,
     /// The contracts that events are validated against.
     pub contracts: Arc<dyn Contracts>,
     /// The monotonic clock.
@@ -57,7 +57,7 @@ pub struct Relay {
     /// The timer for polls and backoff.
     pub timer: Arc<dyn Timer>,
     /// Receives observations for logs, metrics and readiness.
-    pub observer: Arc<dyn Observer>,
+    pub observer: Arc<dyn RelayObserver>,
     /// The worker's name, as operators see it.
     pub worker: String,
     /// How many workers share the process and its name.

@@ -1,9 +1,9 @@
 //! The observations that a relay reports for logs, metrics and readiness.
 
 use super::ports::RouteProblem;
+use domain_core::delivery::State;
 use domain_core::failure::Failure;
 use domain_core::lane::Lane;
-use domain_core::trouble::State;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ pub enum Observation {
     /// The relay holds these lanes now.
     Lanes(Vec<Lane>),
     /// Every lane that can be sent to was polled.
-    Looked,
+    Polled,
     /// This many events of a lane were acknowledged and recorded.
     Recorded {
         /// The lane's number.
@@ -75,7 +75,7 @@ pub enum Observation {
 }
 
 /// Takes observations. Called often; MUST be quick.
-pub trait Observer: Send + Sync {
+pub trait RelayObserver: Send + Sync {
     /// Something happened.
     fn observe(&self, observation: Observation);
 
@@ -84,7 +84,7 @@ pub trait Observer: Send + Sync {
 }
 
 /// Forwards to both observers.
-impl<A: Observer, B: Observer> Observer for (Arc<A>, Arc<B>) {
+impl<A: RelayObserver, B: RelayObserver> RelayObserver for (Arc<A>, Arc<B>) {
     fn observe(&self, observation: Observation) {
         self.0.observe(observation.clone());
         self.1.observe(observation);

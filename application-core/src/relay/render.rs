@@ -19,7 +19,7 @@ pub(crate) struct Rendered {
     pub(crate) record: WireRecord,
     /// The ordering key of a record that is not keyed by the aggregate's hash. It depends only on
     /// the destination and the record key, as in the SQL function `append`.
-    pub(crate) scope: Option<PartitionKey>,
+    pub(crate) ordering_key: Option<PartitionKey>,
 }
 
 /// Renders an event, or returns why its payload does not fit the format.
@@ -30,7 +30,7 @@ pub(crate) fn render(
 ) -> Result<Rendered, RenderError> {
     // A real aggregate always has a tenant scope and a type, so these keys never equal an
     // aggregate's.
-    let scope_of = |key: &str| Some(PartitionKey::derive("", envelope.destination, "", key));
+    let ordering_key_of = |key: &str| Some(PartitionKey::derive("", envelope.destination, "", key));
     let tombstone = format.contract.tombstone;
     let fields = metadata::of(envelope, format.contract.event_type.as_deref());
     let trace = metadata::present([
@@ -53,9 +53,9 @@ pub(crate) fn render(
         Format::Record => {
             let mut record = record::parse(envelope.payload)?;
             let key = record.key.as_deref().map(String::from_utf8_lossy);
-            let scope = scope_of(key.as_deref().unwrap_or(&envelope.aggregate_id));
+            let ordering_key = ordering_key_of(key.as_deref().unwrap_or(&envelope.aggregate_id));
             record.value = record.value.filter(|_| !tombstone);
-            return Ok(Rendered { record, scope });
+            return Ok(Rendered { record, ordering_key });
         }
         // The envelope has its own metadata, so only the id, contract and version are repeated.
         Format::Envelope if !tombstone => (Some(event.envelope.clone()), plain(&fields[..3])),
@@ -94,12 +94,14 @@ pub(crate) fn render(
     headers.extend(plain(&trace));
     headers.extend(declared);
 
-    let (key, scope) = match format.destination.key {
+    let (key, ordering_key) = match format.destination.key {
         KeySource::Hash => (event.key.as_str(), None),
-        KeySource::AggregateId => (&*envelope.aggregate_id, scope_of(&envelope.aggregate_id)),
+        KeySource::AggregateId => {
+            (&*envelope.aggregate_id, ordering_key_of(&envelope.aggregate_id))
+        }
     };
     let record = WireRecord { key: Some(key.as_bytes().to_vec()), value, headers, timestamp: None };
-    Ok(Rendered { record, scope })
+    Ok(Rendered { record, ordering_key })
 }
 
 fn plain(fields: &[(Field, String)]) -> Headers {

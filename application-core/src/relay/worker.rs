@@ -20,10 +20,10 @@ use crate::signal::Signal;
 use crate::stop::Stopped;
 use crate::store::StoreError;
 use crate::watchdog::Liveness;
+use domain_core::delivery::State;
 use domain_core::failure::Failure;
 use domain_core::instant::MonotonicInstant;
 use domain_core::lane::{Lane, Next};
-use domain_core::trouble::State;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Either, select};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -217,8 +217,11 @@ impl<'r> Worker<'r> {
 
     /// Waits for the next poll or the next outcome, whichever comes first.
     async fn idle(&mut self) {
-        let delay =
-            if self.store_failure.is_some() { STORE_RETRY } else { self.relay.settings.look_every };
+        let delay = if self.store_failure.is_some() {
+            STORE_RETRY
+        } else {
+            self.relay.settings.poll_interval
+        };
         let sleep = self.relay.timer.sleep(delay);
         if self.in_flight.is_empty() {
             sleep.await;
@@ -389,7 +392,7 @@ impl<'r> Worker<'r> {
 
         let events = batch.events.iter().take(acknowledged);
         let entry = LaneWrite::Settle {
-            window: batch.id.0,
+            batch_id: batch.id.0,
             lane: id.0,
             positions: events.map(|event| event.position).collect(),
             offsets: published.offsets,

@@ -182,13 +182,13 @@ impl Host {
     }
 
     /// A command's admission, and its outcome if it has one.
-    pub async fn standing(
+    pub async fn command_status(
         &self,
         who: &Principal,
         session: &SessionId,
         command: &CommandId,
     ) -> Result<CommandStatus, Refusal> {
-        Request::new(self, who).standing(session, command).await
+        Request::new(self, who).command_status(session, command).await
     }
 
     /// The session's state and the cursor that it belongs to.

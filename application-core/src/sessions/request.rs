@@ -131,14 +131,14 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// See [`Host::standing`].
-    pub async fn standing(
+    /// See [`Host::command_status`].
+    pub async fn command_status(
         &self,
         session: &SessionId,
         command: &CommandId,
     ) -> Result<CommandStatus, Refusal> {
         self.authorize(session).await?;
-        let status = self.host.store.standing(session, command).await?;
+        let status = self.host.store.command_status(session, command).await?;
         status.ok_or(Refusal::NotFound)
     }
 
@@ -150,7 +150,7 @@ impl<'a> Request<'a> {
     ) -> Result<Option<Update>, Refusal> {
         match self.snapshot_of(session).and_then(|snapshot| snapshot.outcome_of(command)) {
             Some(outcome) => self.authorize(session).await.map(|_| Some(outcome.clone())),
-            None => Ok(self.standing(session, command).await?.outcome),
+            None => Ok(self.command_status(session, command).await?.outcome),
         }
     }
 
@@ -184,7 +184,7 @@ impl<'a> Request<'a> {
 
         match validated.and_then(|()| cancel_target(command)) {
             Ok(Some(target)) => {
-                if self.host.store.standing(&command.session, &target).await?.is_some() {
+                if self.host.store.command_status(&command.session, &target).await?.is_some() {
                     return Ok(actors.store.cancel(identity, command, &target).await?);
                 }
                 let unknown = Refusal::Declined {
@@ -217,7 +217,7 @@ impl<'a> Request<'a> {
         command: &Command,
         refusal: Refusal,
     ) -> Result<(), Refusal> {
-        let known = self.host.store.standing(&command.session, &command.id).await?;
+        let known = self.host.store.command_status(&command.session, &command.id).await?;
         known.map(drop).ok_or(refusal)
     }
 

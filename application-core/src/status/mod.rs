@@ -20,7 +20,7 @@ pub use snapshot::Snapshot;
 
 use crate::history::ports::reconciliation::ReconciliationStore;
 use crate::operator::access::{covers_destination, may_read};
-use crate::operator::ports::Fence;
+use crate::operator::ports::PauseTarget;
 use crate::operator::{Denial, Operators, Principal};
 use crate::status::ports::ReportedFinding;
 use domain_core::identity::LogicalDestinationId;
@@ -93,6 +93,6 @@ impl Status {
         snapshot.accounts.retain(|account| {
             (account.destination.as_ref()).is_some_and(|name| covers_destination(who, name))
         });
-        (snapshot.outbox.fences).retain(|pause| !matches!(pause, Fence::Scope(_)));
+        (snapshot.outbox.pauses).retain(|pause| !matches!(pause, PauseTarget::Aggregate(_)));
     }
 }

@@ -113,8 +113,8 @@ fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
         found.extend(of_destination(destination, snapshot));
     }
 
-    if outbox.in_trouble() > 0 {
-        found.push(Finding::failed_events(outbox.in_trouble()));
+    if outbox.failed_events() > 0 {
+        found.push(Finding::failed_events(outbox.failed_events()));
     }
 
     found.extend(deployment.inventory.schedule_stall.as_deref().map(Finding::schedule_stalled));
@@ -124,7 +124,7 @@ fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
         found.push(backlog::appends_frozen(by_cutover));
     }
 
-    found.extend(outbox.fences.iter().filter_map(backlog::paused));
+    found.extend(outbox.pauses.iter().filter_map(backlog::paused));
     for mut account in snapshot.accounts.iter().cloned() {
         // Reconciliation is expected to fall behind if no relay runs it.
         // A missing relay has its own finding.

@@ -2,7 +2,7 @@
 //! from any host.
 
 use crate::clock::Timer;
-use crate::health::jobs::Observer;
+use crate::health::jobs::JobObserver;
 use crate::health::{HealthMonitor, Reason, Role};
 use crate::status::ports::{Process, ReportedFinding, StatusStore};
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub async fn report_findings(
     process: &Process,
     health: &HealthMonitor,
     timer: &dyn Timer,
-    observer: &dyn Observer,
+    observer: &dyn JobObserver,
 ) {
     let job = health.job("status report", Some(observer));
     let mut saved = None;

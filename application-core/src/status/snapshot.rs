@@ -4,7 +4,7 @@ use super::StatusReader;
 use crate::BrokerKind;
 use crate::health::{Finding, SubscriptionHealth};
 use crate::history::ports::reconciliation::Account;
-use crate::operator::ports::{Cutover, Fence, OutboxStatus, SubscriptionStatus};
+use crate::operator::ports::{Cutover, OutboxStatus, PauseTarget, SubscriptionStatus};
 use crate::status::ports::{Deployment, LiveRelay};
 use crate::store::StoreError;
 use domain_core::authority::{Authority, Epoch};
@@ -70,11 +70,11 @@ impl Snapshot {
     fn unknown(at: DatabaseInstant) -> Self {
         let outbox = OutboxStatus {
             epoch: Epoch { number: 0, authority: Authority::PollingV2, frozen: false },
-            fences: Vec::new(),
+            pauses: Vec::new(),
             backlog: BacklogSample { at, unresolved: 0, oldest: None, store_bytes: 0 },
             exhausted: 0,
             held: 0,
-            scopes: 0,
+            aggregates: 0,
         };
         Self { is_unknown: true, ..Self::of(outbox) }
     }
@@ -173,10 +173,10 @@ impl Snapshot {
 
     /// Whether an operator has paused a destination, or the whole outbox.
     pub fn is_paused(&self, destination: &str) -> bool {
-        self.outbox.fences.iter().any(|pause| match pause {
-            Fence::Everything => true,
-            Fence::Destination(paused) => paused.as_str() == destination,
-            Fence::Scope(_) => false,
+        self.outbox.pauses.iter().any(|pause| match pause {
+            PauseTarget::Everything => true,
+            PauseTarget::Destination(paused) => paused.as_str() == destination,
+            PauseTarget::Aggregate(_) => false,
         })
     }
 }

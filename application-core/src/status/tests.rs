@@ -3,7 +3,7 @@ use super::{Snapshot, Status};
 use crate::health::jobs::Waiting;
 use crate::health::{About, Finding};
 use crate::history::ports::reconciliation::{Account, NotChecked};
-use crate::operator::ports::{Fence, OutboxStatus, SubscriptionStatus};
+use crate::operator::ports::{OutboxStatus, PauseTarget, SubscriptionStatus};
 use crate::operator::{Principal, Reach, Role};
 use crate::status::ports::{LiveRelay, PublishedDestination, ReportedFinding};
 use domain_core::authority::{Authority, Epoch};
@@ -23,7 +23,7 @@ fn id(name: &str) -> LogicalDestinationId {
 fn snapshot() -> Snapshot {
     let mut snapshot = Snapshot::of(OutboxStatus {
         epoch: Epoch { number: 1, authority: Authority::PollingV2, frozen: false },
-        fences: Vec::new(),
+        pauses: Vec::new(),
         backlog: BacklogSample {
             at: DatabaseInstant::from_epoch_micros(0),
             unresolved: 0,
@@ -32,7 +32,7 @@ fn snapshot() -> Snapshot {
         },
         exhausted: 0,
         held: 0,
-        scopes: 0,
+        aggregates: 0,
     });
     snapshot.knows_relays = true;
 
@@ -115,7 +115,7 @@ fn merges_what_several_relays_report_and_keeps_unknown_codes() {
 fn prefers_the_store_to_an_outdated_report_and_unpauses_last() {
     let mut snapshot = snapshot();
     report(&mut snapshot, 0, "FROZEN", &About::Whole("outbox"), 5);
-    snapshot.outbox.fences.push(Fence::Everything);
+    snapshot.outbox.pauses.push(PauseTarget::Everything);
     snapshot.outbox.held = 1;
     snapshot.accounts.push(Account { missing: 1, ..account(Some("billing")) });
     assert_eq!(codes(&snapshot), ["TROUBLE", "EVENTS_MISSING", "FENCED"]);
@@ -174,7 +174,7 @@ fn reports_pending_events_that_no_relay_serves_or_explains() {
 #[test]
 fn a_paused_destination_still_shows_its_missing_topic() {
     let mut snapshot = snapshot();
-    snapshot.outbox.fences.push(Fence::Destination(id("shop")));
+    snapshot.outbox.pauses.push(PauseTarget::Destination(id("shop")));
     snapshot.deployment.inventory.destinations[0].seconds_since_seen = Some(31);
     assert_eq!(codes(&snapshot), ["DESTINATION_MISSING", "FENCED"]);
     let first = of(&snapshot, Vec::new()).remove(0).next.remove(0).command;

@@ -25,7 +25,7 @@ mock! {
     #[async_trait]
     impl Inbox for Inbox {
         async fn apply(&self, events: &[Arc<Received>]) -> Result<Vec<Answer>, ApplyError>;
-        async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<HoldOutcome, StoreError>;
+        async fn hold(&self, record: &Record, failure: &Trouble) -> Result<HoldOutcome, StoreError>;
         async fn released(&self, topic: &str, partition: i32) -> Result<Vec<Record>, StoreError>;
         async fn forget(&self, older_than: Duration, most: u32) -> Result<u64, StoreError>;
         async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt>;
@@ -39,7 +39,7 @@ mock! {
     DeadLetters {}
     #[async_trait]
     impl DeadLetters for DeadLetters {
-        async fn send(&self, record: &Record, trouble: &Trouble, failing_for: Duration) -> Result<(), BrokerError>;
+        async fn send(&self, record: &Record, failure: &Trouble, failing_for: Duration) -> Result<(), BrokerError>;
         fn failing(&self, record: &Record);
     }
 }

@@ -13,7 +13,7 @@ use application_core::jobs::ports::{
     Depth, Handover, HandoverStore, MaintenanceStore, PartitionOffsets, TopicInspector,
     TruncatePolicy,
 };
-use application_core::jobs::{BackgroundJobs, Observation, Observer, Settings, TopicWatch};
+use application_core::jobs::{BackgroundJobs, JobObserver, Observation, Settings, TopicWatch};
 use application_core::operator::ports::RetentionStep;
 use application_core::store::StoreError;
 use async_trait::async_trait;
@@ -92,7 +92,7 @@ mock! {
 #[derive(Default)]
 struct Log(Mutex<Vec<String>>);
 
-impl Observer for Log {
+impl JobObserver for Log {
     fn observe(&self, observation: Observation<'_>) {
         if !matches!(observation, Observation::Backlog { .. }) {
             let mut lines = self.0.lock().expect("the log");

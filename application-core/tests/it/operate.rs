@@ -29,7 +29,7 @@ mock! {
     pub(crate) Store {}
     #[async_trait]
     impl OperatorStore for Store {
-        async fn perform(&self, id: &CommandId, act: &ActionContext, deed: &OperatorAction) -> Result<Result<ActionOutcome, Refusal>, StoreError>;
+        async fn perform(&self, id: &CommandId, act: &ActionContext, action: &OperatorAction) -> Result<Result<ActionOutcome, Refusal>, StoreError>;
         async fn advance(&self, most: u32) -> Result<u32, StoreError>;
         async fn end_session(&self, session: Sha256Digest, remaining: Duration) -> Result<(), StoreError>;
         async fn has_session_ended(&self, session: Sha256Digest) -> Result<bool, StoreError>;
@@ -63,7 +63,7 @@ fn freeze(store: MockStore, permission: Permission) -> Result<ActionOutcome, Den
             reference: ActReference::parse("change-1").expect("valid"),
             approval: None,
         },
-        deed: OperatorAction::Admission { frozen: true, wait: Duration::from_secs(1) },
+        action: OperatorAction::Admission { frozen: true, wait: Duration::from_secs(1) },
     };
     block_on(operators.act(&operator, request))
 }

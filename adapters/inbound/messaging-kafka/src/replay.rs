@@ -14,7 +14,7 @@ use crate::member::KafkaMember;
 use crate::threads::{DropOffThread, StopOnDrop};
 use application_core::BrokerError;
 use application_core::inbox::ports::{CommitOrigin, OffsetRange, Replay};
-use application_core::inbox::replay::{Bounds, Broker, Plan, Session, Stop, Tally};
+use application_core::inbox::replay::{Bounds, Plan, ReplayBroker, Session, Stop, Tally};
 use domain_core::topic::TopicIdentity;
 use library_consumer::member::Member;
 use library_consumer::sync::lock;
@@ -35,7 +35,7 @@ struct KafkaSession {
 }
 
 #[async_trait::async_trait]
-impl Broker for KafkaMember {
+impl ReplayBroker for KafkaMember {
     async fn identify(&self, topic: &str) -> Result<TopicIdentity, BrokerError> {
         let (identity, _partitions) = self.inspector(topic)?.identify().await?;
         Ok(identity)
@@ -60,8 +60,8 @@ impl Broker for KafkaMember {
 #[async_trait::async_trait]
 impl Session for KafkaSession {
     async fn bounds(&self) -> Result<Vec<Bounds>, BrokerError> {
-        let scope = self.replay.scope.clone();
-        self.blocking(move |reader| reader.bounds(&scope)).await
+        let selection = self.replay.selection.clone();
+        self.blocking(move |reader| reader.bounds(&selection)).await
     }
 
     async fn scan(&self, ranges: Vec<OffsetRange>, tally: Tally) -> Result<Tally, BrokerError> {

@@ -5,7 +5,7 @@
 use crate::log::report;
 use crate::member::Member;
 use crate::time::{Sleep, Uptime};
-use application_core::inbox::replay::{Broker, Observation, Observer, Replays};
+use application_core::inbox::replay::{Observation, ReplayBroker, ReplayObserver, Replays};
 use domain_core::severity::code;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ struct ReplayLog<'a> {
 }
 
 /// Runs until the future is dropped.
-pub async fn serve_replays(live: &Member, broker: &dyn Broker) -> Infallible {
+pub async fn serve_replays(live: &Member, broker: &dyn ReplayBroker) -> Infallible {
     let subscription = Arc::clone(&live.subscription);
     let mut topics = vec![live.topic.as_str()];
     topics.extend(live.dead_letter_topic.as_deref());
@@ -33,7 +33,7 @@ pub async fn serve_replays(live: &Member, broker: &dyn Broker) -> Infallible {
     replays.run().await
 }
 
-impl Observer for ReplayLog<'_> {
+impl ReplayObserver for ReplayLog<'_> {
     fn observe(&self, observation: Observation<'_>) {
         match observation {
             Observation::Started(id) => {

@@ -62,7 +62,7 @@ impl Subscription {
                 adopt_trace_context(&mut record);
                 Reading::Event(Arc::new(event(record)))
             }
-            Err(trouble) => Reading::Unreadable(record, trouble),
+            Err(failure) => Reading::Unreadable(record, failure),
         }
     }
 

@@ -197,7 +197,7 @@ mod tests {
         ] {
             let read = subscription.read(record);
             assert!(
-                matches!(&read, Reading::Unreadable(_, trouble) if trouble.class == class),
+                matches!(&read, Reading::Unreadable(_, failure) if failure.class == class),
                 "{read:?}"
             );
         }

@@ -117,7 +117,8 @@ pub struct BulkProgress {
     /// The number of selected events. The selection is fixed at preview time.
     pub matched: u64,
     /// The number of aggregates that the selected events belong to.
-    pub scopes: u64,
+    #[serde(rename = "scopes")]
+    pub aggregates: u64,
     /// The number of events parked behind the selected ones at preview time.
     pub waiting: u64,
     /// The number of events that the action was applied to.
@@ -169,7 +170,7 @@ impl From<BulkStatus> for BulkProgress {
             events: status.filter.into(),
             approver: status.approver,
             matched: status.matched,
-            scopes: status.scopes,
+            aggregates: status.aggregates,
             waiting: status.waiting,
             applied: status.applied,
             conflicted: status.conflicted,

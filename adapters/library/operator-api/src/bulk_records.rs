@@ -4,7 +4,7 @@ use crate::bulk::BulkProgress;
 use crate::timestamp;
 use domain_core::audit::AuditRow;
 use domain_core::bulk::BulkState;
-use domain_core::trouble::Disposition;
+use domain_core::delivery::Disposition;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use utoipa::ToSchema;

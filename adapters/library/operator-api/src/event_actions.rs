@@ -1,7 +1,7 @@
 //! The operator actions that can succeed on an event.
 
 use application_core::operator::AvailableActions;
-use domain_core::trouble::Disposition;
+use domain_core::delivery::Disposition;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

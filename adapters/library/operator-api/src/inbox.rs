@@ -22,7 +22,8 @@ pub struct HeldLine {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event_id: Option<String>,
     /// Why the record could not be applied.
-    pub trouble: String,
+    #[serde(rename = "trouble")]
+    pub failure: String,
     /// Whether an operator has released it. The consumer then retries until it is applied or held again.
     pub released: bool,
     /// When it was held.
@@ -64,7 +65,7 @@ impl From<Hold> for HeldLine {
         Self {
             record: hold.record.to_string(),
             event_id: hold.event_id,
-            trouble: hold.trouble.to_string(),
+            failure: hold.failure.to_string(),
             released: hold.released,
             since: timestamp::format(hold.since),
             blocks: hold.behind,

@@ -2,7 +2,7 @@
 
 use crate::schema::one_of;
 use crate::wire::{Reasons, requests};
-use domain_core::trouble::Disposition;
+use domain_core::delivery::Disposition;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa::openapi::schema::Schema;

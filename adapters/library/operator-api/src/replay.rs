@@ -50,7 +50,8 @@ pub struct ReplayLine {
     pub left: Option<u64>,
     /// Why the replay is uncounted, stalled or abandoned, or which of its records the topic may have lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub trouble: Option<String>,
+    #[serde(rename = "trouble")]
+    pub problem: Option<String>,
     /// What the replay is waiting for, such as an approval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
@@ -129,7 +130,7 @@ impl From<ReplayStatus> for ReplayLine {
             matched,
             sha256: sha256.map(|sha256| sha256.to_hex()),
             left: status.left,
-            trouble: status.trouble,
+            problem: status.problem,
             waits_for,
             requested_by: None,
         }

@@ -118,7 +118,7 @@ impl Republish {
     }
 
     /// Explains in a phrase why the republish has `matched` events.
-    pub fn scope(&self, matched: u64) -> String {
+    pub fn selection(&self, matched: u64) -> String {
         // Only `cdc backfill` creates a republish without a filter.
         if self.selected == 0 {
             return "the successors of events that a repair or a CDC backfill resent".to_owned();
@@ -131,11 +131,13 @@ impl Republish {
 
         let selected = self.selected;
         let later = matched.saturating_sub(self.selected);
-        let scope = format!("{selected} matching {filter}, and {later} that followed them");
+        let selection = format!("{selected} matching {filter}, and {later} that followed them");
         match self.past_horizon {
-            0 => scope,
+            0 => selection,
             old => {
-                format!("{scope}; {old} past the requeue horizon, which inboxes may apply twice")
+                format!(
+                    "{selection}; {old} past the requeue horizon, which inboxes may apply twice"
+                )
             }
         }
     }

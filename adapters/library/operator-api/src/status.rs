@@ -3,7 +3,7 @@
 use crate::reconciliation::ReconciliationStatus;
 use crate::subscriptions::SubscriptionLine;
 use crate::timestamp;
-use application_core::operator::ports::Fence;
+use application_core::operator::ports::PauseTarget;
 use application_core::status::ports::{LiveRelay, PublishedDestination};
 use application_core::status::{Problem, Snapshot, Status};
 use domain_core::severity::Severity;
@@ -215,7 +215,7 @@ impl From<Status> for DeploymentStatus {
             line
         });
 
-        let pauses = outbox.fences.iter();
+        let pauses = outbox.pauses.iter();
         Self {
             at: timestamp::format(outbox.backlog.at),
             environment: None,
@@ -224,7 +224,9 @@ impl From<Status> for DeploymentStatus {
             problems: problems.into_iter().map(Into::into).collect(),
             notices: notices.into_iter().map(Into::into).collect(),
             authority,
-            paused_aggregates: pauses.filter(|pause| matches!(pause, Fence::Scope(_))).count(),
+            paused_aggregates: pauses
+                .filter(|pause| matches!(pause, PauseTarget::Aggregate(_)))
+                .count(),
             relays: deployment.inventory.relays.into_iter().map(relay).collect(),
             destinations,
             contracts: contracts.collect(),
@@ -294,7 +296,7 @@ fn destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Desti
     };
 
     let pending = (depth.destinations.iter()).find(|destination| destination.destination == *name);
-    let failed = depth.troubles.iter().filter(|(other, ..)| other == name);
+    let failed = depth.failures.iter().filter(|(other, ..)| other == name);
     DestinationLine {
         name: name.clone(),
         state: state.to_owned(),

@@ -9,12 +9,12 @@ use crate::timestamp;
 use application_core::advice;
 use application_core::operator::ports;
 use application_core::operator::ports::{
-    Attempt, AttemptEnd, EventHistory, EventSummary, Fence, Page,
+    Attempt, AttemptEnd, EventHistory, EventSummary, Page, PauseTarget,
 };
 use domain_core::audit::AuditRow;
+use domain_core::delivery::State;
 use domain_core::failure::FailureClass;
 use domain_core::identity::EventId;
-use domain_core::trouble::State;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa::openapi::schema::Schema;
@@ -83,7 +83,8 @@ pub struct EventFilter {
 /// Selects a page of blocked and paused aggregates.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct ScopeQuery {
+#[schema(as = ScopeQuery)]
+pub struct AggregateQuery {
     /// The `next_cursor` of the previous page.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(pattern = "^[0-9]{1,18}$")]
@@ -148,7 +149,7 @@ impl From<EventSummary> for EventLine {
     fn from(event: EventSummary) -> Self {
         Self {
             event_id: event.event_id.to_string(),
-            state: event.standing.state.to_string(),
+            state: event.delivery.state.to_string(),
             since: timestamp::format(event.since),
             blocks: event.blocks,
             failure: event.failure.map(|failure| failure.to_string()),
@@ -157,8 +158,8 @@ impl From<EventSummary> for EventLine {
             tenant: event.tenant.as_str().to_owned(),
             aggregate: event.aggregate,
             record_key: event.key,
-            delivery_generation: event.standing.generation,
-            row_version: event.standing.row_version,
+            delivery_generation: event.delivery.generation,
+            row_version: event.delivery.row_version,
         }
     }
 }
@@ -214,7 +215,8 @@ pub struct EventDetails {
     pub waits_for: Option<String>,
     /// The operator pause that stops its delivery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub kept_back: Option<PauseLine>,
+    #[serde(rename = "keptBack")]
+    pub paused_by: Option<PauseLine>,
     /// The id of the event that an operator replaced it with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compensating_event_id: Option<String>,
@@ -316,7 +318,8 @@ pub struct OutboxStatus {
     /// Whether the outbox is frozen, which makes appends fail.
     pub frozen: bool,
     /// The active operator pauses.
-    pub fences: Vec<PauseLine>,
+    #[serde(rename = "fences")]
+    pub pauses: Vec<PauseLine>,
     /// The number of events neither delivered nor resolved by an operator, counted up to 10,000.
     pub unresolved: u64,
     /// When the oldest unresolved event was appended.
@@ -350,9 +353,9 @@ pub struct PauseLine {
 
 impl PauseLine {
     /// The CLI command that sets this pause (`raised`) or removes it.
-    pub fn command(&self, raised: bool) -> String {
+    pub fn command(&self, paused: bool) -> String {
         let Self { kind, name } = self;
-        let word = if raised { "pause" } else { "unpause" };
+        let word = if paused { "pause" } else { "unpause" };
         match kind.as_str() {
             "SCOPE" => format!("countersign aggregates {word} {name}"),
             "EVERYTHING" => format!("countersign outbox {word} --all"),
@@ -361,9 +364,9 @@ impl PauseLine {
     }
 }
 
-impl From<&Fence> for PauseLine {
-    fn from(fence: &Fence) -> Self {
-        let (kind, name) = fence.parts();
+impl From<&PauseTarget> for PauseLine {
+    fn from(pause: &PauseTarget) -> Self {
+        let (kind, name) = pause.parts();
         Self { kind: kind.to_owned(), name: name.to_owned() }
     }
 }
@@ -380,12 +383,12 @@ impl From<ports::OutboxStatus> for OutboxStatus {
             epoch: status.epoch.number,
             authority: status.epoch.authority.to_string(),
             frozen: status.epoch.frozen,
-            fences: status.fences.iter().map(PauseLine::from).collect(),
+            pauses: status.pauses.iter().map(PauseLine::from).collect(),
             unresolved: status.backlog.unresolved,
             oldest: status.backlog.oldest.map(timestamp::format),
             exhausted: status.exhausted,
             held: status.held,
-            aggregates: status.scopes,
+            aggregates: status.aggregates,
             records_held: None,
             findings: Vec::new(),
         }
@@ -412,13 +415,13 @@ impl EventDetails {
         entries.sort_by_key(|(at, _)| *at);
 
         let (contract, payload_version) = details.contract;
-        let is_pending = details.standing.state == State::Ready;
-        let kept_back = history.kept_back.filter(|_| is_pending);
-        let failure = details.failure.as_ref().filter(|_| details.standing.state.is_trouble());
+        let is_pending = details.delivery.state == State::Ready;
+        let paused_by = history.paused_by.filter(|_| is_pending);
+        let failure = details.failure.as_ref().filter(|_| details.delivery.state.needs_operator());
 
         Self {
             event_id: event_id.to_string(),
-            state: details.standing.state.to_string(),
+            state: details.delivery.state.to_string(),
             advice: failure.map(|failure| advice(failure.class).to_owned()),
             failure: details.failure.map(|failure| failure.to_string()),
             blocks: details.blocks,
@@ -433,10 +436,10 @@ impl EventDetails {
             record_key: details.key,
             partition: details.partition,
             offset: details.offset,
-            delivery_generation: details.standing.generation,
-            row_version: details.standing.row_version,
+            delivery_generation: details.delivery.generation,
+            row_version: details.delivery.row_version,
             waits_for: history.waits_for.map(|event| event.to_string()),
-            kept_back: kept_back.as_ref().map(PauseLine::from),
+            paused_by: paused_by.as_ref().map(PauseLine::from),
             compensating_event_id: compensating,
             history: entries.into_iter().map(|(_, entry)| entry).collect(),
             ..Self::default()
@@ -444,7 +447,7 @@ impl EventDetails {
     }
 }
 
-query_parameters!(ScopeQuery);
+query_parameters!(AggregateQuery);
 query_parameters!(EventFilter);
 
 #[cfg(test)]

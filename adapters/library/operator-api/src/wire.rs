@@ -9,8 +9,8 @@ use crate::schema::one_of;
 use application_core::operator::ports::DeliveryStatus;
 use domain_core::authority::Authority;
 use domain_core::bulk::BulkStep;
+use domain_core::delivery::Disposition;
 use domain_core::inbox::Resume;
-use domain_core::trouble::Disposition;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use utoipa::ToSchema;
@@ -133,7 +133,8 @@ requests! {
         events: Vec<String>,
         /// Reprocess events that were already applied. Requires a second operator's approval.
         #[serde(default)]
-        anew: bool,
+        #[serde(rename = "anew")]
+        reprocess: bool,
         /// The maximum number of records per second for each consumer process; 0 for no limit.
         #[serde(default)]
         #[schema(minimum = 0)]
@@ -222,7 +223,8 @@ requests! {
         #[schema(max_length = 96)]
         name: String,
         /// `true` pauses; `false` unpauses.
-        raised: bool,
+        #[serde(rename = "raised")]
+        paused: bool,
     }
 
     /// Freezes or unfreezes the outbox. While it is frozen, appends fail and delivery continues.

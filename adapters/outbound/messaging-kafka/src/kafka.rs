@@ -1,4 +1,4 @@
-//! Implements the relay's `Broker` port on Kafka. Healthy lanes use *shared* producers. A lane that
+//! Implements the relay's `RelayBroker` port on Kafka. Healthy lanes use *shared* producers. A lane that
 //! has failed uses the *isolated* producer, which sends one record at a time, so that a rejection
 //! identifies its record.
 //!
@@ -13,9 +13,9 @@ use crate::cluster::{ClusterStatus, View, unbound};
 use crate::configuration::{Configuration, ConfigurationError, Role, Setup};
 use crate::producer::{Producer, Record};
 use crate::reports::{RecordError, SendOutcome};
-use crate::usage::{Told, Usage};
+use crate::usage::{ProducerStatistics, Usage};
 use application_core::relay::ports::{
-    Batch, BatchOutcome, Broker, PublishResult, Routes, SendFailure, TopicCheck,
+    Batch, BatchOutcome, PublishResult, RelayBroker, Routes, SendFailure, TopicCheck,
 };
 use application_core::wire::WireRecords;
 use domain_core::failure::{Certainty, Failure, FailureClass};
@@ -56,7 +56,7 @@ struct Parts {
 }
 
 impl Kafka {
-    /// Starts connecting in the background. Await [`Self::look`] before starting the relay, to
+    /// Starts connecting in the background. Await [`Self::probe`] before starting the relay, to
     /// check the credentials and topics. Until the first probe completes, lanes report that no
     /// broker has answered yet.
     ///
@@ -85,7 +85,7 @@ impl Kafka {
     ///
     /// # Errors
     /// The first failed check.
-    pub async fn look(&self) -> Result<(), Failure> {
+    pub async fn probe(&self) -> Result<(), Failure> {
         self.parts.probe().await;
         self.parts.cluster.check()
     }
@@ -100,7 +100,7 @@ impl Kafka {
     pub async fn partitions(&self) -> Result<BTreeMap<LogicalDestinationId, i32>, Failure> {
         let mut retry_interval = tokio::time::interval(Duration::from_millis(300));
         let mut attempts = 10;
-        while let Err(failure) = self.look().await {
+        while let Err(failure) = self.probe().await {
             attempts -= match failure.class {
                 FailureClass::DestinationMissing => 1,
                 FailureClass::BrokerUnavailable => attempts.min(5),
@@ -152,10 +152,10 @@ impl Kafka {
         Usage {
             generation: producers.get(Role::MAIN).map_or(0, |main| main.number),
             in_flight: each().map(|producer| producer.in_flight()).sum(),
-            told: each()
+            statistics: each()
                 .filter_map(|producer| producer.reports().statistics())
-                .reduce(Told::and)
-                .map(|combined| Told {
+                .reduce(ProducerStatistics::and)
+                .map(|combined| ProducerStatistics {
                     throttled: self.throttling().unwrap_or_default(),
                     room: combined.room.min(self.parts.buffer.free_bytes(limit)),
                 }),
@@ -226,7 +226,7 @@ impl Drop for Kafka {
 }
 
 #[async_trait::async_trait]
-impl Broker for Kafka {
+impl RelayBroker for Kafka {
     fn publish(&self, mut batch: Batch) -> BoxFuture<'static, PublishResult> {
         let records = std::mem::take(&mut batch.records);
         let called = Instant::now();

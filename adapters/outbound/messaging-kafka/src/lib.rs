@@ -35,7 +35,7 @@ pub use library_kafka::{
 pub use library_kafka::{Durability, tune_allocator};
 pub use log_watch::LogWatch;
 pub use topic_reader::KafkaTopicReader;
-pub use usage::{Told, Usage};
+pub use usage::{ProducerStatistics, Usage};
 pub use write_access::KafkaWriteAccess;
 
 /// The version that the linked librdkafka reports, such as `2.12.1`.

@@ -164,7 +164,7 @@ impl Producer {
     ) -> PendingSend {
         let lane = &batch.lane;
         let allowed = self.reports().send_limit(lane.number, batch.follows).min(max_records);
-        let lane_batch = Some((lane.number, batch.window));
+        let lane_batch = Some((lane.number, batch.batch_id));
         self.enqueue(lane_batch, topic, lane.partition, &batch.events, formatted, allowed)
     }
 

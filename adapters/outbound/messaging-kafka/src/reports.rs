@@ -9,7 +9,7 @@
 //! abandoned send are ignored.
 
 use crate::cluster::ClusterStatus;
-use crate::usage::Told;
+use crate::usage::ProducerStatistics;
 use application_core::wire::WireRecord;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use library_kafka::{ClientWatch, Phase, failure, message_status};
@@ -98,7 +98,7 @@ struct Tracker {
     lanes: HashMap<i32, LaneState>,
     /// The latest authentication, TLS or authorization failure.
     refusal: Option<(Instant, Failure)>,
-    statistics: Option<Told>,
+    statistics: Option<ProducerStatistics>,
 }
 
 /// A producer's client context, which receives librdkafka's callbacks.
@@ -238,7 +238,7 @@ impl Reports {
         refusal.map(|(_, failure)| failure.clone())
     }
 
-    pub(crate) fn statistics(&self) -> Option<Told> {
+    pub(crate) fn statistics(&self) -> Option<ProducerStatistics> {
         self.tracker().statistics
     }
 
@@ -319,7 +319,7 @@ impl ClientContext for Reports {
     }
 
     fn stats(&self, statistics: Statistics) {
-        let statistics = Told::of(&statistics);
+        let statistics = ProducerStatistics::of(&statistics);
         self.cluster.throttle.record(statistics.throttled, Instant::now());
         self.tracker().statistics = Some(statistics);
     }

@@ -20,19 +20,19 @@ pub struct Usage {
     /// Enqueued events without a delivery report.
     pub in_flight: u64,
     /// The latest librdkafka statistics; `None` until the first arrive.
-    pub told: Option<Told>,
+    pub statistics: Option<ProducerStatistics>,
 }
 
 /// Statistics reported by librdkafka.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Told {
+pub struct ProducerStatistics {
     /// Free bytes in the send buffer.
     pub room: u64,
     /// The longest quota delay in force during the last 15 seconds.
     pub throttled: Duration,
 }
 
-impl Told {
+impl ProducerStatistics {
     pub(crate) fn of(statistics: &Statistics) -> Self {
         Self {
             room: statistics.msg_size_max.saturating_sub(statistics.msg_size),
@@ -59,16 +59,16 @@ mod tests {
         };
 
         let brokers = [("a", broker(0)), ("b", broker(70)), ("c", Broker::default())];
-        let busy = Told::of(&Statistics {
+        let busy = ProducerStatistics::of(&Statistics {
             msg_size: 300,
             msg_size_max: 1_000,
             brokers: brokers.map(|(name, broker)| (name.to_owned(), broker)).into(),
             ..Statistics::default()
         });
         let throttled = Duration::from_millis(70);
-        assert_eq!(busy, Told { room: 700, throttled });
+        assert_eq!(busy, ProducerStatistics { room: 700, throttled });
 
-        let idle = Told { room: 1_000, throttled: Duration::ZERO };
+        let idle = ProducerStatistics { room: 1_000, throttled: Duration::ZERO };
         assert_eq!(idle.and(busy), busy);
     }
 }

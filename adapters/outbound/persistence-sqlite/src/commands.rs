@@ -139,7 +139,7 @@ impl CommandStore for SqliteStore {
         Ok(Some((updates.each(rows::update)?, head)))
     }
 
-    async fn standing(
+    async fn command_status(
         &self,
         session: &SessionId,
         command: &CommandId,

@@ -81,7 +81,7 @@ async fn lease(store: &SqliteStore, lease: &LeaseRequest) -> Result<Vec<Lane>, F
 /// Fetches in one statement, and so one snapshot, always from the first pending event (L3).
 async fn read(store: &SqliteStore, request: &FetchRequest) -> Result<Vec<FetchedLane>, Fault> {
     let rows = sqlx::query(include_str!("sql/read.sql"))
-        .bind(json_list(&request.under_way))
+        .bind(json_list(&request.in_flight))
         .bind(request.records)
         .bind(MAX_FETCH_BYTES);
     let rows = rows.fetch_all(store.reads()).await?;
@@ -119,7 +119,7 @@ fn pending_event(row: &SqliteRow) -> Result<PendingEvent, Fault> {
             traceparent: row.try_get("traceparent")?,
             tracestate: row.try_get("tracestate")?,
         },
-        vouched: row.try_get("vouched")?,
+        prevalidated: row.try_get("vouched")?,
         age: Duration::from_micros(age),
         blocked: row.try_get("blocked")?,
     })
@@ -151,23 +151,23 @@ async fn write_entry(
     current_revision: i64,
 ) -> Result<WriteOutcome, Fault> {
     match entry {
-        LaneWrite::Settle { window, positions, offsets, producer, failure, .. } => {
+        LaneWrite::Settle { batch_id, positions, offsets, producer, failure, .. } => {
             // A batch that is not recorded as opened predates a restore, and its positions may now
             // belong to other events.
-            let settles = held && is_opened(tx, *window).await?;
+            let settles = held && is_opened(tx, *batch_id).await?;
             let phase = if settles { "SETTLED" } else { "LATE" };
             let result = Some((offsets.as_slice(), &**producer, failure.as_ref()));
 
             // Repeating a recorded settlement changes nothing.
-            if record_batch(tx, *window, phase, positions, result).await? && settles {
+            if record_batch(tx, *batch_id, phase, positions, result).await? && settles {
                 let dequeue = "DELETE FROM outbox_waiting WHERE position IN (SELECT value FROM json_each($1))";
                 sqlx::query(dequeue).bind(json_list(positions)).execute(tx).await?;
             }
             return Ok(if held { WriteOutcome::Done } else { WriteOutcome::Fenced });
         }
         _ if !held => return Ok(WriteOutcome::Fenced),
-        LaneWrite::Open { window, revision, .. } if revision.acts != current_revision => {
-            return Ok(if is_opened(tx, *window).await? {
+        LaneWrite::Open { batch_id, revision, .. } if revision.acts != current_revision => {
+            return Ok(if is_opened(tx, *batch_id).await? {
                 WriteOutcome::Done
             } else {
                 WriteOutcome::Stale
@@ -178,12 +178,12 @@ async fn write_entry(
         {
             return Ok(WriteOutcome::Stale);
         }
-        LaneWrite::Open { window, positions, .. } => {
-            record_batch(tx, *window, "OPENED", positions, None).await?;
+        LaneWrite::Open { batch_id, positions, .. } => {
+            record_batch(tx, *batch_id, "OPENED", positions, None).await?;
         }
         LaneWrite::Park { positions, .. } => park(tx, positions).await?,
         LaneWrite::Trouble { position, state, failure, .. } => {
-            let mark_failed = sqlx::query(include_str!("sql/trouble.sql"))
+            let mark_failed = sqlx::query(include_str!("sql/failed_events.sql"))
                 .bind(position)
                 .bind(state.as_str())
                 .bind(failure.certainty.as_str())
@@ -211,7 +211,7 @@ async fn record_batch(
     result: Option<(&[i64], &str, Option<&Failure>)>,
 ) -> Result<bool, Fault> {
     let failure = result.and_then(|(_, _, failure)| failure);
-    let write = sqlx::query(include_str!("sql/write_window.sql"))
+    let write = sqlx::query(include_str!("sql/write_batch.sql"))
         .bind(batch_id.to_vec())
         .bind(phase)
         .bind(positions.iter().min())

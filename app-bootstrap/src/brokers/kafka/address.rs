@@ -8,7 +8,7 @@
 use crate::config::Profile;
 use crate::runtime::process::worker_name;
 use anyhow::Context as _;
-use application_core::relay::ports::Broker as _;
+use application_core::relay::ports::RelayBroker as _;
 use outbound_messaging_kafka::{Configuration, Kafka};
 use outbound_persistence_postgres::PostgresStore;
 
@@ -21,9 +21,9 @@ pub(super) async fn check(
     store: &PostgresStore,
 ) -> anyhow::Result<()> {
     let candidate = Kafka::start(configuration, profile.kafka_options())?;
-    if candidate.look().await.is_err() {
+    if candidate.probe().await.is_err() {
         // A probe after a failed one has a longer timeout. `reachable` reports its result.
-        let _ = candidate.look().await;
+        let _ = candidate.probe().await;
     }
 
     candidate.reachable().context("kafka.brokers")?;

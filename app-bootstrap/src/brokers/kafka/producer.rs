@@ -8,7 +8,7 @@ use crate::runtime::{BrokerStatus, LiveProfile, ManagedBroker};
 use anyhow::Context as _;
 use application_core::health::Finding;
 use application_core::jobs::TopicWatch;
-use application_core::relay::ports::Broker;
+use application_core::relay::ports::RelayBroker;
 use domain_core::identity::LogicalDestinationId;
 use outbound_messaging_kafka::{Configuration, Evidence, Kafka, TopicBinding};
 use outbound_persistence_postgres::PostgresStore;
@@ -39,7 +39,7 @@ impl KafkaBroker {
     ) -> anyhow::Result<Self> {
         let producer = Arc::new(Kafka::start(configuration, profile.kafka_options())?);
         // The producer keeps a failure, and reports it to the relay and the health probe.
-        let _ = producer.look().await;
+        let _ = producer.probe().await;
         Ok(Self {
             producer,
             store,
@@ -53,7 +53,7 @@ impl KafkaBroker {
 
 #[async_trait::async_trait]
 impl ManagedBroker for KafkaBroker {
-    fn producer(self: Arc<Self>) -> Arc<dyn Broker> {
+    fn producer(self: Arc<Self>) -> Arc<dyn RelayBroker> {
         self.producer.clone()
     }
 
@@ -80,8 +80,8 @@ impl ManagedBroker for KafkaBroker {
             usage: Some(ProducerUsage {
                 generation: usage.generation,
                 in_flight: usage.in_flight,
-                buffer_available: usage.told.map(|statistics| statistics.room),
-                throttle: usage.told.map(|statistics| statistics.throttled),
+                buffer_available: usage.statistics.map(|statistics| statistics.room),
+                throttle: usage.statistics.map(|statistics| statistics.throttled),
             }),
             declared_settings: self.producer.declared_settings(),
         })

@@ -9,7 +9,7 @@ use crate::config::Profile;
 use crate::runtime::{BrokerStatus, ManagedBroker};
 use anyhow::Context as _;
 use application_core::relay::ports::{
-    Batch, BatchOutcome, Broker, PublishResult, Routes, TopicCheck,
+    Batch, BatchOutcome, PublishResult, RelayBroker, Routes, TopicCheck,
 };
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::lane::Lane;
@@ -29,7 +29,7 @@ fn no_destinations() -> Failure {
 }
 
 #[async_trait::async_trait]
-impl Broker for ReadOnly {
+impl RelayBroker for ReadOnly {
     fn publish(&self, _: Batch) -> BoxFuture<'static, PublishResult> {
         Box::pin(async { PublishResult::nothing(BatchOutcome::Short) })
     }
@@ -58,7 +58,7 @@ impl Broker for ReadOnly {
 
 #[async_trait::async_trait]
 impl ManagedBroker for ReadOnly {
-    fn producer(self: Arc<Self>) -> Arc<dyn Broker> {
+    fn producer(self: Arc<Self>) -> Arc<dyn RelayBroker> {
         self
     }
 

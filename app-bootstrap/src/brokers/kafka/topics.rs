@@ -13,7 +13,7 @@ use application_core::history::ports::reconciliation::LogBounds;
 use application_core::inbox::ports::{DefaultGroup, GroupStore as _};
 use application_core::jobs::TopicWatch;
 use application_core::jobs::ports::{PartitionOffsets, TopicInspector};
-use application_core::relay::ports::Broker as _;
+use application_core::relay::ports::RelayBroker as _;
 use application_core::store::StoreError;
 use domain_core::topic::TopicIdentity;
 use inbound_messaging_kafka::{GroupSurvey, Inspector};

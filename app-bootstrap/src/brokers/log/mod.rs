@@ -13,7 +13,7 @@ use application_core::history::ports::reconciliation::LogBounds;
 use application_core::jobs::TopicWatch;
 use application_core::jobs::ports::{PartitionOffsets, TopicInspector};
 use application_core::relay::LogProducer;
-use application_core::relay::ports::Broker;
+use application_core::relay::ports::RelayBroker;
 use domain_core::topic::{LogTopic, TopicIdentity};
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ impl LogBroker {
 
 #[async_trait::async_trait]
 impl ManagedBroker for LogBroker {
-    fn producer(self: Arc<Self>) -> Arc<dyn Broker> {
+    fn producer(self: Arc<Self>) -> Arc<dyn RelayBroker> {
         self.0.clone()
     }
 

@@ -4,11 +4,11 @@ use crate::config::{Profile, Subscription};
 use crate::runtime::database::Stores;
 use crate::runtime::member::Members;
 use crate::runtime::subscriptions::{Consumers, Opened};
-use crate::runtime::webhook::{callback, unknown};
+use crate::runtime::webhook::{unknown, webhook};
 use crate::runtime::{RelayOptions, Runtime};
 use application_core::BrokerKind;
 use application_core::inbox::consume::Observer;
-use application_core::inbox::ports::Endpoint;
+use application_core::inbox::ports::Webhook;
 use application_core::inbox::replay::Stop;
 use application_core::relay::Polling;
 use domain_core::topic::LogTopic;
@@ -34,7 +34,7 @@ impl LogConsumers {
         let own = profile.subscriptions.iter().filter(|one| !one.is_external);
         let destinations = Vec::from_iter(own.map(|one| one.destination.clone()));
         let is_needed = !destinations.is_empty();
-        let interval = (relay.polling == Polling::Fixed).then_some(relay.settings.look_every);
+        let interval = (relay.polling == Polling::Fixed).then_some(relay.settings.poll_interval);
 
         let logs = Logs {
             reader: stores.inboxes.clone(),
@@ -60,7 +60,7 @@ impl LogConsumers {
         &self,
         profile: &Profile,
         subscription: &Subscription,
-        endpoint: Arc<dyn Endpoint>,
+        webhook: Arc<dyn Webhook>,
         observer: Arc<dyn Observer>,
         stop: Stop<'static>,
     ) -> Opened {
@@ -71,7 +71,7 @@ impl LogConsumers {
 
         let topic = LogTopic { destination: &subscription.destination }.to_string();
         let mut member =
-            self.members.build(profile, subscription, &topic, contracts, endpoint, observer);
+            self.members.build(profile, subscription, &topic, contracts, webhook, observer);
 
         // Under `dev`, a Kafka profile's `start` is meant for its topic.
         if profile.broker() != BrokerKind::PostgreSql {
@@ -93,12 +93,12 @@ impl Consumers for LogConsumers {
         observer: Arc<dyn Observer>,
         stop: Stop<'static>,
     ) -> anyhow::Result<Opened> {
-        let callback = Arc::new(callback(subscription)?);
+        let webhook = Arc::new(webhook(subscription)?);
         let published = self.members.stores.relay.contracts().await?;
         if let Some(unknown) = unknown(subscription, &published) {
             anyhow::bail!(unknown);
         }
 
-        Ok(self.consumer(profile, subscription, callback, observer, stop))
+        Ok(self.consumer(profile, subscription, webhook, observer, stop))
     }
 }

@@ -3,8 +3,8 @@
 
 use anyhow::Context as _;
 use application_core::operator::ports::OperatorView;
+use domain_core::delivery::State;
 use domain_core::identity::EventId;
-use domain_core::trouble::State;
 use portfolio::Business;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -58,11 +58,12 @@ impl Account {
         for id in business.committed().await? {
             account.committed += 1;
             account.retried += u64::from(broker.get(&id).is_some_and(|times| *times > 1));
-            let details = store.story(&EventId::parse(id.as_str())?).await?.with_context(|| {
-                format!("event {id} was committed but is missing from the outbox")
-            })?;
+            let details =
+                store.event_details(&EventId::parse(id.as_str())?).await?.with_context(|| {
+                    format!("event {id} was committed but is missing from the outbox")
+                })?;
 
-            match details.standing.state {
+            match details.delivery.state {
                 State::DeliveryRecorded if broker.contains_key(&id) => account.recorded += 1,
                 State::DeliveryRecorded => account.missing.push(id),
                 State::Exhausted => account.exhausted += 1,

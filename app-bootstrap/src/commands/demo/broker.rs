@@ -5,7 +5,7 @@
 
 use application_core::relay::ports::Routes;
 use application_core::relay::ports::{
-    Batch, BatchOutcome, Broker, PublishResult, SendFailure, TopicCheck,
+    Batch, BatchOutcome, PublishResult, RelayBroker, SendFailure, TopicCheck,
 };
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::lane::Lane;
@@ -14,19 +14,19 @@ use futures_util::future::{BoxFuture, ready};
 use std::sync::{Arc, Mutex, PoisonError};
 
 pub(super) struct LosesOneAck {
-    broker: Arc<dyn Broker>,
+    broker: Arc<dyn RelayBroker>,
     /// The batch whose last acknowledgement is lost.
     lost: Mutex<Option<[u8; 16]>>,
 }
 
 impl LosesOneAck {
-    pub(super) fn new(broker: Arc<dyn Broker>) -> Self {
+    pub(super) fn new(broker: Arc<dyn RelayBroker>) -> Self {
         Self { broker, lost: Mutex::default() }
     }
 }
 
 #[async_trait::async_trait]
-impl Broker for LosesOneAck {
+impl RelayBroker for LosesOneAck {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
         if lost.is_some() && batch.follows == *lost {
@@ -34,7 +34,7 @@ impl Broker for LosesOneAck {
         }
 
         let first = lost.is_none();
-        lost.get_or_insert(batch.window);
+        lost.get_or_insert(batch.batch_id);
         let publishing = self.broker.publish(batch);
         if !first {
             return publishing;

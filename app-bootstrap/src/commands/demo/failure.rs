@@ -4,11 +4,11 @@ use anyhow::Context as _;
 use application_core::operator::Principal;
 use application_core::operator::ports::OperatorView as _;
 use application_core::relay::ports::Routes;
-use application_core::relay::ports::{Batch, BatchOutcome, Broker, PublishResult, TopicCheck};
+use application_core::relay::ports::{Batch, BatchOutcome, PublishResult, RelayBroker, TopicCheck};
+use domain_core::delivery::{Disposition, State};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::EventId;
 use domain_core::lane::Lane;
-use domain_core::trouble::{Disposition, State};
 use futures_util::future::{BoxFuture, ready};
 use inbound_operator_http::{Caller, api::BASE};
 use outbound_persistence_sqlite::SqliteStore;
@@ -27,13 +27,13 @@ pub(super) async fn requeue(
 ) -> anyhow::Result<Vec<String>> {
     let mut states = Vec::new();
     for id in business.committed().await? {
-        states.extend(store.story(&id.parse()?).await?.map(|event| event.standing.state));
+        states.extend(store.event_details(&id.parse()?).await?.map(|event| event.delivery.state));
     }
     let count = |state| states.iter().filter(|other| **other == state).count();
 
     let id = EventId::parse(REJECTED)?;
-    let failed = store.story(&id).await?.context("the first sample is missing")?;
-    let status = failed.standing;
+    let failed = store.event_details(&id).await?.context("the first sample is missing")?;
+    let status = failed.delivery;
     let operators = inbound_operator_http::Api::of_outbox(store);
     let api = Caller::Here(inbound_operator_http::local(
         operators,
@@ -69,10 +69,10 @@ pub(super) async fn requeue(
 }
 
 /// A broker that rejects one event.
-pub(super) struct Rejecting(pub(super) Arc<dyn Broker>);
+pub(super) struct Rejecting(pub(super) Arc<dyn RelayBroker>);
 
 #[async_trait::async_trait]
-impl Broker for Rejecting {
+impl RelayBroker for Rejecting {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         if batch.events.first().is_none_or(|event| event.event_id != REJECTED) {
             return self.0.publish(batch);

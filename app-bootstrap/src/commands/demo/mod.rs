@@ -17,8 +17,8 @@ use anyhow::Context as _;
 use application_core::clock::Timer as _;
 use application_core::inbox::ports::Consumer;
 use application_core::operator::ports::OperatorView;
-use application_core::relay::ports::{Broker, Contracts, RelayStore};
-use application_core::relay::{Observation, Observer, Polling, Settings};
+use application_core::relay::ports::{Contracts, RelayBroker, RelayStore};
+use application_core::relay::{Observation, Polling, RelayObserver, Settings};
 use broker::LosesOneAck;
 use clap::Args;
 use domain_core::identity::ConsumerId;
@@ -120,7 +120,7 @@ async fn commit(business: &Business, input: &str) -> anyhow::Result<Vec<String>>
 /// Relays until every event is either acknowledged or blocked by a failed event.
 async fn relay<S: RelayStore + OperatorView + 'static>(
     store: &Arc<S>,
-    broker: Arc<dyn Broker>,
+    broker: Arc<dyn RelayBroker>,
     contracts: Arc<dyn Contracts>,
 ) -> anyhow::Result<()> {
     let observer = Arc::new(IdleObserver::default());
@@ -134,7 +134,7 @@ async fn relay<S: RelayStore + OperatorView + 'static>(
                 first_wait: POLL_INTERVAL,
                 longest_wait: Duration::from_secs(1),
             },
-            look_every: POLL_INTERVAL,
+            poll_interval: POLL_INTERVAL,
             // How long the next run waits after this one is killed.
             lease: Duration::from_secs(3),
         },
@@ -167,10 +167,10 @@ impl IdleObserver {
     }
 }
 
-impl Observer for IdleObserver {
+impl RelayObserver for IdleObserver {
     fn observe(&self, observation: Observation) {
         match observation {
-            Observation::Looked => {
+            Observation::Polled => {
                 self.idle_polls.fetch_add(1, Ordering::Relaxed);
                 return;
             }

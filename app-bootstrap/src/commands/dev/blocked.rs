@@ -9,8 +9,8 @@ use application_core::history::ports::search::{EventQuery, EventSearch as _};
 use application_core::operator::ports::PageRequest;
 use application_core::operator::ports::{EventSummary, OperatorView as _};
 use application_core::store::StoreError;
+use domain_core::delivery::State;
 use domain_core::identity::EventId;
-use domain_core::trouble::State;
 use inbound_cli::{print_stderr, shell_word};
 use outbound_persistence_postgres::PostgresStore;
 use std::collections::BTreeSet;
@@ -48,16 +48,16 @@ pub(super) async fn report(store: Arc<PostgresStore>, profile: PathBuf) {
 
 impl Reporter {
     async fn poll(&mut self) -> Result<(), StoreError> {
-        let mut failed = self.store.scopes(None, None, 0, PAGE).await?.events;
+        let mut failed = self.store.blocked_aggregates(None, None, 0, PAGE).await?.events;
         // The others were paused by an operator.
-        failed.retain(|event| event.standing.state != State::Ready);
+        failed.retain(|event| event.delivery.state != State::Ready);
         if failed == self.failed {
             return Ok(());
         }
 
         for event in &failed {
             let is_known = |old: &EventSummary| {
-                (old.position, old.standing) == (event.position, event.standing)
+                (old.position, old.delivery) == (event.position, event.delivery)
             };
             if !self.failed.iter().any(is_known) {
                 let aggregate = printable(&event.aggregate);

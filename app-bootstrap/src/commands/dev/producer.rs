@@ -4,7 +4,7 @@ use crate::config::Profile;
 use crate::runtime::{BrokerStatus, ManagedBroker};
 use application_core::relay::LogProducer;
 use application_core::relay::ports::Routes;
-use application_core::relay::ports::{Batch, Broker, PublishResult, TopicCheck};
+use application_core::relay::ports::{Batch, PublishResult, RelayBroker, TopicCheck};
 use domain_core::failure::Failure;
 use domain_core::lane::Lane;
 use futures_util::future::BoxFuture;
@@ -22,7 +22,7 @@ pub(super) struct DevProducer {
 }
 
 #[async_trait::async_trait]
-impl Broker for DevProducer {
+impl RelayBroker for DevProducer {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         for event in batch.events.iter() {
             (self.listener)(&event.envelope);
@@ -64,7 +64,7 @@ impl Broker for DevProducer {
 
 #[async_trait::async_trait]
 impl ManagedBroker for DevProducer {
-    fn producer(self: Arc<Self>) -> Arc<dyn Broker> {
+    fn producer(self: Arc<Self>) -> Arc<dyn RelayBroker> {
         self
     }
 

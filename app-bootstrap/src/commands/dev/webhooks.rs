@@ -6,13 +6,13 @@
 use crate::brokers::log::LogConsumers;
 use crate::config::{Profile, Subscription};
 use crate::runtime::subscriptions::{AwaitsContracts, Consumers, Opened};
-use crate::runtime::webhook::{callback, unpublished};
+use crate::runtime::webhook::{unpublished, webhook};
 use application_core::inbox::consume::{Observation, Observer};
-use application_core::inbox::ports::{Endpoint, FailedAttempt, Received};
+use application_core::inbox::ports::{FailedAttempt, Received, Webhook};
 use application_core::inbox::replay::Stop;
 use inbound_cli::print_stderr;
-use outbound_callback_http::Callback;
 use outbound_persistence_postgres::PostgresStore;
+use outbound_webhook_http::HttpWebhook;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -44,7 +44,7 @@ pub(super) fn check(profile: &Profile) -> anyhow::Result<()> {
                 subscription.consumer
             ));
         } else {
-            callback(subscription)?;
+            webhook(subscription)?;
         }
     }
     Ok(())
@@ -83,9 +83,8 @@ impl Consumers for DevConsumers {
             print(name, "starting, because all its contracts exist now");
         }
 
-        let callback = callback(subscription)?;
-        let printer =
-            Arc::new(Printer { name: name.to_owned(), callback, stall: Mutex::default() });
+        let webhook = webhook(subscription)?;
+        let printer = Arc::new(Printer { name: name.to_owned(), webhook, stall: Mutex::default() });
         let observer = Arc::new((printer.clone(), observer));
         Ok(self.logs.consumer(profile, subscription, printer, observer, stop))
     }
@@ -94,7 +93,7 @@ impl Consumers for DevConsumers {
 /// Reports a subscription's deliveries and failures on standard error.
 struct Printer {
     name: String,
-    callback: Callback,
+    webhook: HttpWebhook,
     /// The last reason for a stall, which the scheduler repeats on every poll.
     stall: Mutex<String>,
 }
@@ -118,9 +117,9 @@ impl Observer for Printer {
 }
 
 #[async_trait::async_trait]
-impl Endpoint for Printer {
+impl Webhook for Printer {
     async fn send(&self, event: &Received) -> Result<(), FailedAttempt> {
-        self.callback.send(event).await?;
+        self.webhook.send(event).await?;
         self.stall.lock().unwrap_or_else(PoisonError::into_inner).clear();
         print(
             &self.name,

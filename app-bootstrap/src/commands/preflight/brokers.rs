@@ -9,7 +9,7 @@ use crate::runtime::database::{self, DATABASE};
 use application_core::BrokerKind;
 use application_core::debezium::ports::cdc::CdcStore as _;
 use application_core::health::Finding;
-use application_core::relay::ports::Broker as _;
+use application_core::relay::ports::RelayBroker as _;
 use domain_core::cdc::ConnectorRole;
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;

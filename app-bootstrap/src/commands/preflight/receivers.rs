@@ -2,15 +2,15 @@
 
 use super::findings::{Findings, Stage};
 use crate::config::Profile;
-use crate::runtime::webhook::callback;
+use crate::runtime::webhook::webhook;
 use futures_util::future::join_all;
-use outbound_callback_http::HandshakeError;
+use outbound_webhook_http::HandshakeError;
 
 pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
     let stage = findings.stage;
     let try_one = |subscription| async move {
-        let callback = callback(subscription)?;
-        anyhow::Ok(if stage.is_last() { callback.handshake().await } else { Ok(()) })
+        let webhook = webhook(subscription)?;
+        anyhow::Ok(if stage.is_last() { webhook.handshake().await } else { Ok(()) })
     };
     let results = join_all(profile.subscriptions.iter().map(try_one)).await;
 

@@ -12,7 +12,7 @@ use crate::runtime::certificates::Certificates;
 use crate::runtime::intervals::IntervalTimer;
 use application_core::clock::Timer as _;
 use application_core::health::{HealthMonitor, Report};
-use application_core::jobs::Observer;
+use application_core::jobs::JobObserver;
 use catalog::Catalog;
 use domain_core::hashing::Sha256Digest;
 use outbound_persistence_postgres::PostgresStore;
@@ -162,7 +162,7 @@ impl Descriptor {
         self,
         store: Arc<PostgresStore>,
         health: Arc<HealthMonitor>,
-        observer: Arc<dyn Observer>,
+        observer: Arc<dyn JobObserver>,
     ) {
         let job = health.job("reading the catalog", Some(observer.as_ref()));
         loop {

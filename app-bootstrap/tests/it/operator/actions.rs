@@ -95,10 +95,11 @@ async fn diagnoses_and_resolves_oversized_events() {
     let listed = listed.await;
     assert!(listed.starts_with(&first) && listed.contains("RECORD_TOO_LARGE"), "{listed}");
 
-    let scopes = run_remote(&app, &api, &["aggregates", "list"]);
+    let aggregates = run_remote(&app, &api, &["aggregates", "list"]);
     assert!(
-        scopes.starts_with("order order-1  blocked behind a failed event (EXHAUSTED)  3 parked"),
-        "{scopes}"
+        aggregates
+            .starts_with("order order-1  blocked behind a failed event (EXHAUSTED)  3 parked"),
+        "{aggregates}"
     );
 
     let details = run_remote(&app, &api, &["events", "show", &first]);

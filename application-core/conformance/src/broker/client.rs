@@ -4,7 +4,7 @@
 use super::cluster::{Cluster, RecordBatch, Rejection};
 use application_core::relay::ports::Routes;
 use application_core::relay::ports::{
-    Batch, BatchOutcome, Broker, OutboxEvent, PublishResult, SendFailure, TopicCheck,
+    Batch, BatchOutcome, OutboxEvent, PublishResult, RelayBroker, SendFailure, TopicCheck,
 };
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::instant::MonotonicInstant;
@@ -73,7 +73,7 @@ impl FakeBroker {
 }
 
 #[async_trait::async_trait]
-impl Broker for FakeBroker {
+impl RelayBroker for FakeBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let mut producers = lock(&self.producers);
         let previous = producers.last.remove(&batch.lane.number);
@@ -90,7 +90,7 @@ impl Broker for FakeBroker {
             },
         };
 
-        let (lane, batch_id) = (batch.lane.number, batch.window);
+        let (lane, batch_id) = (batch.lane.number, batch.batch_id);
         let cluster = Arc::clone(&self.cluster);
 
         // The producers own this future, so a strong reference would be a cycle.

@@ -36,12 +36,12 @@ impl RetryStore for FakeInbox {
     async fn store_failure(
         &self,
         record: &Record,
-        trouble: &Trouble,
+        failure: &Trouble,
         _: Option<&Response>,
         retry: Option<Retry>,
     ) -> Result<HoldOutcome, StoreError> {
         let (mut tables, now) = (self.tables.connect()?, self.tables.now());
-        let held = self.store(&mut tables, record, retry.is_none().then_some(trouble));
+        let held = self.store(&mut tables, record, retry.is_none().then_some(failure));
         if let Some(stored) =
             tables.stored.get_mut(&(self.consumer.clone(), record.partition, record.offset))
         {
@@ -105,7 +105,7 @@ impl RetryStore for FakeInbox {
             let recent = stored.failures.is_some_and(|failures| now <= failures.last.plus(outage));
             if *consumer == self.consumer && recent && !stored.released {
                 let ended =
-                    stored.trouble.take_if(|trouble| trouble.class == TroubleClass::HandlerFailed);
+                    stored.failure.take_if(|failure| failure.class == TroubleClass::HandlerFailed);
                 stored.version += i64::from(ended.is_some());
             }
         }

@@ -6,6 +6,7 @@ use crate::fixture::{CONTRACTS, DESTINATIONS};
 use crate::suite::{Append, AppendError, Writer};
 use application_core::relay::ports::OutboxEvent;
 use domain_core::authority::Authority;
+use domain_core::delivery::State;
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{PartitionKey, envelope_sha256};
 use domain_core::identity::{
@@ -13,7 +14,6 @@ use domain_core::identity::{
     TenantScope,
 };
 use domain_core::lane::partition_of;
-use domain_core::trouble::State;
 use std::sync::Arc;
 
 /// A business transaction and its appended events. Dropping it rolls back.
@@ -120,7 +120,7 @@ impl FakeTransaction {
             lane: first_lane + partition,
             tenant: TenantScope::from_stored(tenant.unwrap_or(SYSTEM_SCOPE)).expect("checked"),
             contract,
-            vouched: append.vouched,
+            prevalidated: append.prevalidated,
             created_at: now,
         });
         Ok(event_id)

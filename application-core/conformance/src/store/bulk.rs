@@ -13,10 +13,10 @@ use application_core::operator::ports::{
 };
 use domain_core::audit::AuditEntry;
 use domain_core::bulk::{BulkState, BulkStep, Pace, SAVED_UP};
+use domain_core::delivery::State;
 use domain_core::identity::CommandId;
 use domain_core::identity::EventId;
 use domain_core::instant::DatabaseInstant;
-use domain_core::trouble::State;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -45,21 +45,20 @@ impl BulkTransaction for Tx<'_> {
     ) -> Result<Option<[i64; 3]>> {
         let mut events: Vec<_> = self.tables.matching_events(&selection.filter, 0).collect();
         if !selection.includes_unverified() {
-            events.retain(|event| event.standing.state != State::LegacyRecordedUnverified);
+            events.retain(|event| event.delivery.state != State::LegacyRecordedUnverified);
         }
         if events.is_empty() {
             return Ok(Some([0; 3]));
         }
 
-        let mut scopes: Vec<_> = events.iter().map(|event| event.key.clone()).collect();
-        scopes.sort();
-        scopes.dedup();
+        let mut aggregates: Vec<_> = events.iter().map(|event| event.key.clone()).collect();
+        aggregates.sort();
+        aggregates.dedup();
 
         let selected = |position| events.iter().any(|event| event.position == position);
-        let waiting =
-            self.tables.parked.iter().filter(|(key, position)| {
-                scopes.binary_search(key).is_ok() && !selected(*position)
-            });
+        let waiting = self.tables.parked.iter().filter(|(key, position)| {
+            aggregates.binary_search(key).is_ok() && !selected(*position)
+        });
 
         let status = BulkStatus {
             id: id.clone(),
@@ -68,14 +67,14 @@ impl BulkTransaction for Tx<'_> {
             filter: selection.filter.clone(),
             approver: None,
             matched: events.len() as u64,
-            scopes: scopes.len() as u64,
+            aggregates: aggregates.len() as u64,
             waiting: waiting.count() as u64,
             applied: 0,
             conflicted: 0,
             failed: 0,
             refusals: Vec::new(),
         };
-        let counts = [status.matched, status.scopes, status.waiting].map(u64::cast_signed);
+        let counts = [status.matched, status.aggregates, status.waiting].map(u64::cast_signed);
 
         let bulk = Bulk {
             number: self.tables.bulks.len(),
@@ -149,8 +148,8 @@ impl BulkTransaction for Tx<'_> {
         let items = events.map(|event| {
             let request = DispositionRequest {
                 event_id: event.event_id.clone(),
-                generation: event.standing.generation,
-                row_version: event.standing.row_version,
+                generation: event.delivery.generation,
+                row_version: event.delivery.row_version,
                 disposition: bulk.disposition,
                 compensating_event: None,
             };

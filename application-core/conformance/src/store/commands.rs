@@ -130,7 +130,7 @@ impl CommandStore for FakeStore {
         Ok(Some((updates, history.head())))
     }
 
-    async fn standing(
+    async fn command_status(
         &self,
         session: &SessionId,
         command: &CommandId,

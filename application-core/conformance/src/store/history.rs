@@ -2,7 +2,7 @@
 //! blocks or pauses it.
 
 use super::FakeStore;
-use application_core::operator::ports::{Attempt, AttemptEnd, EventHistory, Fence};
+use application_core::operator::ports::{Attempt, AttemptEnd, EventHistory, PauseTarget};
 use domain_core::hashing::PartitionKey;
 use domain_core::identity::EventId;
 
@@ -45,8 +45,12 @@ impl FakeStore {
         let first = before.map(|(_, before)| *before).find(|before| tables.has_failed(*before));
         let parked = tables.parked.contains(&(key.clone(), *position));
         let destination = tables.lanes[&tables.events[position].lane].lane.destination.clone();
-        let scope = PartitionKey::from_stored(key).expect("checked");
-        let fences = [Fence::Everything, Fence::Destination(destination), Fence::Scope(scope)];
+        let ordering_key = PartitionKey::from_stored(key).expect("checked");
+        let pauses = [
+            PauseTarget::Everything,
+            PauseTarget::Destination(destination),
+            PauseTarget::Aggregate(ordering_key),
+        ];
 
         EventHistory {
             attempts: attempts.split_off(attempts.len().saturating_sub(limit)),
@@ -54,7 +58,7 @@ impl FakeStore {
             waits_for: first.filter(|_| parked).map(|before| {
                 EventId::parse(tables.events[&before].stored.event_id.clone()).expect("checked")
             }),
-            kept_back: fences.into_iter().find(|fence| tables.pauses.contains(fence)),
+            paused_by: pauses.into_iter().find(|pause| tables.pauses.contains(pause)),
         }
     }
 }

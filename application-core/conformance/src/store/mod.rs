@@ -20,18 +20,18 @@ use self::bulk::Bulk;
 use crate::fixture::{Contract, DESTINATIONS};
 use crate::inbox::FakeInboxes;
 use crate::time::{Time, micros};
-use application_core::operator::ports::Fence;
+use application_core::operator::ports::PauseTarget;
 use application_core::relay::ports::OutboxEvent;
 use domain_core::audit::AuditRow;
 use domain_core::authority::{Authority, Epoch};
 use domain_core::command::{Session, Update};
+use domain_core::delivery::State;
 use domain_core::failure::Failure;
 use domain_core::identity::{
     ClaimToken, CommandId, LogicalDestinationId, SessionId, TenantMode, TenantScope,
 };
 use domain_core::instant::{DatabaseInstant, MonotonicInstant};
 use domain_core::lane::Lane;
-use domain_core::trouble::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -88,7 +88,7 @@ struct Tables {
     log_leases: BTreeMap<String, (ClaimToken, DatabaseInstant)>,
     /// When an event was acknowledged or disposed of.
     resolved: BTreeMap<i64, DatabaseInstant>,
-    pauses: BTreeSet<Fence>,
+    pauses: BTreeSet<PauseTarget>,
     legal_holds: BTreeSet<i64>,
     epoch: Option<Epoch>,
     tenants: Option<TenantMode>,
@@ -112,7 +112,7 @@ struct Event {
     lane: i32,
     tenant: TenantScope,
     contract: &'static Contract,
-    vouched: bool,
+    prevalidated: bool,
     created_at: DatabaseInstant,
 }
 
@@ -212,20 +212,20 @@ impl FakeStore {
     }
 
     /// Whether this event, or an earlier one with its ordering key, has failed.
-    pub fn kept_back(&self, position: i64) -> bool {
+    pub fn paused_by(&self, position: i64) -> bool {
         let tables = self.tables();
         let behind = |event| tables.is_behind_parked(event);
         tables.has_failed(position) || tables.events.get(&position).is_some_and(behind)
     }
 
     /// The events of an opened batch.
-    pub fn window(&self, batch_id: &[u8; 16]) -> Option<Vec<i64>> {
+    pub fn batch_id(&self, batch_id: &[u8; 16]) -> Option<Vec<i64>> {
         let tables = self.tables();
         tables.batches.get(batch_id).map(|batch| batch.events.clone())
     }
 
     /// The number of batches that a live worker has opened and not settled.
-    pub fn under_way(&self) -> usize {
+    pub fn in_flight(&self) -> usize {
         let now = self.now();
         let tables = self.tables();
         let open = tables.batches.values().filter(|batch| !batch.ended);
@@ -255,8 +255,8 @@ impl Tables {
     /// Whether the relay may send the lane: it is not paused, and the relay is the publication
     /// authority.
     fn may_send(&self, lane: &Lane) -> bool {
-        let is_paused = self.pauses.contains(&Fence::Everything)
-            || self.pauses.contains(&Fence::Destination(lane.destination.clone()));
+        let is_paused = self.pauses.contains(&PauseTarget::Everything)
+            || self.pauses.contains(&PauseTarget::Destination(lane.destination.clone()));
         !is_paused && self.epoch().authority == Authority::PollingV2
     }
 
@@ -269,7 +269,7 @@ impl Tables {
     /// Whether the event has failed and needs an operator's decision.
     fn has_failed(&self, position: i64) -> bool {
         let delivery = self.deliveries.get(&position);
-        delivery.is_some_and(|delivery| delivery.state.is_trouble())
+        delivery.is_some_and(|delivery| delivery.state.needs_operator())
     }
 
     /// Removes an event from its lane.

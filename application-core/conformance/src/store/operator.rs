@@ -13,19 +13,19 @@ use application_core::operator::ports::identity::OperatorIdentity;
 use application_core::operator::ports::listed::ListedSelection;
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, Applied, CommandTransaction, ControlTransaction, DeliveryStatus,
-    EventTransaction, Fence, InboxTransaction, InvalidData, OperatorAction, OperatorStore, Receipt,
-    Refusal, ResumeRequest, Retention, StoredEvent,
+    EventTransaction, InboxTransaction, InvalidData, OperatorAction, OperatorStore, PauseTarget,
+    Receipt, Refusal, ResumeRequest, Retention, StoredEvent,
 };
 use application_core::store::StoreError;
 use domain_core::audit::{AuditEntry, AuditRow};
 use domain_core::authority::{Authority, Epoch};
 use domain_core::bulk::BulkStep;
 use domain_core::command::{Command, Update, UpdateKind};
+use domain_core::delivery::State;
 use domain_core::envelope::Envelope;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{CommandId, EventId, LogicalDestinationId};
 use domain_core::instant::DatabaseInstant;
-use domain_core::trouble::State;
 use futures_util::FutureExt as _;
 use std::time::Duration;
 
@@ -211,15 +211,15 @@ impl ControlTransaction for Tx<'_> {
         Ok(DESTINATIONS.iter().any(|(one, _)| *one == name.as_str()))
     }
 
-    async fn set_paused(&mut self, fence: &Fence, paused: bool) -> Result<bool> {
+    async fn set_paused(&mut self, pause: &PauseTarget, paused: bool) -> Result<bool> {
         let changed = if paused {
-            self.tables.pauses.insert(fence.clone())
+            self.tables.pauses.insert(pause.clone())
         } else {
-            self.tables.pauses.remove(fence)
+            self.tables.pauses.remove(pause)
         };
 
         if changed {
-            if let Fence::Scope(key) = fence {
+            if let PauseTarget::Aggregate(key) = pause {
                 self.tables.release(key.as_str(), self.now, false);
             }
             self.tables.invalidate_fetches();
@@ -429,8 +429,7 @@ impl Tables {
 
     /// Whether this ordering key is paused.
     pub(super) fn is_key_paused(&self, key: &str) -> bool {
-        let pauses_key =
-            |fence: &Fence| matches!(fence, Fence::Scope(scope) if scope.as_str() == key);
+        let pauses_key = |pause: &PauseTarget| matches!(pause, PauseTarget::Aggregate(ordering_key) if ordering_key.as_str() == key);
         self.pauses.iter().any(pauses_key)
     }
 
@@ -441,8 +440,8 @@ impl Tables {
             return;
         }
 
-        let scope = (key.to_owned(), 0)..=(key.to_owned(), i64::MAX);
-        let parked = self.parked.range(scope).map(|(_, position)| *position);
+        let ordering_key = (key.to_owned(), 0)..=(key.to_owned(), i64::MAX);
+        let parked = self.parked.range(ordering_key).map(|(_, position)| *position);
         let free = parked.take_while(|position| everything || !self.has_failed(*position));
         for position in free.collect::<Vec<_>>() {
             self.parked.remove(&(key.to_owned(), position));

@@ -13,10 +13,10 @@ use application_core::relay::ports::{
     Revision, WriteOutcome,
 };
 use application_core::store::StoreError;
+use domain_core::delivery::State;
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::identity::ClaimToken;
 use domain_core::instant::DatabaseInstant;
-use domain_core::trouble::State;
 use std::time::Duration;
 
 /// The size limit of one lane's fetch, unless it has only one event.
@@ -107,7 +107,7 @@ impl RelayStore for FakeStore {
                     bytes: tables.events[position].stored.envelope.len(),
                     since: Some(*since),
                 });
-                let found = found.filter(|found| !request.under_way.contains(&found.position));
+                let found = found.filter(|found| !request.in_flight.contains(&found.position));
                 let found: Vec<_> =
                     found.take((request.records + request.ahead) as usize).collect();
                 let last = (found.last().map_or(0, |last| last.position), 0);
@@ -128,7 +128,7 @@ impl RelayStore for FakeStore {
 
                 events.push(PendingEvent {
                     event: event.stored.clone(),
-                    vouched: event.vouched,
+                    prevalidated: event.prevalidated,
                     age: between(found.since.unwrap_or(now), now),
                     blocked: tables.blocked(event),
                 });
@@ -176,8 +176,8 @@ impl FakeStore {
         }
 
         match entry {
-            LaneWrite::Open { window, lane, revision, positions } => {
-                if !tables.batches.contains_key(window) {
+            LaneWrite::Open { batch_id, lane, revision, positions } => {
+                if !tables.batches.contains_key(batch_id) {
                     if current != Some(revision.acts) {
                         return WriteOutcome::Stale;
                     }
@@ -192,13 +192,13 @@ impl FakeStore {
                         late: false,
                         failure: None,
                     };
-                    tables.batches.insert(*window, opened);
+                    tables.batches.insert(*batch_id, opened);
                 }
             }
-            LaneWrite::Settle { window, lane, positions, offsets, failure, producer } => {
+            LaneWrite::Settle { batch_id, lane, positions, offsets, failure, producer } => {
                 let fenced = current.is_none() && !self.has(StoreBug::SettlesWithoutLease);
                 // A failover has undone the batch, so its events stay pending.
-                let Some(row) = tables.batches.get_mut(window) else {
+                let Some(row) = tables.batches.get_mut(batch_id) else {
                     return if fenced { WriteOutcome::Fenced } else { WriteOutcome::Done };
                 };
 

@@ -17,18 +17,18 @@ use application_core::operator::ports::{
 use application_core::store::StoreError;
 use domain_core::audit::AuditRow;
 use domain_core::capacity::BacklogSample;
+use domain_core::delivery::State;
 use domain_core::envelope::Envelope;
 use domain_core::identity::{
     AggregateId, CommandId, ContractId, EventId, LogicalDestinationId, TenantScope,
 };
 use domain_core::instant::DatabaseInstant;
-use domain_core::trouble::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 #[async_trait::async_trait]
 impl OperatorView for FakeStore {
-    async fn story(&self, event_id: &EventId) -> Result<Option<EventDetails>, StoreError> {
+    async fn event_details(&self, event_id: &EventId) -> Result<Option<EventDetails>, StoreError> {
         let now = self.now();
         let tables = self.tables();
         let position = tables.by_id.get(event_id.as_str());
@@ -47,7 +47,7 @@ impl OperatorView for FakeStore {
         Ok(Page { events, next })
     }
 
-    async fn scopes(
+    async fn blocked_aggregates(
         &self,
         destinations: Option<&[LogicalDestinationId]>,
         tenants: Option<&[TenantScope]>,
@@ -154,13 +154,13 @@ impl OperatorView for FakeStore {
             deliveries.filter(|one| one.state == state).count()
         };
 
-        let scopes: BTreeSet<_> = tables.parked.iter().map(|(key, _)| key).collect();
+        let aggregates: BTreeSet<_> = tables.parked.iter().map(|(key, _)| key).collect();
         Ok(OutboxStatus {
             epoch: tables.epoch(),
-            fences: tables.pauses.iter().cloned().collect(),
+            pauses: tables.pauses.iter().cloned().collect(),
             exhausted: counted(in_state(State::Exhausted)),
             held: counted(in_state(State::Hold)),
-            scopes: u64::try_from(scopes.len())
+            aggregates: u64::try_from(aggregates.len())
                 .unwrap_or(u64::MAX)
                 .min(EventSummary::COUNTED.into()),
             backlog: BacklogSample {
@@ -172,10 +172,10 @@ impl OperatorView for FakeStore {
         })
     }
 
-    async fn minutes(&self) -> Result<[Minute; Minute::TOLD], StoreError> {
+    async fn minutes(&self) -> Result<[Minute; Minute::REPORTED], StoreError> {
         let now = self.now().epoch_micros();
         let tables = self.tables();
-        let mut times = vec![Vec::new(); Minute::TOLD];
+        let mut times = vec![Vec::new(); Minute::REPORTED];
         for (position, sent_at) in &tables.resolved {
             let decided = tables.deliveries.get(position);
             if decided.is_some_and(|delivery| delivery.state != State::Ready) {
@@ -191,7 +191,7 @@ impl OperatorView for FakeStore {
             }
         }
 
-        let mut minutes = [Minute::default(); Minute::TOLD];
+        let mut minutes = [Minute::default(); Minute::REPORTED];
         for (minute, mut times) in minutes.iter_mut().zip(times) {
             times.sort();
             minute.sent = times.len() as u64;
@@ -328,7 +328,7 @@ impl Tables {
             key: event.stored.key.clone(),
             created_at: event.created_at,
             created_by: Some(LOGIN.to_owned()),
-            standing: self.status(position, now),
+            delivery: self.status(position, now),
             failure: delivery.and_then(|delivery| delivery.failure.clone()),
             offset: self.offsets.get(&position).copied(),
             blocks: self.blocks(position),
@@ -346,7 +346,7 @@ impl Tables {
             let event = &self.events[position];
             let state = match filter.state {
                 Some(state) => delivery.state == state,
-                None => delivery.state.is_trouble(),
+                None => delivery.state.needs_operator(),
             };
 
             let class = delivery.failure.as_ref().map(|failure| failure.class);
@@ -377,7 +377,7 @@ impl Tables {
             contract: ContractId::parse(event.contract.id).expect("the fixture's own"),
             aggregate: event.aggregate(),
             key: event.stored.key.clone(),
-            standing: DeliveryStatus {
+            delivery: DeliveryStatus {
                 generation: delivery.map_or(1, |delivery| delivery.generation),
                 row_version: delivery.map_or(0, |delivery| delivery.row_version),
                 state: delivery.map_or(State::Ready, |delivery| delivery.state),

@@ -31,7 +31,7 @@ pub async fn invalid_append_lists_every_error_and_aborts_the_transaction(
     );
 
     let valid = EventId::parse("innocent").expect("valid");
-    let details = subject.view().story(&valid).await;
+    let details = subject.view().event_details(&valid).await;
     assert_eq!(details.expect("store call"), None);
 
     for (contract, version, field) in

@@ -1,8 +1,8 @@
-//! Cases for the [`Broker`] port, through which the relay publishes.
+//! Cases for the [`RelayBroker`] port, through which the relay publishes.
 
 use super::{Arrived, BrokerSubject};
 use application_core::relay::ports::{
-    Batch, BatchOutcome, Broker, OutboxEvent, PublishResult, TopicCheck,
+    Batch, BatchOutcome, OutboxEvent, PublishResult, RelayBroker, TopicCheck,
 };
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{PartitionKey, envelope_sha256};
@@ -15,7 +15,7 @@ const TRIES: u8 = 50;
 
 /// Sends to one lane, as the relay does.
 struct Sender<'s> {
-    broker: &'s dyn Broker,
+    broker: &'s dyn RelayBroker,
     lane: Lane,
     batches: u8,
 }
@@ -41,7 +41,7 @@ impl<'s> Sender<'s> {
 
         self.broker.publish(Batch {
             lane: self.lane.clone(),
-            window: batch(self.batches),
+            batch_id: batch(self.batches),
             follows,
             alone,
             records: Default::default(),

@@ -155,7 +155,7 @@ pub async fn run_outcome(subject: &dyn StoreSubject) {
         let early = report(store, WORKERS[0], &command.id, kind).await;
         assert_eq!(early, Reported::NotYours, "the command was not dispatched");
 
-        let status = || store.standing(&session.id, &command.id);
+        let status = || store.command_status(&session.id, &command.id);
         let pending = status().await.expect("store call");
         assert_eq!(pending.expect("it was admitted").outcome, None);
 
@@ -185,7 +185,7 @@ pub async fn run_outcome(subject: &dyn StoreSubject) {
         assert_eq!(updates, [saved]);
     }
 
-    let unknown = store.standing(&session.id, &command()).await;
+    let unknown = store.command_status(&session.id, &command()).await;
     assert_eq!(unknown.expect("store call"), None);
 }
 

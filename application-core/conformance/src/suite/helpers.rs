@@ -10,11 +10,11 @@ use application_core::relay::ports::Activity;
 use application_core::relay::ports::{
     FetchRequest, FetchedLane, LaneWrite, LeaseRequest, Revision, WriteOutcome,
 };
+use domain_core::delivery::{Disposition, State};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::{
     ActReference, ClaimToken, CommandId, EventId, OperatorId, ReasonCode, ReasonText,
 };
-use domain_core::trouble::{Disposition, State};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -79,7 +79,7 @@ impl<'s> Worker<'s> {
     ) -> FetchedLane {
         let fetch = FetchRequest {
             lane,
-            under_way: in_flight.to_vec(),
+            in_flight: in_flight.to_vec(),
             records,
             ..FetchRequest::default()
         };
@@ -122,7 +122,7 @@ impl<'s> Worker<'s> {
 
 pub(super) fn open(number: u8, read: &FetchedLane, positions: &[i64]) -> LaneWrite {
     LaneWrite::Open {
-        window: [number; 16],
+        batch_id: [number; 16],
         lane: read.lane,
         revision: read.revision,
         positions: positions.to_vec(),
@@ -131,7 +131,7 @@ pub(super) fn open(number: u8, read: &FetchedLane, positions: &[i64]) -> LaneWri
 
 pub(super) fn settle(number: u8, lane: i32, positions: &[i64]) -> LaneWrite {
     LaneWrite::Settle {
-        window: [number; 16],
+        batch_id: [number; 16],
         lane,
         positions: positions.to_vec(),
         offsets: (100..).take(positions.len()).collect(),
@@ -210,7 +210,7 @@ pub(super) async fn find(subject: &dyn StoreSubject, id: &str) -> Stored {
 }
 
 pub(super) async fn event_details(subject: &dyn StoreSubject, id: &EventId) -> EventDetails {
-    let details = subject.view().story(id).await.expect("store call");
+    let details = subject.view().event_details(id).await.expect("store call");
     details.expect("the event is committed")
 }
 
@@ -231,7 +231,7 @@ pub(super) async fn request(
     event: &Stored,
     disposition: Disposition,
 ) -> DispositionRequest {
-    let status = event_details(subject, &event.id).await.standing;
+    let status = event_details(subject, &event.id).await.delivery;
     DispositionRequest {
         event_id: event.id.clone(),
         generation: status.generation,
@@ -248,7 +248,7 @@ pub(super) async fn dispose(
 ) -> Result<DeliveryStatus, Refusal> {
     let request = request(subject, event, disposition).await;
     perform(subject, &OperatorAction::Dispose(request)).await?;
-    Ok(event_details(subject, &event.id).await.standing)
+    Ok(event_details(subject, &event.id).await.delivery)
 }
 
 /// A new, unique command id.

@@ -7,8 +7,8 @@ use super::helpers::{
 use super::{Append, StoreSubject};
 use application_core::operator::ports::{AttemptEnd, EventHistory, Minute, OperatorAction};
 use application_core::relay::ports::{LaneWrite, WriteOutcome};
+use domain_core::delivery::Disposition;
 use domain_core::identity::EventId;
-use domain_core::trouble::Disposition;
 use std::time::Duration;
 
 async fn history(subject: &dyn StoreSubject, id: &EventId) -> EventHistory {
@@ -26,7 +26,7 @@ pub async fn history_lists_attempts_and_decisions(subject: &dyn StoreSubject) {
     let read = worker.read(first.lane).await;
 
     let refusal = LaneWrite::Settle {
-        window: [1; 16],
+        batch_id: [1; 16],
         lane: first.lane,
         positions: Vec::new(),
         offsets: Vec::new(),
@@ -85,7 +85,7 @@ pub async fn history_lists_attempts_and_decisions(subject: &dyn StoreSubject) {
 /// lease has expired is not counted.
 pub async fn counts_deliveries_per_minute_for_the_last_hour(subject: &dyn StoreSubject) {
     let last_hour = async || subject.view().minutes().await.expect("store call");
-    let quiet = [Minute::default(); Minute::TOLD];
+    let quiet = [Minute::default(); Minute::REPORTED];
     assert_eq!(last_hour().await, quiet);
 
     let events = commit(subject, &["a"; 4].map(Append::order)).await;

@@ -217,7 +217,7 @@ pub async fn held_record_blocks_only_its_key(subject: &dyn InboxSubject) {
 
     let held_again = &holds(subject).await[0];
     let stale = resume(subject, held, Resume::Retry).await;
-    assert_eq!(stale, Err(Refusal::HeldAnew(held_again.row_version)));
+    assert_eq!(stale, Err(Refusal::HeldAgain(held_again.row_version)));
 
     subject.mend();
     assert_eq!(resume(subject, held_again, Resume::Retry).await, Ok(()));

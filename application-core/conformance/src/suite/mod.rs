@@ -20,7 +20,7 @@ pub mod unverified;
 use application_core::inbox::ports::{Consumer, EventLog, Inbox};
 use application_core::operator::ports::Retention;
 use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
-use application_core::relay::ports::{Broker, RelayStore};
+use application_core::relay::ports::{RelayBroker, RelayStore};
 use application_core::store::StoreError;
 use domain_core::identity::TenantMode;
 use domain_core::lane::Lane;
@@ -111,7 +111,7 @@ pub struct Append {
     /// The tenant.
     pub tenant_id: Option<String>,
     /// Whether the payload is prevalidated, which the writer declares by passing the schema's hash.
-    pub vouched: bool,
+    pub prevalidated: bool,
 }
 
 impl Append {
@@ -127,7 +127,7 @@ impl Append {
             event_id: None,
             causation_id: None,
             tenant_id: None,
-            vouched: true,
+            prevalidated: true,
         }
     }
 
@@ -165,7 +165,7 @@ pub enum AppendError {
 #[async_trait::async_trait]
 pub trait BrokerSubject: Send + Sync {
     /// The port, with a client that has sent nothing yet.
-    fn broker(&self) -> &dyn Broker;
+    fn broker(&self) -> &dyn RelayBroker;
 
     /// Two lanes whose partitions are empty.
     fn lanes(&self) -> [Lane; 2];

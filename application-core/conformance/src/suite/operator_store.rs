@@ -24,13 +24,13 @@ use super::helpers::{
 };
 use super::{Append, AppendError, StoreSubject};
 use application_core::operator::ports::{
-    ActionContext, DeliveryStatus, Fence, OperatorAction, Refusal, Retention,
+    ActionContext, DeliveryStatus, OperatorAction, PauseTarget, Refusal, Retention,
 };
 use application_core::relay::ports::WriteOutcome;
 use domain_core::authority::{Authority, Epoch};
+use domain_core::delivery::{Disposition, State};
 use domain_core::hashing::PartitionKey;
 use domain_core::identity::{EventId, LogicalDestinationId};
-use domain_core::trouble::{Disposition, State};
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
@@ -59,7 +59,7 @@ async fn event_in(subject: &dyn StoreSubject, number: u8, state: State) -> Store
         let disposed = perform(subject, &OperatorAction::Dispose(request)).await;
         disposed.expect("it is held");
     }
-    assert_eq!(event_details(subject, &event.id).await.standing.state, state);
+    assert_eq!(event_details(subject, &event.id).await.delivery.state, state);
 
     event
 }
@@ -104,7 +104,7 @@ pub async fn allows_only_valid_state_transitions(subject: &dyn StoreSubject) {
             let outcome = disposed.expect("the transition is allowed").outcome;
             let outcome: serde_json::Value = serde_json::from_str(&outcome).expect("JSON");
             let mut wanted =
-                request.outcome(before.standing, after.standing, before.failure.as_ref());
+                request.outcome(before.delivery, after.delivery, before.failure.as_ref());
             wanted["contract"] = before.contract.0.as_str().into();
             wanted["version"] = before.contract.1.into();
             wanted["destination"] = before.destination.as_str().into();
@@ -113,9 +113,9 @@ pub async fn allows_only_valid_state_transitions(subject: &dyn StoreSubject) {
             // A store need not keep schemas.
             wanted["schemaSha256"] = outcome["schemaSha256"].clone();
             assert_eq!(outcome, wanted, "{step}");
-            assert_eq!(after.standing.state, expected, "{step}");
-            assert_eq!(after.standing.generation, request.generation + requeued, "{step}");
-            assert_ne!(after.standing.row_version, request.row_version, "{step}");
+            assert_eq!(after.delivery.state, expected, "{step}");
+            assert_eq!(after.delivery.generation, request.generation + requeued, "{step}");
+            assert_ne!(after.delivery.row_version, request.row_version, "{step}");
             assert_eq!(subject.acts().await, acts + 1, "{step}");
         }
     }
@@ -124,7 +124,7 @@ pub async fn allows_only_valid_state_transitions(subject: &dyn StoreSubject) {
 /// An event's details include its state, its failure and the number of events that it blocks.
 pub async fn details_show_state_failure_and_blocked_count(subject: &dyn StoreSubject) {
     let unknown = EventId::parse("nobody").expect("valid");
-    assert_eq!(subject.view().story(&unknown).await.expect("store call"), None);
+    assert_eq!(subject.view().event_details(&unknown).await.expect("store call"), None);
     let events = commit(subject, &["a"; 3].map(Append::order)).await;
     let fresh = event_details(subject, &events[0].id).await;
     assert_eq!(fresh.contract, ("shop.order.placed".to_owned(), 1));
@@ -133,7 +133,7 @@ pub async fn details_show_state_failure_and_blocked_count(subject: &dyn StoreSub
     assert_eq!(fresh.key, PartitionKey::derive("system", "shop-events", "order", "a").as_str());
 
     let untouched = DeliveryStatus { generation: 1, row_version: 0, state: State::Ready };
-    assert_eq!((fresh.standing, fresh.failure, fresh.blocks), (untouched, None, 0));
+    assert_eq!((fresh.delivery, fresh.failure, fresh.blocks), (untouched, None, 0));
 
     let worker = Worker::alone(subject).await;
     worker.mark_exhausted(events[0].lane, events[0].position).await;
@@ -142,15 +142,15 @@ pub async fn details_show_state_failure_and_blocked_count(subject: &dyn StoreSub
     assert_eq!(worker.write_one(park(&read, &behind)).await, WriteOutcome::Done);
 
     let given_up = event_details(subject, &events[0].id).await;
-    assert_eq!(given_up.standing.state, State::Exhausted);
+    assert_eq!(given_up.delivery.state, State::Exhausted);
     assert_eq!((given_up.failure, given_up.blocks), (Some(refused()), 2));
-    assert_eq!(event_details(subject, &events[1].id).await.standing.state, State::Ready);
+    assert_eq!(event_details(subject, &events[1].id).await.delivery.state, State::Ready);
 }
 
 /// An invalid request is rejected with its cause, and changes neither the event nor the audit log.
 pub async fn rejected_action_changes_nothing(subject: &dyn StoreSubject) {
     let event = event_in(subject, 1, State::Exhausted).await;
-    let status = event_details(subject, &event.id).await.standing;
+    let status = event_details(subject, &event.id).await.delivery;
     let acts = subject.acts().await;
     let valid = request(subject, &event, Disposition::Compensate).await;
     let unapproved = ActionContext { approval: None, ..action_context() };
@@ -190,7 +190,7 @@ pub async fn rejected_action_changes_nothing(subject: &dyn StoreSubject) {
     subject.pass(DAY * 8).await;
     let late = dispose(subject, &event, Disposition::Requeue).await;
     assert_eq!(late, Err(Refusal::HorizonPassed));
-    assert_eq!(event_details(subject, &event.id).await.standing, status);
+    assert_eq!(event_details(subject, &event.id).await.delivery, status);
     assert_eq!(subject.acts().await, acts);
 }
 
@@ -202,7 +202,7 @@ pub async fn one_of_several_concurrent_requeues_wins(subject: &dyn StoreSubject)
     let requeue = OperatorAction::Dispose(request(subject, &event, Disposition::Requeue).await);
     let results = futures_util::future::join_all((0..8).map(|_| perform(subject, &requeue))).await;
 
-    let status = event_details(subject, &event.id).await.standing;
+    let status = event_details(subject, &event.id).await.delivery;
     assert_eq!((status.state, status.generation), (State::Ready, 2));
     let rejections: Vec<_> = results.into_iter().filter_map(Result::err).collect();
     assert_eq!(rejections, vec![Refusal::Changed(status); 7]);
@@ -220,7 +220,7 @@ pub async fn rejects_actions_on_in_flight_events(subject: &dyn StoreSubject) {
     let read = worker.read(events[0].lane).await;
     let opened = worker.write_one(open(1, &read, &positions(&read))).await;
     assert_eq!(opened, WriteOutcome::Done);
-    assert_eq!(event_details(subject, &events[0].id).await.standing.state, State::Claimed);
+    assert_eq!(event_details(subject, &events[0].id).await.delivery.state, State::Claimed);
 
     for event in &events {
         let held = dispose(subject, event, Disposition::Hold).await;
@@ -241,14 +241,18 @@ pub async fn rejects_actions_on_in_flight_events(subject: &dyn StoreSubject) {
 }
 
 /// Pauses or resumes. Repeating either returns [`Refusal::Unchanged`].
-async fn fence(subject: &dyn StoreSubject, fence: &Fence, raised: bool) -> Result<(), Refusal> {
-    let fence = fence.clone();
-    perform(subject, &OperatorAction::Fence { fence, raised }).await.map(|_| ())
+async fn pause(
+    subject: &dyn StoreSubject,
+    pause: &PauseTarget,
+    paused: bool,
+) -> Result<(), Refusal> {
+    let pause = pause.clone();
+    perform(subject, &OperatorAction::Pause { pause, paused }).await.map(|_| ())
 }
 
-async fn paused_by(subject: &dyn StoreSubject, event: &EventId) -> Option<Fence> {
+async fn paused_by(subject: &dyn StoreSubject, event: &EventId) -> Option<PauseTarget> {
     let history = subject.view().history(event).await;
-    history.expect("store call").kept_back
+    history.expect("store call").paused_by
 }
 
 /// Pausing the outbox, a destination or an ordering key stops exactly the matching events.
@@ -257,46 +261,46 @@ pub async fn pause_stops_only_the_matching_events(subject: &dyn StoreSubject) {
     let worker = Worker::alone(subject).await;
 
     let destination = LogicalDestinationId::parse("shop-events").expect("valid");
-    for one in [Fence::Everything, Fence::Destination(destination)] {
+    for one in [PauseTarget::Everything, PauseTarget::Destination(destination)] {
         let read = worker.read(events[0].lane).await;
         let acts = subject.acts().await;
-        assert_eq!(fence(subject, &one, true).await, Ok(()));
-        assert_eq!(fence(subject, &one, true).await, Err(Refusal::Unchanged));
+        assert_eq!(pause(subject, &one, true).await, Ok(()));
+        assert_eq!(pause(subject, &one, true).await, Err(Refusal::Unchanged));
         assert_eq!(subject.acts().await, acts + 1);
 
         let status = subject.view().outbox(1).await.expect("store call");
-        assert_eq!(status.fences, std::slice::from_ref(&one));
+        assert_eq!(status.pauses, std::slice::from_ref(&one));
         assert_eq!(paused_by(subject, &events[0].id).await, Some(one.clone()));
 
         let opened = worker.write_one(open(9, &read, &positions(&read))).await;
         assert_eq!(opened, WriteOutcome::Stale, "{one:?}");
         assert!(worker.read(events[0].lane).await.events.is_empty(), "{one:?}");
         assert!(!worker.lease(&[]).await.contains(&events[0].lane), "{one:?}");
-        assert_eq!(fence(subject, &one, false).await, Ok(()));
+        assert_eq!(pause(subject, &one, false).await, Ok(()));
         assert!(worker.lease(&[]).await.contains(&events[0].lane), "{one:?}");
     }
 
     // A misspelled destination is rejected, because it would pause nothing.
     let destination = LogicalDestinationId::parse("shpo-events").expect("valid");
-    let misspelled = Fence::Destination(destination.clone());
-    let refused = fence(subject, &misspelled, true).await;
+    let misspelled = PauseTarget::Destination(destination.clone());
+    let refused = pause(subject, &misspelled, true).await;
     assert_eq!(refused, Err(Refusal::NoDestination));
 
     let refused = perform(subject, &OperatorAction::Rebind { destination }).await;
     assert_eq!(refused, Err(Refusal::NoDestination));
     let key = PartitionKey::derive("system", "shop-events", "order", "a");
-    let scope = Fence::Scope(key);
-    assert_eq!(fence(subject, &scope, true).await, Ok(()));
+    let ordering_key = PauseTarget::Aggregate(key);
+    assert_eq!(pause(subject, &ordering_key, true).await, Ok(()));
 
     let read = worker.read(events[0].lane).await;
     assert!(read.events[0].blocked, "the ordering key is paused");
-    assert_eq!(paused_by(subject, &events[0].id).await, Some(scope.clone()));
+    assert_eq!(paused_by(subject, &events[0].id).await, Some(ordering_key.clone()));
     assert_eq!(paused_by(subject, &events[1].id).await, None);
     assert_eq!(worker.write_one(park(&read, &[events[0].position])).await, WriteOutcome::Done);
 
     let other = worker.read(events[1].lane).await;
     assert!(!other.events[0].blocked && positions(&other) == [events[1].position]);
-    assert_eq!(fence(subject, &scope, false).await, Ok(()));
+    assert_eq!(pause(subject, &ordering_key, false).await, Ok(()));
 
     let read = worker.read(events[0].lane).await;
     assert!(positions(&read).contains(&events[0].position) && !read.events[0].blocked);
@@ -423,7 +427,7 @@ pub async fn retention_deletes_only_old_resolved_events(subject: &dyn StoreSubje
     assert_eq!(subject.acts().await, acts, "audit rows outlive their events");
 
     for (number, stays) in [true, false, false, true, true].into_iter().enumerate() {
-        let details = subject.view().story(&events[number].id).await.expect("store call");
+        let details = subject.view().event_details(&events[number].id).await.expect("store call");
         assert_eq!(details.is_some(), stays, "event {number}");
     }
     assert_eq!(hold(&events[0].id, false).await, Ok(()));

@@ -10,9 +10,9 @@ use super::{Append, StoreSubject};
 use crate::fixture::HORIZON;
 use application_core::relay::GIVE_UP_AFTER;
 use application_core::relay::ports::{FetchedLane, LaneWrite, LeaseRequest, WriteOutcome};
+use domain_core::delivery::{Disposition, State};
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{PartitionKey, envelope_sha256};
-use domain_core::trouble::{Disposition, State};
 use std::time::Duration;
 
 const ONE_MORE: Duration = Duration::from_secs(1);
@@ -155,7 +155,7 @@ pub async fn fetch_returns_the_exact_envelope(subject: &dyn StoreSubject) {
     append.event_index = 3;
     append.event_id = Some("event-17".to_owned());
     append.tenant_id = Some("acme".to_owned());
-    append.vouched = false;
+    append.prevalidated = false;
 
     let stored = commit_one(subject, append.clone()).await;
     let read = Worker::alone(subject).await.read(stored.lane).await;
@@ -165,7 +165,7 @@ pub async fn fetch_returns_the_exact_envelope(subject: &dyn StoreSubject) {
 
     let event = &pending.event;
     assert_eq!((event.event_id.as_str(), event.position), ("event-17", stored.position));
-    assert!(!pending.vouched && !pending.blocked && pending.age < LEASE);
+    assert!(!pending.prevalidated && !pending.blocked && pending.age < LEASE);
     assert_eq!(envelope_sha256(&event.envelope).as_bytes(), &event.envelope_sha256);
 
     let key = PartitionKey::derive("acme", "shop-events", "order", "a");
@@ -270,7 +270,7 @@ pub async fn writes_are_idempotent(subject: &dyn StoreSubject) {
         assert_eq!(worker.write_one(entry.clone()).await, WriteOutcome::Done);
         assert_eq!(worker.write_one(entry).await, WriteOutcome::Done);
     }
-    assert_eq!(event_details(subject, &events[0].id).await.standing.state, State::DeliveryRecorded);
+    assert_eq!(event_details(subject, &events[0].id).await.delivery.state, State::DeliveryRecorded);
 
     let read = worker.read(events[1].lane).await;
     for entry in [exhaust(&read, events[1].position), park(&read, &[events[2].position])] {
@@ -311,7 +311,7 @@ pub async fn repeated_failure_write_does_not_undo_a_requeue(subject: &dyn StoreS
     assert_eq!(worker.write_one(given_up.clone()).await, WriteOutcome::Done);
     dispose(subject, &event, Disposition::Requeue).await.expect("the event has failed");
     worker.write_one(given_up).await;
-    assert_eq!(event_details(subject, &event.id).await.standing.state, State::Ready);
+    assert_eq!(event_details(subject, &event.id).await.delivery.state, State::Ready);
     assert_eq!(positions(&worker.read(event.lane).await), [event.position]);
 }
 
@@ -418,7 +418,7 @@ pub async fn late_acknowledgement_changes_no_state(subject: &dyn StoreSubject) {
     assert_eq!(worker.write_one(late).await, WriteOutcome::Fenced);
 
     let details = event_details(subject, &event.id).await;
-    assert_eq!((details.standing.state, details.offset), (State::Hold, Some(100)));
+    assert_eq!((details.delivery.state, details.offset), (State::Hold, Some(100)));
 }
 
 /// The entries of one write share a transaction but have separate outcomes.
@@ -432,7 +432,7 @@ pub async fn write_entries_have_separate_outcomes(subject: &dyn StoreSubject) {
     revision.acts += 1;
 
     let stale =
-        LaneWrite::Open { window: [2; 16], lane: read.lane, revision, positions: vec![at(1)] };
+        LaneWrite::Open { batch_id: [2; 16], lane: read.lane, revision, positions: vec![at(1)] };
     let entries = [open(1, &read, &[at(0)]), stale, settle(1, read.lane, &[at(0)])];
     let expected = [WriteOutcome::Done, WriteOutcome::Stale, WriteOutcome::Done];
     assert_eq!(worker.write(&entries).await, expected);

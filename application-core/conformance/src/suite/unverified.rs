@@ -13,7 +13,7 @@ use application_core::operator::ports::{
 };
 use domain_core::authority::Authority;
 use domain_core::bulk::BulkStep;
-use domain_core::trouble::{Disposition, State};
+use domain_core::delivery::{Disposition, State};
 use std::time::Duration;
 
 const KEEP: Duration = Duration::from_secs(3_600);
@@ -31,12 +31,12 @@ pub async fn keeps_counts_and_lists_unverified_events(subject: &dyn StoreSubject
 
     let page = subject.view().events(&Filter::default(), 0, 10).await.expect("a page");
     let listed: Vec<_> =
-        page.events.iter().map(|event| (&event.event_id, event.standing.state)).collect();
+        page.events.iter().map(|event| (&event.event_id, event.delivery.state)).collect();
     assert_eq!(listed, [(&first.id, UNVERIFIED), (&second.id, UNVERIFIED)]);
 
     dispose(subject, &first, Disposition::AcceptLegacy).await.expect("accepted");
     assert_eq!(expire(subject).await, 1);
-    assert_eq!(event_details(subject, &second.id).await.standing.state, UNVERIFIED);
+    assert_eq!(event_details(subject, &second.id).await.delivery.state, UNVERIFIED);
 }
 
 /// A requeued event goes ahead of later pending events of its key, and is kept until it is
@@ -62,7 +62,7 @@ pub async fn requeues_unverified_events_only_under_polling(subject: &dyn StoreSu
     worker.deliver(1, &read, &positions(&read)).await;
     let sent = event_details(subject, &event.id).await;
     assert_eq!(
-        (sent.standing.state, sent.lane, sent.offset),
+        (sent.delivery.state, sent.lane, sent.offset),
         (State::DeliveryRecorded, later.lane, Some(100))
     );
 
@@ -108,7 +108,7 @@ pub async fn bulk_requeue_takes_unverified_events_only_by_name(subject: &dyn Sto
     selected.expect("an answer").expect("selected");
     perform(subject, &OperatorAction::Bulk { bulk, step }).await.expect("started");
     assert_eq!(subject.operator().advance(10).await.expect("an answer"), 1);
-    assert_eq!(event_details(subject, &event.id).await.standing.state, State::Ready);
+    assert_eq!(event_details(subject, &event.id).await.delivery.state, State::Ready);
 }
 
 /// Switches the publication authority, then appends one event.

@@ -7,10 +7,10 @@ use application_core::relay::ports::Fetched;
 use application_core::relay::ports::Leased;
 use application_core::relay::ports::Routes;
 use application_core::relay::ports::{
-    Batch, Broker, FetchRequest, LaneWrite, LeaseRequest, PublishResult, RelayStore, TopicCheck,
-    WriteOutcome,
+    Batch, FetchRequest, LaneWrite, LeaseRequest, PublishResult, RelayBroker, RelayStore,
+    TopicCheck, WriteOutcome,
 };
-use application_core::relay::{Observation, Observer};
+use application_core::relay::{Observation, RelayObserver};
 use application_core::store::StoreError;
 use conformance::store::FakeStore;
 use conformance::suite::Append;
@@ -29,7 +29,7 @@ use std::sync::{Arc, Mutex};
 struct UnresponsiveBroker(Mutex<Vec<usize>>);
 
 #[async_trait::async_trait]
-impl Broker for UnresponsiveBroker {
+impl RelayBroker for UnresponsiveBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         self.0.lock().expect("one thread").push(batch.events.len());
         pending().boxed()
@@ -56,7 +56,7 @@ impl Broker for UnresponsiveBroker {
     }
 }
 
-impl Observer for UnresponsiveBroker {
+impl RelayObserver for UnresponsiveBroker {
     fn observe(&self, _: Observation) {}
 }
 

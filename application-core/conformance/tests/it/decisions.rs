@@ -10,20 +10,20 @@ use application_core::relay::ports::Fetched;
 use application_core::relay::ports::Leased;
 use application_core::relay::ports::Routes;
 use application_core::relay::ports::{
-    Batch, BatchOutcome, Broker, FetchRequest, LaneWrite, LeaseRequest, PublishResult, RelayStore,
-    TopicCheck, WriteOutcome,
+    Batch, BatchOutcome, FetchRequest, LaneWrite, LeaseRequest, PublishResult, RelayBroker,
+    RelayStore, TopicCheck, WriteOutcome,
 };
-use application_core::relay::{Observation, Observer};
+use application_core::relay::{Observation, RelayObserver};
 use application_core::store::StoreError;
 use conformance::store::FakeStore;
 use conformance::suite::Append;
 use conformance::time::ManualTime;
+use domain_core::delivery::Disposition;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::{
     ActReference, ClaimToken, CommandId, EventId, OperatorId, ReasonCode, ReasonText,
 };
 use domain_core::lane::Lane;
-use domain_core::trouble::Disposition;
 use futures_util::future::{BoxFuture, join};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -37,7 +37,7 @@ struct RejectingBroker {
 }
 
 #[async_trait::async_trait]
-impl Broker for RejectingBroker {
+impl RelayBroker for RejectingBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let published = if self.checks.load(Ordering::Relaxed) < self.until {
             let class = FailureClass::RecordTooLarge;
@@ -86,7 +86,7 @@ impl Outcomes {
     }
 }
 
-impl Observer for Outcomes {
+impl RelayObserver for Outcomes {
     fn observe(&self, observation: Observation) {
         let outcome = match observation {
             Observation::Trouble { event_id, .. } => Some(event_id),
@@ -98,12 +98,12 @@ impl Observer for Outcomes {
 }
 
 async fn apply_operator_action(store: &FakeStore, event: &EventId, disposition: Disposition) {
-    let standing = store.story(event).await.expect("an answer");
-    let standing = standing.expect("an event").standing;
+    let delivery = store.event_details(event).await.expect("an answer");
+    let delivery = delivery.expect("an event").delivery;
     let action = OperatorAction::Dispose(DispositionRequest {
         event_id: event.clone(),
-        generation: standing.generation,
-        row_version: standing.row_version,
+        generation: delivery.generation,
+        row_version: delivery.row_version,
         disposition,
         compensating_event: None,
     });
@@ -212,5 +212,5 @@ fn does_not_send_an_event_held_during_an_indeterminate_commit() {
     futures_executor::block_on(relay.run(std::future::ready(())));
     assert_eq!(lossy_store.writes.load(Ordering::Relaxed), 3, "opened twice, and settled");
     assert_eq!(*outcomes.0.lock().expect("one thread"), []);
-    assert_eq!(store.under_way(), 0);
+    assert_eq!(store.in_flight(), 0);
 }

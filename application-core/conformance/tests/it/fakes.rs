@@ -4,7 +4,7 @@
 
 use application_core::inbox::ports::{Consumer, EventLog, Inbox};
 use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
-use application_core::relay::ports::{Broker, RelayStore};
+use application_core::relay::ports::{RelayBroker, RelayStore};
 use conformance::broker::{Cluster, FakeBroker, Faults, UNACCEPTABLE};
 use conformance::fixture::LOGIN;
 use conformance::store::FakeStore;
@@ -85,7 +85,7 @@ struct FakeCluster {
 
 #[async_trait::async_trait]
 impl BrokerSubject for FakeCluster {
-    fn broker(&self) -> &dyn Broker {
+    fn broker(&self) -> &dyn RelayBroker {
         &self.broker
     }
 

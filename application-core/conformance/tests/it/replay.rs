@@ -10,10 +10,11 @@ use application_core::inbox::ports::Fate;
 use application_core::inbox::ports::ReplayStore;
 use application_core::inbox::ports::Selected;
 use application_core::inbox::ports::{
-    ContractFilter, Fates, OffsetRange, Record, Replay, ReplayReport, ReplayScope,
+    ContractFilter, Fates, OffsetRange, Record, Replay, ReplayReport, ReplaySelection,
 };
 use application_core::inbox::replay::{
-    Bounds, Broker, Observation, Observer, Plan, Replays, Session, Stage, Stop, Tally, pin_topic,
+    Bounds, Observation, Plan, ReplayBroker, ReplayObserver, Replays, Session, Stage, Stop, Tally,
+    pin_topic,
 };
 use application_core::store::StoreError;
 use conformance::inbox::FakeInboxes;
@@ -56,7 +57,7 @@ struct State {
     failures: Vec<String>,
 }
 
-struct FakeSession<'w>(&'w ReplayHarness, ReplayScope);
+struct FakeSession<'w>(&'w ReplayHarness, ReplaySelection);
 
 fn record(offset: i64) -> Record {
     event(&format!("e{offset}"), "key", offset).record
@@ -74,28 +75,28 @@ fn range(begin: i64, end: i64) -> OffsetRange {
     OffsetRange { partition: 0, begin, end }
 }
 
-fn between(since: i64, until: i64) -> ReplayScope {
-    ReplayScope {
+fn between(since: i64, until: i64) -> ReplaySelection {
+    ReplaySelection {
         since: Some(DatabaseInstant::from_epoch_micros(since)),
         until: Some(DatabaseInstant::from_epoch_micros(until)),
-        ..ReplayScope::default()
+        ..ReplaySelection::default()
     }
 }
 
-fn records_left(records: u64, trouble: Option<&str>) -> ReplayReport {
-    let trouble = trouble.map(str::to_owned);
-    ReplayReport::Left { records, trouble }
+fn records_left(records: u64, problem: Option<&str>) -> ReplayReport {
+    let problem = problem.map(str::to_owned);
+    ReplayReport::Left { records, problem }
 }
 
 impl ReplayHarness {
     /// A requested replay of a topic that holds offsets 2 to 9.
-    fn new(scope: ReplayScope) -> Self {
+    fn new(selection: ReplaySelection) -> Self {
         let time = Arc::new(ManualTime::default());
         let replay = Replay {
             id: CommandId::parse("replay-1").expect("valid"),
             consumer: consumer("revenue"),
             topic: TOPIC.to_owned(),
-            scope,
+            selection,
             rate: 0,
             parts: None,
             is_finished: false,
@@ -172,7 +173,7 @@ fn counts_subscribed_events_in_the_time_range_without_applying_them() {
 #[test]
 fn counts_only_the_filtered_contract() {
     for (version, expected) in [(None, 7), (Some(1), 7), (Some(2), 0)] {
-        let harness = ReplayHarness::new(ReplayScope::default());
+        let harness = ReplayHarness::new(ReplaySelection::default());
         let contract = ContractId::parse("shop.order.placed").unwrap();
         harness.state().filter = Some(ContractFilter { contract, version });
         let report = harness.next_report();
@@ -194,8 +195,8 @@ fn warns_if_records_since_the_start_time_may_be_deleted() {
 
 #[test]
 fn cancels_a_request_for_deleted_offsets() {
-    let scope = ReplayScope { part: Some(range(1, 4)), ..ReplayScope::default() };
-    let report = ReplayHarness::new(scope).next_report();
+    let selection = ReplaySelection { part: Some(range(1, 4)), ..ReplaySelection::default() };
+    let report = ReplayHarness::new(selection).next_report();
     assert!(
         matches!(&report, ReplayReport::Lost { running: false, what } if what.contains("begins at offset 2")),
         "{report:?}"
@@ -204,7 +205,7 @@ fn cancels_a_request_for_deleted_offsets() {
 
 #[test]
 fn reports_a_broker_error_and_counts_again() {
-    let harness = ReplayHarness::new(ReplayScope::default());
+    let harness = ReplayHarness::new(ReplaySelection::default());
     harness.state().broker_error = Some("timed out");
     let report = harness.next_report();
     assert!(matches!(report, ReplayReport::Uncounted(reason) if reason.ends_with("timed out")));
@@ -217,7 +218,7 @@ fn reports_a_broker_error_and_counts_again() {
 fn applies_only_the_counted_events_and_stops_when_the_replay_ends() {
     let events = ["e3", "e7", "e11"].map(|id| EventId::parse(id).unwrap());
     let harness =
-        ReplayHarness::new(ReplayScope { events: events.into(), ..ReplayScope::default() });
+        ReplayHarness::new(ReplaySelection { events: events.into(), ..ReplaySelection::default() });
     harness.begin(0);
     harness.state().log.end = 14;
 
@@ -233,7 +234,7 @@ fn applies_only_the_counted_events_and_stops_when_the_replay_ends() {
 #[test]
 fn limits_the_rate() {
     let duration = |rate| {
-        let harness = ReplayHarness::new(ReplayScope::default());
+        let harness = ReplayHarness::new(ReplaySelection::default());
         harness.begin(rate);
         let start = harness.time.now();
         harness.run_until(|state| state.committed == Some(10));
@@ -246,7 +247,7 @@ fn limits_the_rate() {
 
 #[test]
 fn reports_a_stall_and_cancels_once_the_next_record_is_deleted() {
-    let harness = ReplayHarness::new(ReplayScope::default());
+    let harness = ReplayHarness::new(ReplaySelection::default());
     harness.begin(0);
     harness.state().stall = Some("database unavailable");
     harness.state().committed = Some(4);
@@ -258,7 +259,7 @@ fn reports_a_stall_and_cancels_once_the_next_record_is_deleted() {
 
 #[test]
 fn cancels_a_replay_whose_topic_was_recreated() {
-    let harness = ReplayHarness::new(ReplayScope::default());
+    let harness = ReplayHarness::new(ReplaySelection::default());
     harness.begin(0);
     harness.state().topic_id = "recreated";
     let report = harness.next_report();
@@ -268,7 +269,7 @@ fn cancels_a_replay_whose_topic_was_recreated() {
 }
 
 #[async_trait::async_trait]
-impl Broker for ReplayHarness {
+impl ReplayBroker for ReplayHarness {
     async fn identify(&self, _: &str) -> Result<TopicIdentity, BrokerError> {
         let state = self.state();
         state.broker_error.map_or(Ok(()), |error| Err(BrokerError::new(error)))?;
@@ -276,7 +277,7 @@ impl Broker for ReplayHarness {
     }
 
     fn open(&self, replay: &Replay) -> Result<Box<dyn Session + '_>, BrokerError> {
-        Ok(Box::new(FakeSession(self, replay.scope.clone())))
+        Ok(Box::new(FakeSession(self, replay.selection.clone())))
     }
 }
 
@@ -376,7 +377,7 @@ impl ReplayStore for ReplayHarness {
     }
 }
 
-impl Observer for ReplayHarness {
+impl ReplayObserver for ReplayHarness {
     fn observe(&self, observation: Observation<'_>) {
         if let Observation::Failed(_, error) = observation {
             self.state().failures.push(error.to_owned());

@@ -8,10 +8,10 @@ use application_core::relay::ports::Fetched;
 use application_core::relay::ports::Leased;
 use application_core::relay::ports::Routes;
 use application_core::relay::ports::{
-    Batch, BatchOutcome, Broker, FetchRequest, LaneWrite, LeaseRequest, PublishResult, RelayStore,
-    SendFailure, TopicCheck, WriteOutcome,
+    Batch, BatchOutcome, FetchRequest, LaneWrite, LeaseRequest, PublishResult, RelayBroker,
+    RelayStore, SendFailure, TopicCheck, WriteOutcome,
 };
-use application_core::relay::{Observation, Observer, Relay, Settings, Times};
+use application_core::relay::{Observation, Relay, RelayObserver, Settings, Times};
 use application_core::store::StoreError;
 use conformance::fixture::FixtureContracts;
 use conformance::store::FakeStore;
@@ -36,7 +36,7 @@ const UNSEEN: Duration = Duration::from_millis(400);
 pub(crate) struct SlowBroker(pub(crate) Arc<ManualTime>);
 
 #[async_trait::async_trait]
-impl Broker for SlowBroker {
+impl RelayBroker for SlowBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let time = Arc::clone(&self.0);
         Box::pin(async move {
@@ -75,7 +75,7 @@ impl Broker for SlowBroker {
 #[derive(Default)]
 struct RecordedTimes(Mutex<Vec<Times>>);
 
-impl Observer for RecordedTimes {
+impl RelayObserver for RecordedTimes {
     fn observe(&self, observation: Observation) {
         if let Observation::Recorded { times, .. } = observation {
             self.0.lock().expect("one thread").push(times);
@@ -86,8 +86,8 @@ impl Observer for RecordedTimes {
 /// Creates a relay with one pending event.
 pub(crate) fn relay(
     time: &Arc<ManualTime>,
-    broker: Arc<dyn Broker>,
-    observer: Arc<dyn Observer>,
+    broker: Arc<dyn RelayBroker>,
+    observer: Arc<dyn RelayObserver>,
 ) -> Relay {
     let store = FakeStore::new(time.clone(), None);
     let mut writer = store.begin();
@@ -110,7 +110,7 @@ pub(crate) fn relay(
                 first_wait: Duration::from_millis(100),
                 longest_wait: Duration::from_secs(1),
             },
-            look_every: Duration::from_millis(10),
+            poll_interval: Duration::from_millis(10),
             lease: Duration::from_secs(60),
         },
     }
@@ -145,15 +145,15 @@ struct TimingOutBroker {
 }
 
 #[async_trait::async_trait]
-impl Broker for TimingOutBroker {
+impl RelayBroker for TimingOutBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
-        let (time, window) = (self.time.clone(), self.windows.fetch_add(1, Ordering::Relaxed));
+        let (time, batch_id) = (self.time.clone(), self.windows.fetch_add(1, Ordering::Relaxed));
         Box::pin(async move {
             for _ in 0..100 {
                 time.sleep(SEND).await;
             }
 
-            if window == 3 {
+            if batch_id == 3 {
                 let offsets = vec![-1; batch.events.len()];
                 return PublishResult { offsets, ..PublishResult::nothing(BatchOutcome::Complete) };
             }
@@ -192,7 +192,7 @@ impl Broker for TimingOutBroker {
 #[derive(Default)]
 struct LaneObservations(Mutex<Vec<&'static str>>);
 
-impl Observer for LaneObservations {
+impl RelayObserver for LaneObservations {
     fn observe(&self, observation: Observation) {
         let observed = match observation {
             Observation::LaneWaits { .. } => "waits",
@@ -267,7 +267,7 @@ pub(crate) struct Counts {
     given_up: AtomicU32,
 }
 
-impl Observer for Counts {
+impl RelayObserver for Counts {
     fn observe(&self, observation: Observation) {
         match observation {
             Observation::Recorded { .. } => &self.recorded,

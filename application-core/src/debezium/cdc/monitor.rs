@@ -9,7 +9,7 @@ use crate::clock::Timer;
 use crate::debezium::ports::cdc::CdcStore;
 use crate::debezium::ports::connect::ConnectorAction;
 use crate::health::HealthMonitor;
-use crate::health::jobs::Observer;
+use crate::health::jobs::JobObserver;
 use domain_core::cdc::ConnectorRole;
 use futures_util::future::{join, join_all};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,7 +29,7 @@ pub struct CdcMonitor {
     /// Receives findings.
     pub health: Arc<HealthMonitor>,
     /// Receives refusals of the store.
-    pub observer: Arc<dyn Observer>,
+    pub observer: Arc<dyn JobObserver>,
     /// Receives each status; `None` if the role has no connector or the database is unavailable.
     pub measure: Measure,
 }

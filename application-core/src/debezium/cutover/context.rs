@@ -2,7 +2,7 @@
 //! report progress. Each save carries a ticket, a fencing token that the store rejects once another
 //! process has taken over.
 
-use super::{Cutover, CutoverStore, Event, Observer, StepError, Ticket};
+use super::{Cutover, CutoverObserver, CutoverStore, Event, StepError, Ticket};
 use crate::audit::ActionContext;
 use crate::clock::{Clock, Timer};
 use crate::store::StoreError;
@@ -22,7 +22,7 @@ pub struct Runner {
     /// Paces waiting steps.
     pub timer: Arc<dyn Timer>,
     /// Receives progress.
-    pub observer: Arc<dyn Observer>,
+    pub observer: Arc<dyn CutoverObserver>,
 }
 
 /// The state, audit context and progress output of a running cutover.

@@ -16,7 +16,7 @@ mod store;
 
 pub use context::{Context, Runner};
 pub use procedure::{Outcome, Procedure, Step, StepError};
-pub use progress::{Error, Event, Observer};
+pub use progress::{CutoverObserver, Error, Event};
 pub use store::{Conflict, CutoverGate, CutoverStore, RunnerLock, Ticket};
 
 #[doc(inline)]

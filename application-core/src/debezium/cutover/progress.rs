@@ -38,7 +38,7 @@ pub enum Event<'a> {
 }
 
 /// Receives [`Event`]s. It must not block.
-pub trait Observer: Send + Sync {
+pub trait CutoverObserver: Send + Sync {
     /// Called once for each event.
     fn observe(&self, event: Event<'_>);
 

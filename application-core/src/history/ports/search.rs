@@ -6,11 +6,11 @@ use crate::operator::ports::HeldRecord;
 use crate::operator::ports::PageRequest;
 use crate::store::StoreError;
 use domain_core::consumption::Consumption;
+use domain_core::delivery::State;
 use domain_core::failure::Failure;
 use domain_core::identity::{ContractId, EventId, LogicalDestinationId, TenantScope};
 use domain_core::instant::DatabaseInstant;
 use domain_core::tail::TailCursor;
-use domain_core::trouble::State;
 
 /// Searches stored events. Each method MAY fail with any [`StoreError`].
 #[async_trait::async_trait]

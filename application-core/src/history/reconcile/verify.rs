@@ -8,7 +8,7 @@
 use super::ReconcileError;
 use crate::clock::Timer;
 use crate::health::Job;
-use crate::health::jobs::{FailureReporter, Observer};
+use crate::health::jobs::{FailureReporter, JobObserver};
 use crate::history::ports::topic_reader::{ReadFrom, TopicDescriber, TopicReadError, TopicRecord};
 use crate::history::ports::verification::{
     ClaimedVerification, DeliveredEvent, ObservedRecord, OutboxRecord, RecordDigest, RunEnd,
@@ -45,7 +45,7 @@ pub struct Verifier {
 
 impl Verifier {
     /// Runs requested verifications, one at a time, until the future is dropped.
-    pub async fn run(&self, timer: &dyn Timer, observer: &dyn Observer) {
+    pub async fn run(&self, timer: &dyn Timer, observer: &dyn JobObserver) {
         let mut failures = FailureReporter::new("topic verification", observer);
         loop {
             failures.check(self.drain(&Liveness::default(), &|| ()).await);

@@ -87,9 +87,9 @@ impl Error for Later {
     }
 }
 
-/// A receiver whose effects are outside the inbox's transaction, such as a webhook.
+/// A receiver of events whose effects are outside the inbox's transaction.
 #[async_trait::async_trait]
-pub trait Endpoint: Send + Sync {
+pub trait Webhook: Send + Sync {
     /// Delivers one event within a bounded time.
     ///
     /// # Errors

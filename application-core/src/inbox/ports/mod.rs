@@ -35,13 +35,13 @@ pub use groups::{
     CopyRefusal, DefaultGroup, GroupCheck, GroupEntry, GroupRole, GroupStore, RankedMember,
 };
 pub use handler::{
-    ApplyError, Consumer, Endpoint, FailedAttempt, Handler, Later, Response, call_handler,
+    ApplyError, Consumer, FailedAttempt, Handler, Later, Response, Webhook, call_handler,
 };
 pub use log::{EventLog, LOG_LEASE, LeaseOutcome, LogPage, LogPosition, ReadLimit};
 pub use moves::{PreviousTopic, TopicMoveStore};
 pub use record::{Headers, Received, Record};
 pub use replay::{
-    Fate, Fates, Ignored, OffsetRange, Replay, ReplayReport, ReplayRequest, ReplayScope,
+    Fate, Fates, Ignored, OffsetRange, Replay, ReplayReport, ReplayRequest, ReplaySelection,
     ReplayStatus, Selected,
 };
 pub use replay_store::ReplayStore;

@@ -20,17 +20,17 @@ pub struct ReplayRequest {
     /// The consumer's topic or its dead-letter topic.
     pub topic: String,
     /// The records to replay.
-    pub scope: ReplayScope,
+    pub selection: ReplaySelection,
     /// Whether to reprocess events that were already applied, instead of skipping them as
     /// duplicates.
-    pub anew: bool,
+    pub reprocess: bool,
     /// The limit in records per second for each consumer process; 0 for no limit.
     pub rate: u32,
 }
 
 /// Selects the records of a replay. A record must meet every condition that is set.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ReplayScope {
+pub struct ReplaySelection {
     /// The earliest record timestamp, inclusive.
     pub since: Option<DatabaseInstant>,
     /// The latest record timestamp, exclusive.
@@ -62,7 +62,7 @@ pub struct Replay {
     /// The topic to read.
     pub topic: String,
     /// The records to replay.
-    pub scope: ReplayScope,
+    pub selection: ReplaySelection,
     /// The limit in records per second; 0 for no limit.
     pub rate: u32,
     /// The offset ranges that contain the selected events; `None` until they are counted.
@@ -141,7 +141,7 @@ pub enum ReplayReport {
         /// The number of records left to read.
         records: u64,
         /// Why the replay is stalled, if it is.
-        trouble: Option<String>,
+        problem: Option<String>,
     },
     /// The replay is finished, with this result.
     Done(Fates),
@@ -177,12 +177,12 @@ pub struct ReplayStatus {
     pub left: Option<u64>,
     /// Why the replay is uncounted, stalled or cancelled, or a warning that requested records may
     /// have been deleted.
-    pub trouble: Option<String>,
+    pub problem: Option<String>,
 }
 
 impl ReplayStatus {
     /// Whether the replay reprocesses events that were already applied.
-    pub fn is_anew(&self) -> bool {
+    pub fn reprocesses(&self) -> bool {
         self.consumer.effect_generation > 0
     }
 
@@ -197,7 +197,7 @@ impl ReplayStatus {
                 "a running consumer named {consumer} to count the events; \
                  {topic} must be its topic or dead-letter topic"
             ),
-            BulkState::Previewed if self.is_anew() && self.approver.is_none() => {
+            BulkState::Previewed if self.reprocesses() && self.approver.is_none() => {
                 format!("approval by an operator other than {}", self.asked_by)
             }
             BulkState::Previewed => {
@@ -237,7 +237,7 @@ impl Replay {
     }
 }
 
-impl ReplayScope {
+impl ReplaySelection {
     /// Whether records of this partition can be in the scope.
     pub fn includes_partition(&self, partition: i32) -> bool {
         self.part.is_none_or(|part| part.partition == partition)
@@ -304,14 +304,14 @@ mod tests {
 
     #[test]
     fn scope_round_trips_through_json() {
-        let scope = ReplayScope {
+        let selection = ReplaySelection {
             since: Some(DatabaseInstant::from_epoch_micros(7)),
             until: None,
             part: Some(OffsetRange { partition: 2, begin: 117, end: 200 }),
             events: vec![EventId::parse("e-1").expect("valid")],
         };
-        for scope in [scope, ReplayScope::default()] {
-            assert_eq!(ReplayScope::from_json(&scope.to_json()), Some(scope));
+        for selection in [selection, ReplaySelection::default()] {
+            assert_eq!(ReplaySelection::from_json(&selection.to_json()), Some(selection));
         }
     }
 }

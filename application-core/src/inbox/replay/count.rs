@@ -43,7 +43,7 @@ pub(super) async fn count(
     selector: Selector,
 ) -> Result<ReplayReport, ReplayError> {
     let topic = &replay.topic;
-    let requested = replay.scope.part;
+    let requested = replay.selection.part;
 
     let mut ranges = Vec::new();
     let mut incomplete = Vec::new();

@@ -12,7 +12,7 @@ use crate::BrokerError;
 use crate::inbox::ports::ReplayStore;
 pub use count::Tally;
 pub use plan::Plan;
-pub use port::{Bounds, Broker, Observation, Observer, Session, Stop};
+pub use port::{Bounds, Observation, ReplayBroker, ReplayObserver, Session, Stop};
 
 use crate::clock::{Clock, Timer};
 use crate::inbox::consume::{Reader, chain};
@@ -34,7 +34,7 @@ pub struct Replays<'a> {
     /// Stores the requests and their progress.
     pub store: &'a dyn ReplayStore,
     /// Reads the topics.
-    pub broker: &'a dyn Broker,
+    pub broker: &'a dyn ReplayBroker,
     /// The consumer's topic, and its dead-letter topic if it has one.
     pub topics: Vec<&'a str>,
     /// Decodes records.
@@ -44,7 +44,7 @@ pub struct Replays<'a> {
     /// The timer for polls.
     pub timer: &'a dyn Timer,
     /// Receives observations for the log.
-    pub observer: &'a dyn Observer,
+    pub observer: &'a dyn ReplayObserver,
 }
 
 /// The stage that a replay is in.
@@ -158,7 +158,7 @@ impl Replays<'_> {
 
     async fn selector(&self, replay: &Replay) -> Result<Selector, StoreError> {
         Ok(Selector {
-            scope: replay.scope.clone(),
+            selection: replay.selection.clone(),
             filter: self.store.replay_filter(&replay.id).await?,
             reader: Arc::clone(&self.reader),
         })
@@ -195,7 +195,7 @@ async fn progress(
     ranges: &[OffsetRange],
 ) -> Result<ReplayReport, ReplayError> {
     let reasons = session.stall_reasons();
-    let trouble = (!reasons.is_empty()).then(|| reasons.join("; "));
+    let problem = (!reasons.is_empty()).then(|| reasons.join("; "));
     let partitions = ranges.iter().map(|range| range.partition).collect();
     let committed = session.committed(partitions).await?;
 
@@ -203,7 +203,7 @@ async fn progress(
     for range in ranges {
         let next = committed.get(&range.partition);
         let next = next.map_or(range.begin, |next| (*next).clamp(range.begin, range.end));
-        if trouble.is_some() && next < range.end {
+        if problem.is_some() && next < range.end {
             let start = session.log_start(range.partition).await?;
             if next < start {
                 return Ok(truncated(topic, range.partition, start, Stage::Running));
@@ -211,7 +211,7 @@ async fn progress(
         }
         records += (range.end - next).unsigned_abs();
     }
-    Ok(ReplayReport::Left { records, trouble })
+    Ok(ReplayReport::Left { records, problem })
 }
 
 fn truncated(topic: &str, partition: i32, start: i64, stage: Stage) -> ReplayReport {

@@ -4,7 +4,7 @@
 
 use crate::clock::Clock;
 use crate::inbox::consume::{Consume, Reader, Reading, Source};
-use crate::inbox::ports::{ContractFilter, OffsetRange, Record, Replay, ReplayScope, Selected};
+use crate::inbox::ports::{ContractFilter, OffsetRange, Record, Replay, ReplaySelection, Selected};
 use crate::store::StoreError;
 use domain_core::identity::{CommandId, SYSTEM_SCOPE};
 use domain_core::instant::MonotonicInstant;
@@ -25,7 +25,7 @@ pub struct Plan {
 
 /// Decides which records of the ranges belong to a replay.
 pub(super) struct Selector {
-    pub(super) scope: ReplayScope,
+    pub(super) selection: ReplaySelection,
     pub(super) filter: Option<ContractFilter>,
     pub(super) reader: Arc<Reader>,
 }
@@ -99,7 +99,8 @@ impl Plan {
     /// Whether a record belongs to the replay. Without a filter it is not decoded here, because the
     /// consumer skips unsubscribed contracts itself.
     pub fn selects(&self, record: &Record) -> bool {
-        let unfiltered = self.selector.scope.events.is_empty() && self.selector.filter.is_none();
+        let unfiltered =
+            self.selector.selection.events.is_empty() && self.selector.filter.is_none();
         record.offset < self.end(record.partition)
             && (unfiltered || self.selector.select(record.clone()).is_some())
     }
@@ -126,7 +127,8 @@ impl Selector {
     pub(super) fn select(&self, record: Record) -> Option<Selected> {
         let matches = |id: Option<&str>, contract: Option<&str>, version| {
             let filter = self.filter.as_ref();
-            self.scope.wants(id) && filter.is_none_or(|filter| filter.matches(contract, version))
+            self.selection.wants(id)
+                && filter.is_none_or(|filter| filter.matches(contract, version))
         };
 
         match (self.reader)(record) {

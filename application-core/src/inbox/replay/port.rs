@@ -15,7 +15,7 @@ pub type Stop<'a> = BoxFuture<'a, ()>;
 
 /// The broker that holds a consumer's topics.
 #[async_trait::async_trait]
-pub trait Broker: Send + Sync {
+pub trait ReplayBroker: Send + Sync {
     /// The topic's current cluster id and topic id.
     async fn identify(&self, topic: &str) -> Result<TopicIdentity, BrokerError>;
 
@@ -69,7 +69,7 @@ pub enum Observation<'o> {
 }
 
 /// Receives observations.
-pub trait Observer: Send + Sync {
+pub trait ReplayObserver: Send + Sync {
     /// MUST return quickly.
     fn observe(&self, observation: Observation<'_>);
 }

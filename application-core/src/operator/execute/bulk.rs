@@ -12,9 +12,9 @@ use crate::operator::ports::{
 };
 use domain_core::audit::AuditEntry;
 use domain_core::bulk::BulkStep;
+use domain_core::delivery::{Disposition, State};
 use domain_core::failure::FailureClass;
 use domain_core::identity::CommandId;
-use domain_core::trouble::{Disposition, State};
 use serde_json::Value;
 
 /// Processes up to `limit` items of one running bulk action, and returns how many.
@@ -49,7 +49,8 @@ pub async fn advance_bulk<T: ActionTransaction>(tx: &mut T, limit: u32) -> Resul
         };
 
         if let Rejection::Refused(refusal) = &refusal
-            && (refusal.is_conflict() || matches!(refusal, Refusal::NotHeld | Refusal::HeldAnew(_)))
+            && (refusal.is_conflict()
+                || matches!(refusal, Refusal::NotHeld | Refusal::HeldAgain(_)))
         {
             progress.conflicted += 1;
         } else {
@@ -177,7 +178,7 @@ async fn replace<T: ActionTransaction>(
         return Ok(Err(Refusal::NoEvent.into()));
     };
 
-    let before = event.details.standing;
+    let before = event.details.delivery;
     let still_pending = (before.state, before.generation) == (State::Ready, request.generation);
     let class = event.details.failure.as_ref().map(|failure| failure.class);
     let expired = (before.state, class) == (State::Exhausted, Some(FailureClass::TooOld));

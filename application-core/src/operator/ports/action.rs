@@ -11,10 +11,10 @@ use crate::operator::approval::is_second_operator;
 use domain_core::authority::Authority;
 use domain_core::bulk::{BulkState, BulkStep};
 use domain_core::command::Command;
+use domain_core::delivery::Disposition;
 use domain_core::hashing::PartitionKey;
 use domain_core::identity::{CommandId, CommandName, EventId, LogicalDestinationId, SessionId};
 use domain_core::inbox::Resume;
-use domain_core::trouble::Disposition;
 use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::time::Duration;
@@ -27,11 +27,11 @@ pub enum OperatorAction {
     /// Resolving it releases the events parked behind it, in order.
     Dispose(DispositionRequest),
     /// Pauses or resumes delivery.
-    Fence {
+    Pause {
         /// The target.
-        fence: Fence,
+        pause: PauseTarget,
         /// Whether to pause.
-        raised: bool,
+        paused: bool,
     },
     /// Freezes or unfreezes appends.
     Admission {
@@ -88,13 +88,13 @@ pub enum OperatorAction {
 
 /// The target of a pause.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fence {
+pub enum PauseTarget {
     /// Every lane.
     Everything,
     /// The lanes of one destination.
     Destination(LogicalDestinationId),
     /// One aggregate, by its ordering key.
-    Scope(PartitionKey),
+    Aggregate(PartitionKey),
 }
 
 /// The result of a successful action.
@@ -115,8 +115,8 @@ impl OperatorAction {
     pub fn name(&self) -> CommandName {
         let name = match self {
             Self::Dispose(request) => request.disposition.as_str().to_lowercase(),
-            Self::Fence { raised: true, .. } => "raise_fence".to_owned(),
-            Self::Fence { raised: false, .. } => "lift_fence".to_owned(),
+            Self::Pause { paused: true, .. } => "raise_fence".to_owned(),
+            Self::Pause { paused: false, .. } => "lift_fence".to_owned(),
             Self::Admission { frozen: true, .. } => "freeze".to_owned(),
             Self::Admission { frozen: false, .. } => "resume".to_owned(),
             Self::Epoch { .. } => "switch_epoch".to_owned(),
@@ -141,7 +141,7 @@ impl OperatorAction {
         Cow::Borrowed(match self {
             Self::Dispose(DispositionRequest { event_id, .. })
             | Self::LegalHold { event_id, .. } => event_id.as_str(),
-            Self::Fence { fence, .. } => fence.parts().1,
+            Self::Pause { pause, .. } => pause.parts().1,
             Self::Rebind { destination } => destination.as_str(),
             Self::Bulk { bulk, .. } => bulk.as_str(),
             Self::Replay(request) => request.consumer.as_str(),
@@ -161,8 +161,8 @@ impl OperatorAction {
                 "rowVersion": request.row_version,
                 "compensatingEventId": request.compensating(),
             }),
-            Self::Fence { fence, .. } => {
-                json!({ "kind": fence.parts().0, "name": fence.parts().1 })
+            Self::Pause { pause, .. } => {
+                json!({ "kind": pause.parts().0, "name": pause.parts().1 })
             }
             Self::Admission { frozen, .. } => json!({ "frozen": frozen }),
             Self::Epoch { expected, authority, .. } => {
@@ -177,8 +177,8 @@ impl OperatorAction {
             Self::Resume(request) => json!({ "rowVersion": request.row_version }),
             Self::Replay(request) => json!({
                 "topic": request.topic,
-                "scope": request.scope.to_json(),
-                "anew": request.anew,
+                "scope": request.selection.to_json(),
+                "anew": request.reprocess,
                 "rate": request.rate,
             }),
             Self::ReplayStep { replay, step } => {
@@ -240,13 +240,13 @@ impl ActionContext {
     }
 }
 
-impl Fence {
+impl PauseTarget {
     /// Its kind and name, as stored and displayed.
     pub fn parts(&self) -> (&'static str, &str) {
         match self {
             Self::Everything => ("EVERYTHING", ""),
             Self::Destination(destination) => ("DESTINATION", destination.as_str()),
-            Self::Scope(key) => ("SCOPE", key.as_str()),
+            Self::Aggregate(key) => ("SCOPE", key.as_str()),
         }
     }
 
@@ -255,7 +255,7 @@ impl Fence {
         match kind {
             "EVERYTHING" if name.is_empty() => Some(Self::Everything),
             "DESTINATION" => LogicalDestinationId::parse(name).ok().map(Self::Destination),
-            "SCOPE" => PartitionKey::from_stored(name).ok().map(Self::Scope),
+            "SCOPE" => PartitionKey::from_stored(name).ok().map(Self::Aggregate),
             _ => None,
         }
     }

@@ -119,7 +119,7 @@ pub trait CommandStore: Send + Sync {
     ) -> Result<Option<(Vec<Update>, i64)>, StoreError>;
 
     /// The status of a command in this session.
-    async fn standing(
+    async fn command_status(
         &self,
         session: &SessionId,
         command: &CommandId,

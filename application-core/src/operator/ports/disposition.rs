@@ -2,10 +2,10 @@
 //! allow them.
 
 use super::{Filter, Refusal};
+use domain_core::delivery::{Disposition, State};
 use domain_core::failure::Failure;
 use domain_core::identity::{CommandId, EventId};
 use domain_core::instant::DatabaseInstant;
-use domain_core::trouble::{Disposition, State};
 use serde_json::{Value, json};
 
 /// The message for a requeue that gets `Refusal::State(State::Hold)`.
@@ -64,11 +64,11 @@ impl Selection {
 
     /// The preview: the numbers of matching events, of their aggregates, and of events parked
     /// behind them.
-    pub fn outcome(&self, id: &CommandId, [matched, scopes, waiting]: [i64; 3]) -> Value {
+    pub fn outcome(&self, id: &CommandId, [matched, aggregates, waiting]: [i64; 3]) -> Value {
         let mut outcome = self.facts();
         outcome["bulkId"] = id.as_str().into();
         outcome["matched"] = matched.into();
-        outcome["scopes"] = scopes.into();
+        outcome["scopes"] = aggregates.into();
         outcome["waiting"] = waiting.into();
         outcome
     }

@@ -2,10 +2,10 @@
 //!
 //! Invariant: a filter's JSON form is complete, so a stored filter keeps its meaning.
 
+use domain_core::delivery::State;
 use domain_core::failure::FailureClass;
 use domain_core::identity::{AggregateId, ContractId, LogicalDestinationId, TenantScope};
 use domain_core::instant::DatabaseInstant;
-use domain_core::trouble::State;
 use serde_json::{Value, json};
 
 /// Selects events. Except for `state`, an absent field matches every event.
@@ -32,7 +32,7 @@ impl Filter {
     /// The names of the states that match.
     pub fn state_names(&self) -> Vec<&'static str> {
         let matches =
-            |state: &&State| self.state.map_or(state.is_trouble(), |wanted| **state == wanted);
+            |state: &&State| self.state.map_or(state.needs_operator(), |wanted| **state == wanted);
         State::ALL.iter().filter(matches).map(|state| state.as_str()).collect()
     }
 

@@ -70,7 +70,7 @@ pub struct Hold {
     /// The event id in the record's header.
     pub event_id: Option<String>,
     /// Why it cannot be applied.
-    pub trouble: Trouble,
+    pub failure: Trouble,
     /// Whether an operator has released it and the consumer has not finished it yet.
     pub released: bool,
     /// When it was stored.
@@ -98,7 +98,7 @@ impl ResumeRequest {
         match held {
             _ if self.how == Resume::Skip && !approved => Err(Refusal::NoApproval),
             None => Err(Refusal::NotHeld),
-            Some(version) if version != self.row_version => Err(Refusal::HeldAnew(version)),
+            Some(version) if version != self.row_version => Err(Refusal::HeldAgain(version)),
             Some(_) => Ok(()),
         }
     }

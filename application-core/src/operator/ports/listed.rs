@@ -6,8 +6,8 @@
 
 use super::{ActionContext, Filter, HeldRecord};
 use domain_core::command::Command;
+use domain_core::delivery::Disposition;
 use domain_core::identity::{CommandId, CommandName, EventId};
-use domain_core::trouble::Disposition;
 use serde_json::{Value, json};
 
 /// The preview of such a bulk action. It is approved and applied like any other.

@@ -23,7 +23,7 @@ mod transaction;
 mod view;
 
 pub use crate::audit::ActionContext;
-pub use action::{ActionOutcome, Fence, OperatorAction};
+pub use action::{ActionOutcome, OperatorAction, PauseTarget};
 pub use audit_search::{AuditCriteria, PageRequest};
 pub use command_store::{CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported};
 pub use cutover::{Cutover, PlannedStep};

@@ -1,8 +1,8 @@
 //! An event's legal hold and failures, which supplement its details and its history.
 
+use domain_core::delivery::State;
 use domain_core::failure::Failure;
 use domain_core::instant::DatabaseInstant;
-use domain_core::trouble::State;
 
 /// An event's legal hold and failures.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

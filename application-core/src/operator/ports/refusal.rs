@@ -5,8 +5,8 @@
 use super::DeliveryStatus;
 use domain_core::authority::Epoch;
 use domain_core::bulk::BulkState;
+use domain_core::delivery::State;
 use domain_core::instant::DatabaseInstant;
-use domain_core::trouble::State;
 
 /// Why an action was rejected. Nothing was changed or audited, and its id can be used again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -29,7 +29,7 @@ pub enum Refusal {
     #[error(
         "the record was retried and failed again (now row version {0}); review it and repeat the request"
     )]
-    HeldAnew(i64),
+    HeldAgain(i64),
     /// The event has changed since the operator read it.
     #[error(
         "the event has changed since it was read (now {}, generation {}, row version {}); review it and repeat the request",

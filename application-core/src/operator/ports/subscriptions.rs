@@ -9,11 +9,11 @@ use crate::inbox::ports::{ContractFilter, ReplayRequest};
 use crate::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::command::Command;
+use domain_core::delivery::Disposition;
 use domain_core::identity::{CommandId, CommandName, ConsumerId, ContractId, TenantScope};
 use domain_core::inbox::{Resume, TroubleClass};
 use domain_core::instant::DatabaseInstant;
 use domain_core::topic::TopicIdentity;
-use domain_core::trouble::Disposition;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

@@ -6,7 +6,7 @@
 //! ends.
 
 use super::{
-    ActionContext, DeliveryStatus, DispositionRequest, EventDetails, Fence, Receipt, Refusal,
+    ActionContext, DeliveryStatus, DispositionRequest, EventDetails, PauseTarget, Receipt, Refusal,
     ResumeRequest, Selection,
 };
 use crate::inbox::ports::ReplayRequest;
@@ -18,9 +18,9 @@ use domain_core::audit::AuditEntry;
 use domain_core::authority::{Authority, Epoch};
 use domain_core::bulk::{BulkState, BulkStep, Pace};
 use domain_core::command::{Command, Update};
+use domain_core::delivery::Disposition;
 use domain_core::identity::{CommandId, EventId, LogicalDestinationId};
 use domain_core::instant::DatabaseInstant;
-use domain_core::trouble::Disposition;
 use serde_json::Value;
 
 /// An action's outcome, or why it was rejected.
@@ -74,7 +74,7 @@ pub trait ControlTransaction: CommandTransaction {
     async fn is_published(&mut self, name: &LogicalDestinationId) -> Result<bool, Self::Error>;
 
     /// Pauses or resumes delivery, and returns whether that changed anything.
-    async fn set_paused(&mut self, fence: &Fence, paused: bool) -> Result<bool, Self::Error>;
+    async fn set_paused(&mut self, pause: &PauseTarget, paused: bool) -> Result<bool, Self::Error>;
 
     /// Freezes or unfreezes appends, and returns whether that changed anything.
     async fn set_frozen(&mut self, frozen: bool) -> Result<bool, Self::Error>;

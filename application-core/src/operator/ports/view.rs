@@ -6,17 +6,17 @@
 use super::failures::{FailingContract, FailingField};
 use super::notes::EventNotes;
 use super::{AuditCriteria, PageRequest};
-use super::{DeliveryStatus, Fence, Filter, HeldRecord, Hold};
+use super::{DeliveryStatus, Filter, HeldRecord, Hold, PauseTarget};
 use crate::inbox::ports::ReplayStatus;
 use crate::store::StoreError;
 use domain_core::audit::AuditRow;
 use domain_core::authority::Epoch;
 use domain_core::bulk::BulkState;
 use domain_core::capacity::BacklogSample;
+use domain_core::delivery::Disposition;
 use domain_core::failure::{Failure, FailureClass};
 use domain_core::identity::{CommandId, ContractId, EventId, LogicalDestinationId, TenantScope};
 use domain_core::instant::DatabaseInstant;
-use domain_core::trouble::Disposition;
 use std::time::Duration;
 
 /// An event's metadata and delivery status.
@@ -45,7 +45,7 @@ pub struct EventDetails {
     /// The database user that appended it; `None` in a store without users.
     pub created_by: Option<String>,
     /// Its delivery status.
-    pub standing: DeliveryStatus,
+    pub delivery: DeliveryStatus,
     /// Why it failed, if it did.
     pub failure: Option<Failure>,
     /// The offset, if the broker reported one, even in a late acknowledgement.
@@ -64,7 +64,7 @@ pub struct EventHistory {
     /// The failed event that it is parked behind.
     pub waits_for: Option<EventId>,
     /// The widest pause that covers it.
-    pub kept_back: Option<Fence>,
+    pub paused_by: Option<PauseTarget>,
 }
 
 impl EventHistory {
@@ -130,7 +130,7 @@ pub struct EventSummary {
     /// Its ordering key.
     pub key: String,
     /// Its delivery status.
-    pub standing: DeliveryStatus,
+    pub delivery: DeliveryStatus,
     /// When it entered this state.
     pub since: DatabaseInstant,
     /// Why it failed, if it did.
@@ -159,7 +159,7 @@ pub struct OutboxStatus {
     /// The current epoch.
     pub epoch: Epoch,
     /// The first 1,000 pauses.
-    pub fences: Vec<Fence>,
+    pub pauses: Vec<PauseTarget>,
     /// The unresolved events.
     pub backlog: BacklogSample,
     /// How many of them are `EXHAUSTED`.
@@ -167,12 +167,12 @@ pub struct OutboxStatus {
     /// How many of them are in `HOLD`.
     pub held: u64,
     /// Aggregates with failed events, up to [`EventSummary::COUNTED`].
-    pub scopes: u64,
+    pub aggregates: u64,
 }
 
 impl OutboxStatus {
     /// The number of failed events.
-    pub fn in_trouble(&self) -> u64 {
+    pub fn failed_events(&self) -> u64 {
         self.exhausted + self.held
     }
 }
@@ -188,7 +188,7 @@ pub struct Minute {
 
 impl Minute {
     /// The number of minutes reported.
-    pub const TOLD: usize = 60;
+    pub const REPORTED: usize = 60;
 }
 
 /// Failed events, grouped by cause, destination and contract.
@@ -235,7 +235,7 @@ pub struct BulkStatus {
     /// Events that matched.
     pub matched: u64,
     /// Aggregates that they belong to.
-    pub scopes: u64,
+    pub aggregates: u64,
     /// Other events that were parked in those aggregates at the time of the preview.
     pub waiting: u64,
     /// Events that were changed.
@@ -299,7 +299,7 @@ impl AuditFilter {
 #[async_trait::async_trait]
 pub trait OperatorView: Send + Sync {
     /// An event's details, if it exists.
-    async fn story(&self, event_id: &EventId) -> Result<Option<EventDetails>, StoreError>;
+    async fn event_details(&self, event_id: &EventId) -> Result<Option<EventDetails>, StoreError>;
 
     /// An event's history; empty if it does not exist.
     async fn history(&self, event_id: &EventId) -> Result<EventHistory, StoreError>;
@@ -316,7 +316,7 @@ pub trait OperatorView: Send + Sync {
 
     /// The first event of up to `limit` blocked or paused aggregates, after a position, oldest
     /// first. `None` matches every destination or tenant.
-    async fn scopes(
+    async fn blocked_aggregates(
         &self,
         destinations: Option<&[LogicalDestinationId]>,
         tenants: Option<&[TenantScope]>,
@@ -341,7 +341,7 @@ pub trait OperatorView: Send + Sync {
     async fn cdc_gap_seconds(&self) -> Result<Option<u64>, StoreError>;
 
     /// Throughput in the minutes up to now, oldest first.
-    async fn minutes(&self) -> Result<[Minute; Minute::TOLD], StoreError>;
+    async fn minutes(&self) -> Result<[Minute; Minute::REPORTED], StoreError>;
 
     /// Groups of failed events. `None` matches every destination or tenant.
     async fn groups(

@@ -1,5 +1,5 @@
 //! The broker port: publishes batches of events to topic partitions.
-//! Implement [`Broker`] to add a broker.
+//! Implement [`RelayBroker`] to add a broker.
 //!
 //! A *destination* is a logical name that is bound to a topic. A *lane* is the outbox's queue of
 //! pending events for one partition of one destination. The relay sends each lane's events in
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 /// A producer for the topics of the outbox's destinations.
 #[async_trait::async_trait]
-pub trait Broker: Send + Sync {
+pub trait RelayBroker: Send + Sync {
     /// Starts sending a batch. The batches of a lane MUST be sent in the order of the calls, even
     /// if their futures are never polled. The future MUST resolve within the implementation's
     /// delivery timeout.
@@ -58,7 +58,7 @@ pub struct Batch {
     /// The destination and partition.
     pub lane: Lane,
     /// The batch id.
-    pub window: [u8; 16],
+    pub batch_id: [u8; 16],
     /// The id of the lane's previous batch, if that is still in flight.
     pub follows: Option<[u8; 16]>,
     /// Whether to isolate the batch: send one record per request, through a producer that healthy

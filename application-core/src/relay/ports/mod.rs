@@ -7,7 +7,7 @@ mod generations;
 mod routes;
 mod store;
 
-pub use broker::{Batch, BatchOutcome, Broker, PublishResult, SendFailure, TopicCheck};
+pub use broker::{Batch, BatchOutcome, PublishResult, RelayBroker, SendFailure, TopicCheck};
 pub use catalog::{Catalog, Destination, Publication};
 pub use contracts::{Contracts, LONGEST_HORIZON, PublishedContract};
 pub use generations::{DeliveryGeneration, DeliveryGenerations};

@@ -14,11 +14,11 @@
 use super::routes::{RouteProblem, Routes};
 use crate::store::StoreError;
 use crate::wire::EventFormats;
+use domain_core::delivery::State;
 use domain_core::failure::Failure;
 use domain_core::identity::ClaimToken;
 use domain_core::instant::DatabaseInstant;
 use domain_core::lane::Lane;
-use domain_core::trouble::State;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -123,7 +123,7 @@ pub struct FetchRequest {
     /// The lane's number.
     pub lane: i32,
     /// The positions that are in flight. They are still pending in the store, and MUST be omitted.
-    pub under_way: Vec<i64>,
+    pub in_flight: Vec<i64>,
     /// The revision of the latest fetch that returned those positions. If its
     /// [last event](Revision::last) is gone, the positions may belong to other events by now, and
     /// the lane MUST be omitted.
@@ -170,7 +170,7 @@ pub struct PendingEvent {
     pub event: OutboxEvent,
     /// Whether the client validated the payload against the published schema, so that the relay
     /// need not.
-    pub vouched: bool,
+    pub prevalidated: bool,
     /// The time since its append or last requeue, by the store's clock.
     pub age: Duration,
     /// Whether its ordering key is paused or has an earlier failed event.
@@ -215,7 +215,7 @@ pub enum LaneWrite {
     /// Records the intent to send a batch. Commits before the first record is sent.
     Open {
         /// The batch id, chosen by the relay.
-        window: [u8; 16],
+        batch_id: [u8; 16],
         /// The lane's number.
         lane: i32,
         /// The revision of the fetch.
@@ -226,7 +226,7 @@ pub enum LaneWrite {
     /// Records the result of a batch. Its acknowledged events are no longer pending.
     Settle {
         /// The batch id.
-        window: [u8; 16],
+        batch_id: [u8; 16],
         /// The lane's number.
         lane: i32,
         /// The acknowledged events, in order. May be empty.

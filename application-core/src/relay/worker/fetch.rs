@@ -92,7 +92,7 @@ impl Worker<'_> {
         if fetched.is_empty() {
             self.cadence.fast_polls.record_empty_poll(now.until(cycle.fetched_at));
         }
-        self.report(Observation::Looked);
+        self.report(Observation::Polled);
 
         let found: HashMap<_, _> = fetched.iter().map(|read| (read.lane, read)).collect();
         for request in &requests {
@@ -102,7 +102,7 @@ impl Worker<'_> {
             }
             // An empty lane is not stalled.
             // A fetch omits in-flight events, though, and those may be stuck.
-            if request.under_way.is_empty() && read.is_none() {
+            if request.in_flight.is_empty() && read.is_none() {
                 self.resume(LaneId(request.lane));
             }
         }
@@ -221,7 +221,7 @@ impl Worker<'_> {
             self.batches_opened += 1;
             let batch_id = BatchId::new(self.relay.token, self.batches_opened);
             let entry = LaneWrite::Open {
-                window: batch_id.0,
+                batch_id: batch_id.0,
                 lane: id.0,
                 revision,
                 positions: batch.iter().map(|event| event.position).collect(),

@@ -192,7 +192,7 @@ impl Worker<'_> {
             } else {
                 let batch = Batch {
                     lane: lane.lane.clone(),
-                    window: batch_id.0,
+                    batch_id: batch_id.0,
                     follows: predecessor.map(|batch| batch.0),
                     alone: lane.is_isolated(),
                     records: prepared.records,

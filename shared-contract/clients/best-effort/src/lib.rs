@@ -106,7 +106,7 @@ impl BestEffort {
         registry.register("countersign_best_effort_publishes", help, outcomes.clone());
 
         let kafka = configuration.connect()?;
-        if let Err(failure) = kafka.look().await {
+        if let Err(failure) = kafka.probe().await {
             tracing::warn!(
                 code = failure.code(),
                 reason = failure.reason,
@@ -225,7 +225,7 @@ impl BestEffort {
     /// The first problem found. A disabled publisher has none.
     pub async fn check(&self) -> Result<(), Failure> {
         match &self.0 {
-            Some(enabled) => enabled.kafka.look().await,
+            Some(enabled) => enabled.kafka.probe().await,
             None => Ok(()),
         }
     }

@@ -46,7 +46,7 @@ pub async fn approve_bulk(app: &TestApp, id: &str) {
     let request = ActionRequest {
         id: format!("{id}-approve").parse().unwrap(),
         why: why(),
-        deed: OperatorAction::Bulk { bulk: id.parse().unwrap(), step: BulkStep::Approve },
+        action: OperatorAction::Bulk { bulk: id.parse().unwrap(), step: BulkStep::Approve },
     };
     let second = Principal::owner("second".parse().unwrap());
     operators(app).act(&second, request).await.unwrap();

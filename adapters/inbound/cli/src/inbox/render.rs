@@ -23,7 +23,7 @@ pub(super) fn replay(replay: &ReplayLine) -> String {
     lines.extend(replay.outcome());
     lines.extend(approval(replay.approver.as_deref(), state));
     lines.extend(replay.left.map(|left| plural(left, "record") + " left to read"));
-    lines.extend(replay.trouble.clone());
+    lines.extend(replay.problem.clone());
     lines.join(INDENT) + &prefixed("\n  waiting for ", replay.waits_for.as_ref())
 }
 
@@ -37,7 +37,7 @@ pub(super) fn held_record(held: &HeldLine) -> String {
         held.since,
         prefixed("  ", details.and_then(|one| one.aggregate.as_deref()).map(one_line)),
         prefixed("  ", details.and_then(|one| one.contract.as_deref()).map(one_line)),
-        held.trouble
+        held.failure
     )
 }
 

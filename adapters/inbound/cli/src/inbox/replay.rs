@@ -117,7 +117,7 @@ impl Count {
             begin: self.from,
             end: self.to,
             events: self.events,
-            anew: self.reprocess,
+            reprocess: self.reprocess,
             rate: self.rate,
             contract: self.contract,
             payload_version: self.payload_version,

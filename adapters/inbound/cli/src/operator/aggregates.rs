@@ -6,7 +6,7 @@ use super::render;
 use super::session::Session;
 use crate::Exit;
 use clap::{Args, Subcommand};
-use library_operator_api::view::ScopeQuery;
+use library_operator_api::view::AggregateQuery;
 
 #[derive(Debug, Subcommand)]
 pub enum Aggregates {
@@ -37,7 +37,7 @@ impl Aggregates {
     pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
         let (aggregate, paused) = match self {
             Self::List { limit } => {
-                let query = ScopeQuery::default();
+                let query = AggregateQuery::default();
                 return session.list("scopes", "events", &query, limit, render::aggregate).await;
             }
             Self::Hold(aggregate) => (aggregate, true),

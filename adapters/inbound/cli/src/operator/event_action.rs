@@ -6,7 +6,7 @@ use super::suggestion::SERVER;
 use super::{bulk, render};
 use crate::{Exit, print_line, print_stderr};
 use clap::Args;
-use domain_core::trouble::Disposition;
+use domain_core::delivery::Disposition;
 use library_operator_api::CallError;
 use library_operator_api::event_actions::EventActions;
 use library_operator_api::view::{EventDetails, EventFilter};

@@ -8,7 +8,7 @@ use crate::history::search::{History, Tail};
 use crate::output::print_unescaped;
 use crate::{Exit, print_line, print_stderr};
 use clap::Subcommand;
-use domain_core::trouble::Disposition;
+use domain_core::delivery::Disposition;
 use library_operator_api::causes::Causes;
 use library_operator_api::payload::Payload;
 use library_operator_api::view::EventFilter;

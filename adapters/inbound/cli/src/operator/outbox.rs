@@ -132,7 +132,7 @@ pub(crate) async fn set_paused(
     } else {
         format!("removed the pause on {target}")
     };
-    let request = PauseRequest { kind: kind.to_owned(), name, raised: paused, ..why.request() };
+    let request = PauseRequest { kind: kind.to_owned(), name, paused, ..why.request() };
     session.execute("fences", why, &request, message).await
 }
 

@@ -3,7 +3,7 @@
 use super::session::Session;
 use super::suggestion::SERVER;
 use domain_core::authority::Authority;
-use domain_core::trouble::State;
+use domain_core::delivery::State;
 use library_operator_api::status::DeploymentStatus;
 use library_operator_api::view::EventDetails;
 
@@ -13,7 +13,7 @@ pub(super) async fn reason(session: &Session, event: &EventDetails) -> Option<St
         State::from_name(&event.state),
         Some(State::Ready | State::Claimed | State::RetryWait)
     );
-    if !is_pending || event.waits_for.is_some() || event.kept_back.is_some() {
+    if !is_pending || event.waits_for.is_some() || event.paused_by.is_some() {
         return None;
     }
 

@@ -5,10 +5,10 @@
 use super::suggestion::{AUDIT_FLAGS, SERVER};
 use domain_core::bulk::BulkState;
 use domain_core::consumption::Consumption;
+use domain_core::delivery::{Disposition, State};
 use domain_core::failure::FailureClass;
 use domain_core::identity::SYSTEM_SCOPE;
 use domain_core::severity::code;
-use domain_core::trouble::{Disposition, State};
 use library_operator_api::approvals::Approval;
 use library_operator_api::audit::AuditLine;
 use library_operator_api::bulk::BulkProgress;
@@ -186,7 +186,7 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventDetails
     }
 
     // An event can be both paused and parked, and is sent only once both are resolved.
-    if let Some(pause) = &event.kept_back {
+    if let Some(pause) = &event.paused_by {
         let _ = write!(
             text,
             "\n\nAn operator paused delivery for {}. To unpause it:\n  {} {AUDIT_FLAGS}",
@@ -286,7 +286,7 @@ pub(crate) fn outbox_status(status: &OutboxStatus) -> String {
         ));
     }
 
-    lines.extend(status.fences.iter().map(|pause| {
+    lines.extend(status.pauses.iter().map(|pause| {
         let target = pause_target(&pause.kind, &pause.name);
         format!("paused by an operator: {target}")
     }));
@@ -328,21 +328,21 @@ pub(crate) fn bulk_summary(bulk: &BulkProgress) -> String {
     let waiting = bulk.waiting;
     if let Some(republish) = &bulk.republish {
         let events = plural(bulk.matched, "event");
-        let aggregates = plural(bulk.scopes, "aggregate");
-        return format!("{verb} {events} of {aggregates}: {}", republish.scope(bulk.matched));
+        let aggregates = plural(bulk.aggregates, "aggregate");
+        return format!("{verb} {events} of {aggregates}: {}", republish.selection(bulk.matched));
     }
 
     match &bulk.records {
         Some(_) => format!(
             "{verb} {} of {} ({}), with {waiting} more stored behind them",
             plural(bulk.matched, "held record"),
-            plural(bulk.scopes, "key"),
+            plural(bulk.aggregates, "key"),
             bulk.filter()
         ),
         None => format!(
             "{verb} {} of {}, with {waiting} more parked behind them",
             plural(bulk.matched, "event"),
-            plural(bulk.scopes, "aggregate")
+            plural(bulk.aggregates, "aggregate")
         ),
     }
 }

@@ -4,7 +4,7 @@
 
 use crate::configuration::ClientSettings;
 use crate::message::{Origin, copy};
-use application_core::inbox::ports::{CommitOrigin, OffsetRange, Record, ReplayScope};
+use application_core::inbox::ports::{CommitOrigin, OffsetRange, Record, ReplaySelection};
 use application_core::inbox::replay::{Bounds, Tally};
 use contracts::{Preparation, Subscription};
 use domain_core::identity::ConsumerId;
@@ -49,7 +49,7 @@ impl Reader {
         self.client.is_outdated(&self.topic)
     }
 
-    pub(super) fn bounds(&self, scope: &ReplayScope) -> KafkaResult<Vec<Bounds>> {
+    pub(super) fn bounds(&self, selection: &ReplaySelection) -> KafkaResult<Vec<Bounds>> {
         let Self { client, topic, timeout, .. } = self;
         let metadata = client.fetch_metadata(Some(topic), *timeout)?;
         if let Some(error) = metadata.topics().iter().find_map(|topic| topic.error()) {
@@ -61,8 +61,8 @@ impl Reader {
             let offset_at = |time| self.offset_at(partition, time, end);
             Ok(Bounds {
                 log: OffsetRange { partition, begin, end },
-                since: scope.since.map(offset_at).transpose()?,
-                until: scope.until.map(offset_at).transpose()?,
+                since: selection.since.map(offset_at).transpose()?,
+                until: selection.until.map(offset_at).transpose()?,
             })
         };
 
@@ -71,7 +71,7 @@ impl Reader {
             .iter()
             .flat_map(|topic| topic.partitions())
             .map(|partition| partition.id())
-            .filter(|partition| scope.includes_partition(*partition))
+            .filter(|partition| selection.includes_partition(*partition))
             .map(bounds)
             .collect()
     }

@@ -4,7 +4,7 @@
 use super::paths;
 use crate::history::api::search::{HistoryQuery, TailQuery};
 use library_operator_api::approvals::AuditSearch;
-use library_operator_api::view::{EventFilter, ScopeQuery};
+use library_operator_api::view::{AggregateQuery, EventFilter};
 use library_operator_api::wire::{Current, Problem};
 use utoipa::ToSchema;
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn};
@@ -35,7 +35,7 @@ pub fn description() -> OpenApi {
         .schema_from::<AuditSearch>()
         .schema_from::<HistoryQuery>()
         .schema_from::<TailQuery>()
-        .schema_from::<ScopeQuery>()
+        .schema_from::<AggregateQuery>()
         .schema_from::<library_operator_api::scheduled::ScheduledQuery>()
         .schema_from::<library_operator_api::erasure::ErasureQuery>()
         .schema_from::<library_operator_api::reconciliation::DiscrepancyQuery>()

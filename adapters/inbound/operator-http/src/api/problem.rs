@@ -15,9 +15,9 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use domain_core::bulk::BulkStep;
+use domain_core::delivery::{Disposition, State};
 use domain_core::identity::IdentityError;
 use domain_core::severity::code;
-use domain_core::trouble::{Disposition, State};
 use library_operator_api::timestamp;
 use library_operator_api::wire::{Current, Problem};
 use shared_contract::findings::Findings;
@@ -146,7 +146,7 @@ impl From<Refusal> for ApiError {
         let code = match &refusal {
             Refusal::Conflict => Code::KEY_REUSED,
             Refusal::NoEvent | Refusal::NoDestination | Refusal::NotHeld => Code::NOT_FOUND,
-            Refusal::Changed(_) | Refusal::HeldAnew(_) | Refusal::Epoch(_) => Code::CHANGED,
+            Refusal::Changed(_) | Refusal::HeldAgain(_) | Refusal::Epoch(_) => Code::CHANGED,
             Refusal::State(_) | Refusal::Bulk(_) | Refusal::Uncounted => Code::NO_SUCH_STEP,
             Refusal::InFlight(_) => Code::IN_FLIGHT,
             Refusal::HorizonPassed => Code::HORIZON_PASSED,
@@ -163,7 +163,7 @@ impl From<Refusal> for ApiError {
 
         error.problem.current = match refusal {
             Refusal::Changed(status) => Some(status.into()),
-            Refusal::HeldAnew(version) => {
+            Refusal::HeldAgain(version) => {
                 Some(Current { row_version: Some(version), ..Current::default() })
             }
             Refusal::State(state) => Some(Current::in_state(state.as_str())),
@@ -188,7 +188,7 @@ fn detail(refusal: &Refusal) -> Option<String> {
              Check its name, and that `countersign contracts publish` has run."
             .to_owned(),
         Refusal::Changed(_) => changed("event"),
-        Refusal::HeldAnew(_) => changed("held record"),
+        Refusal::HeldAgain(_) => changed("held record"),
         Refusal::Epoch(_) => changed("epoch"),
         Refusal::State(State::LegacyRecordedUnverified) => {
             "The action is not allowed for an event in LEGACY_RECORDED_UNVERIFIED; \

@@ -48,7 +48,7 @@ pub(crate) trait Reasoned: Into<Reasons> {
 
     fn into_action(self, id: CommandId, action: OperatorAction) -> Result<ActionRequest, ApiError> {
         let why = self.why()?;
-        Ok(ActionRequest { id, why, deed: action })
+        Ok(ActionRequest { id, why, action })
     }
 }
 

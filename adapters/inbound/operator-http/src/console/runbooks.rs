@@ -4,9 +4,9 @@
 //! without sign-in, because some runbooks explain why signing in fails. The rendered HTML needs no
 //! exception from the content security policy.
 
+use domain_core::delivery::State as EventState;
 use domain_core::inbox::TroubleClass;
 use domain_core::severity::code;
-use domain_core::trouble::State as EventState;
 use maud::{Markup, PreEscaped, html};
 use pulldown_cmark::{Alignment, Event, HeadingLevel, Options, Parser, Tag, TagEnd};
 use std::collections::BTreeMap;

@@ -12,12 +12,12 @@ use axum::http::{Request, Response, StatusCode};
 use conformance::store::FakeStore;
 use conformance::suite::Append;
 use conformance::time::ManualTime;
+use domain_core::delivery::State;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::{
     ClaimToken, EventId, LogicalDestinationId, OperatorId, TenantId, TenantScope,
 };
 use domain_core::permission::Permission;
-use domain_core::trouble::State;
 use inbound_operator_http::{About, Finding};
 use inbound_operator_http::{Authenticator, local, surface};
 use serde_json::Value;
@@ -84,12 +84,14 @@ impl ApiHarness {
         let (lane, position) = self.lane_and_position(event).await;
         let fetch = FetchRequest { lane, records: 100, ..FetchRequest::default() };
         let revision = self.store.read(&[fetch], Activity::Active).await.unwrap().lanes[0].revision;
-        let entry = LaneWrite::Open { window: [9; 16], lane, revision, positions: vec![position] };
+        let entry =
+            LaneWrite::Open { batch_id: [9; 16], lane, revision, positions: vec![position] };
         self.store.write(self.worker, &[entry]).await.unwrap();
     }
 
     async fn lane_and_position(&self, event: &str) -> (i32, i64) {
-        let details = self.store.story(&EventId::parse(event).unwrap()).await.unwrap().unwrap();
+        let details =
+            self.store.event_details(&EventId::parse(event).unwrap()).await.unwrap().unwrap();
         (details.lane, details.position)
     }
 

@@ -9,7 +9,7 @@ use crate::time::Sleep;
 use application_core::BrokerError;
 use application_core::clock::Timer as _;
 use application_core::inbox::ports::{OffsetRange, ReadLimit, Replay};
-use application_core::inbox::replay::{Bounds, Broker, Plan, Session, Stop, Tally};
+use application_core::inbox::replay::{Bounds, Plan, ReplayBroker, Session, Stop, Tally};
 use application_core::store::StoreError;
 use domain_core::instant::DatabaseInstant;
 use domain_core::topic::{LogTopic, TopicIdentity};
@@ -32,7 +32,7 @@ struct LogSession<'a> {
 }
 
 #[async_trait::async_trait]
-impl Broker for LogConsumer {
+impl ReplayBroker for LogConsumer {
     async fn identify(&self, _: &str) -> Result<TopicIdentity, BrokerError> {
         Ok(LogTopic::identity())
     }
@@ -61,8 +61,8 @@ impl LogSession<'_> {
         let end = self.logs.current_end(&self.destination).await?;
         Ok(Bounds {
             log: OffsetRange { partition: PARTITION, begin, end },
-            since: optional_offset(self.replay.scope.since).await?,
-            until: optional_offset(self.replay.scope.until).await?,
+            since: optional_offset(self.replay.selection.since).await?,
+            until: optional_offset(self.replay.selection.until).await?,
         })
     }
 }
@@ -70,7 +70,7 @@ impl LogSession<'_> {
 #[async_trait::async_trait]
 impl Session for LogSession<'_> {
     async fn bounds(&self) -> Result<Vec<Bounds>, BrokerError> {
-        if !self.replay.scope.includes_partition(PARTITION) {
+        if !self.replay.selection.includes_partition(PARTITION) {
             return Ok(Vec::new());
         }
         Ok(vec![self.read_bounds().await.map_err(|error| BrokerError::caused_by(&error))?])

@@ -8,7 +8,7 @@ use crate::time::Uptime;
 use application_core::clock::Clock as _;
 use application_core::inbox::consume::chain;
 use application_core::inbox::ports::EventLog;
-use application_core::relay::{FastPolls, Observation, Observer};
+use application_core::relay::{FastPolls, Observation, RelayObserver};
 use application_core::watchdog::Liveness;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -120,7 +120,7 @@ impl LogWatch {
 }
 
 /// Saves the wait for the next poll when this process's relay has published events.
-impl Observer for LogWatch {
+impl RelayObserver for LogWatch {
     fn observe(&self, observation: Observation) {
         if matches!(observation, Observation::Recorded { .. }) {
             self.published.notify_one();

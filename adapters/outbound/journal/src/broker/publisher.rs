@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use application_core::relay::ports::{
-    Batch, BatchOutcome, Broker, OutboxEvent, PublishResult, SendFailure, TopicCheck,
+    Batch, BatchOutcome, OutboxEvent, PublishResult, RelayBroker, SendFailure, TopicCheck,
 };
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::hashing::{PartitionKey, Sha256Digest};
@@ -61,7 +61,7 @@ impl JournalBroker {
 }
 
 #[async_trait::async_trait]
-impl Broker for JournalBroker {
+impl RelayBroker for JournalBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         if !batch.records.is_empty() {
             return Box::pin(std::future::ready(unsupported_format(&batch)));
@@ -86,7 +86,7 @@ impl Broker for JournalBroker {
             }
         }
 
-        *whole = (end == BatchOutcome::Complete).then_some(batch.window);
+        *whole = (end == BatchOutcome::Complete).then_some(batch.batch_id);
         let send = since.elapsed();
 
         Box::pin(async move {
@@ -240,13 +240,13 @@ mod tests {
             tracestate: None,
         };
 
-        let send = async |window| {
+        let send = async |batch_id| {
             let events = Arc::new(vec![event.clone()]);
             broker
                 .publish(Batch {
                     records: Default::default(),
                     lane: lane.clone(),
-                    window: [window; 16],
+                    batch_id: [batch_id; 16],
                     follows: None,
                     alone: false,
                     events,

@@ -1,7 +1,7 @@
 //! The broker port's conformance suite on Kafka.
 
 use crate::shared_topic::{LOW_LIMIT, SharedTopic, lane};
-use application_core::relay::ports::Broker;
+use application_core::relay::ports::RelayBroker;
 use conformance::suite::{Arrived, BrokerCase, BrokerSubject};
 use domain_core::lane::Lane;
 use outbound_messaging_kafka::Kafka;
@@ -13,7 +13,7 @@ struct Subject {
 
 #[async_trait::async_trait]
 impl BrokerSubject for Subject {
-    fn broker(&self) -> &dyn Broker {
+    fn broker(&self) -> &dyn RelayBroker {
         &self.kafka
     }
 

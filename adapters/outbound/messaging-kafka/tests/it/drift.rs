@@ -6,7 +6,7 @@ use crate::harness::configuration;
 use crate::sending::event;
 use crate::shared_topic::bootstrap;
 use crate::shared_topic::{SharedTopic, batch, lane, probe_until};
-use application_core::relay::ports::{BatchOutcome, Broker as _, TopicCheck};
+use application_core::relay::ports::{BatchOutcome, RelayBroker as _, TopicCheck};
 use domain_core::failure::FailureClass;
 use outbound_messaging_kafka::{Connection, Kafka, LogWatch, Options, Security, TopicBinding};
 use rdkafka::ClientConfig;
@@ -72,7 +72,7 @@ async fn never_asks_the_broker_to_create_a_topic() {
     let kafka =
         Kafka::start(configuration(brokers, Security::Plaintext, &topics), Options::default())
             .expect("valid");
-    assert!(kafka.look().await.is_err());
+    assert!(kafka.probe().await.is_err());
 
     let published = kafka.publish(batch(0, vec![event(1, 10)])).await;
     assert!(matches!(published.end, BatchOutcome::Failed(_)), "{published:?}");
@@ -89,7 +89,7 @@ async fn never_asks_the_broker_to_create_a_topic() {
 
 async fn await_partitions(kafka: &Kafka, count: i32) {
     let deadline = Instant::now() + BROKER_TIMEOUT;
-    while kafka.look().await.is_err() || !kafka.topics().into_values().eq([count]) {
+    while kafka.probe().await.is_err() || !kafka.topics().into_values().eq([count]) {
         assert!(Instant::now() < deadline, "timed out waiting for {count} partitions");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

@@ -5,7 +5,7 @@ use crate::brokers::{BROKER_TIMEOUT, Brokers, ClusterLock, Listener};
 use crate::harness::{PARTITIONS, RelayHarness, TIMEOUT, configuration, plain};
 use crate::sending::event;
 use crate::shared_topic::{batch, probe_until};
-use application_core::relay::ports::{BatchOutcome, Broker as _};
+use application_core::relay::ports::{BatchOutcome, RelayBroker as _};
 use domain_core::failure::FailureClass;
 use outbound_messaging_kafka::{Evidence, Kafka, Options, Security, TopicBinding};
 use std::time::{Duration, Instant};
@@ -313,7 +313,7 @@ async fn checks_provisioning_evidence_against_the_brokers() {
     let probe_until_class = async |class: Option<FailureClass>| {
         let deadline = Instant::now() + BROKER_TIMEOUT;
         loop {
-            let seen = kafka.look().await.err();
+            let seen = kafka.probe().await.err();
             if seen.as_ref().map(|failure| failure.class) == class {
                 return seen.map_or_else(String::new, |failure| failure.reason);
             }

@@ -5,8 +5,8 @@
 
 use crate::brokers::{BROKER_TIMEOUT, Brokers, Listener};
 use application_core::clock::{Clock, Timer};
-use application_core::relay::ports::Broker as _;
-use application_core::relay::{Observation, Observer, Relay, Settings};
+use application_core::relay::ports::RelayBroker as _;
+use application_core::relay::{Observation, Relay, RelayObserver, Settings};
 use conformance::fixture::{DESTINATIONS, FixtureContracts};
 use conformance::store::FakeStore;
 use conformance::suite::Append;
@@ -48,9 +48,9 @@ impl Timer for RealTime {
 #[derive(Default)]
 struct Observations(Mutex<Vec<Observation>>);
 
-impl Observer for Observations {
+impl RelayObserver for Observations {
     fn observe(&self, observation: Observation) {
-        if !matches!(observation, Observation::Looked | Observation::Recorded { .. }) {
+        if !matches!(observation, Observation::Polled | Observation::Recorded { .. }) {
             println!("{observation:?}");
             self.0.lock().unwrap_or_else(PoisonError::into_inner).push(observation);
         }
@@ -131,7 +131,7 @@ impl RelayHarness {
                     first_wait: Duration::from_millis(50),
                     longest_wait: Duration::from_secs(1),
                 },
-                look_every: Duration::from_millis(20),
+                poll_interval: Duration::from_millis(20),
                 lease: Duration::from_secs(60),
             },
         };

@@ -6,7 +6,7 @@ use crate::harness::configuration;
 use crate::sending::event;
 use crate::shared_topic::{LOW_LIMIT, SharedTopic, batch, lane, probe_until};
 use application_core::relay::best_effort::BestEffortBroker as _;
-use application_core::relay::ports::{Batch, BatchOutcome, Broker as _};
+use application_core::relay::ports::{Batch, BatchOutcome, RelayBroker as _};
 use application_core::wire::WireRecord;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use outbound_messaging_kafka::{Connection, Kafka, Options, Security, TopicBinding};

@@ -75,7 +75,7 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
         ),
     ] {
         let kafka = Kafka::start(wrong, Options::default()).expect("a configuration");
-        let failure = rejection(async || kafka.look().await.expect_err(case)).await;
+        let failure = rejection(async || kafka.probe().await.expect_err(case)).await;
         assert_eq!(failure.class, class, "{case}: {failure}");
     }
 
@@ -163,7 +163,7 @@ async fn assert_refused_until_renewed(name: &str, certificate: fn(&Authority) ->
     let kafka = loop {
         let kafka =
             Kafka::start(configuration.clone(), Options::default()).expect("a configuration");
-        let failure = kafka.look().await.err();
+        let failure = kafka.probe().await.err();
         if failure.is_some_and(|failure| failure.class == FailureClass::TlsFailed) {
             break Some(kafka);
         }

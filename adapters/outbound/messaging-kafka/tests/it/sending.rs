@@ -9,7 +9,7 @@ use crate::brokers::{Brokers, Listener};
 use crate::harness::configuration;
 use application_core::relay::best_effort::BestEffortBroker as _;
 use application_core::relay::ports::{
-    Batch, BatchOutcome, Broker as _, OutboxEvent, PublishResult, TopicCheck,
+    Batch, BatchOutcome, OutboxEvent, PublishResult, RelayBroker as _, TopicCheck,
 };
 use application_core::wire::WireRecord;
 use domain_core::envelope::Envelope;
@@ -79,7 +79,7 @@ impl Sender {
                 destination: LogicalDestinationId::parse("shop-events").expect("valid"),
                 partition: self.partition,
             },
-            window: [id; 16],
+            batch_id: [id; 16],
             follows: follows.map(|id| [id; 16]),
             alone,
             events: Arc::new(events),

@@ -83,7 +83,7 @@ pub(crate) fn batch(partition: i32, events: Vec<OutboxEvent>) -> Batch {
     Batch {
         records: Default::default(),
         lane: lane(partition),
-        window: [1; 16],
+        batch_id: [1; 16],
         follows: None,
         alone: false,
         events: Arc::new(events),
@@ -95,7 +95,7 @@ pub(crate) fn batch(partition: i32, events: Vec<OutboxEvent>) -> Batch {
 pub(crate) async fn probe_until(kafka: &Kafka, class: Option<FailureClass>) -> Option<Failure> {
     let deadline = Instant::now() + BROKER_TIMEOUT;
     loop {
-        let failure = kafka.look().await.err();
+        let failure = kafka.probe().await.err();
         if failure.as_ref().map(|failure| failure.class) == class {
             return failure;
         }

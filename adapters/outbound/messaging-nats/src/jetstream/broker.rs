@@ -1,4 +1,4 @@
-//! Implements the relay's `Broker` port on JetStream: publishes batches, and reports whether each
+//! Implements the relay's `RelayBroker` port on JetStream: publishes batches, and reports whether each
 //! stream is usable.
 //!
 //! Invariant: a lane's batches run one after another, each in its own task, so a batch ends even if
@@ -13,7 +13,7 @@ use application_core::BrokerError;
 use application_core::history::ports::reconciliation::LogBounds;
 use application_core::jobs::ports::{PartitionOffsets, TopicInspector};
 use application_core::relay::ports::{
-    Batch, BatchOutcome, Broker, DeliveryGenerations, OutboxEvent, PublishResult, Routes,
+    Batch, BatchOutcome, DeliveryGenerations, OutboxEvent, PublishResult, RelayBroker, Routes,
     TopicCheck,
 };
 use application_core::wire::WireRecords;
@@ -118,14 +118,14 @@ impl Drop for JetStream {
 }
 
 #[async_trait::async_trait]
-impl Broker for JetStream {
+impl RelayBroker for JetStream {
     fn publish(&self, mut batch: Batch) -> BoxFuture<'static, PublishResult> {
         let records = std::mem::take(&mut batch.records);
         let called = Instant::now();
         let monitor = Arc::clone(&self.monitor);
         let generations = Arc::clone(&self.generations);
         let (completed, is_complete) = oneshot::channel();
-        let id = batch.window;
+        let id = batch.batch_id;
         let previous = (self.latest_batches.lock())
             .unwrap_or_else(PoisonError::into_inner)
             .insert(batch.lane.number, LatestBatch { id, is_complete });

@@ -22,8 +22,8 @@ use application_core::operator::ports::{
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::authority::Authority;
+use domain_core::delivery::Disposition;
 use domain_core::identity::CommandId;
-use domain_core::trouble::Disposition;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -42,7 +42,7 @@ impl From<sqlx::Error> for BatchError {
     }
 }
 
-/// A row of `standing.sql`: the first stored record of an event's ordering key, if any, and the
+/// A row of `event_status.sql`: the first stored record of an event's ordering key, if any, and the
 /// event's inbox row.
 struct EventStatus<'r> {
     partition: Option<i32>,
@@ -213,7 +213,7 @@ impl<'e> Batch<'e> {
     ) -> Result<(Tx, Answer), BatchError> {
         let inbox = self.inbox;
         let record = &event.record;
-        let status = sqlx::query(include_str!("sql/standing.sql"))
+        let status = sqlx::query(include_str!("sql/event_status.sql"))
             .bind(inbox.consumer.id.as_str())
             .bind(inbox.consumer.effect_generation)
             .bind(&*record.topic)
@@ -323,7 +323,7 @@ async fn insert_new<'e>(
     let tenants: Vec<&str> = column(|event| event.tenant_scope());
     let ids: Vec<&str> = column(|event| event.event_id.as_str());
     let hashes: Vec<&[u8]> = events.iter().map(|event| &event.envelope_sha256[..]).collect();
-    let scopes: Vec<_> = events.iter().map(|event| event.record.scope()).collect();
+    let ordering_keys: Vec<_> = events.iter().map(|event| event.record.scope()).collect();
 
     let insert = sqlx::query(include_str!("sql/take_in.sql"))
         .bind(inbox.consumer.id.as_str())
@@ -332,7 +332,7 @@ async fn insert_new<'e>(
         .bind(&tenants)
         .bind(&ids)
         .bind(hashes)
-        .bind(scopes)
+        .bind(ordering_keys)
         .bind(inbox.epoch())
         .bind(Vec::from_iter(events.iter().map(|event| event.record.twin_hash())))
         .bind(Vec::from_iter(events.iter().map(|event| event.record.partition)))

@@ -37,7 +37,7 @@ impl CheckpointStore for PostgresInbox {
             sqlx::query(find)
                 .bind(self.consumer.id.as_str())
                 .bind(topic)
-                .bind(self.forwarder.is_some())
+                .bind(self.webhook_delivery.is_some())
         };
 
         Ok(match self.store.run_query(find).await?.one()? {
@@ -282,7 +282,7 @@ impl TopicMoveStore for PostgresInbox {
         declared: &[String],
     ) -> Result<Vec<PreviousTopic>, StoreError> {
         // A webhook subscription has exactly one topic.
-        let single_topic = self.forwarder.is_some();
+        let single_topic = self.webhook_delivery.is_some();
         let read = || {
             sqlx::query("SELECT * FROM countersign.previous_topics($1, $2, $3, $4)")
                 .bind(self.consumer.id.as_str())

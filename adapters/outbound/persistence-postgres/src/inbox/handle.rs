@@ -1,10 +1,10 @@
 //! One consumer's handle on the inbox tables, and its constructors.
 
-use super::endpoint::Forwarder;
+use super::webhook::WebhookDelivery;
 use crate::PostgresStore;
 use crate::connection::Pool;
 use application_core::inbox::pending_holds::PendingHolds;
-use application_core::inbox::ports::{Consumer, DatabaseEpoch, Endpoint, Handler, Received};
+use application_core::inbox::ports::{Consumer, DatabaseEpoch, Handler, Received, Webhook};
 use application_core::inbox::{DRAIN_TIMEOUT, HANDLER_TIMEOUT};
 use domain_core::identity::ContractId;
 use sqlx::postgres::PgArguments;
@@ -38,7 +38,7 @@ pub struct PostgresInbox {
     /// Events that must be held instead of retried, because their writes may have committed.
     pub(super) pending_holds: Arc<PendingHolds>,
     /// Takes the place of the handler and its pool.
-    pub(super) forwarder: Option<Arc<Forwarder>>,
+    pub(super) webhook_delivery: Option<Arc<WebhookDelivery>>,
     pub(super) most_stored: i64,
     /// The epoch in which the consumer resumed its partitions. A restart, failover or restore
     /// changes it, and writes are then rejected.
@@ -51,7 +51,7 @@ impl PostgresInbox {
     /// The default limit of held, retrying and blocked records per partition.
     pub const MOST_STORED: u32 = 10_000;
 
-    /// Sets the handler's time limit, or states the endpoint's.
+    /// Sets the handler's time limit, or states the webhook's.
     #[must_use]
     pub fn with_handler_timeout(mut self, timeout: Duration) -> Self {
         self.handler_timeout = timeout;
@@ -81,9 +81,9 @@ impl PostgresInbox {
         (self.handler_timeout / 4).min(self.drain_timeout / 5)
     }
 
-    /// How long an event can stay with the endpoint or the handler once it has been screened.
+    /// How long an event can stay with the webhook or the handler once it has been screened.
     pub(super) fn request_timeout(&self) -> Duration {
-        match self.forwarder {
+        match self.webhook_delivery {
             Some(_) => self.handler_timeout,
             None => self.handler_timeout + self.batch_time(),
         }
@@ -132,26 +132,26 @@ impl PostgresStore {
             may_commit: Arc::new(|_| true),
             committing: Arc::default(),
             pending_holds: Arc::default(),
-            forwarder: None,
+            webhook_delivery: None,
             most_stored: i64::from(most_stored),
             epoch: Arc::default(),
             is_paused: Arc::default(),
         }
     }
 
-    /// The inbox of a consumer that sends events to an endpoint. It uses only this store's
-    /// connections, and holds none while the endpoint works. An event whose acceptance was not
+    /// The inbox of a consumer that sends events to a webhook. It uses only this store's
+    /// connections, and holds none while the webhook works. An event whose acceptance was not
     /// recorded, as after a crash, is sent again.
-    pub fn forwarding_inbox(
+    pub fn webhook_inbox(
         &self,
         consumer: Consumer,
-        endpoint: Arc<dyn Endpoint>,
+        webhook: Arc<dyn Webhook>,
         most_stored: u32,
     ) -> PostgresInbox {
         let unused: Handler<_> =
             Arc::new(|_, _| Box::pin(async { Err("this inbox has no handler".into()) }));
         PostgresInbox {
-            forwarder: Some(Forwarder::new(endpoint)),
+            webhook_delivery: Some(WebhookDelivery::new(webhook)),
             ..self.inbox(consumer, unused, 1, most_stored)
         }
     }

@@ -9,7 +9,6 @@ mod apply;
 mod batch;
 mod checkpoints;
 mod decisions;
-mod endpoint;
 mod erased;
 mod forgotten;
 mod groups;
@@ -22,6 +21,7 @@ mod retries;
 mod stores;
 mod subscribers;
 mod topics;
+mod webhook;
 
 pub use handle::PostgresInbox;
 pub(crate) use replays::discard_cancelled_holds;
@@ -38,7 +38,7 @@ use std::time::Duration;
 #[async_trait::async_trait]
 impl Inbox for PostgresInbox {
     async fn apply(&self, events: &[Arc<Received>]) -> Result<Vec<Answer>, ApplyError> {
-        match (&self.forwarder, events.first()) {
+        match (&self.webhook_delivery, events.first()) {
             // A request cannot be rolled back, so a batch ends after its first event.
             (Some(_), Some(first)) => {
                 Ok(vec![self.attempt(first).await.map_err(|failure| failure.error)?])
@@ -48,8 +48,8 @@ impl Inbox for PostgresInbox {
     }
 
     async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
-        match &self.forwarder {
-            Some(forwarder) => forwarder.attempt(self, event).await,
+        match &self.webhook_delivery {
+            Some(webhook_delivery) => webhook_delivery.attempt(self, event).await,
             None => Ok(apply::apply(self, std::slice::from_ref(event)).await?[0]),
         }
     }

@@ -7,7 +7,7 @@ use crate::columns::Columns;
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::inbox::ports::{
-    Consumer, Fate, OffsetRange, Replay, ReplayReport, ReplayScope, Selected,
+    Consumer, Fate, OffsetRange, Replay, ReplayReport, ReplaySelection, Selected,
 };
 use application_core::inbox::ports::{ContractFilter, ReplayStore};
 use application_core::operator::ports::InvalidData;
@@ -157,7 +157,7 @@ fn read(row: Columns<'_>, inbox: &PostgresInbox) -> Decoded<Replay> {
             effect_generation: row.get("effect_generation")?,
         },
         topic: row.get("topic")?,
-        scope: ReplayScope::from_json(&json(row.get("scope")?)?).ok_or_else(damaged)?,
+        selection: ReplaySelection::from_json(&json(row.get("scope")?)?).ok_or_else(damaged)?,
         rate: u32::try_from(row.get::<i64>("rate")?).unwrap_or(u32::MAX),
         parts,
         is_finished: row.get("is_finished")?,
@@ -202,18 +202,18 @@ async fn report(mut tx: Tx, replay: &CommandId, report: &ReplayReport) -> Result
                 .bind(lost)
                 .bind(json!(fates).to_string())
         }
-        ReplayReport::Uncounted(trouble) => {
+        ReplayReport::Uncounted(problem) => {
             let uncounted = "UPDATE countersign.inbox_replay SET trouble = $2 \
                               WHERE replay_id = $1 AND state = 'PREVIEWED' AND parts IS NULL";
-            sqlx::query(uncounted).bind(replay.as_str()).bind(trouble)
+            sqlx::query(uncounted).bind(replay.as_str()).bind(problem)
         }
-        ReplayReport::Left { records, trouble } => {
+        ReplayReport::Left { records, problem } => {
             let left = "UPDATE countersign.inbox_replay SET records_left = $2, trouble = $3 \
                          WHERE replay_id = $1 AND state = 'RUNNING'";
             sqlx::query(left)
                 .bind(replay.as_str())
                 .bind(i64::try_from(*records).unwrap_or(i64::MAX))
-                .bind(trouble)
+                .bind(problem)
         }
         ReplayReport::Done(fates) => {
             let done = "UPDATE countersign.inbox_replay SET state = 'DONE', fates = $2 \

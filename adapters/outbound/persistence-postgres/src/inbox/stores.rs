@@ -1,7 +1,7 @@
 //! Supplies a subscription with its ports.
 
 use super::PostgresInbox;
-use super::endpoint::Forwarder;
+use super::webhook::WebhookDelivery;
 use application_core::inbox::ports::{Replay, SubscriptionStores};
 use std::sync::Arc;
 
@@ -26,8 +26,10 @@ impl PostgresInbox {
         inbox.consumer = replay.consumer.clone();
         inbox.epoch = Arc::default();
         inbox.pending_holds = Arc::default();
-        inbox.forwarder =
-            self.forwarder.as_ref().map(|own| Forwarder::new(Arc::clone(&own.endpoint)));
+        inbox.webhook_delivery = self
+            .webhook_delivery
+            .as_ref()
+            .map(|own| WebhookDelivery::new(Arc::clone(&own.webhook)));
         inbox
     }
 }

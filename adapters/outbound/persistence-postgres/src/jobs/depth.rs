@@ -28,7 +28,7 @@ impl PostgresStore {
                 })
             })?;
 
-            let failed = sqlx::query(include_str!("sql/troubles.sql")).bind(COUNTED);
+            let failed = sqlx::query(include_str!("sql/failed_events.sql")).bind(COUNTED);
             let failed = tx.fetch(failed).await?.each(|row| {
                 let destination = row.get("destination")?;
                 let state = row.get("state")?;
@@ -42,7 +42,7 @@ impl PostgresStore {
             let parked = parked.row()?;
             Ok(Depth {
                 destinations,
-                troubles: failed,
+                failures: failed,
                 parked: parked.count("parked")?,
                 requeued: parked.count("requeued")?,
                 appends: appends.map(i64::unsigned_abs),

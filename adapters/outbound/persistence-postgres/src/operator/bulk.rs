@@ -12,8 +12,8 @@ use application_core::operator::ports::{
     StoredEvent, rows,
 };
 use domain_core::bulk::{BulkState, BulkStep, SAVED_UP};
+use domain_core::delivery::Disposition;
 use domain_core::identity::{CommandId, EventId};
-use domain_core::trouble::Disposition;
 
 pub(crate) const CREATE: &str = "INSERT INTO countersign.outbox_bulk (bulk_id, disposition, filter, canary, rate, matched, scopes, waiting) \
      VALUES ($1, $2, $3, $4, $5, 0, 0, 0) ON CONFLICT DO NOTHING";

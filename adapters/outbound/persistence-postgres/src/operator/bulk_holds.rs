@@ -10,9 +10,9 @@ use crate::store::Tx;
 use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::Decoded;
 use application_core::operator::ports::{Applied, BulkItem, HoldSelection, Refusal, ResumeRequest};
+use domain_core::delivery::Disposition;
 use domain_core::identity::CommandId;
 use domain_core::inbox::Resume;
-use domain_core::trouble::Disposition;
 use serde_json::{Value, json};
 
 /// Saves the matching records, or only those `listed`, as the bulk action's items, and adds the

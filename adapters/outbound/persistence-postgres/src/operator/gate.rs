@@ -6,7 +6,7 @@ use crate::errors::{Fault, Result};
 use crate::store::Tx;
 use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::Row as _;
-use application_core::operator::ports::{Applied, ControlTransaction, Fence, Refusal};
+use application_core::operator::ports::{Applied, ControlTransaction, PauseTarget, Refusal};
 use domain_core::authority::{Authority, Epoch};
 use domain_core::identity::{CommandId, LogicalDestinationId};
 use serde_json::json;
@@ -41,10 +41,10 @@ impl ControlTransaction for Tx {
         self.exists(find).await
     }
 
-    async fn set_paused(&mut self, fence: &Fence, paused: bool) -> Result<bool> {
+    async fn set_paused(&mut self, pause: &PauseTarget, paused: bool) -> Result<bool> {
         // A relay that fetches after this sees either the pause or the new revision.
         self.execute(sqlx::query(ALL_LANES)).await?;
-        let (kind, name) = fence.parts();
+        let (kind, name) = pause.parts();
         let change = sqlx::query(if paused {
             "INSERT INTO countersign.outbox_fence (kind, name) VALUES ($1, $2) ON CONFLICT DO NOTHING"
         } else {
@@ -54,7 +54,7 @@ impl ControlTransaction for Tx {
             return Ok(false);
         }
 
-        if let Fence::Scope(key) = fence {
+        if let PauseTarget::Aggregate(key) = pause {
             // A marker at position 0 parks all events of the aggregate.
             let park = sqlx::query(if paused {
                 "INSERT INTO countersign.outbox_parked (partition_key_text, position, blocks) VALUES ($1, 0, true)"

@@ -78,7 +78,7 @@ impl InboxTransaction for Tx {
         request: &ReplayRequest,
         context: &ActionContext,
     ) -> Result<Applied> {
-        replays::request(self, id, request, request.scope.to_json(), context).await
+        replays::request(self, id, request, request.selection.to_json(), context).await
     }
 
     async fn step_replay(

@@ -44,9 +44,9 @@ use application_core::operator::ports::{
 };
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
+use domain_core::delivery::Disposition;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::{CommandId, EventId};
-use domain_core::trouble::Disposition;
 use std::time::Duration;
 use transaction::{SELECTING, finish};
 

@@ -74,7 +74,7 @@ fn read(row: Columns<'_>) -> Decoded<ReplayStatus> {
         counted,
         fates,
         left: row.get::<Option<i64>>("records_left")?.map(i64::unsigned_abs),
-        trouble: row.get("trouble")?,
+        problem: row.get("trouble")?,
     })
 }
 
@@ -85,7 +85,7 @@ pub(super) async fn request(
     tx: &mut Tx,
     id: &CommandId,
     request: &ReplayRequest,
-    scope: serde_json::Value,
+    selection: serde_json::Value,
     context: &ActionContext,
 ) -> Result<Applied> {
     let insert = "INSERT INTO countersign.inbox_replay (replay_id, consumer_id, effect_generation, topic, scope, rate, asked_by) \
@@ -95,9 +95,9 @@ pub(super) async fn request(
     let insert = sqlx::query(insert)
         .bind(id.as_str())
         .bind(request.consumer.as_str())
-        .bind(request.anew)
+        .bind(request.reprocess)
         .bind(&request.topic)
-        .bind(scope.to_string())
+        .bind(selection.to_string())
         .bind(i64::from(request.rate))
         .bind(context.operator.as_str());
     let generation: i64 = tx.scalar(insert).await?;
@@ -107,7 +107,7 @@ pub(super) async fn request(
         "consumer": request.consumer.as_str(),
         "effectGeneration": generation,
         "topic": request.topic,
-        "scope": scope,
+        "scope": selection,
     }))))
 }
 

@@ -156,8 +156,8 @@ impl Effect<Tx> for SubscriptionAction {
                 bulk_holds::select(tx, id, selection, None, self.arguments()).await?
             }
             Self::Replay(request, _) => {
-                let scope = self.arguments()["scope"].take();
-                replays::request(tx, id, request, scope, context).await?
+                let selection = self.arguments()["scope"].take();
+                replays::request(tx, id, request, selection, context).await?
             }
         };
         Ok(applied.map(Option::unwrap_or_default))

@@ -20,10 +20,10 @@ use application_core::operator::ports::{
 };
 use application_core::store::StoreError;
 use domain_core::audit::AuditRow;
+use domain_core::delivery::State;
 use domain_core::failure::FailureClass;
 use domain_core::identity::{CommandId, ContractId, EventId, LogicalDestinationId, TenantScope};
 use domain_core::instant::DatabaseInstant;
-use domain_core::trouble::State;
 
 const OFFSET: &str = concat!(include_str!("sql/around.sql"), include_str!("sql/offset.sql"));
 const IN_LOG: &str = concat!(include_str!("sql/around.sql"), include_str!("sql/in_log.sql"));
@@ -31,7 +31,7 @@ const ATTEMPTS: &str = concat!(include_str!("sql/around.sql"), include_str!("sql
 
 #[async_trait::async_trait]
 impl OperatorView for PostgresStore {
-    async fn story(&self, id: &EventId) -> Result<Option<EventDetails>, StoreError> {
+    async fn event_details(&self, id: &EventId) -> Result<Option<EventDetails>, StoreError> {
         self.run(async |mut tx| {
             let Some(mut event) = event(&mut tx, id).await? else {
                 return tx.commit().await.map(|()| None);
@@ -68,7 +68,7 @@ impl OperatorView for PostgresStore {
         .await
     }
 
-    async fn scopes(
+    async fn blocked_aggregates(
         &self,
         destinations: Option<&[LogicalDestinationId]>,
         tenants: Option<&[TenantScope]>,
@@ -76,7 +76,7 @@ impl OperatorView for PostgresStore {
         limit: u32,
     ) -> Result<Page, StoreError> {
         self.run(async |tx| {
-            let find = sqlx::query(include_str!("sql/scopes.sql"))
+            let find = sqlx::query(include_str!("sql/blocked_aggregates.sql"))
                 .bind(texts(destinations))
                 .bind(texts(tenants))
                 .bind(after)
@@ -92,14 +92,14 @@ impl OperatorView for PostgresStore {
             tx.require_visible_outbox().await?;
 
             let epoch = tx.epoch().await?;
-            let fences =
+            let pauses =
                 "SELECT kind, name FROM countersign.outbox_fence ORDER BY kind, name LIMIT 1000";
-            let fences = tx.fetch(sqlx::query(fences)).await?.each(rows::fence)?;
+            let pauses = tx.fetch(sqlx::query(pauses)).await?.each(rows::pause)?;
             let sample = sqlx::query(include_str!("sql/backlog.sql"))
                 .bind(i64::try_from(enough).unwrap_or(i64::MAX));
             let sample = tx.fetch(sample).await?;
             tx.commit().await?;
-            Ok(rows::outbox(sample.row()?, epoch, fences)?)
+            Ok(rows::outbox(sample.row()?, epoch, pauses)?)
         })
         .await
     }
@@ -131,7 +131,7 @@ impl OperatorView for PostgresStore {
         .await
     }
 
-    async fn minutes(&self) -> Result<[Minute; Minute::TOLD], StoreError> {
+    async fn minutes(&self) -> Result<[Minute; Minute::REPORTED], StoreError> {
         self.run(async |tx| {
             let find = sqlx::query(include_str!("sql/minutes.sql"));
             Ok(rows::minutes(tx.fetch_and_commit(find).await?.iter())?)
@@ -258,7 +258,7 @@ async fn history(mut tx: Tx, id: &EventId) -> Result<EventHistory> {
     let attempts = tx.fetch(attempts).await?;
     let waits_for = sqlx::query(include_str!("sql/waits_for.sql")).bind(position);
     let waits_for = tx.fetch(waits_for).await?;
-    let paused_by = sqlx::query(include_str!("sql/fence_of_event.sql")).bind(position);
+    let paused_by = sqlx::query(include_str!("sql/pause_of_event.sql")).bind(position);
     let paused_by = tx.fetch(paused_by).await?;
     let filter = AuditFilter::for_event(id);
 
@@ -272,7 +272,7 @@ async fn history(mut tx: Tx, id: &EventId) -> Result<EventHistory> {
         attempts: rows::attempts(attempts.iter())?,
         decisions,
         waits_for: waits_for.first(|row| row.id("event_id"))?,
-        kept_back: paused_by.first(rows::fence)?,
+        paused_by: paused_by.first(rows::pause)?,
     })
 }
 

@@ -66,8 +66,10 @@ pub(super) fn verdict(entry: &LaneWrite, lanes: &HashMap<i32, Locked>) -> WriteO
 /// because a batch must not be sent without the lease.
 pub(super) fn evidence(entry: &LaneWrite, verdict: WriteOutcome) -> Option<([u8; 16], Phase)> {
     match (entry, verdict) {
-        (LaneWrite::Open { window, .. }, WriteOutcome::Stale) => Some((*window, Phase::Opened)),
-        (LaneWrite::Settle { window, .. }, WriteOutcome::Fenced) => Some((*window, Phase::Settled)),
+        (LaneWrite::Open { batch_id, .. }, WriteOutcome::Stale) => Some((*batch_id, Phase::Opened)),
+        (LaneWrite::Settle { batch_id, .. }, WriteOutcome::Fenced) => {
+            Some((*batch_id, Phase::Settled))
+        }
         _ => None,
     }
 }
@@ -84,11 +86,11 @@ impl BatchRows {
     /// Adds the entry's row, if it has one to write.
     pub(super) fn add(&mut self, entry: &LaneWrite, written: WriteOutcome) {
         match (entry, written) {
-            (LaneWrite::Open { window, lane, positions, .. }, WriteOutcome::Done) => {
-                self.rows.push(batch_row(window, Phase::Opened, *lane, positions));
+            (LaneWrite::Open { batch_id, lane, positions, .. }, WriteOutcome::Done) => {
+                self.rows.push(batch_row(batch_id, Phase::Opened, *lane, positions));
             }
             (
-                LaneWrite::Settle { window, lane, positions, offsets, producer, failure },
+                LaneWrite::Settle { batch_id, lane, positions, offsets, producer, failure },
                 WriteOutcome::Done | WriteOutcome::Fenced,
             ) => {
                 let phase = if written == WriteOutcome::Done {
@@ -98,7 +100,7 @@ impl BatchRows {
                     Phase::Late
                 };
 
-                let mut row = batch_row(window, phase, *lane, positions);
+                let mut row = batch_row(batch_id, phase, *lane, positions);
                 row["offsets"] = json!(encoded(offsets));
                 row["producer"] = json!(&**producer);
                 if let Some(failure) = failure {
@@ -136,7 +138,7 @@ pub(super) fn accept_repeats(
     known: &HashSet<([u8; 16], Phase)>,
 ) {
     for (entry, verdict) in entries.iter().zip(verdicts) {
-        if evidence(entry, *verdict).is_some_and(|window| known.contains(&window)) {
+        if evidence(entry, *verdict).is_some_and(|batch_id| known.contains(&batch_id)) {
             *verdict = WriteOutcome::Done;
         }
     }

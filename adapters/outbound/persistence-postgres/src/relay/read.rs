@@ -212,7 +212,7 @@ async fn load_events(
 /// The number of queue rows to scan.
 /// In-flight events count, because they stay queued until they are settled.
 fn scan_limit(request: &FetchRequest) -> i32 {
-    let rows = request.under_way.len() + request.records as usize + request.ahead as usize;
+    let rows = request.in_flight.len() + request.records as usize + request.ahead as usize;
     i32::try_from(rows).unwrap_or(i32::MAX)
 }
 
@@ -247,7 +247,7 @@ fn sha256(stored: &[u8]) -> Result<[u8; 32], Fault> {
 
 impl LaneRow {
     fn into_head(self, request: &FetchRequest) -> LaneHead<'_> {
-        let mut in_flight = request.under_way.clone();
+        let mut in_flight = request.in_flight.clone();
         in_flight.sort_unstable();
         let columns = self.positions.into_iter().zip(self.bytes).zip(self.since_micros);
         let events = columns
@@ -291,7 +291,7 @@ impl EventRow<'_> {
                 traceparent: self.traceparent.map(str::to_owned),
                 tracestate: self.tracestate.map(str::to_owned),
             },
-            vouched: self.prevalidated,
+            prevalidated: self.prevalidated,
             age: Duration::from_micros(age),
             blocked: self.blocked,
         })

@@ -54,7 +54,7 @@ pub(super) async fn fetch(
     let in_flight = || {
         requests
             .iter()
-            .flat_map(|request| request.under_way.iter().map(|position| (request.lane, *position)))
+            .flat_map(|request| request.in_flight.iter().map(|position| (request.lane, *position)))
     };
     let count = in_flight().count();
     if count > MAX_IN_FLIGHT || requests.iter().any(|request| request.rest.is_some()) {

@@ -97,7 +97,7 @@ async fn stored_batches(
     tx: &mut Tx,
     batches: Vec<Vec<u8>>,
 ) -> Result<HashSet<([u8; 16], Phase)>, Fault> {
-    let query = sqlx::query(include_str!("sql/known_windows.sql")).bind(batches);
+    let query = sqlx::query(include_str!("sql/known_batches.sql")).bind(batches);
     let rows = tx.fetch(query).await?;
 
     let known = rows.iter().map(|row| {
@@ -118,7 +118,7 @@ async fn stored_batches(
 async fn fail_or_park(tx: &mut Tx, entry: &LaneWrite) -> Result<(), Fault> {
     match entry {
         LaneWrite::Trouble { lane, position, state, failure, .. } => {
-            let mark_failed = sqlx::query(include_str!("sql/write_trouble.sql"))
+            let mark_failed = sqlx::query(include_str!("sql/write_failure.sql"))
                 .bind(lane)
                 .bind(position)
                 .bind(state.as_str())

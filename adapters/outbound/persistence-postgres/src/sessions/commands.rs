@@ -170,7 +170,7 @@ impl CommandStore for PostgresStore {
         .await
     }
 
-    async fn standing(
+    async fn command_status(
         &self,
         session: &SessionId,
         command: &CommandId,

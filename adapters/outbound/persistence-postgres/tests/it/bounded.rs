@@ -50,12 +50,12 @@ fn ten_times_the_rows_at_most_doubles_the_blocks_read() {
             ),
             (
                 "failed events",
-                include_str!("../../src/jobs/sql/troubles.sql").replace("$1", "1000"),
+                include_str!("../../src/jobs/sql/failed_events.sql").replace("$1", "1000"),
             ),
             ("one event", include_str!("../../src/operator/sql/status.sql").replace("$1", "'e-1'")),
             (
                 "an event's pause",
-                include_str!("../../src/operator/sql/fence_of_event.sql")
+                include_str!("../../src/operator/sql/pause_of_event.sql")
                     .replace("$1", "(SELECT position FROM countersign.outbox_event)"),
             ),
             ("paused", include_str!("../../src/jobs/sql/kept_back.sql").replace("$1", "1000")),

@@ -8,8 +8,8 @@ use application_core::operator::ports::{
     Filter, OperatorAction, OperatorStore as _, OperatorView as _, Retention, Selection,
 };
 use domain_core::bulk::{BulkState, BulkStep};
+use domain_core::delivery::Disposition;
 use domain_core::identity::{CommandId, LogicalDestinationId};
-use domain_core::trouble::Disposition;
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 use std::time::Duration;
 

@@ -5,12 +5,12 @@ use crate::relay::{Worker, append, scalar};
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::jobs::ports::{MaintenanceStore as _, TruncatePolicy};
 use application_core::operator::ports::{
-    DispositionRequest, Fence, Filter, OperatorAction, OperatorStore as _, OperatorView as _,
+    DispositionRequest, Filter, OperatorAction, OperatorStore as _, OperatorView as _, PauseTarget,
     Refusal, Retention, Selection,
 };
 use application_core::relay::ports::{LaneWrite, WriteOutcome};
+use domain_core::delivery::Disposition;
 use domain_core::identity::{CommandId, EventId, TenantMode};
-use domain_core::trouble::Disposition;
 use outbound_persistence_postgres::{Destination, PostgresStore};
 use sqlx::{AssertSqlSafe, Executor as _};
 use std::time::Duration;
@@ -247,8 +247,8 @@ fn a_slow_bulk_preview_does_not_block_other_actions() {
 
         let acting = async {
             test_db.await_lock_wait().await;
-            let fence = Fence::Everything;
-            let raise = OperatorAction::Fence { fence, raised: true };
+            let pause = PauseTarget::Everything;
+            let raise = OperatorAction::Pause { pause, paused: true };
             assert_eq!(perform(&operator, raise).await, Ok(()));
             owner.execute("COMMIT").await.expect("committed");
         };
@@ -391,9 +391,9 @@ fn lanes_are_locked_in_one_order() {
 
             let blocked = async {
                 if pauses {
-                    let (fence, raised) = (Fence::Everything, true);
+                    let (pause, paused) = (PauseTarget::Everything, true);
                     assert_eq!(
-                        perform(&operator, OperatorAction::Fence { fence, raised }).await,
+                        perform(&operator, OperatorAction::Pause { pause, paused }).await,
                         Ok(())
                     );
                 } else {
@@ -517,7 +517,7 @@ fn a_corrupted_event_can_be_listed_and_skipped() {
             assert_eq!(listed.len(), 1, "{event}");
             assert_eq!(listed[0].destination.as_str(), "shop-events");
 
-            let scopes = operator.scopes(None, None, 0, 10).await.expect("a page");
+            let scopes = operator.blocked_aggregates(None, None, 0, 10).await.expect("a page");
             assert_eq!(scopes.events.len(), 1, "{event}");
             let skip = dispose(event, Disposition::Skip);
             assert_eq!(perform(&operator, skip).await, Ok(()));

@@ -100,7 +100,8 @@ struct Business(PgConnection);
 #[async_trait::async_trait]
 impl Writer for Business {
     async fn append(&mut self, append: &Append) -> Result<String, AppendError> {
-        let schema = fixture::contract(&append.contract, append.version).filter(|_| append.vouched);
+        let schema =
+            fixture::contract(&append.contract, append.version).filter(|_| append.prevalidated);
         let schema = schema.map(|contract| Sha256Digest::of(contract.schema.as_bytes()).to_hex());
         let query = sqlx::query(
             "SELECT countersign.append($1, $2, $3, sequence => $4, event_index => $5, version => $6, \

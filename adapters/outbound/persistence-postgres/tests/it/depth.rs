@@ -4,8 +4,8 @@
 use crate::relay::{Worker, append};
 use crate::test_db::{Login, run};
 use application_core::relay::ports::LaneWrite;
+use domain_core::delivery::State;
 use domain_core::failure::{Certainty, Failure, FailureClass};
-use domain_core::trouble::State;
 use sqlx::Executor as _;
 use std::time::Duration;
 
@@ -83,12 +83,12 @@ fn counts_failed_events_by_cause_and_parked_events_separately() {
         ];
         worker.write(&writes).await.expect("written");
         let mut depth = worker.store.depth().await.expect("a database response");
-        depth.troubles.sort();
+        depth.failures.sort();
 
         let count = |class: &str, events| {
             ("shop-events".to_owned(), "EXHAUSTED".to_owned(), class.to_owned(), events)
         };
-        assert_eq!(depth.troubles, [count("RECORD_REFUSED", 1), count("RECORD_TOO_LARGE", 2)]);
+        assert_eq!(depth.failures, [count("RECORD_REFUSED", 1), count("RECORD_TOO_LARGE", 2)]);
         assert_eq!((depth.parked, depth.requeued), (2, 0));
         assert_eq!(depth.destinations[1].events, 0);
 
@@ -97,6 +97,6 @@ fn counts_failed_events_by_cause_and_parked_events_separately() {
         let mut owner = test_db.session(Login::Owner).await;
         owner.execute(requeue).await.expect("requeued");
         let depth = worker.store.depth().await.expect("a database response");
-        assert_eq!((depth.troubles, depth.requeued), (vec![], 3));
+        assert_eq!((depth.failures, depth.requeued), (vec![], 3));
     });
 }

@@ -2,7 +2,7 @@
 
 use crate::test_db::{Login, TestDatabase};
 use application_core::inbox::ports::{
-    ApplyError, Consumer, Endpoint, FailedAttempt, Handler, Inbox, Received,
+    ApplyError, Consumer, FailedAttempt, Handler, Inbox, Received, Webhook,
 };
 use application_core::operator::ports::{OperatorStore, OperatorView};
 use application_core::store::StoreError;
@@ -104,7 +104,7 @@ fn retry_store_conforms_with_a_handler_and_with_an_endpoint() {
     struct Accepts(PostgresStore);
 
     #[async_trait::async_trait]
-    impl Endpoint for Accepts {
+    impl Webhook for Accepts {
         async fn send(&self, _: &Received) -> Result<(), FailedAttempt> {
             Ok(self.0.store_id().await.map(drop)?)
         }
@@ -120,7 +120,7 @@ fn retry_store_conforms_with_a_handler_and_with_an_endpoint() {
         let handler: Handler<Tx> = Arc::new(|tx, _| Box::pin(async { Ok(tx) }));
         for inbox in [
             store.inbox(consumer("a"), handler, 1, 3),
-            store.forwarding_inbox(consumer("b"), Arc::new(Accepts(store.clone())), 3),
+            store.webhook_inbox(consumer("b"), Arc::new(Accepts(store.clone())), 3),
         ] {
             conformance::suite::retries::keeps_backoff_and_order_per_key(&inbox).await;
         }
@@ -133,7 +133,7 @@ fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
     struct BarrierEndpoint(tokio::sync::Barrier);
 
     #[async_trait::async_trait]
-    impl Endpoint for BarrierEndpoint {
+    impl Webhook for BarrierEndpoint {
         async fn send(&self, _: &Received) -> Result<(), FailedAttempt> {
             self.0.wait().await;
             Ok(())
@@ -147,9 +147,9 @@ fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
             Duration::from_mins(1),
         );
 
-        let endpoint = Arc::new(BarrierEndpoint(tokio::sync::Barrier::new(2)));
+        let webhook = Arc::new(BarrierEndpoint(tokio::sync::Barrier::new(2)));
         let deliver = async |id, key| {
-            let process = store.forwarding_inbox(consumer("a"), endpoint.clone(), 3);
+            let process = store.webhook_inbox(consumer("a"), webhook.clone(), 3);
             match process.attempt(&Arc::new(event(id, key, 0))).await {
                 Ok(_) => None,
                 Err(FailedAttempt { error: ApplyError::Failed(cause), .. }) => Some(cause.class),

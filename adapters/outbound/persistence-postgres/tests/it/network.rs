@@ -172,7 +172,7 @@ fn a_cycle_takes_three_round_trips_unless_the_queue_is_long() {
             let request = |lane| FetchRequest {
                 lane,
                 records: 1_000,
-                under_way: (1..=in_flight).collect(),
+                in_flight: (1..=in_flight).collect(),
                 ..FetchRequest::default()
             };
             let requests: Vec<_> = worker.lanes().await.into_iter().map(request).collect();

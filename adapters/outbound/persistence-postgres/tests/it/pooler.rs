@@ -4,7 +4,7 @@
 use crate::connection::apply;
 use crate::relay::{Worker, append};
 use crate::test_db::{Login, TestDatabase, run};
-use application_core::inbox::ports::{Endpoint, FailedAttempt, Handler, Inbox as _, Received};
+use application_core::inbox::ports::{FailedAttempt, Handler, Inbox as _, Received, Webhook};
 use application_core::jobs::ports::MaintenanceStore as _;
 use conformance::suite::inbox::{consumer, event};
 use domain_core::inbox::Answer;
@@ -209,7 +209,7 @@ fn endpoint_deliveries_outnumber_the_connections_of_a_pooler() {
     struct BarrierEndpoint(tokio::sync::Barrier);
 
     #[async_trait::async_trait]
-    impl Endpoint for BarrierEndpoint {
+    impl Webhook for BarrierEndpoint {
         async fn send(&self, _: &Received) -> Result<(), FailedAttempt> {
             tokio::time::timeout(Duration::from_mins(1), self.0.wait())
                 .await
@@ -223,7 +223,7 @@ fn endpoint_deliveries_outnumber_the_connections_of_a_pooler() {
         let pooler = Pooler::start(&server).await;
         let store =
             PostgresStore::with_deadline(pooler.options(&server), 4, Duration::from_mins(1));
-        let inbox = store.forwarding_inbox(
+        let inbox = store.webhook_inbox(
             consumer("a"),
             Arc::new(BarrierEndpoint(tokio::sync::Barrier::new(100))),
             10,

@@ -29,7 +29,7 @@ async fn fetch_first(test_db: &TestDatabase) -> (Worker, FetchedLane) {
 async fn fetch_next(worker: &Worker, before: &FetchedLane) -> FetchedLane {
     let request = FetchRequest {
         lane: before.lane,
-        under_way: positions(before),
+        in_flight: positions(before),
         seen: Some(before.revision),
         records: 2,
         ahead: 100,

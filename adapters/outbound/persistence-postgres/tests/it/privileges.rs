@@ -1,7 +1,9 @@
 //! Least privilege for each database role, and tamper detection in the audit log.
 
 use crate::test_db::{Login, run};
-use application_core::operator::ports::{AuditFilter, Fence, OperatorAction, OperatorView as _};
+use application_core::operator::ports::{
+    AuditFilter, OperatorAction, OperatorView as _, PauseTarget,
+};
 use application_core::store::StoreError;
 use domain_core::audit::{AuditCheck, AuditError};
 use domain_core::identity::EventId;
@@ -107,7 +109,7 @@ fn reading_a_payload_needs_an_audit_row_in_the_same_transaction() {
 fn a_missing_privilege_is_reported_as_a_setup_error() {
     run(async |test_db| {
         let event_id = EventId::parse("e-1").expect("valid");
-        let refused = test_db.store(Login::Relay).story(&event_id).await;
+        let refused = test_db.store(Login::Relay).event_details(&event_id).await;
         let unready = matches!(refused, Err(StoreError::Refused { unready: true, .. }));
         assert!(unready, "{refused:?}");
     });
@@ -118,8 +120,8 @@ fn a_missing_privilege_is_reported_as_a_setup_error() {
 fn the_audit_log_is_append_only() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
-        let fence = Fence::Everything;
-        let raise = OperatorAction::Fence { fence, raised: true };
+        let pause = PauseTarget::Everything;
+        let raise = OperatorAction::Pause { pause, paused: true };
         assert_eq!(crate::gate::perform(&operator, raise).await, Ok(()));
 
         let mut owner = test_db.session(Login::Owner).await;
@@ -142,10 +144,10 @@ fn the_audit_log_is_append_only() {
 fn a_deleted_row_breaks_the_chain() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
-        for raised in [true, false, true] {
-            let fence = Fence::Everything;
+        for paused in [true, false, true] {
+            let pause = PauseTarget::Everything;
             let done =
-                crate::gate::perform(&operator, OperatorAction::Fence { fence, raised }).await;
+                crate::gate::perform(&operator, OperatorAction::Pause { pause, paused }).await;
             assert_eq!(done, Ok(()));
         }
 
@@ -180,10 +182,10 @@ fn a_deleted_row_breaks_the_chain() {
 fn a_forged_row_fails_its_seal_and_leaves_the_log_readable() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
-        for raised in [true, false, true] {
-            let fence = Fence::Everything;
+        for paused in [true, false, true] {
+            let pause = PauseTarget::Everything;
             let done =
-                crate::gate::perform(&operator, OperatorAction::Fence { fence, raised }).await;
+                crate::gate::perform(&operator, OperatorAction::Pause { pause, paused }).await;
             assert_eq!(done, Ok(()));
         }
 
@@ -260,8 +262,8 @@ fn an_unprivileged_user_cannot_block_operator_actions() {
         let code = refused.as_database_error().and_then(|error| error.code());
         assert_eq!(code.as_deref(), Some("42501"));
 
-        let fence = Fence::Everything;
-        let action = OperatorAction::Fence { fence, raised: true };
+        let pause = PauseTarget::Everything;
+        let action = OperatorAction::Pause { pause, paused: true };
         let done = crate::gate::perform(&test_db.store(Login::Operator), action).await;
         assert_eq!(done, Ok(()));
     });

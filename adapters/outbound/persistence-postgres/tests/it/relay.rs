@@ -12,9 +12,9 @@ use application_core::relay::ports::{
     FetchRequest, FetchedLane, LaneWrite, LeaseRequest, RelayStore as _, WriteOutcome,
 };
 use application_core::store::StoreError;
+use domain_core::delivery::State;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::{ClaimToken, TenantMode};
-use domain_core::trouble::State;
 use outbound_persistence_postgres::{Destination, PostgresStore};
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 use std::collections::BTreeSet;
@@ -58,13 +58,17 @@ impl Worker {
     /// The writes that open and settle one batch of the fetched events.
     pub(crate) fn batch_writes(&mut self, read: &FetchedLane) -> [LaneWrite; 2] {
         self.batches += 1;
-        let (window, lane) = ([self.batches; 16], read.lane);
+        let (batch_id, lane) = ([self.batches; 16], read.lane);
         let positions: Vec<i64> =
             read.events.iter().map(|waiting| waiting.event.position).collect();
-        let open =
-            LaneWrite::Open { window, lane, revision: read.revision, positions: positions.clone() };
+        let open = LaneWrite::Open {
+            batch_id,
+            lane,
+            revision: read.revision,
+            positions: positions.clone(),
+        };
         let (offsets, producer) = (positions.clone(), "producer".into());
-        [open, LaneWrite::Settle { window, lane, positions, offsets, producer, failure: None }]
+        [open, LaneWrite::Settle { batch_id, lane, positions, offsets, producer, failure: None }]
     }
 
     /// Fetches and settles one batch per lane. Returns the positions by lane.
@@ -295,7 +299,7 @@ fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
 
         let next_request = |read: &FetchedLane| FetchRequest {
             lane: read.lane,
-            under_way: vec![read.events[0].event.position],
+            in_flight: vec![read.events[0].event.position],
             seen: Some(read.revision),
             records: 1_000,
             ..FetchRequest::default()

@@ -16,10 +16,10 @@ use application_core::operator::{Justification, Operators, Principal, Reach};
 use application_core::relay::ports::WriteOutcome;
 use conformance::fixture::HORIZON;
 use domain_core::bulk::{BulkState, BulkStep};
+use domain_core::delivery::Disposition;
 use domain_core::identity::{CommandId, OperatorId, TenantScope};
 use domain_core::instant::DatabaseInstant;
 use domain_core::permission::Permission;
-use domain_core::trouble::Disposition;
 use outbound_persistence_postgres::PostgresStore;
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
 use std::sync::Arc;
@@ -207,7 +207,7 @@ fn resends_a_key_from_its_first_match_through_its_latest_ahead_of_live_events() 
         assert_eq!(other, Err(Refusal::Conflict.into()));
 
         let (bulk, republish) = outbox.status().await;
-        assert_eq!((republish.selected, bulk.matched, bulk.scopes), (1, 4, 1));
+        assert_eq!((republish.selected, bulk.matched, bulk.aggregates), (1, 4, 1));
         assert_eq!(republish.filter, second.filter);
         assert_eq!(outbox.batch().await, 0, "a preview sends nothing");
 

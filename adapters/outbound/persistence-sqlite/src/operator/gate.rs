@@ -9,7 +9,7 @@ use crate::columns::Columns;
 use crate::errors::Result;
 use application_core::operator::ports::Applied;
 use application_core::operator::ports::Refusal;
-use application_core::operator::ports::{ControlTransaction, Fence, rows};
+use application_core::operator::ports::{ControlTransaction, PauseTarget, rows};
 use domain_core::authority::{Authority, Epoch};
 use domain_core::identity::LogicalDestinationId;
 
@@ -27,8 +27,8 @@ impl ControlTransaction for Tx<'_> {
         Ok(found.await?.is_some())
     }
 
-    async fn set_paused(&mut self, fence: &Fence, paused: bool) -> Result<bool> {
-        let (kind, name) = fence.parts();
+    async fn set_paused(&mut self, pause: &PauseTarget, paused: bool) -> Result<bool> {
+        let (kind, name) = pause.parts();
         let change = sqlx::query(if paused {
             "INSERT INTO outbox_fence (kind, name) VALUES ($1, $2) ON CONFLICT DO NOTHING"
         } else {
@@ -36,7 +36,7 @@ impl ControlTransaction for Tx<'_> {
         });
 
         let changed = self.change(change.bind(kind).bind(name)).await? > 0;
-        if changed && let Fence::Scope(key) = fence {
+        if changed && let PauseTarget::Aggregate(key) = pause {
             // A marker at position 0 parks all events of the aggregate.
             let park = sqlx::query(if paused {
                 "INSERT INTO outbox_parked (partition_key_text, position, blocks) VALUES ($1, 0, true)"

@@ -29,7 +29,7 @@ use sqlx::SqliteExecutor;
 
 #[async_trait::async_trait]
 impl OperatorView for SqliteStore {
-    async fn story(&self, id: &EventId) -> Result<Option<EventDetails>, StoreError> {
+    async fn event_details(&self, id: &EventId) -> Result<Option<EventDetails>, StoreError> {
         Ok(event(self.reads(), id).await?.map(|event| event.details))
     }
 
@@ -49,7 +49,7 @@ impl OperatorView for SqliteStore {
         let attempts = fetch(self.reads(), attempts.bind(EventHistory::MOST)).await?;
         let waits_for = sqlx::query(include_str!("../sql/waits_for.sql")).bind(position);
         let waits_for = fetch(self.reads(), waits_for).await?;
-        let paused_by = sqlx::query(include_str!("../sql/fence_of_event.sql")).bind(position);
+        let paused_by = sqlx::query(include_str!("../sql/pause_of_event.sql")).bind(position);
         let paused_by = fetch(self.reads(), paused_by).await?;
         let filter = AuditFilter::for_event(id);
         let decisions = audit::read(self, &filter, None, EventHistory::MOST).await?;
@@ -58,7 +58,7 @@ impl OperatorView for SqliteStore {
             attempts: rows::attempts(attempts.iter())?,
             decisions: decisions.into_iter().rev().collect(),
             waits_for: waits_for.first(|row| row.id("event_id"))?,
-            kept_back: paused_by.first(rows::fence)?,
+            paused_by: paused_by.first(rows::pause)?,
         })
     }
 
@@ -70,14 +70,14 @@ impl OperatorView for SqliteStore {
         Ok(rows::page(fetch(self.reads(), find).await?.iter(), limit)?)
     }
 
-    async fn scopes(
+    async fn blocked_aggregates(
         &self,
         destinations: Option<&[LogicalDestinationId]>,
         tenants: Option<&[TenantScope]>,
         after: i64,
         limit: u32,
     ) -> Result<Page, StoreError> {
-        let find = sqlx::query(include_str!("../sql/scopes.sql"))
+        let find = sqlx::query(include_str!("../sql/blocked_aggregates.sql"))
             .bind(json_list(destinations))
             .bind(json_list(tenants))
             .bind(after)
@@ -89,16 +89,16 @@ impl OperatorView for SqliteStore {
     async fn outbox(&self, count_limit: u64) -> Result<OutboxStatus, StoreError> {
         let mut tx = self.reads().begin().await.map_err(Fault::from)?;
         let epoch = Tx(&mut tx).epoch().await?;
-        let fences = "SELECT kind, name FROM outbox_fence ORDER BY kind, name LIMIT 1000";
-        let fences = fetch(&mut *tx, sqlx::query(fences)).await?;
-        let fences = fences.each(rows::fence)?;
+        let pauses = "SELECT kind, name FROM outbox_fence ORDER BY kind, name LIMIT 1000";
+        let pauses = fetch(&mut *tx, sqlx::query(pauses)).await?;
+        let pauses = pauses.each(rows::pause)?;
         let sample = sqlx::query(include_str!("../sql/backlog.sql"))
             .bind(i64::try_from(count_limit).unwrap_or(i64::MAX));
         let sample = sample.fetch_one(&mut *tx).await.map_err(Fault::from)?;
-        Ok(rows::outbox(Columns(&sample), epoch, fences)?)
+        Ok(rows::outbox(Columns(&sample), epoch, pauses)?)
     }
 
-    async fn minutes(&self) -> Result<[Minute; Minute::TOLD], StoreError> {
+    async fn minutes(&self) -> Result<[Minute; Minute::REPORTED], StoreError> {
         let find = sqlx::query(include_str!("../sql/minutes.sql"));
         Ok(rows::minutes(fetch(self.reads(), find).await?.iter())?)
     }

@@ -89,7 +89,8 @@ impl Writer for Business {
             Sha256Digest::of(drawn.as_bytes()).to_hex()
         });
 
-        let schema = fixture::contract(&append.contract, append.version).filter(|_| append.vouched);
+        let schema =
+            fixture::contract(&append.contract, append.version).filter(|_| append.prevalidated);
         let schema = schema.map(|contract| Sha256Digest::of(contract.schema.as_bytes()).to_hex());
         let event = countersign::Append {
             aggregate_id: &append.aggregate_id,

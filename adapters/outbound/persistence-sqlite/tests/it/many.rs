@@ -15,13 +15,13 @@ fn reports_when_failure_groups_are_truncated() {
         free.expect("allowed");
 
         for (first, last, more) in [(1, 9_999, false), (10_000, 10_001, true)] {
-            let trouble = format!(
+            let failure = format!(
                 "WITH RECURSIVE number (n) AS (SELECT {first} UNION ALL SELECT n + 1 FROM number WHERE n < {last})
                  INSERT INTO outbox_delivery (position, state, failure_class, contract_id, destination, tenant_scope,
                                               aggregate_id)
                  SELECT n, 'EXHAUSTED', 'TOO_OLD', 'shop.order.placed', 'shop-events', 'system', 'a' FROM number"
             );
-            let done = business.execute(AssertSqlSafe(trouble)).await;
+            let done = business.execute(AssertSqlSafe(failure)).await;
             done.expect("written");
 
             let groups = database.store.groups(None, None).await.expect("an answer");

@@ -21,7 +21,7 @@ pub use producer::ProducerUsage;
 use application_core::health::HealthMonitor;
 use application_core::jobs;
 use application_core::jobs::ports::Depth;
-use application_core::relay::{Observation, Observer};
+use application_core::relay::{Observation, RelayObserver};
 use domain_core::failure::Certainty;
 use names::{
     APPENDS, BLOCKED, CODE, CONSUMED, DESTINATION, DURATION, ERROR, FAILED, FAILURES, HELD, LAG,
@@ -144,7 +144,7 @@ impl Metrics {
             self.gauge(OLDEST, to).set(waiting.age.as_secs_f64());
         }
 
-        for (destination, state, class, events) in &depth.troubles {
+        for (destination, state, class, events) in &depth.failures {
             let labels = [(DESTINATION, destination.as_str()), (STATE, state), (ERROR, class)];
             self.set(FAILED, labels, *events);
         }
@@ -201,7 +201,7 @@ impl Metrics {
     }
 }
 
-impl Observer for Metrics {
+impl RelayObserver for Metrics {
     fn observe(&self, observation: Observation) {
         match observation {
             Observation::Lanes(lanes) => {
@@ -239,7 +239,7 @@ impl Observer for Metrics {
                 self.lease_expiries.inc();
             }
             // These reach the metrics through the health report.
-            Observation::Looked
+            Observation::Polled
             | Observation::LaneWaits { .. }
             | Observation::LaneGoes(_)
             | Observation::StoreAway(_)
@@ -248,7 +248,7 @@ impl Observer for Metrics {
     }
 }
 
-impl jobs::Observer for Metrics {
+impl jobs::JobObserver for Metrics {
     fn observe(&self, observation: jobs::Observation<'_>) {
         match observation {
             jobs::Observation::Backlog { depth, blocked_aggregates } => {

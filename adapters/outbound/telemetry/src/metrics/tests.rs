@@ -6,13 +6,13 @@ use application_core::inbox::consume;
 use application_core::inbox::consume::Observation as Consumed;
 use application_core::jobs::ports::{Depth, Waiting};
 use application_core::nats;
-use application_core::relay::{Observation, Observer as _, Times};
+use application_core::relay::{Observation, RelayObserver as _, Times};
+use domain_core::delivery::State;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use domain_core::instant::MonotonicInstant;
 use domain_core::lane::Lane;
-use domain_core::trouble::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +76,7 @@ fn populated_metrics() -> Arc<Metrics> {
             uncounted: 1,
             age: Duration::from_millis(1_500),
         }],
-        troubles: vec![(
+        failures: vec![(
             "shop-events".to_owned(),
             "HOLD".to_owned(),
             "INVALID_PAYLOAD".to_owned(),
@@ -97,10 +97,10 @@ fn populated_metrics() -> Arc<Metrics> {
 
     let consuming =
         ConsumerMetrics { metrics: Arc::clone(&metrics), consumer: "billing".to_owned() };
-    let trouble = Trouble::new(TroubleClass::HandlerFailed, "no answer about event-17");
+    let failure = Trouble::new(TroubleClass::HandlerFailed, "no answer about event-17");
     let observations = [
         Consumed::Applied(0, &[Answer::Applied, Answer::Applied, Answer::Duplicate]),
-        Consumed::Retried(0, &trouble),
+        Consumed::Retried(0, &failure),
     ];
     for observation in observations {
         consume::Observer::observe(&consuming, observation);

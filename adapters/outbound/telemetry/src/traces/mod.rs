@@ -11,7 +11,7 @@ mod spans;
 
 use application_core::Cause;
 use application_core::inbox::ports::Inbox;
-use application_core::relay::ports::Broker;
+use application_core::relay::ports::RelayBroker;
 use applying::TracedInbox;
 use collector::Collector;
 use domain_core::identity::LogicalDestinationId;
@@ -68,9 +68,9 @@ impl Traces {
     /// topic.
     pub fn sending(
         &self,
-        broker: Arc<dyn Broker>,
+        broker: Arc<dyn RelayBroker>,
         topics: BTreeMap<LogicalDestinationId, String>,
-    ) -> Arc<dyn Broker> {
+    ) -> Arc<dyn RelayBroker> {
         match self.0.clone() {
             None => broker,
             Some(spans) => Arc::new(TracedBroker { broker, topics, spans }),

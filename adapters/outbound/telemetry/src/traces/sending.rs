@@ -3,7 +3,7 @@
 
 use super::spans::Spans;
 use application_core::relay::ports::{
-    Batch, BatchOutcome, Broker, PublishResult, Routes, TopicCheck,
+    Batch, BatchOutcome, PublishResult, RelayBroker, Routes, TopicCheck,
 };
 use domain_core::failure::Failure;
 use domain_core::identity::LogicalDestinationId;
@@ -17,13 +17,13 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 pub(crate) struct TracedBroker {
-    pub(crate) broker: Arc<dyn Broker>,
+    pub(crate) broker: Arc<dyn RelayBroker>,
     pub(crate) topics: BTreeMap<LogicalDestinationId, String>,
     pub(crate) spans: Spans,
 }
 
 #[async_trait::async_trait]
-impl Broker for TracedBroker {
+impl RelayBroker for TracedBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let lane = &batch.lane;
         let topic = self.topics.get(&lane.destination).map_or("", String::as_str);

@@ -249,7 +249,7 @@ async fn retries_and_skips_held_records_in_bulk() {
 
     let action = OperatorAction::Bulk { bulk: "s".parse().unwrap(), step: BulkStep::Approve };
     operators
-        .act(&grace, ActionRequest { id: "approve".parse().unwrap(), why, deed: action })
+        .act(&grace, ActionRequest { id: "approve".parse().unwrap(), why, action })
         .await
         .unwrap();
 

@@ -6,10 +6,10 @@ use crate::suite::helpers::{action_context, command, commit_one, dispose, event_
 use crate::suite::{Append, StoreSubject};
 use application_core::operator::ports::{AuditFilter, OperatorAction, Refusal};
 use domain_core::audit::{AuditCheck, AuditEntry};
+use domain_core::delivery::{Disposition, State};
 use domain_core::envelope::Envelope;
 use domain_core::identity::{EventId, OperatorId};
 use domain_core::permission::Permission;
-use domain_core::trouble::{Disposition, State};
 use serde_json::json;
 
 /// Fifty identical concurrent commands act once and all get the same outcome. Reusing the id for
@@ -33,7 +33,7 @@ pub async fn concurrent_identical_commands_act_once(subject: &dyn StoreSubject) 
     assert_eq!(answers.iter().filter(|answer| !answer.again).count(), 1);
     assert!(answers.iter().all(|answer| answer.outcome == answers[0].outcome));
     assert_eq!(subject.acts().await, acts + 1);
-    assert_eq!(event_details(subject, &event.id).await.standing.generation, 2);
+    assert_eq!(event_details(subject, &event.id).await.delivery.generation, 2);
 
     let mut other = context.clone();
     other.operator = OperatorId::parse("grace").expect("valid");

@@ -7,9 +7,9 @@ use crate::suite::helpers::{
 use crate::suite::{Append, StoreSubject};
 use application_core::operator::ports::{Filter, Groups, OperatorAction, Refusal, Selection};
 use domain_core::bulk::{BulkState, BulkStep};
+use domain_core::delivery::{Disposition, State};
 use domain_core::failure::FailureClass;
 use domain_core::identity::{CommandId, OperatorId};
-use domain_core::trouble::{Disposition, State};
 use std::time::{Duration, Instant};
 
 /// A selection has no effect until it is applied, and a destructive one needs a second person's
@@ -92,11 +92,12 @@ pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubj
     assert_eq!(listed, [(requeue, BulkState::Done), (skip, BulkState::Cancelled)]);
 
     let details = event_details(subject, &events[0].id).await;
-    assert_eq!((details.standing.state, details.standing.generation), (State::Ready, 2));
+    assert_eq!((details.delivery.state, details.delivery.generation), (State::Ready, 2));
     let read = worker.read(events[0].lane).await;
-    let scope: Vec<_> = read.events.iter().filter(|event| event.event.key == details.key).collect();
-    let scope: Vec<_> = scope.iter().map(|event| event.event.position).collect();
-    assert_eq!(scope, [events[0].position, events[6].position], "first and in order");
+    let ordering_key: Vec<_> =
+        read.events.iter().filter(|event| event.event.key == details.key).collect();
+    let ordering_key: Vec<_> = ordering_key.iter().map(|event| event.event.position).collect();
+    assert_eq!(ordering_key, [events[0].position, events[6].position], "first and in order");
 
     let groups = subject.view().groups(None, None).await.expect("store call").groups;
     assert_eq!(groups.len(), 1);

@@ -1,16 +1,16 @@
 //! Store cases for the operator queries that count and list unresolved events.
 
-use super::fence;
+use super::pause;
 use crate::suite::helpers::{
     Worker, commit, commit_one, dispose, event_details, exhaust, park, refused,
 };
 use crate::suite::{Append, StoreSubject};
-use application_core::operator::ports::{EventSummary, Fence, Filter};
+use application_core::operator::ports::{EventSummary, Filter, PauseTarget};
 use application_core::relay::ports::WriteOutcome;
+use domain_core::delivery::{Disposition, State};
 use domain_core::failure::FailureClass;
 use domain_core::hashing::PartitionKey;
 use domain_core::identity::{AggregateId, ContractId, LogicalDestinationId, TenantId, TenantScope};
-use domain_core::trouble::{Disposition, State};
 
 /// The backlog counts all unresolved events, up to the given limit.
 pub async fn backlog_counts_unresolved_events(subject: &dyn StoreSubject) {
@@ -18,7 +18,7 @@ pub async fn backlog_counts_unresolved_events(subject: &dyn StoreSubject) {
         let status = subject.view().outbox(limit).await;
         let status = status.expect("store call");
         let backlog = status.backlog;
-        (backlog.unresolved, status.in_trouble(), backlog.oldest)
+        (backlog.unresolved, status.failed_events(), backlog.oldest)
     };
     assert_eq!(backlog(10).await, (0, 0, None));
 
@@ -42,7 +42,7 @@ pub async fn backlog_counts_unresolved_events(subject: &dyn StoreSubject) {
     );
 
     let status = subject.view().outbox(10).await.expect("store call");
-    assert_eq!((status.held, status.scopes), (0, 1));
+    assert_eq!((status.held, status.aggregates), (0, 1));
 }
 
 /// Failed events can be filtered and paged. Each shows how many events it blocks.
@@ -85,7 +85,7 @@ pub async fn filters_and_pages_failed_events(subject: &dyn StoreSubject) {
 
     let first = find(&all).await.remove(0);
     let details = event_details(subject, &events[0].id).await;
-    assert_eq!((first.blocks, first.standing), (1, details.standing));
+    assert_eq!((first.blocks, first.delivery), (1, details.delivery));
     assert_eq!(
         (first.key, first.destination, first.tenant),
         (details.key, details.destination, details.tenant)
@@ -134,13 +134,13 @@ pub async fn filters_and_pages_failed_events(subject: &dyn StoreSubject) {
 /// An ordering key is blocked by a failed event or by a pause.
 /// Each is listed once, by its first event.
 pub async fn lists_blocked_keys_by_their_first_event(subject: &dyn StoreSubject) {
-    let aggregates = ["a", "b", "a", "b", "c", "a"].map(Append::order);
-    let events = commit(subject, &aggregates).await;
+    let orders = ["a", "b", "a", "b", "c", "a"].map(Append::order);
+    let events = commit(subject, &orders).await;
     let unordered = commit_one(subject, Append::tag("d")).await;
     let worker = Worker::alone(subject).await;
     let key = PartitionKey::derive("system", "shop-events", "order", "b");
-    let scope = Fence::Scope(key.clone());
-    assert_eq!(fence(subject, &scope, true).await, Ok(()));
+    let ordering_key = PauseTarget::Aggregate(key.clone());
+    assert_eq!(pause(subject, &ordering_key, true).await, Ok(()));
 
     worker.mark_exhausted(events[0].lane, events[0].position).await;
     worker.mark_exhausted(unordered.lane, unordered.position).await;
@@ -153,14 +153,14 @@ pub async fn lists_blocked_keys_by_their_first_event(subject: &dyn StoreSubject)
         }
     }
 
-    let scopes = async |destination: Option<&str>, after, limit| {
+    let aggregates = async |destination: Option<&str>, after, limit| {
         let only = destination.map(|name| [LogicalDestinationId::parse(name).expect("valid")]);
         let only = only.as_ref().map(<[_; 1]>::as_slice);
-        let page = subject.view().scopes(only, None, after, limit).await;
+        let page = subject.view().blocked_aggregates(only, None, after, limit).await;
         let page = page.expect("store call");
         let listed = page.events.into_iter().map(|one| {
-            assert_eq!(one.failure.is_some(), one.standing.state.is_trouble());
-            (one.aggregate, one.standing.state, one.blocks)
+            assert_eq!(one.failure.is_some(), one.delivery.state.needs_operator());
+            (one.aggregate, one.delivery.state, one.blocks)
         });
         (listed.collect::<Vec<_>>(), page.next)
     };
@@ -168,14 +168,14 @@ pub async fn lists_blocked_keys_by_their_first_event(subject: &dyn StoreSubject)
     let a = ("order a".to_owned(), State::Exhausted, 2);
     let b = ("order b".to_owned(), State::Ready, 1);
     let both = vec![a.clone(), b.clone()];
-    assert_eq!(scopes(None, 0, 10).await, (both.clone(), None));
-    assert_eq!(scopes(Some("shop-events"), 0, 10).await, (both, None));
-    assert_eq!(scopes(Some("customer-events"), 0, 10).await, (vec![], None));
+    assert_eq!(aggregates(None, 0, 10).await, (both.clone(), None));
+    assert_eq!(aggregates(Some("shop-events"), 0, 10).await, (both, None));
+    assert_eq!(aggregates(Some("customer-events"), 0, 10).await, (vec![], None));
 
-    let (first, next) = scopes(None, 0, 1).await;
+    let (first, next) = aggregates(None, 0, 1).await;
     assert_eq!((first, next), (vec![a], Some(events[0].position)));
-    let (second, _) = scopes(None, events[0].position, 1).await;
+    let (second, _) = aggregates(None, events[0].position, 1).await;
     assert_eq!(second, [b]);
-    assert_eq!(fence(subject, &scope, false).await, Ok(()));
-    assert_eq!(scopes(None, events[0].position, 10).await, (vec![], None));
+    assert_eq!(pause(subject, &ordering_key, false).await, Ok(()));
+    assert_eq!(aggregates(None, events[0].position, 10).await, (vec![], None));
 }

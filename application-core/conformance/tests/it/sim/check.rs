@@ -1,20 +1,20 @@
 //! The final check of a simulated relay run (a history). It compares the fake broker's log and the
 //! store with the events that the writers committed.
 
-use super::history::{Committed, History, order_key, scopes};
+use super::history::{Committed, History, order_key, ordering_keys};
 use application_core::inbox::ports::{EventLog as _, ReadLimit, Record};
 use application_core::operator::ports::OperatorView as _;
 use conformance::store::FakeStore;
+use domain_core::delivery::State;
 use domain_core::identity::EventId;
-use domain_core::trouble::State;
 use futures_util::FutureExt as _;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// An event's current state.
 pub(crate) async fn state(store: &FakeStore, event: &Committed) -> State {
     let event_id = EventId::parse(event.event_id.as_str()).expect("valid");
-    let details = store.story(&event_id).await.expect("fake store call");
-    details.expect("it is committed").standing.state
+    let details = store.event_details(&event_id).await.expect("fake store call");
+    details.expect("it is committed").delivery.state
 }
 
 pub(crate) fn is_resolved(state: State) -> bool {
@@ -27,7 +27,7 @@ pub(crate) fn everything(history: &History) -> Result<(), String> {
     let business = history.business.lock().expect("one thread");
     let known: HashMap<_, _> =
         business.committed.iter().map(|event| (event.event_id.as_str(), event)).collect();
-    let keys: Vec<_> = scopes().iter().map(|scope| order_key(scope)).collect();
+    let keys: Vec<_> = ordering_keys().iter().map(|ordering_key| order_key(ordering_key)).collect();
     let mut seen = HashSet::new();
     let mut newest = BTreeMap::new();
 
@@ -35,7 +35,7 @@ pub(crate) fn everything(history: &History) -> Result<(), String> {
         let Some(event) = known.get(event_id.as_str()) else {
             return Err(format!("{event_id} was never committed"));
         };
-        if key != keys[event.scope].as_str() {
+        if key != keys[event.ordering_key].as_str() {
             return Err(format!("{event_id} has another key"));
         }
 
@@ -47,7 +47,7 @@ pub(crate) fn everything(history: &History) -> Result<(), String> {
             continue;
         }
 
-        let before = newest.insert(event.scope, event.sequence).unwrap_or(0);
+        let before = newest.insert(event.ordering_key, event.sequence).unwrap_or(0);
         if event.sequence < before {
             return Err(format!("{event_id} comes after sequence {before}"));
         }
@@ -63,7 +63,7 @@ pub(crate) fn everything(history: &History) -> Result<(), String> {
         }
     }
 
-    match history.store.under_way() {
+    match history.store.in_flight() {
         // A failover can undo a settlement that the relay will not repeat.
         _ if history.plan.uses_log => Ok(()),
         0 => Ok(()),

@@ -10,21 +10,21 @@ use super::ports::{
 use super::store_lock::StoreLock;
 use application_core::clock::Timer as _;
 use application_core::operator::ports::{
-    ActionContext, ActionOutcome, DispositionRequest, Fence, OperatorAction, OperatorStore as _,
-    OperatorView as _, Refusal,
+    ActionContext, ActionOutcome, DispositionRequest, OperatorAction, OperatorStore as _,
+    OperatorView as _, PauseTarget, Refusal,
 };
-use application_core::relay::ports::Broker;
+use application_core::relay::ports::RelayBroker;
 use application_core::relay::{LogProducer, Polling, Relay, Settings};
 use conformance::broker::{BrokerBug, Cluster, FakeBroker, Faults, UNACCEPTABLE};
 use conformance::store::{FakeStore, StoreBug};
 use conformance::suite::Append;
+use domain_core::delivery::{Disposition, State};
 use domain_core::hashing::PartitionKey;
 use domain_core::identity::{
     ActReference, ClaimToken, CommandId, EventId, LogicalDestinationId, OperatorId, ReasonCode,
     ReasonText,
 };
 use domain_core::lane::{Limits, partition_of};
-use domain_core::trouble::{Disposition, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -98,7 +98,7 @@ pub(crate) struct Report {
 #[derive(Debug, Clone)]
 pub(crate) struct Committed {
     pub(crate) event_id: String,
-    pub(crate) scope: usize,
+    pub(crate) ordering_key: usize,
     pub(crate) sequence: i64,
     /// The broker refuses it, and its whole batch.
     unacceptable: bool,
@@ -246,7 +246,7 @@ impl History {
                     first_wait: Duration::from_millis(50),
                     longest_wait: Duration::from_secs(1),
                 },
-                look_every: Duration::from_millis(30),
+                poll_interval: Duration::from_millis(30),
                 lease: LEASE,
             },
         };
@@ -262,7 +262,7 @@ impl History {
         self.env.note(|| format!("{} has ended", relay.worker));
     }
 
-    fn broker(&self, token: ClaimToken, name: &str) -> Arc<dyn Broker> {
+    fn broker(&self, token: ClaimToken, name: &str) -> Arc<dyn RelayBroker> {
         if self.plan.uses_log {
             let overlaps = self.plan.bug == Some(Bug::OverlapsLogBatches);
             return Arc::new(LogLink { producer: LogProducer::default(), overlaps });
@@ -291,20 +291,20 @@ impl History {
 
             let mut failed = false;
             for _ in 0..[1, 1, 1, 3, 10][env.draw(5) as usize] {
-                let scope = env.draw(SCOPES as u64) as usize;
-                if !locked.contains(&scope) && !self.lock(scope) {
+                let ordering_key = env.draw(SCOPES as u64) as usize;
+                if !locked.contains(&ordering_key) && !self.lock(ordering_key) {
                     continue;
                 }
 
-                locked.insert(scope);
-                let event = self.next_event(scope, &appended);
-                let mut append = Append::order(&scopes()[scope]);
+                locked.insert(ordering_key);
+                let event = self.next_event(ordering_key, &appended);
+                let mut append = Append::order(&ordering_keys()[ordering_key]);
                 append.sequence = Some(event.sequence);
                 append.event_id = Some(event.event_id.clone());
 
                 if event.invalid {
                     append.payload = format!(r#"{{"{INVALID}":1}}"#);
-                    append.vouched = false;
+                    append.prevalidated = false;
                 }
                 if event.unacceptable {
                     append.payload = format!(r#"{{"{UNACCEPTABLE}":1}}"#);
@@ -329,23 +329,24 @@ impl History {
         self.active.fetch_sub(1, Ordering::Relaxed);
     }
 
-    fn lock(&self, scope: usize) -> bool {
-        self.business.lock().expect("one thread").locked.insert(scope)
+    fn lock(&self, ordering_key: usize) -> bool {
+        self.business.lock().expect("one thread").locked.insert(ordering_key)
     }
 
-    fn unlock(&self, scopes: &BTreeSet<usize>) {
+    fn unlock(&self, ordering_keys: &BTreeSet<usize>) {
         let mut business = self.business.lock().expect("one thread");
-        business.locked.retain(|scope| !scopes.contains(scope));
+        business.locked.retain(|ordering_key| !ordering_keys.contains(ordering_key));
     }
 
-    fn next_event(&self, scope: usize, appended: &[Committed]) -> Committed {
-        let before = self.business.lock().expect("one thread").sequences.get(&scope).copied();
-        let own = appended.iter().filter(|event| event.scope == scope).count();
+    fn next_event(&self, ordering_key: usize, appended: &[Committed]) -> Committed {
+        let before =
+            self.business.lock().expect("one thread").sequences.get(&ordering_key).copied();
+        let own = appended.iter().filter(|event| event.ordering_key == ordering_key).count();
         let sequence = before.unwrap_or(0) + 1 + own as i64;
         Committed {
             // The random suffix distinguishes a rolled-back event from its replacement.
-            event_id: format!("s{scope}.{sequence}-{}", self.env.draw(1_000_000)),
-            scope,
+            event_id: format!("s{ordering_key}.{sequence}-{}", self.env.draw(1_000_000)),
+            ordering_key,
             sequence,
             unacceptable: self.has_faults() && !self.plan.uses_log && self.env.chance(40),
             invalid: self.has_faults() && self.env.chance(60),
@@ -357,7 +358,7 @@ impl History {
         for event in appended {
             self.env.count("event");
             self.env.note(|| format!("{} is committed", event.event_id));
-            business.sequences.insert(event.scope, event.sequence);
+            business.sequences.insert(event.ordering_key, event.sequence);
             business.committed.push(event);
         }
     }
@@ -406,9 +407,9 @@ impl History {
         self.active.fetch_sub(1, Ordering::Relaxed);
     }
 
-    fn lane(&self, scope: usize) -> i32 {
+    fn lane(&self, ordering_key: usize) -> i32 {
         // The other destination's lanes come first.
-        7 + partition(&scopes()[scope])
+        7 + partition(&ordering_keys()[ordering_key])
     }
 
     /// Performs random operator actions, sometimes on events that do not allow them.
@@ -446,19 +447,19 @@ impl History {
     }
 
     async fn fence_for_a_while(&self) {
-        let scope = order_key(&scopes()[self.env.draw(SCOPES as u64) as usize]);
+        let ordering_key = order_key(&ordering_keys()[self.env.draw(SCOPES as u64) as usize]);
         let destination = LogicalDestinationId::parse("shop-events").expect("valid");
-        let fence = match self.env.draw(3) {
-            0 => Fence::Everything,
-            1 => Fence::Destination(destination),
-            _ => Fence::Scope(scope),
+        let pause = match self.env.draw(3) {
+            0 => PauseTarget::Everything,
+            1 => PauseTarget::Destination(destination),
+            _ => PauseTarget::Aggregate(ordering_key),
         };
 
-        for raised in [true, false] {
+        for paused in [true, false] {
             self.env.count("fence");
-            self.env.note(|| format!("{fence:?} raised: {raised}"));
-            let fence = fence.clone();
-            let changed = self.perform(OperatorAction::Fence { fence, raised }).await;
+            self.env.note(|| format!("{pause:?} raised: {paused}"));
+            let pause = pause.clone();
+            let changed = self.perform(OperatorAction::Pause { pause, paused }).await;
             changed.expect("nobody else has fences");
             self.env.random_delay(Duration::from_millis(800)).await;
         }
@@ -474,13 +475,13 @@ impl History {
     /// Applies one disposition, using the event's current version.
     async fn dispose(&self, event: &Committed, disposition: Disposition) {
         let event_id = EventId::parse(event.event_id.as_str()).expect("valid");
-        let details = self.store.story(&event_id).await.expect("fake store call");
-        let standing = details.expect("it is committed").standing;
+        let details = self.store.event_details(&event_id).await.expect("fake store call");
+        let delivery = details.expect("it is committed").delivery;
         let other = self.business.lock().expect("one thread").committed[0].event_id.clone();
         let request = DispositionRequest {
             event_id,
-            generation: standing.generation,
-            row_version: standing.row_version,
+            generation: delivery.generation,
+            row_version: delivery.row_version,
             disposition,
             compensating_event: EventId::parse(other).ok(),
         };
@@ -511,7 +512,7 @@ impl History {
             let mut left = Vec::new();
             for event in unresolved {
                 let state = check::state(&self.store, &event).await;
-                if state.is_trouble() {
+                if state.needs_operator() {
                     if state == State::Exhausted && !event.unacceptable {
                         self.findings.add(format!("{} was given up", event.event_id));
                     }
@@ -528,7 +529,7 @@ impl History {
             if left.is_empty() {
                 // Batches still in flight are duplicates. Wait for them to be settled.
                 let end = env.micros() + 3_000_000;
-                while self.store.under_way() > 0 && env.micros() < end {
+                while self.store.in_flight() > 0 && env.micros() < end {
                     env.sleep(Duration::from_millis(100)).await;
                 }
                 break;
@@ -559,7 +560,7 @@ fn partition(aggregate_id: &str) -> i32 {
 }
 
 /// Aggregates that share a few partitions.
-pub(crate) fn scopes() -> &'static [String] {
+pub(crate) fn ordering_keys() -> &'static [String] {
     static SHARED: OnceLock<Vec<String>> = OnceLock::new();
     SHARED.get_or_init(|| {
         let names = (0..).map(|number| format!("order-{number}"));

@@ -277,8 +277,8 @@ impl Inbox for Simulation {
         self.inbox.apply(events).await
     }
 
-    async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<HoldOutcome, StoreError> {
-        self.inbox.hold(record, trouble).await
+    async fn hold(&self, record: &Record, failure: &Trouble) -> Result<HoldOutcome, StoreError> {
+        self.inbox.hold(record, failure).await
     }
 
     async fn released(&self, topic: &str, partition: i32) -> Result<Vec<Record>, StoreError> {
@@ -311,7 +311,7 @@ impl RetryStore for Simulation {
     async fn store_failure(
         &self,
         record: &Record,
-        trouble: &Trouble,
+        failure: &Trouble,
         response: Option<&Response>,
         retry: Option<Retry>,
     ) -> Result<HoldOutcome, StoreError> {
@@ -319,7 +319,7 @@ impl RetryStore for Simulation {
         if self.has(Bug::BackoffIsNotDurable) {
             return Ok(HoldOutcome::Stored);
         }
-        let held = self.inbox.store_failure(record, trouble, response, retry).await?;
+        let held = self.inbox.store_failure(record, failure, response, retry).await?;
         if held == HoldOutcome::Stored {
             self.history().stored.insert(record.offset as usize);
         }

@@ -10,10 +10,10 @@ use application_core::relay::ports::Fetched;
 use application_core::relay::ports::Leased;
 use application_core::relay::ports::Routes;
 use application_core::relay::ports::{
-    Batch, BatchOutcome, Broker, Contracts, FetchRequest, LaneWrite, LeaseRequest, PublishResult,
-    RelayStore, TopicCheck, WriteOutcome,
+    Batch, BatchOutcome, Contracts, FetchRequest, LaneWrite, LeaseRequest, PublishResult,
+    RelayBroker, RelayStore, TopicCheck, WriteOutcome,
 };
-use application_core::relay::{LogProducer, Observation, Observer};
+use application_core::relay::{LogProducer, Observation, RelayObserver};
 use application_core::store::StoreError;
 use application_core::wire::InvalidPayload;
 use conformance::broker::FakeBroker;
@@ -209,10 +209,12 @@ impl RelayStore for StoreLink {
 /// A line for the trace. The last byte of a batch's id (`window`) serves as its short name.
 fn describe(entry: &LaneWrite) -> String {
     match entry {
-        LaneWrite::Open { window, positions, .. } => format!("OPEN {} {positions:?}", window[15]),
-        LaneWrite::Settle { window, positions, failure, .. } => {
+        LaneWrite::Open { batch_id, positions, .. } => {
+            format!("OPEN {} {positions:?}", batch_id[15])
+        }
+        LaneWrite::Settle { batch_id, positions, failure, .. } => {
             let failure = failure.as_ref().map(ToString::to_string);
-            format!("SETTLE {} {positions:?} {failure:?}", window[15])
+            format!("SETTLE {} {positions:?} {failure:?}", batch_id[15])
         }
         LaneWrite::Trouble { position, state, .. } => format!("{state} {position}"),
         LaneWrite::Park { positions, .. } => format!("PARK {positions:?}"),
@@ -230,26 +232,26 @@ pub(crate) struct WatchedBroker {
 }
 
 #[async_trait::async_trait]
-impl Broker for WatchedBroker {
+impl RelayBroker for WatchedBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let positions: Vec<_> = batch.events.iter().map(|event| event.position).collect();
         // A relay without the lease cannot know that an event is blocked. A pipelined batch is sent
         // only if its predecessor completes.
         let knows = batch.follows.is_none() && self.store.owns(batch.lane.number, self.token);
-        if knows && positions.iter().any(|event| self.store.kept_back(*event)) {
+        if knows && positions.iter().any(|event| self.store.paused_by(*event)) {
             let name = &self.name;
             self.findings.add(format!("{name} sends a blocked event"));
         }
 
-        if self.store.window(&batch.window) != Some(positions) {
+        if self.store.batch_id(&batch.batch_id) != Some(positions) {
             let name = &self.name;
             self.findings.add(format!("{name} sends a batch that was not opened"));
         }
 
-        let (env, window, name) = (Arc::clone(&self.env), batch.window, self.name.clone());
+        let (env, batch_id, name) = (Arc::clone(&self.env), batch.batch_id, self.name.clone());
         let follows = batch.follows.map(|follows| follows[15]);
         let alone = if batch.alone { ", alone" } else { "" };
-        env.note(|| format!("{name} sends {}, after {follows:?}{alone}", window[15]));
+        env.note(|| format!("{name} sends {}, after {follows:?}{alone}", batch_id[15]));
 
         let published = self.broker.publish(batch);
         let result = published.inspect(move |published| {
@@ -263,7 +265,7 @@ impl Broker for WatchedBroker {
 
             env.note(|| {
                 let (count, end) = (published.offsets.len(), &published.end);
-                format!("{name}: window {} ends, {count} acknowledged, {end:?}", window[15])
+                format!("{name}: window {} ends, {count} acknowledged, {end:?}", batch_id[15])
             });
         });
         result.boxed()
@@ -298,7 +300,7 @@ pub(crate) struct LogLink {
 }
 
 #[async_trait::async_trait]
-impl Broker for LogLink {
+impl RelayBroker for LogLink {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         self.producer.publish(batch)
     }
@@ -366,9 +368,9 @@ pub(crate) struct TraceObserver {
     pub(crate) name: String,
 }
 
-impl Observer for TraceObserver {
+impl RelayObserver for TraceObserver {
     fn observe(&self, observation: Observation) {
-        if !matches!(observation, Observation::Looked | Observation::Lanes(_)) {
+        if !matches!(observation, Observation::Polled | Observation::Lanes(_)) {
             self.env.note(|| format!("{} says {observation:?}", self.name));
         }
     }

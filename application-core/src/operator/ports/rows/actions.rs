@@ -9,10 +9,10 @@ use crate::operator::ports::{
 use domain_core::audit::{AuditEntry, AuditRow};
 use domain_core::bulk::{BulkState, Pace};
 use domain_core::command::{Command, Update, UpdateKind};
+use domain_core::delivery::Disposition;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::SessionId;
 use domain_core::inbox::{Trouble, TroubleClass};
-use domain_core::trouble::Disposition;
 use std::time::Duration;
 
 /// The receipt for a command whose id was admitted before.
@@ -92,7 +92,7 @@ pub fn bulk_status<'r, R: Row<'r>>(
             .ok_or_else(|| unknown("outbox_bulk.filter", "(omitted)"))?,
         approver: bulk.approver,
         matched: row.count("matched")?,
-        scopes: row.count("scopes")?,
+        aggregates: row.count("scopes")?,
         waiting: row.count("waiting")?,
         applied: row.count("applied")?,
         conflicted: row.count("conflicted")?,
@@ -157,7 +157,7 @@ pub fn hold<'r>(row: impl Row<'r>) -> Decoded<Hold> {
     Ok(Hold {
         record: held_record(row)?,
         event_id: row.get("event_id")?,
-        trouble: Trouble::new(class, row.text("reason")?.to_owned()),
+        failure: Trouble::new(class, row.text("reason")?.to_owned()),
         released: row.get("released")?,
         since: row.instant("since")?,
         row_version: row.get("row_version")?,

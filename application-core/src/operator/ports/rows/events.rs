@@ -2,15 +2,15 @@
 
 use super::{Decoded, Row, unknown};
 use crate::operator::ports::{
-    Attempt, AttemptEnd, DeliveryStatus, EventDetails, EventSummary, Fence, Group, Groups,
-    InvalidData, Minute, OutboxStatus, Page, StoredEvent,
+    Attempt, AttemptEnd, DeliveryStatus, EventDetails, EventSummary, Group, Groups, InvalidData,
+    Minute, OutboxStatus, Page, PauseTarget, StoredEvent,
 };
 use domain_core::authority::{Authority, Epoch};
 use domain_core::capacity::BacklogSample;
+use domain_core::delivery::State;
 use domain_core::envelope::Envelope;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::{EventId, SYSTEM_SCOPE, TenantScope};
-use domain_core::trouble::State;
 use std::time::Duration;
 
 /// One event. The store fills in the partition, the offset and the database user, if it has them.
@@ -32,7 +32,7 @@ pub fn event<'r>(row: impl Row<'r>, id: &EventId) -> Decoded<StoredEvent> {
             key: row.get("partition_key_text")?,
             created_at: row.instant("created_at")?,
             created_by: None,
-            standing: delivery_status(row)?,
+            delivery: delivery_status(row)?,
             failure: failure(row)?,
             offset: None,
             blocks: row.count("blocks")?,
@@ -105,10 +105,14 @@ pub fn attempts<'r>(rows: impl DoubleEndedIterator<Item = impl Row<'r>>) -> Deco
 }
 
 /// The status of the outbox, from a backlog sample.
-pub fn outbox<'r>(row: impl Row<'r>, epoch: Epoch, fences: Vec<Fence>) -> Decoded<OutboxStatus> {
+pub fn outbox<'r>(
+    row: impl Row<'r>,
+    epoch: Epoch,
+    pauses: Vec<PauseTarget>,
+) -> Decoded<OutboxStatus> {
     Ok(OutboxStatus {
         epoch,
-        fences,
+        pauses,
         backlog: BacklogSample {
             at: row.instant("at")?,
             unresolved: row.count("unresolved")?,
@@ -117,13 +121,15 @@ pub fn outbox<'r>(row: impl Row<'r>, epoch: Epoch, fences: Vec<Fence>) -> Decode
         },
         exhausted: row.count("exhausted")?,
         held: row.count("held")?,
-        scopes: row.count("scopes")?,
+        aggregates: row.count("scopes")?,
     })
 }
 
 /// Throughput per minute, oldest first. The column `minute` counts back from now.
-pub fn minutes<'r>(rows: impl Iterator<Item = impl Row<'r>>) -> Decoded<[Minute; Minute::TOLD]> {
-    let mut minutes = [Minute::default(); Minute::TOLD];
+pub fn minutes<'r>(
+    rows: impl Iterator<Item = impl Row<'r>>,
+) -> Decoded<[Minute; Minute::REPORTED]> {
+    let mut minutes = [Minute::default(); Minute::REPORTED];
     for row in rows {
         let ago: i32 = row.get("minute")?;
         if let Some(minute) =
@@ -147,10 +153,10 @@ pub fn epoch<'r>(row: impl Row<'r>) -> Decoded<Epoch> {
 }
 
 /// The target of a pause.
-pub fn fence<'r>(row: impl Row<'r>) -> Decoded<Fence> {
+pub fn pause<'r>(row: impl Row<'r>) -> Decoded<PauseTarget> {
     let kind = row.text("kind")?;
     let name = row.text("name")?;
-    Fence::from_parts(kind, name)
+    PauseTarget::from_parts(kind, name)
         .ok_or_else(|| unknown("outbox_fence.kind or name", &format!("{kind} {name}")))
 }
 
@@ -165,7 +171,7 @@ fn summary<'r>(row: impl Row<'r>) -> Decoded<EventSummary> {
         aggregate: Envelope::read(row.text("head")?)
             .map_or_else(|_| String::new(), |head| aggregate(&head)),
         key: row.get("partition_key_text")?,
-        standing: delivery_status(row)?,
+        delivery: delivery_status(row)?,
         since: row.instant("written_at")?,
         failure: failure(row)?,
         blocks: row.count("blocks")?,

@@ -92,7 +92,7 @@ async fn each_error_has_its_own_cause_with_and_without_anyhow() {
         consumer.run(finished).await.unwrap();
 
         let reasons =
-            Vec::from_iter(fixture.holds().await.into_iter().map(|hold| hold.trouble.reason));
+            Vec::from_iter(fixture.holds().await.into_iter().map(|hold| hold.failure.reason));
         assert_eq!(fixture.count().await, 1, "{reasons:#?}");
 
         for (key, cause) in causes {

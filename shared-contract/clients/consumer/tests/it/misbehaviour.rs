@@ -83,7 +83,7 @@ async fn find_violations(mode: HandlerMode) -> Vec<String> {
     let effects = fixture.effects().await;
     let holds = fixture.holds().await.into_iter();
     let holds: BTreeMap<_, _> =
-        holds.map(|hold| (hold.record.to_string(), hold.trouble.reason)).collect();
+        holds.map(|hold| (hold.record.to_string(), hold.failure.reason)).collect();
 
     let mut wrong = Vec::new();
     for (partition, misbehaviour) in Misbehaviour::ALL.into_iter().enumerate() {

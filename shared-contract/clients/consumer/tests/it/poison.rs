@@ -44,7 +44,7 @@ async fn holds_a_poisoned_key_until_an_operator_acts() {
 
     let holds = fixture.holds().await;
     assert_eq!(holds.len(), 1);
-    assert_eq!((holds[0].trouble.class, holds[0].behind), (TroubleClass::HandlerFailed, 3));
+    assert_eq!((holds[0].failure.class, holds[0].behind), (TroubleClass::HandlerFailed, 3));
 
     // Retried before the fix, the record is held again.
     fixture.resume(&holds[0], Resume::Retry).await;
@@ -60,7 +60,7 @@ async fn holds_a_poisoned_key_until_an_operator_acts() {
         how: Resume::Skip,
     });
     let skipped = fixture.perform("ada", "stale", &stale).await;
-    assert_eq!(skipped, Err(Refusal::HeldAnew(again.row_version)));
+    assert_eq!(skipped, Err(Refusal::HeldAgain(again.row_version)));
 
     fixture.clear_bad().await;
     fixture.resume(&again, Resume::Retry).await;
@@ -102,7 +102,7 @@ async fn classifies_each_kind_of_poison_record() {
     fixture.flush();
     fixture.await_holds(poison.len()).await;
     fixture.await_caught_up().await;
-    let found: BTreeSet<_> = fixture.holds().await.iter().map(|hold| hold.trouble.class).collect();
+    let found: BTreeSet<_> = fixture.holds().await.iter().map(|hold| hold.failure.class).collect();
     assert_eq!(found, poison.iter().map(|(_, _, class)| *class).collect());
 
     for hold in fixture.holds().await {

@@ -3,7 +3,7 @@
 //! of `TestReplay::new` selects.
 
 use crate::fixture::{ConsumerFixture, eventually};
-use application_core::inbox::ports::{OffsetRange, ReplayRequest, ReplayScope, ReplayStatus};
+use application_core::inbox::ports::{OffsetRange, ReplayRequest, ReplaySelection, ReplayStatus};
 use application_core::operator::ports::{
     OperatorAction, OperatorView as _, Refusal, ResumeRequest,
 };
@@ -31,14 +31,14 @@ impl<'s> TestReplay<'s> {
         fixture: &'s ConsumerFixture,
         id: &str,
         topic: &str,
-        scope: ReplayScope,
-        anew: bool,
+        selection: ReplaySelection,
+        reprocess: bool,
     ) -> Self {
         let request = ReplayRequest {
             consumer: ConsumerId::parse("notes").unwrap(),
             topic: topic.to_owned(),
-            scope,
-            anew,
+            selection,
+            reprocess,
             rate: 500,
         };
         let done = fixture.perform("ada", id, &OperatorAction::Replay(request)).await;
@@ -98,24 +98,27 @@ async fn replay_applies_only_missing_events() {
     fixture.clear_bad().await;
     let lag = fixture.committed_and_end_offsets().await;
 
-    let all = TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), false).await;
+    let all =
+        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplaySelection::default(), false).await;
     let counted = all.await_count().await;
     assert_eq!(counted.0, 30);
     assert_eq!(fixture.count().await, 29, "counting has no effect");
 
     let same =
-        TestReplay::new(&fixture, "r-2", &fixture.topic, ReplayScope::default(), false).await;
+        TestReplay::new(&fixture, "r-2", &fixture.topic, ReplaySelection::default(), false).await;
     assert_eq!(same.await_count().await, counted);
     assert_eq!(same.step("ada", BulkStep::Cancel).await, Ok(()));
 
-    let one =
-        ReplayScope { events: vec![EventId::parse("a-2").unwrap()], ..ReplayScope::default() };
+    let one = ReplaySelection {
+        events: vec![EventId::parse("a-2").unwrap()],
+        ..ReplaySelection::default()
+    };
     let one = TestReplay::new(&fixture, "r-3", &fixture.topic, one, false).await;
     assert_eq!(one.await_count().await.0, 1);
 
     assert_eq!(all.step("ada", BulkStep::Apply).await, Ok(()));
     let done = all.wait_for_state(BulkState::Done).await;
-    assert_eq!((done.left, done.trouble), (Some(0), None));
+    assert_eq!((done.left, done.problem), (Some(0), None));
     assert_eq!(fixture.count().await, 30);
     assert_eq!(fixture.committed_and_end_offsets().await, lag);
 
@@ -137,7 +140,7 @@ async fn reprocessing_needs_a_second_approver() {
     fixture.await_applied(20).await;
     sqlx::query("TRUNCATE effect").execute(&fixture.pool).await.unwrap();
     let again =
-        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), true).await;
+        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplaySelection::default(), true).await;
     assert_eq!(again.await_count().await.0, 20);
 
     for (operator, step, answer) in [
@@ -165,7 +168,7 @@ async fn repeats_the_part_of_a_replay_that_a_restore_lost() {
     fixture.await_applied(10).await;
 
     let replay =
-        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), false).await;
+        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplaySelection::default(), false).await;
     replay.await_count().await;
     consumer.stop().await;
     let forget = sqlx::query("TRUNCATE effect, countersign.inbox_consumption");
@@ -204,7 +207,8 @@ async fn replays_dead_letters() {
     fixture.await_applied(1).await;
     fixture.await_caught_up().await;
     fixture.clear_bad().await;
-    let replay = TestReplay::new(&fixture, "r-1", &letters, ReplayScope::default(), false).await;
+    let replay =
+        TestReplay::new(&fixture, "r-1", &letters, ReplaySelection::default(), false).await;
     assert_eq!(replay.await_count().await.0, 1);
     assert_eq!(replay.step("ada", BulkStep::Apply).await, Ok(()));
 
@@ -219,7 +223,7 @@ async fn concurrent_replays_get_distinct_generations() {
     let fixture = ConsumerFixture::new().await;
     let ask = async |id| {
         let replay =
-            TestReplay::new(&fixture, id, &fixture.topic, ReplayScope::default(), true).await;
+            TestReplay::new(&fixture, id, &fixture.topic, ReplaySelection::default(), true).await;
         replay.status().await.consumer.effect_generation
     };
     let (a, b, c, d, e, f) =
@@ -237,7 +241,7 @@ async fn reprocessing_needs_the_destroy_permission() {
     let store = Arc::new(fixture.store.clone());
     let operators = Operators::new(&store);
     let replay =
-        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), true).await;
+        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplaySelection::default(), true).await;
 
     let plain = Role {
         permissions: [Permission::Read, Permission::Dispose].into(),
@@ -256,7 +260,7 @@ async fn reprocessing_needs_the_destroy_permission() {
                 reference: ActReference::parse("change-1").unwrap(),
                 approval: None,
             },
-            deed: OperatorAction::ReplayStep { replay: replay.id.clone(), step },
+            action: OperatorAction::ReplayStep { replay: replay.id.clone(), step },
         };
         operators.act(principal, order).await
     };
@@ -281,18 +285,18 @@ async fn failed_count_blocks_neither_replays_nor_consumption() {
     fixture.flush();
     let missing = format!("{}.missing", fixture.topic);
     let impossible =
-        TestReplay::new(&fixture, "r-1", &missing, ReplayScope::default(), false).await;
+        TestReplay::new(&fixture, "r-1", &missing, ReplaySelection::default(), false).await;
 
     let mut configuration = fixture.configuration();
     configuration.dead_letter_topic = Some(missing.clone());
     let consumer = fixture.consume(configuration);
     fixture.await_applied(1).await;
-    let reason = eventually("it fails", async || impossible.status().await.trouble).await;
+    let reason = eventually("it fails", async || impossible.status().await.problem).await;
     assert!(reason.contains("could not be counted"), "{reason}");
 
-    let ever = ReplayScope {
+    let ever = ReplaySelection {
         since: Some(DatabaseInstant::from_epoch_micros(-62_135_596_800_000_000)),
-        ..ReplayScope::default()
+        ..ReplaySelection::default()
     };
     let ever = TestReplay::new(&fixture, "r-2", &fixture.topic, ever, false).await;
     assert_eq!(ever.await_count().await.0, 1);
@@ -317,14 +321,17 @@ async fn held_record_does_not_block_other_replays() {
     fixture.await_holds(1).await;
     fixture.await_applied(1).await;
 
-    let all = TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), false).await;
+    let all =
+        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplaySelection::default(), false).await;
     assert_eq!(all.await_count().await.0, 2);
     assert_eq!(all.step("ada", BulkStep::Apply).await, Ok(()));
     eventually("everything was read", async || (all.status().await.left == Some(0)).then_some(()))
         .await;
 
-    let other =
-        ReplayScope { events: vec![EventId::parse("b-1").unwrap()], ..ReplayScope::default() };
+    let other = ReplaySelection {
+        events: vec![EventId::parse("b-1").unwrap()],
+        ..ReplaySelection::default()
+    };
     let other = TestReplay::new(&fixture, "r-2", &fixture.topic, other, false).await;
     assert_eq!(other.await_count().await.0, 1);
     assert_eq!(other.step("ada", BulkStep::Apply).await, Ok(()));
@@ -355,7 +362,7 @@ async fn cancelling_a_replay_discards_its_holds() {
     fixture.mark_bad("a-1").await;
 
     let again =
-        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), true).await;
+        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplaySelection::default(), true).await;
     again.await_count().await;
     assert_eq!(again.step("grace", BulkStep::Approve).await, Ok(()));
     assert_eq!(again.step("ada", BulkStep::Apply).await, Ok(()));
@@ -395,28 +402,28 @@ async fn deleted_offsets_cancel_a_replay() {
         .find(|(_, (_, end))| *end > 0)
         .unwrap();
     let counted =
-        TestReplay::new(&fixture, "r-0", &fixture.topic, ReplayScope::default(), false).await;
+        TestReplay::new(&fixture, "r-0", &fixture.topic, ReplaySelection::default(), false).await;
     assert_eq!(counted.await_count().await.0, 5);
 
     fixture.kafka().delete_before(partition, end - 2).await;
     let part = OffsetRange { partition, begin: 0, end };
-    let scope = ReplayScope { part: Some(part), ..ReplayScope::default() };
-    let replay = TestReplay::new(&fixture, "r-1", &fixture.topic, scope, false).await;
+    let selection = ReplaySelection { part: Some(part), ..ReplaySelection::default() };
+    let replay = TestReplay::new(&fixture, "r-1", &fixture.topic, selection, false).await;
     let ended = replay.wait_for_state(BulkState::Cancelled).await;
-    assert!(ended.trouble.unwrap().contains("lost"));
+    assert!(ended.problem.unwrap().contains("lost"));
     assert_eq!(counted.step("ada", BulkStep::Apply).await, Ok(()));
 
     let ended = counted.wait_for_state(BulkState::Cancelled).await;
-    assert!(ended.trouble.unwrap().contains("lost"));
+    assert!(ended.problem.unwrap().contains("lost"));
 
-    let since = ReplayScope {
+    let since = ReplaySelection {
         since: Some(DatabaseInstant::from_epoch_micros(0)),
-        ..ReplayScope::default()
+        ..ReplaySelection::default()
     };
     let since = TestReplay::new(&fixture, "r-2", &fixture.topic, since, false).await;
     assert_eq!(since.await_count().await.0, 2);
 
-    let reason = since.status().await.trouble.unwrap();
+    let reason = since.status().await.problem.unwrap();
     assert!(reason.contains("has lost the first records"), "{reason}");
     consumer.stop().await;
 }

@@ -1,7 +1,7 @@
 //! Prints the steps, progress and next command of a *cutover*, which changes the system that
 //! publishes events.
 
-use application_core::debezium::cutover::{Cutover, Event, Observer};
+use application_core::debezium::cutover::{Cutover, CutoverObserver, Event};
 use domain_core::cutover::CutoverState;
 use std::io::{self, Write as _};
 
@@ -14,7 +14,7 @@ pub struct CutoverPrinter {
     pub json: bool,
 }
 
-impl Observer for CutoverPrinter {
+impl CutoverObserver for CutoverPrinter {
     fn observe(&self, event: Event<'_>) {
         let line = match event {
             _ if self.json => serde_json::json!(event).to_string(),

@@ -10,9 +10,9 @@ use application_core::operator::ports::PageRequest;
 use application_core::operator::{Denial, Principal};
 use axum::Json;
 use axum::extract::State;
+use domain_core::delivery::State as EventState;
 use domain_core::identity::{ContractId, EventId, LogicalDestinationId, TenantScope};
 use domain_core::tail::TailCursor;
-use domain_core::trouble::State as EventState;
 
 const DEFAULT_LIMIT: u32 = 100;
 const DEFAULT_LAST: u32 = 10;

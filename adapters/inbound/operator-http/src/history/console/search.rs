@@ -9,7 +9,7 @@ use crate::console::table::{
     time_filter,
 };
 use axum::response::Response;
-use domain_core::trouble::State;
+use domain_core::delivery::State;
 use library_operator_api::history::{ErasureNote, HistoryLine, HistoryPage, SubscriptionDelivery};
 use maud::{Markup, html};
 

@@ -7,7 +7,7 @@ use crate::api::Api;
 use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Body, Key, PathId, Reasoned as _, Who, field, instant, variant};
 use crate::operator::api::actions::{perform, respond};
-use application_core::inbox::ports::{ContractFilter, OffsetRange, ReplayRequest, ReplayScope};
+use application_core::inbox::ports::{ContractFilter, OffsetRange, ReplayRequest, ReplaySelection};
 use application_core::operator::Denial;
 use application_core::operator::ports::{OperatorAction, SubscriptionAction};
 use axum::Json;
@@ -37,9 +37,10 @@ pub(crate) async fn replays(
 
 /// Get a replay's progress
 #[utoipa::path(get, path = "/internal/operations/messaging/replays/{id}", tag = "inbox",
+    operation_id = "standing",
     params(("id" = String, Path, description = "The replay's id")),
     responses((status = OK, description = "The replay", body = ReplayLine)), security(("token" = ["outbox:read"])))]
-pub(crate) async fn standing(
+pub(crate) async fn status(
     State(api): State<Api>,
     Who(who): Who,
     PathId(replay): PathId<CommandId>,
@@ -74,7 +75,7 @@ pub(crate) async fn ask(
     let replay = ReplayRequest {
         consumer: field("consumer", ConsumerId::parse(request.consumer.clone()))?,
         topic: request.topic.clone(),
-        scope: ReplayScope {
+        selection: ReplaySelection {
             since: instant("since", request.since.as_deref())?,
             until: instant("until", request.until.as_deref())?,
             part: request.partition.map(|partition| OffsetRange {
@@ -84,7 +85,7 @@ pub(crate) async fn ask(
             }),
             events: field("events", events.collect())?,
         },
-        anew: request.anew,
+        reprocess: request.reprocess,
         rate: request.rate,
     };
 

@@ -70,7 +70,7 @@ fn row(held: &HeldLine) -> Markup {
             td.pick { (checkbox(&held.record, &held.row_version.to_string())) }
             (retries::identity(&held.record, held.event_id.as_deref(), details))
             td.detail { @if let Some(contract) = details.and_then(|one| one.contract.as_ref()) { (contract) } }
-            td.line title=(held.trouble) { @if held.released { (badge("RETRYING")) " " } (held.trouble) }
+            td.line title=(held.failure) { @if held.released { (badge("RETRYING")) " " } (held.failure) }
             td.number data-label="waiting" { @if held.blocks > 0 { span.blocks { (count(held.blocks)) } } }
             td.when { (time(&held.since)) }
         }
@@ -80,7 +80,7 @@ fn row(held: &HeldLine) -> Markup {
 fn line(held: &HeldLine) -> Markup {
     let details = held.details.as_ref();
     html! {
-        p.why { @if held.released { "Released and being retried. Previous failure: " } (held.trouble) }
+        p.why { @if held.released { "Released and being retried. Previous failure: " } (held.failure) }
         p.fine { @if let Some(event) = &held.event_id { "event " (retries::event(event, details)) ", " } "held since " (timestamp(&held.since))
             " " (runbooks::link(code::RECORDS_HELD)) }
         @if held.blocks > 0 { p.blocks { strong { (quantity(&count(held.blocks), "later records")) } " with the same key waiting" } }

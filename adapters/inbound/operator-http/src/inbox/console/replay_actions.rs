@@ -6,8 +6,8 @@ use crate::console::context::{Params, segment};
 use crate::console::page::{count, quantity};
 use crate::inbox::api::replay::ReplayLine;
 use application_core::operator::Principal;
+use domain_core::delivery::Disposition;
 use domain_core::permission::Permission;
-use domain_core::trouble::Disposition;
 use serde_json::Value;
 
 /// Reprocessing needs the same permissions as skipping an event.

@@ -35,7 +35,7 @@ pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
 /// A replay's progress.
 fn line(replay: &ReplayLine) -> Markup {
     html! {
-        @if let Some(trouble) = &replay.trouble { p.why { (trouble) } }
+        @if let Some(problem) = &replay.problem { p.why { (problem) } }
         @if let Some(waits_for) = &replay.waits_for { p { "Waiting for " (waits_for) "." } }
         p.fine {
             @match replay.matched { Some(matched) => { (quantity(&count(matched), "events")) }, None => "not counted yet" }

@@ -6,15 +6,15 @@ use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Body, Key, PathId, Reasoned as _, Who, field, optional, variant};
 use application_core::operator::actions::Rejection;
 use application_core::operator::ports::{
-    ActionOutcome, DispositionRequest, FUTILE_REQUEUE, Fence, OperatorAction, Refusal,
+    ActionOutcome, DispositionRequest, FUTILE_REQUEUE, OperatorAction, PauseTarget, Refusal,
 };
 use application_core::operator::{ActionRequest, Denial, Principal};
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use domain_core::authority::Authority;
+use domain_core::delivery::{Disposition, State as EventState};
 use domain_core::identity::{EventId, LogicalDestinationId};
-use domain_core::trouble::{Disposition, State as EventState};
 use library_operator_api::wire::{
     EpochRequest, EventActionRequest, FreezeRequest, LegalHoldRequest, PauseRequest, RebindRequest,
 };
@@ -64,23 +64,24 @@ pub(crate) async fn legal_hold(
 
 /// Pause or unpause delivery for an aggregate, a destination or the whole outbox
 #[utoipa::path(post, path = "/internal/operations/messaging/fences", tag = "outbox", request_body = PauseRequest,
+    operation_id = "fence",
     responses((status = OK, description = "The result, which is also returned for a repeated request", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:control"])))]
-pub(crate) async fn fence(
+pub(crate) async fn pause(
     State(api): State<Api>,
     Who(who): Who,
     Key(key): Key,
     Body(request): Body<PauseRequest>,
 ) -> Result<Response, ApiError> {
-    let fence = Fence::from_parts(&request.kind, &request.name).ok_or_else(|| {
+    let pause = PauseTarget::from_parts(&request.kind, &request.name).ok_or_else(|| {
         ApiError::invalid(match request.kind.as_str() {
             "DESTINATION" => "/name: must be the name of a destination, such as shop-events",
             "SCOPE" => "/name: must be an ordering key, as shown in the `recordKey` of an event",
             _ => "/name: must be omitted when `kind` is EVERYTHING",
         })
     })?;
-    let raised = request.raised;
-    perform(&api, &who, request.into_action(key, OperatorAction::Fence { fence, raised })?).await
+    let paused = request.paused;
+    perform(&api, &who, request.into_action(key, OperatorAction::Pause { pause, paused })?).await
 }
 
 /// Reassign pending events to the topic's current partitions
@@ -141,7 +142,7 @@ pub(crate) async fn perform(
     who: &Principal,
     request: ActionRequest,
 ) -> Result<Response, ApiError> {
-    let disposition = match &request.deed {
+    let disposition = match &request.action {
         OperatorAction::Dispose(request) => Some(request.disposition),
         OperatorAction::Select(selection) => Some(selection.disposition),
         _ => None,

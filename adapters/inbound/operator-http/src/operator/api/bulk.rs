@@ -12,11 +12,11 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
 use domain_core::bulk::BulkStep;
+use domain_core::delivery::{Disposition, State as EventState};
 use domain_core::failure::FailureClass;
 use domain_core::identity::{
     AggregateId, CommandId, ContractId, IdentityError, LogicalDestinationId, TenantScope,
 };
-use domain_core::trouble::{Disposition, State as EventState};
 use library_operator_api::bulk::BulkProgress;
 use library_operator_api::wire::{BulkRequest, StepRequest};
 

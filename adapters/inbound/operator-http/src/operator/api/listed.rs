@@ -9,8 +9,8 @@ use application_core::operator::ports::listed::{ListedItems, ListedSelection};
 use application_core::operator::ports::{Filter, HeldRecord};
 use axum::extract::State;
 use axum::response::Response;
+use domain_core::delivery::Disposition;
 use domain_core::identity::EventId;
-use domain_core::trouble::Disposition;
 use library_operator_api::listed::ListedRequest;
 
 /// Preview a destructive bulk action on up to 100 listed events or held records

@@ -26,8 +26,8 @@ pub(crate) async fn payload(
     Key(key): Key,
     Body(request): Body<PayloadRequest>,
 ) -> Result<impl IntoResponse, ApiError> {
-    let (story, payload) = api.payload(&who, &event_id, &key, request.why()?).await?;
-    Ok(uncached(event_id.to_string(), story.sensitivity, payload))
+    let (details, payload) = api.payload(&who, &event_id, &key, request.why()?).await?;
+    Ok(uncached(event_id.to_string(), details.sensitivity, payload))
 }
 
 /// Read a scheduled event's payload; each read is audited

@@ -13,7 +13,7 @@ use axum::{Extension, Json};
 use domain_core::failure::FailureClass;
 use domain_core::identity::EventId;
 use library_operator_api::view::EventDetails;
-use library_operator_api::view::{EventFilter, Events, OutboxStatus, ScopeQuery};
+use library_operator_api::view::{AggregateQuery, EventFilter, Events, OutboxStatus};
 
 const DEFAULT_LIMIT: u32 = 100;
 
@@ -35,42 +35,44 @@ pub(crate) async fn events(
 ///
 /// Each aggregate is represented by its first undelivered event. If that event is `READY`, an operator has paused the
 /// aggregate.
-#[utoipa::path(get, path = "/internal/operations/messaging/scopes", tag = "events", params(ScopeQuery),
+#[utoipa::path(get, path = "/internal/operations/messaging/scopes", tag = "events", params(AggregateQuery),
+    operation_id = "scopes",
     responses((status = OK, description = "A page of events", body = Events)), security(("token" = ["outbox:read"])))]
-pub(crate) async fn scopes(
+pub(crate) async fn blocked_aggregates(
     State(api): State<Api>,
     Who(who): Who,
-    Query(query): Query<ScopeQuery>,
+    Query(query): Query<AggregateQuery>,
 ) -> Result<Json<Events>, ApiError> {
     let after = query.cursor.and_then(|cursor| cursor.parse().ok());
     let limit = query.limit.unwrap_or(DEFAULT_LIMIT);
-    let scopes = api.scopes(&who, after.unwrap_or(0), limit);
-    Ok(Json(scopes.await?.into()))
+    let aggregates = api.blocked_aggregates(&who, after.unwrap_or(0), limit);
+    Ok(Json(aggregates.await?.into()))
 }
 
 /// Get an event's state and timeline
 #[utoipa::path(get, path = "/internal/operations/messaging/outbox/{eventId}", tag = "events",
+    operation_id = "story",
     params(("eventId" = String, Path, description = "The event's id")),
     responses((status = OK, description = "The event", body = EventDetails)), security(("token" = ["outbox:read"])))]
-pub(crate) async fn story(
+pub(crate) async fn event_details(
     State(api): State<Api>,
     Who(who): Who,
     PathId(event_id): PathId<EventId>,
 ) -> Result<Json<EventDetails>, ApiError> {
-    let (story, history) = match api.told(&who, &event_id).await {
+    let (details, history) = match api.event_with_history(&who, &event_id).await {
         Err(Denial::Unknown) => return Err(missing_event(&api, &who, &event_id).await),
         found => found?,
     };
     let approvals: Vec<_> =
         api.approvals(&who, &history.decisions).await?.into_iter().map(Into::into).collect();
-    let outcomes = api.history.consumer_outcomes(&who, &[story.position]).await?;
+    let outcomes = api.history.consumer_outcomes(&who, &[details.position]).await?;
     let records = Vec::from_iter(outcomes.iter().filter_map(|outcome| outcome.record.clone()));
     let records = api.retry_details(&who, &records).await?;
-    let notes = api.notes(&who, &story).await?;
-    let class = story.failure.as_ref().map(|failure| failure.class);
+    let notes = api.notes(&who, &details).await?;
+    let class = details.failure.as_ref().map(|failure| failure.class);
 
     let mut event = EventDetails::with_timeline(
-        &event_id, story, history, &approvals, &outcomes, notes, records,
+        &event_id, details, history, &approvals, &outcomes, notes, records,
     );
     if class == Some(FailureClass::InvalidPayload) && api.view.has_editable_schemas().await? {
         event.advice = event.advice.map(|_| DEVELOPMENT_PAYLOAD_ADVICE.to_owned());
@@ -80,26 +82,27 @@ pub(crate) async fn story(
 
 /// Get the status of the outbox
 #[utoipa::path(get, path = "/internal/operations/messaging/standing", tag = "outbox",
+    operation_id = "standing",
     responses((status = OK, description = "The status", body = OutboxStatus)), security(("token" = ["outbox:read"])))]
-pub(crate) async fn standing(
+pub(crate) async fn outbox_status(
     State(api): State<Api>,
     Who(who): Who,
     findings: Option<Extension<Findings>>,
 ) -> Result<Json<OutboxStatus>, ApiError> {
-    let mut standing = OutboxStatus::from(api.standing(&who, OutboxStatus::COUNTED).await?);
+    let mut delivery = OutboxStatus::from(api.outbox_status(&who, OutboxStatus::COUNTED).await?);
     // Some principals may not see held records, and a failure to read them must not hide the rest.
     let held = api.held(&who, None, HeldRecords::MOST).await.ok();
-    standing.records_held = held.and_then(|held| held.len().try_into().ok());
+    delivery.records_held = held.and_then(|held| held.len().try_into().ok());
     if let Some(Extension(findings)) = findings {
-        standing.findings = visible_to(&who, &findings);
+        delivery.findings = visible_to(&who, &findings);
     }
 
     // Read now, because the caller may have no relay and a relay's finding may be outdated.
     if let Ok(cutover) = api.view.cutover().await {
-        super::findings::set_cutover(&mut standing.findings, cutover.as_ref());
+        super::findings::set_cutover(&mut delivery.findings, cutover.as_ref());
     }
     if let Ok(Some(seconds)) = api.view.cdc_gap_seconds().await {
-        super::findings::add_cdc_gap(&mut standing.findings, seconds);
+        super::findings::add_cdc_gap(&mut delivery.findings, seconds);
     }
-    Ok(Json(standing))
+    Ok(Json(delivery))
 }

@@ -5,8 +5,8 @@ use crate::console::page::{ErrorPage, at_least, badge, command, page};
 use crate::console::runbooks;
 use crate::console::table::{aggregate_link, event_link, pagination, table, time};
 use axum::response::Response;
+use domain_core::delivery::State;
 use domain_core::severity::code;
-use domain_core::trouble::State;
 use library_operator_api::view::{EventLine, Events, PauseLine};
 use maud::{Markup, html};
 

@@ -167,7 +167,7 @@ fn summary(bulk: &BulkProgress) -> Markup {
                 dt { "Requested" } dd { "by " (request.by) " on " (timestamp(&request.at)) }
                 dt { "Reason" } dd { (request.reason) " (" (request.reference) ")" }
             }
-            dt { "Selected" } dd { (quantity(&count(bulk.matched), bulk.noun())) " of " (quantity(&count(bulk.scopes), "aggregates")) ": "
+            dt { "Selected" } dd { (quantity(&count(bulk.matched), bulk.noun())) " of " (quantity(&count(bulk.aggregates), "aggregates")) ": "
                 @if bulk.listed.is_some() { "those listed below" }
                 @else if chosen.is_empty() { "all that needed an operator" } @else { (chosen) } }
             @if let Some(republish) = republish {

@@ -7,10 +7,10 @@ use crate::console::context::Params;
 use crate::console::page::{count, quantity};
 use crate::inbox::console::filters::RECORD_FILTER;
 use application_core::operator::Principal;
+use domain_core::delivery::Disposition;
 use domain_core::failure::FailureClass;
 use domain_core::inbox::Resume;
 use domain_core::permission::Permission;
-use domain_core::trouble::Disposition;
 use library_operator_api::bulk::BulkProgress;
 use serde_json::{Map, Value, json};
 

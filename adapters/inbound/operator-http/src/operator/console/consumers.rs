@@ -9,7 +9,7 @@ use crate::inbox::console::record_actions::{RecordState, remedies};
 use crate::inbox::console::retries::next_attempt;
 use application_core::operator::Principal;
 use domain_core::consumption::Consumption;
-use domain_core::trouble::State;
+use domain_core::delivery::State;
 use library_operator_api::history::SubscriptionDelivery;
 use library_operator_api::view::EventDetails;
 use maud::{Markup, html};

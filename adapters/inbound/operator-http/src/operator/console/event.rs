@@ -61,9 +61,9 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
         @if let Some(event) = &event.waits_for {
             p { "Parked behind " a href={ "/console/events/" (event) } { (event) } ", an earlier failed event of the same aggregate. Resolve that event first." }
         }
-        @if let Some(fence) = &event.kept_back {
-            p { "An operator has paused delivery for " (pause_target(fence)) ". "
-                @if context.who.may(Permission::Control) { a href=(pause_url("lift", &fence.kind, &fence.name)) { "Unpause" } } }
+        @if let Some(pause) = &event.paused_by {
+            p { "An operator has paused delivery for " (pause_target(pause)) ". "
+                @if context.who.may(Permission::Control) { a href=(pause_url("lift", &pause.kind, &pause.name)) { "Unpause" } } }
         }
         @if let Some(event) = &event.compensating_event_id {
             p { "Compensated by " a href={ "/console/events/" (event) } { (event) } "." }
@@ -75,7 +75,7 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
             section aria-labelledby="details" { h2 #details { "Details" } (facts(&context.who, &event)) }
             section aria-labelledby="happened" {
                 h2 #happened { "Timeline" }
-                ol.story {
+                ol.details {
                     @for (place, group) in timeline.iter().enumerate() { (timeline_entry(group, Some(place) == latest)) }
                 }
             }
@@ -165,7 +165,7 @@ async fn all_actions(
 }
 
 fn facts(who: &Principal, event: &EventDetails) -> Markup {
-    let is_paused = event.kept_back.as_ref().is_some_and(|pause| pause.kind == "SCOPE");
+    let is_paused = event.paused_by.as_ref().is_some_and(|pause| pause.kind == "SCOPE");
     let has_tenant = event.tenant != "system";
     let can_pause = !is_paused && missing_or_limited(who, &[Permission::Control]).is_none();
 

@@ -8,8 +8,8 @@ use crate::console::page::at_least;
 use crate::console::reads::PAYLOAD;
 use crate::console::words::label;
 use application_core::operator::Principal;
+use domain_core::delivery::{Disposition, State};
 use domain_core::permission::Permission;
-use domain_core::trouble::{Disposition, State};
 use library_operator_api::view::EventDetails;
 use serde_json::json;
 

@@ -13,8 +13,8 @@ use crate::console::table::{
     text_filter, time, time_filter, toolbar,
 };
 use axum::response::Response;
+use domain_core::delivery::{Disposition, State};
 use domain_core::failure::FailureClass;
-use domain_core::trouble::{Disposition, State};
 use library_operator_api::view::{EventLine, Events, LISTED, OutboxStatus};
 use maud::{Markup, html};
 
@@ -86,7 +86,7 @@ fn tabs(counts: &[StateCount], current: Option<&str>) -> Markup {
         }
     };
 
-    let open = || counts.iter().filter(|count| count.state.is_trouble());
+    let open = || counts.iter().filter(|count| count.state.needs_operator());
     html! {
         nav.tabs aria-label="Event states" {
             (tab("Needs an operator", None, open().map(|one| one.events).sum(), open().any(|one| one.more), true))
@@ -100,7 +100,7 @@ fn tabs(counts: &[StateCount], current: Option<&str>) -> Markup {
                     _ => ("Accepted", false),
                 };
                 @if common || one.events > 0 || current == Some(one.state.as_str()) {
-                    (tab(label, Some(one.state.as_str()), one.events, one.more, one.state.is_trouble()))
+                    (tab(label, Some(one.state.as_str()), one.events, one.more, one.state.needs_operator()))
                 }
             }
         }

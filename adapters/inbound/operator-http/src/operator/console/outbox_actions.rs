@@ -18,7 +18,7 @@ pub(crate) fn actions_on_outbox(
     params: &Params,
 ) -> Vec<Action> {
     let denied = missing(who, &[Permission::Control]);
-    let not_paused = status.fences.is_empty().then(|| "no operator pause is active".to_owned());
+    let not_paused = status.pauses.is_empty().then(|| "no operator pause is active".to_owned());
     let mut actions = vec![
         unless(denied.clone(), set_paused(true, params)),
         unless(denied.or(not_paused), set_paused(false, params)),

@@ -132,8 +132,8 @@ fn facts(status: &OutboxStatus) -> Markup {
             dt { "Backlog" } dd { (quantity(&at_least(status.unresolved, OutboxStatus::COUNTED), "events"))
                 @if let Some(oldest) = &status.oldest { ", oldest appended " (timestamp(oldest)) } }
             dt { "Operator pauses" } dd {
-                @if status.fences.is_empty() { "none" }
-                @for fence in &status.fences { div { (badge("PAUSED")) " " (pause_target(fence)) " " a href=(pause_url("lift", &fence.kind, &fence.name)) { "Unpause" } } }
+                @if status.pauses.is_empty() { "none" }
+                @for pause in &status.pauses { div { (badge("PAUSED")) " " (pause_target(pause)) " " a href=(pause_url("lift", &pause.kind, &pause.name)) { "Unpause" } } }
             }
         }
     }

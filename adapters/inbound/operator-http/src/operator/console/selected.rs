@@ -18,7 +18,7 @@ use crate::inbox::api::records::HeldLine;
 use crate::inbox::console::filters::RECORD_FILTER;
 use axum::extract::Path;
 use axum::response::{IntoResponse as _, Redirect, Response};
-use domain_core::trouble::Disposition;
+use domain_core::delivery::Disposition;
 use library_operator_api::view::EventDetails;
 use maud::{Markup, html};
 use serde_json::{Value, json};

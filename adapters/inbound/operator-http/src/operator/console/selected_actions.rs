@@ -4,9 +4,9 @@
 
 use crate::console::action::{Action, missing};
 use application_core::operator::Principal;
+use domain_core::delivery::Disposition;
 use domain_core::inbox::Resume;
 use domain_core::permission::Permission;
-use domain_core::trouble::Disposition;
 use serde_json::json;
 
 /// The actions on selected events for which `offered` holds.

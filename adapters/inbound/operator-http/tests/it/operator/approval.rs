@@ -5,7 +5,7 @@ use super::console::{FORM, get_page, respond, signed_in};
 use super::database::{OperatorDatabase, with_database};
 use crate::harness::{BASE, action_body, call, post};
 use application_core::debezium::cutover::{
-    Context, Error, Event, Observer, Outcome, Procedure, Runner, Step, StepError,
+    Context, CutoverObserver, Error, Event, Outcome, Procedure, Runner, Step, StepError,
 };
 use application_core::operator::ports::ActionContext;
 use application_core::operator::{Principal, Reach};
@@ -254,7 +254,7 @@ impl Procedure for Rehearsal {
     }
 }
 
-impl Observer for Rehearsal {
+impl CutoverObserver for Rehearsal {
     fn observe(&self, _: Event<'_>) {}
 }
 

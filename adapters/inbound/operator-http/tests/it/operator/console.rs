@@ -8,8 +8,8 @@ use application_core::operator::ports::OperatorView as _;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, Response, StatusCode, request};
+use domain_core::delivery::State;
 use domain_core::identity::EventId;
-use domain_core::trouble::State;
 use tower::ServiceExt as _;
 
 pub(super) const FORM: &str = "key=k&seen=1.1&reference=INC-1&reason=it+is+a+test";
@@ -212,7 +212,7 @@ async fn a_form_applies_once_and_only_to_the_displayed_version() {
     let router = harness.authenticated();
     let event = EventId::parse(&harness.event).unwrap();
     let act = |word: &str| signed_in(Request::post(format!("/console/events/{event}/{word}")));
-    let state = async || harness.store.story(&event).await.unwrap().unwrap().standing.state;
+    let state = async || harness.store.event_details(&event).await.unwrap().unwrap().delivery.state;
 
     // A form from another site or of unknown origin is rejected.
     for (name, value) in

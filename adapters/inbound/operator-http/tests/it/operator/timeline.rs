@@ -12,7 +12,7 @@ const APPEND: &str =
 /// Fails the pending event with the relay's own statement and role.
 async fn fail(database: &OperatorDatabase, reason: &str) {
     let statement = include_str!(
-        "../../../../../outbound/persistence-postgres/src/relay/sql/write_trouble.sql"
+        "../../../../../outbound/persistence-postgres/src/relay/sql/write_failure.sql"
     );
     let pending = "SELECT lane || ', ' || position FROM countersign.outbox_waiting";
     let pending = database.texts(pending).await.remove(0);

@@ -66,7 +66,7 @@ async fn outputs_are_made_portable_before_they_are_saved() {
         }
 
         let (session, command) = ("printing".parse().unwrap(), "fraction".parse().unwrap());
-        let saved = service.gate.standing(&session, &command).await.unwrap();
+        let saved = service.gate.command_status(&session, &command).await.unwrap();
         assert_eq!(saved.unwrap().outcome.unwrap().data, r#"{"price":"1.50"}"#);
 
         let array = outcome(address, "printing", "array").await["outcome"].take();

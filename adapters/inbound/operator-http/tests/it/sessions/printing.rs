@@ -217,12 +217,12 @@ impl CommandStore for Gate {
         self.store.updates(session, after, limit).await
     }
 
-    async fn standing(
+    async fn command_status(
         &self,
         session: &SessionId,
         command: &CommandId,
     ) -> Result<Option<CommandStatus>, StoreError> {
-        self.store.standing(session, command).await
+        self.store.command_status(session, command).await
     }
 }
 

@@ -2,7 +2,7 @@
 //! A journal is one partition, so each lane gets its own journal.
 
 use application_core::relay::ports::Routes;
-use application_core::relay::ports::{Batch, Broker, PublishResult, TopicCheck};
+use application_core::relay::ports::{Batch, PublishResult, RelayBroker, TopicCheck};
 use conformance::suite::{Arrived, BrokerCase, BrokerSubject};
 use domain_core::envelope::Envelope;
 use domain_core::failure::Failure;
@@ -22,7 +22,7 @@ impl Journals {
 }
 
 #[async_trait::async_trait]
-impl Broker for Journals {
+impl RelayBroker for Journals {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let published = self.of(&batch.lane).publish(batch);
         // The suite looks an offset up in a list; the first record is number 1.
@@ -34,7 +34,7 @@ impl Broker for Journals {
     }
 
     fn reachable(&self) -> Result<(), Failure> {
-        self.0.iter().try_for_each(Broker::reachable)
+        self.0.iter().try_for_each(RelayBroker::reachable)
     }
 
     fn ready(&self, lane: &Lane) -> Result<(), Failure> {
@@ -56,7 +56,7 @@ impl Broker for Journals {
 
 #[async_trait::async_trait]
 impl BrokerSubject for Journals {
-    fn broker(&self) -> &dyn Broker {
+    fn broker(&self) -> &dyn RelayBroker {
         self
     }
 

@@ -7,7 +7,7 @@ mod suite;
 mod topologies;
 
 use application_core::relay::ports::{
-    Batch, Broker as _, DeliveryGeneration, DeliveryGenerations, OutboxEvent, PublishResult,
+    Batch, DeliveryGeneration, DeliveryGenerations, OutboxEvent, PublishResult, RelayBroker as _,
 };
 use application_core::store::StoreError;
 use domain_core::envelope::Envelope;
@@ -98,7 +98,7 @@ async fn publish(broker: &JetStream, events: &[OutboxEvent]) -> PublishResult {
     let batch = Batch {
         records: Default::default(),
         lane: lane(0),
-        window: [0; 16],
+        batch_id: [0; 16],
         follows: None,
         alone: false,
         events: Arc::new(events.to_vec()),

@@ -4,7 +4,7 @@
 
 use super::{Generations, event, lane, publish, start};
 use application_core::relay::ports::{
-    BatchOutcome, Broker as _, DeliveryGeneration, PublishResult, TopicCheck,
+    BatchOutcome, DeliveryGeneration, PublishResult, RelayBroker as _, TopicCheck,
 };
 use domain_core::failure::{Certainty, FailureClass};
 use serde_json::json;

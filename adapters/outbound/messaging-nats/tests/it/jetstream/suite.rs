@@ -2,7 +2,7 @@
 //! real NATS servers. `conformance::broker!` generates one test per case.
 
 use super::{lane, start};
-use application_core::relay::ports::Broker;
+use application_core::relay::ports::RelayBroker;
 use conformance::suite::{Arrived, BrokerCase, BrokerSubject};
 use domain_core::hashing::envelope_sha256;
 use domain_core::lane::Lane;
@@ -21,7 +21,7 @@ struct Subject {
 
 #[async_trait::async_trait]
 impl BrokerSubject for Subject {
-    fn broker(&self) -> &dyn Broker {
+    fn broker(&self) -> &dyn RelayBroker {
         &self.broker
     }
 

@@ -21,12 +21,12 @@ use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::store::StoreError;
 use domain_core::audit::AuditRow;
 use domain_core::consumption::Consumption;
+use domain_core::delivery::State;
 use domain_core::envelope::Envelope;
 use domain_core::identity::SYSTEM_SCOPE;
 use domain_core::inbox::Trouble;
 use domain_core::instant::DatabaseInstant;
 use domain_core::tail::{Poll, TailCursor};
-use domain_core::trouble::State;
 use serde_json::json;
 use sqlx::QueryBuilder;
 

@@ -1,4 +1,4 @@
--- Records that an endpoint accepted these events, and deletes their stored copies. Returns the 1-based places of the
+-- Records that a webhook accepted these events, and deletes their stored copies. Returns the 1-based places of the
 -- events that it has not recorded:
 -- - Their id belongs to other content, or to a row that this statement cannot see yet.
 -- - They are `outdated`: sent in another epoch ($11). A receiver that shares the database may have lost their effects.

@@ -1,4 +1,4 @@
--- What the inbox knows about each event before it is sent to an endpoint, in the order given.
+-- What the inbox knows about each event before it is sent to a webhook, in the order given.
 SELECT (SELECT envelope_sha256 = given.sha256 AND NOT countersign.are_twins(twin_hash, given.twin) FROM countersign.inbox_consumption
          WHERE consumer_id = $1 AND effect_generation = $2 AND tenant_scope = given.tenant AND event_id = given.event
        ) AS same_document,

@@ -76,7 +76,7 @@ async fn seed(test_db: &TestDatabase, events: u32, statistics: Statistics) -> Pg
 
 /// The queries of `status` after a bad deploy, in the format of `cases.sql`.
 fn status_cases() -> String {
-    let kept_back = include_str!("../../../src/jobs/sql/kept_back.sql").replace("$1", "200");
+    let paused_by = include_str!("../../../src/jobs/sql/kept_back.sql").replace("$1", "200");
     let backlog = include_str!("../../../src/operator/sql/backlog.sql").replace("$1", "200");
     format!(
         "-- case: counting parked events after many failures\n\
@@ -84,7 +84,7 @@ fn status_cases() -> String {
          SELECT position, 'EXHAUSTED', contract_id, 'shop-events', 'system', event_id FROM outbox_event \
           WHERE position % 5 = 1 AND position > 110 ORDER BY position DESC; \
          INSERT INTO outbox_parked SELECT partition_key_text, position, true FROM outbox_event WHERE position % 5 = 1 AND position > 110;\n\
-         -- step\nSELECT parked = 0 FROM ({kept_back}) AS counts\n\
+         -- step\nSELECT parked = 0 FROM ({paused_by}) AS counts\n\
          -- case: the backlog after many failures\n\
          -- step\nSELECT exhausted = 200 AND scopes = 1000 FROM ({backlog}) AS backlog\n"
     )

@@ -72,7 +72,7 @@ fn plans_cached_for_a_small_outbox_do_not_scan_a_large_one() {
             let reads = worker.read(&worker.lanes().await).await.expect("a database response");
             let again = FetchRequest {
                 lane: reads[0].lane,
-                under_way: vec![reads[0].revision.last.0],
+                in_flight: vec![reads[0].revision.last.0],
                 seen: Some(reads[0].revision),
                 records: 1_000,
                 ..FetchRequest::default()

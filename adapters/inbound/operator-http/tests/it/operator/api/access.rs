@@ -150,8 +150,8 @@ async fn lists_only_the_pauses_visible_to_the_role() {
     let (_, details) = call(&owner, get(&path(&harness.event, ""))).await;
     let scope = details["recordKey"].as_str().unwrap();
     for (kind, name) in [("EVERYTHING", ""), ("DESTINATION", "shop-events"), ("SCOPE", scope)] {
-        let fence = action_body(&json!({ "kind": kind, "name": name, "raised": true }));
-        let (status, problem) = call(&owner, post(&format!("{BASE}/fences"), kind, &fence)).await;
+        let pause = action_body(&json!({ "kind": kind, "name": name, "raised": true }));
+        let (status, problem) = call(&owner, post(&format!("{BASE}/fences"), kind, &pause)).await;
         assert_eq!(status, StatusCode::OK, "{problem}");
     }
 
@@ -175,8 +175,8 @@ async fn lists_only_the_blocked_aggregates_visible_to_the_role() {
         (harness.with_permissions(Permission::ALL, Some("mail")), json!([])),
         (harness.for_tenant("acme"), json!([])),
     ] {
-        let (_, scopes) = call(&router, get(&format!("{BASE}/scopes"))).await;
-        let events = scopes["events"].as_array().unwrap();
+        let (_, aggregates) = call(&router, get(&format!("{BASE}/scopes"))).await;
+        let events = aggregates["events"].as_array().unwrap();
         let events: Vec<_> = events.iter().map(|event| &event["eventId"]).collect();
         assert_eq!(json!(events), expected);
     }

@@ -9,10 +9,10 @@ use application_core::operator::{Principal, Reach, Role};
 use axum::http::{Request, StatusCode};
 use conformance::suite::Append;
 use conformance::suite::inbox::{consumer, event};
+use domain_core::delivery::State;
 use domain_core::identity::{EventId, LogicalDestinationId, OperatorId};
 use domain_core::inbox::{Trouble, TroubleClass};
 use domain_core::permission::Permission;
-use domain_core::trouble::State;
 
 /// Fails the first event of another aggregate, and returns its id.
 async fn fail_another(harness: &ApiHarness, aggregate: &str) -> String {
@@ -25,8 +25,8 @@ async fn fail_another(harness: &ApiHarness, aggregate: &str) -> String {
 
 async fn state_of(harness: &ApiHarness, event: &str) -> State {
     let event = EventId::parse(event).unwrap();
-    let details = harness.store.story(&event).await.unwrap().unwrap();
-    details.standing.state
+    let details = harness.store.event_details(&event).await.unwrap().unwrap();
+    details.delivery.state
 }
 
 #[tokio::test]
@@ -141,7 +141,7 @@ async fn search_opens_the_only_match_and_lists_several() {
     let preview = signed_in(Request::post("/console/select/requeue"));
     respond(&router, preview, FORM).await;
 
-    let details = harness.store.story(&EventId::parse(event).unwrap()).await;
+    let details = harness.store.event_details(&EventId::parse(event).unwrap()).await;
     let ordering_key = details.unwrap().unwrap().key;
     for (text, page) in [
         (event.as_str(), format!("/console/events/{event}")),

@@ -49,7 +49,7 @@ named!(
 
 impl State {
     /// Whether the event needs an operator: it has failed, or its publication is unverified.
-    pub fn is_trouble(self) -> bool {
+    pub fn needs_operator(self) -> bool {
         matches!(self, Self::Exhausted | Self::Hold | Self::LegacyRecordedUnverified)
     }
 

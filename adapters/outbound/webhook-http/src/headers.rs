@@ -74,10 +74,10 @@ mod tests {
 
     #[test]
     fn rejects_two_sources_of_authorization() {
-        let callback =
-            crate::Callback::new("http://a:b@localhost/", &"A".repeat(32).into()).unwrap();
+        let webhook =
+            crate::HttpWebhook::new("http://a:b@localhost/", &"A".repeat(32).into()).unwrap();
         assert_eq!(
-            callback.with_headers(&"Authorization: Bearer t".into()).err(),
+            webhook.with_headers(&"Authorization: Bearer t".into()).err(),
             Some(HeaderError::Authorization)
         );
     }

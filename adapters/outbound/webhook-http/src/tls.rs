@@ -1,6 +1,6 @@
 //! TLS for webhooks: a private CA, a client certificate and a handshake probe.
 
-use crate::Callback;
+use crate::HttpWebhook;
 use application_core::Cause;
 use library_http::{Client, Service};
 use secrecy::{ExposeSecret as _, SecretString};
@@ -24,7 +24,7 @@ pub enum HandshakeError {
     CertificateRequested(String),
 }
 
-impl Callback {
+impl HttpWebhook {
     /// Like [`Self::new`]. `ca` replaces the system's CAs, and `identity` is a client certificate
     /// chain with its key. All are PEM.
     ///

@@ -1,8 +1,8 @@
-//! Delivers events to an endpoint outside the database, such as a webhook. Each event is *screened*
+//! Delivers events to a webhook, whose effects are outside the database. Each event is *screened*
 //! (is it a duplicate, erased, or blocked behind an earlier record of its key?), then sent, and then
 //! recorded in the inbox.
 //!
-//! Invariant: no connection is held while the endpoint works. Concurrent deliveries share their
+//! Invariant: no connection is held while the webhook works. Concurrent deliveries share their
 //! transactions (group commit), so one connection serves any concurrency. A process has at most one
 //! attempt in flight for each event id.
 
@@ -10,7 +10,7 @@ use super::handle::PostgresInbox;
 use super::{erased, forgotten, holds};
 use crate::errors::Fault;
 use crate::store::{Statement, Tx};
-use application_core::inbox::ports::{ApplyError, Endpoint, FailedAttempt, Received};
+use application_core::inbox::ports::{ApplyError, FailedAttempt, Received, Webhook};
 use application_core::store::StoreError;
 use domain_core::identity::{EventId, TenantId};
 use domain_core::inbox::{Answer, Trouble};
@@ -25,8 +25,8 @@ const GROUP: usize = 256;
 /// hash alone is not enough: outside an envelope, different events can have equal values.
 type Identity = (Option<TenantId>, EventId, [u8; 32], Option<Vec<u8>>);
 
-pub(super) struct Forwarder {
-    pub(super) endpoint: Arc<dyn Endpoint>,
+pub(super) struct WebhookDelivery {
+    pub(super) webhook: Arc<dyn Webhook>,
     /// Feeds the task that runs the transactions. The task ends when this is dropped.
     queue: OnceLock<mpsc::UnboundedSender<Request>>,
     /// Accepted events that could not be recorded yet, each with the database's epoch at the time.
@@ -39,14 +39,14 @@ pub(super) struct Forwarder {
 /// Makes other attempts with the same event id wait, so that they are screened after this one is
 /// recorded.
 struct Reservation<'a> {
-    forwarder: &'a Forwarder,
+    webhook_delivery: &'a WebhookDelivery,
     id: (Option<TenantId>, EventId),
 }
 
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        lock(&self.forwarder.in_flight).remove(&self.id);
-        self.forwarder.attempt_ended.notify_waiters();
+        lock(&self.webhook_delivery.in_flight).remove(&self.id);
+        self.webhook_delivery.attempt_ended.notify_waiters();
     }
 }
 
@@ -78,10 +78,10 @@ enum Screening {
     Outdated,
 }
 
-impl Forwarder {
-    pub(super) fn new(endpoint: Arc<dyn Endpoint>) -> Arc<Self> {
+impl WebhookDelivery {
+    pub(super) fn new(webhook: Arc<dyn Webhook>) -> Arc<Self> {
         Arc::new(Self {
-            endpoint,
+            webhook,
             queue: OnceLock::new(),
             unrecorded: Mutex::default(),
             in_flight: Mutex::default(),
@@ -102,12 +102,12 @@ impl Forwarder {
             event.record.twin_hash().map(<[u8]>::to_vec),
         );
 
-        // An event that the endpoint has accepted is not sent again if only recording that failed.
+        // An event that the webhook has accepted is not sent again if only recording that failed.
         let accepted_in = lock(&self.unrecorded).get(&identity).cloned();
         let epoch = accepted_in.clone().unwrap_or_else(|| inbox.epoch());
         if accepted_in.is_none() {
             match self.submit(inbox, event, Step::Screen, &epoch).await? {
-                Screening::Deliverable => self.endpoint.send(event).await?,
+                Screening::Deliverable => self.webhook.send(event).await?,
                 Screening::Answered(answer) => return Ok(answer),
                 Screening::Full => return Err(ApplyError::Full.into()),
                 Screening::Rejected(failure) => return Err(ApplyError::Failed(failure).into()),
@@ -132,7 +132,7 @@ impl Forwarder {
         loop {
             let ended = self.attempt_ended.notified();
             if lock(&self.in_flight).insert(id.clone()) {
-                return Reservation { forwarder: self, id };
+                return Reservation { webhook_delivery: self, id };
             }
             ended.await;
         }
@@ -147,8 +147,11 @@ impl Forwarder {
     ) -> Result<Screening, StoreError> {
         let queue = self.queue.get_or_init(|| {
             let (queue, requests) = mpsc::unbounded_channel();
-            // The task must not own the forwarder, whose sender would keep the task alive forever.
-            tokio::spawn(serve(PostgresInbox { forwarder: None, ..inbox.clone() }, requests));
+            // The task must not own `self`, whose sender would keep the task alive forever.
+            tokio::spawn(serve(
+                PostgresInbox { webhook_delivery: None, ..inbox.clone() },
+                requests,
+            ));
             queue
         });
         let (reply, answer) = oneshot::channel();

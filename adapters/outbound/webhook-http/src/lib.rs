@@ -16,7 +16,7 @@ pub use headers::HeaderError;
 pub use tls::HandshakeError;
 
 use application_core::Cause;
-use application_core::inbox::ports::{ApplyError, Endpoint, FailedAttempt, Later, Received};
+use application_core::inbox::ports::{ApplyError, FailedAttempt, Later, Received, Webhook};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use domain_core::inbox::schedule::FailureKind;
@@ -34,9 +34,9 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of response bytes that are drained so that the connection can be reused.
 const DRAIN_BYTES: usize = 64 << 10;
 
-/// Why a [`Callback`] cannot be created.
+/// Why a [`HttpWebhook`] cannot be created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum CallbackError {
+pub enum WebhookError {
     /// The URL is not a valid http or https URL.
     #[error("must be an http or https URL, such as https://billing.internal/events")]
     Url,
@@ -51,8 +51,8 @@ pub enum CallbackError {
     Authorities,
 }
 
-/// A webhook endpoint.
-pub struct Callback {
+/// Posts signed events to one URL.
+pub struct HttpWebhook {
     client: Client,
     url: Uri,
     key: hmac::Key,
@@ -62,9 +62,9 @@ pub struct Callback {
     forwarded: Vec<String>,
 }
 
-impl Callback {
-    /// Creates a callback from the receiver's URL and the shared signing secret.
-    pub fn new(url: &str, secret: &SecretString) -> Result<Self, CallbackError> {
+impl HttpWebhook {
+    /// Creates a webhook from the receiver's URL and the shared signing secret.
+    pub fn new(url: &str, secret: &SecretString) -> Result<Self, WebhookError> {
         Self::with_client(url, secret, None)
     }
 
@@ -72,18 +72,18 @@ impl Callback {
         url: &str,
         secret: &SecretString,
         client: Option<Client>,
-    ) -> Result<Self, CallbackError> {
-        let url: Uri = url.parse().map_err(|_| CallbackError::Url)?;
+    ) -> Result<Self, WebhookError> {
+        let url: Uri = url.parse().map_err(|_| WebhookError::Url)?;
         if !matches!(url.scheme_str(), Some("http" | "https")) || url.host().is_none() {
-            return Err(CallbackError::Url);
+            return Err(WebhookError::Url);
         }
 
         let client = client
             .map_or_else(Client::from_environment, Ok)
-            .map_err(|_| CallbackError::Authorities)?;
+            .map_err(|_| WebhookError::Authorities)?;
 
-        let key = key(secret.expose_secret()).ok_or(CallbackError::Secret)?;
-        let (url, headers) = headers::defaults(url).ok_or(CallbackError::Url)?;
+        let key = key(secret.expose_secret()).ok_or(WebhookError::Secret)?;
+        let (url, headers) = headers::defaults(url).ok_or(WebhookError::Url)?;
         Ok(Self {
             client,
             url,
@@ -96,8 +96,8 @@ impl Callback {
     }
 
     /// Checks a signing secret's format.
-    pub fn check_secret(secret: &SecretString) -> Result<(), CallbackError> {
-        key(secret.expose_secret()).map(drop).ok_or(CallbackError::Secret)
+    pub fn check_secret(secret: &SecretString) -> Result<(), WebhookError> {
+        key(secret.expose_secret()).map(drop).ok_or(WebhookError::Secret)
     }
 
     /// Sets how long a request may wait for its response.
@@ -156,9 +156,9 @@ impl Callback {
     /// # Errors
     /// [`Later`] if the receiver is unreachable or busy, and otherwise its rejection.
     pub async fn deliver(&self, event: &Received) -> Result<(), Cause> {
-        self.send(event).await.map_err(|failure| match failure.error {
+        self.send(event).await.map_err(|attempt| match attempt.error {
             ApplyError::Later(later) => Cause::from(later),
-            ApplyError::Failed(trouble) => trouble.reason.into(),
+            ApplyError::Failed(failure) => failure.reason.into(),
             other => other.into(),
         })
     }
@@ -196,7 +196,7 @@ impl Callback {
 }
 
 #[async_trait::async_trait]
-impl Endpoint for Callback {
+impl Webhook for HttpWebhook {
     async fn send(&self, event: &Received) -> Result<(), FailedAttempt> {
         let (reason, response) =
             match self.client.send_within(self.request(event), self.timeout).await {
@@ -270,11 +270,11 @@ mod tests {
         assert_eq!(signed, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
 
         for (url, secret, wrong) in [
-            ("billing", SECRET, CallbackError::Url),
-            ("ftp://billing/", SECRET, CallbackError::Url),
-            ("http://billing/", "hunter2", CallbackError::Secret),
+            ("billing", SECRET, WebhookError::Url),
+            ("ftp://billing/", SECRET, WebhookError::Url),
+            ("http://billing/", "hunter2", WebhookError::Secret),
         ] {
-            assert_eq!(Callback::new(url, &secret.into()).err(), Some(wrong));
+            assert_eq!(HttpWebhook::new(url, &secret.into()).err(), Some(wrong));
         }
     }
 
@@ -298,7 +298,7 @@ mod tests {
     async fn classifies_responses_and_connection_failures() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("http://{}/events?token=hunter2", listener.local_addr().expect("bound"));
-        let callback = Callback::new(&url, &SECRET.into()).expect("a callback");
+        let webhook = HttpWebhook::new(&url, &SECRET.into()).expect("a webhook");
 
         let event = event("e-1", "k", 1);
         for (status, done, is_later) in [
@@ -313,7 +313,7 @@ mod tests {
             (429, false, true),
         ] {
             let (delivered, request) =
-                tokio::join!(callback.deliver(&event), answer(&listener, status));
+                tokio::join!(webhook.deliver(&event), answer(&listener, status));
             assert!(request.starts_with("POST /events?token=hunter2 "));
             assert!(request.contains("webhook-id: e-1"));
             assert_eq!(delivered.is_ok(), done, "{status}");
@@ -337,11 +337,11 @@ mod tests {
             stream.write_all(answer).await.expect("answered");
             stream
         };
-        let (delivered, _stream) = tokio::join!(callback.deliver(&event), endless);
+        let (delivered, _stream) = tokio::join!(webhook.deliver(&event), endless);
         delivered.expect("the event is acknowledged");
 
         let closing = async { drop(listener.accept().await.expect("a connection")) };
-        let (closed, ()) = tokio::join!(callback.deliver(&event), closing);
+        let (closed, ()) = tokio::join!(webhook.deliver(&event), closing);
         let closed = closed.expect_err("the connection was closed");
         assert!(closed.is::<Later>(), "{closed}");
 
@@ -350,7 +350,7 @@ mod tests {
             format!("the protocol exchange with the receiver failed (address {address}: ");
         assert!(closed.to_string().starts_with(&expected), "{closed}");
         drop(listener);
-        let gone = callback.deliver(&event).await.expect_err("the port is closed");
+        let gone = webhook.deliver(&event).await.expect_err("the port is closed");
         assert!(gone.is::<Later>(), "{gone}");
 
         let gone = gone.to_string();
